@@ -47,7 +47,7 @@ export function engine() {
     { part: "QuickJS-ng (MIT)", text: fileOf("rquickjs-sys", "quickjs/LICENSE") },
     { part: "QuickJS-ng: Unicode's tables", text: unicode[0] },
     { part: "wasi-libc", text: read(TEXTS, "wasi-libc.txt") },
-    { part: "Unicode CLDR: the names and patterns of Intl", text: read(TEXTS, "unicode.txt") },
+    { part: "Unicode CLDR and ICU4X: the names and patterns of Intl", text: read(TEXTS, "unicode.txt") },
   ];
 }
 

@@ -1,209 +1,159 @@
-// Records what the `Intl` of Node.js answers, as the tables in `runtime/globals/intl/generated`.
+// Copies from Unicode's CLDR what the data of ICU4X lacks, into `generated/cldr.json`. build.rs describes the layout.
 //
-// Run `node generate.mjs` after adding a locale, or when the tests move to another version of Node.js. It reads the
-// aliases of zones from the system's tzdata. `locale.js`, `patterns.js` and `zone.js` describe the tables.
+// That is mostly the patterns of dates. ICU4X has them only in three lengths, from which the result of options such as
+// `{ month: "numeric" }` doesn't follow: the short date is 15/01/27 in en-IN, but the numeric one is 15/1/2027.
+//
+// To move to another version of CLDR, run this in an empty folder:
+//   npm install --legacy-peer-deps cldr-{core,dates-full,numbers-full}@48.0.0 cldr-bcp47@48.2.0 \
+//     cldr-cal-buddhist-full@39.0.0 cldr-cal-persian-full@46.1.0
+//   node PATH/generate.mjs
 
-import { readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 
-import { CHOICES, FIELDS, FIRST_CODE, VALUES } from "../runtime/globals/intl/patterns.js";
+import { fieldsOf, keyOf, split } from "../runtime/globals/intl/skeleton.js";
 
-/** @typedef {Record<string, string | undefined>} Options */
+/** @typedef {Record<string, string | undefined>} Texts */
+/** @typedef {Record<string, Texts>} Sections */
 
-const TAGS = ["en-US", "en-GB", "en-CA", "de-DE", "sv-SE"];
-const WIDTHS = /** @type {const} */ (["long", "short", "narrow"]);
-const UNITS = /** @type {const} */ (["year", "month", "week", "day", "hour", "minute", "second"]);
-const DAY_MS = 86_400_000;
-/** A Sunday in January whose numbers have one digit, so that the text of each field shows its width. */
-const SAMPLE_MS = Date.UTC(2006, 0, 1, 3, 4, 5);
+const STYLES = ["full", "long", "medium", "short"];
 
-/** @type {(count: number) => number[]} */
-const upTo = (count) => [...Array(count).keys()];
-/** @type {(tag: string, options: Options) => Intl.DateTimeFormat} */
-const formatOf = (tag, options) => new Intl.DateTimeFormat(tag, { timeZone: "UTC", ...options });
-/** @type {(parts: { type: string, value: string }[], type: string) => string} */
-const partOf = (parts, type) => parts.find((part) => part.type === type)?.value ?? "";
-/**
- * Returns the position of a text in a list, to which it is added if it is new.
- * @type {(list: string[], text: string) => number}
- */
-const intern = (list, text) => (list.includes(text) ? list.indexOf(text) : list.push(text) - 1);
+/** @param {string} path */
+const read = (path) => JSON.parse(readFileSync(`node_modules/cldr-${path}.json`, "utf8"));
+/** @param {string} name */
+const supplement = (name) => read(`core/supplemental/${name}`).supplemental[name];
+/** @param {string} source @param {string} tag @param {string} file */
+const ofLocale = (source, tag, file) => read(`${source}-full/main/${tag}/${file}`).main[tag];
 
-/** @type {(tag: string) => Record<string, string>} */
-function namesOf(tag) {
-  const [days, months] = [
-    upTo(7).map((day) => SAMPLE_MS + day * DAY_MS),
-    upTo(12).map((month) => Date.UTC(2006, month)),
-  ];
-  /** @type {(type: string, options: Options, times: number[]) => string} */
-  const list = (type, options, times) =>
-    times.map((ms) => partOf(formatOf(tag, options).formatToParts(ms), type)).join("|");
-  /** @type {Record<string, string>} */
-  const names = { a0: list("dayPeriod", { hour: "numeric", hourCycle: "h12" }, [0, DAY_MS / 2]) };
-  for (const [letter, times] of Object.entries({ E: days, c: days, M: months, L: months, G: [-1e14, 0] })) {
-    const [name, others] = [
-      FIELDS[letter],
-      "cL".includes(letter) ? {} : { year: "numeric", month: "long", day: "numeric" },
-    ];
-    for (const width of WIDTHS)
-      names[letter + VALUES[name].indexOf(width)] = list(name, { ...others, [name]: width }, times);
-  }
-  return names;
-}
+const LIKELY = supplement("likelySubtags");
+const PARENTS = supplement("parentLocales").parentLocale;
+const CLOCKS = supplement("timeData");
+const CALENDARS = supplement("calendarPreferenceData");
+/** @type {string[]} */
+const TAGS = read("core/availableLocales").availableLocales.full;
 
-/**
- * Returns the field that has written a part.
- * @type {(type: string, value: string, options: Options, names: Options) => string}
- */
-function fieldOf(type, value, options, names) {
-  if (type === "dayPeriod") return "a0";
-  if (type === "fractionalSecond") return "S";
-  const letters = Object.keys(FIELDS).filter((letter) => FIELDS[letter] === type);
-  const asked = VALUES[type].indexOf(options[type] ?? "");
-  /** @type {(letter: string, width: number) => boolean} */
-  const fits = (letter, width) => {
-    if (letter === "z") return width === ({ UTC: 0, "GMT+0": 2, "GMT+00:00": 3 }[value] ?? 1);
-    if (/^\d/.test(value)) return width === Number(value.length === 2);
-    return names[letter + width]?.split("|")[Number(letter === "G")] === value;
+/** @type {(tag: string) => string} */
+const parentOf = (tag) => (tag === "und" ? "" : (PARENTS[tag] ?? (tag.replace(/-?\w+$/, "") || "und")));
+
+/** Browsers write a plain space before "PM". @type {(pattern: string | { _value: string }) => string} */
+const plain = (pattern) => (typeof pattern === "string" ? pattern : pattern._value).replaceAll("\u202f", " ");
+
+/** Returns the texts that patterns.js reads. @type {(source: string, tag: string, calendar: string) => Texts} */
+function patternsOf(source, tag, calendar) {
+  const formats = ofLocale(source, tag, `ca-${calendar}`).dates.calendars[calendar];
+  const { availableFormats, appendItems } = formats.dateTimeFormats;
+  /** @type {(patterns: Record<string, string>) => string[]} */
+  const byStyle = (patterns) => STYLES.map((style) => plain(patterns[style]));
+  // Where a locale has no own glue with a word such as "at", the packages have one without a space.
+  const glues = byStyle(formats["dateTimeFormats-atTime"]?.standard ?? formats.dateTimeFormats);
+  const [dates, times] = [byStyle(formats.dateFormats), byStyle(formats.timeFormats)];
+  /** @type {Texts} */
+  const texts = {
+    dateStyle: dates.join("|"),
+    timeStyle: times.join("|"),
+    glue: glues.map((glue, at) => (glue === "{1}{0}" ? byStyle(formats.dateTimeFormats)[at] : glue)).join("|"),
+    append: ["Era", "Year", "Day-Of-Week", "Timezone"].map((field) => appendItems[field]).join("|"),
   };
-  for (const width of [asked, ...VALUES[type].keys()]) {
-    const letter = letters.find((letter) => fits(letter, width));
-    if (letter) return width === asked ? letter : letter + width;
+  // The patterns of the styles are candidates too, but only the first of those that differ just in their padding.
+  const [candidates, unpadded] = [new Map(), new Set()];
+  for (const pattern of [...dates, ...times]) {
+    const skeleton = Object.values(fieldsOf(split(pattern)))
+      .sort()
+      .join("");
+    const base = skeleton.replace(/(.)\1*/g, (field) => (field.length < 3 ? field[0] : field));
+    if (!unpadded.has(base)) candidates.set(skeleton, ["", pattern]);
+    unpadded.add(base);
   }
-  throw new Error(`no field writes the ${type} "${value}"`);
-}
-
-/** @type {(tag: string, options: Options, names: Options) => string} */
-function patternOf(tag, { hourCycle = "h23", hasFraction, ...options }, names) {
-  const { era, year, hour, minute, second } = options;
-  if ((era && !year) || (hasFraction && !second) || (hour && second && !minute)) return "";
-  const format = formatOf(tag, { ...options, hourCycle, fractionalSecondDigits: hasFraction });
-  const parts = format.formatToParts(SAMPLE_MS);
-  const pattern = parts.map(({ type, value }) =>
-    type === "literal" ? value : `|${fieldOf(type, value, options, names)}|`,
-  );
-  // For a combination that no language has, Node.js writes something like "2006 (day: 1)".
-  return pattern.some((text) => text.endsWith(": ")) ? "" : pattern.join("");
-}
-
-/** @type {(tag: string, options: Options, names: Options) => string} */
-function glueOf(tag, options, names) {
-  const [date, time] = [
-    { ...options, day: "numeric" },
-    { hour: "2-digit", minute: "2-digit" },
-  ];
-  const [both, before, after] = [{ ...date, ...time }, date, time].map((part) => patternOf(tag, part, names));
-  return both.slice(before.length, -after.length);
-}
-
-/** Lists all combinations of some options, in the order of `positionOf`. @type {(names: string[]) => Options[]} */
-function combinations([name, ...others]) {
-  if (!name) return [{}];
-  return [undefined, ...(VALUES[name] ?? ["1"])].flatMap((value) =>
-    combinations(others).map((rest) => ({ [name]: value, ...rest })),
-  );
-}
-
-/**
- * @type {<Key extends string>(keys: Key[], list: (width: (typeof WIDTHS)[number], key: Key) => string[]) => Options}
- */
-const byWidth = (keys, list) =>
-  Object.fromEntries(WIDTHS.flatMap((width) => keys.map((key) => [`${width} ${key}`, list(width, key).join("|")])));
-
-/** @type {(tag: string) => object} */
-function phrasesOf(tag) {
-  const units = byWidth([...UNITS, "millisecond"], (unitDisplay, unit) =>
-    [1, 2].map((count) => count.toLocaleString(tag, { style: "unit", unit, unitDisplay }).replace(/\d/, "#")),
-  );
-  const relative = byWidth([...UNITS, "quarter"], (style, unit) => {
-    const numbers = new Intl.RelativeTimeFormat(tag, { style });
-    const words = new Intl.RelativeTimeFormat(tag, { style, numeric: "auto" });
-    return [
-      ...[-1, -2, 1, 2].map((count) => numbers.format(count, unit).replace(/\d/, "#")),
-      ...[-2, -1, 0, 1, 2].map((count) => words.format(count, unit).replace(/.*\d.*/, "")),
-    ];
-  });
-  const lists = byWidth(["conjunction", "disjunction", "unit"], (style, type) =>
-    ["##", "###"].flatMap((items) => new Intl.ListFormat(tag, { style, type }).format(items).split("#").slice(1, -1)),
-  );
-  return { units, relative, lists };
-}
-
-/** @type {(tag: string, column: number) => object} */
-function tableOf(tag, column) {
-  const [names, patterns] = [namesOf(tag), [""]];
-  const choices = Object.entries(CHOICES).map(([kind, options]) => {
-    const chosen = combinations(options).map((options) => (kind === "glue" ? glueOf : patternOf)(tag, options, names));
-    return [kind, String.fromCharCode(...chosen.map((pattern) => FIRST_CODE + intern(patterns, pattern)))];
-  });
-  const parts = new Intl.NumberFormat(tag).formatToParts(-1234.5);
-  const symbols = {
-    decimal: partOf(parts, "decimal"),
-    group: partOf(parts, "group"),
-    minus: partOf(parts, "minusSign"),
-  };
-  const { hourCycle } = formatOf(tag, { hour: "numeric" }).resolvedOptions();
-  const week = Reflect.get(new Intl.Locale(tag), "weekInfo");
-  return { column, hourCycle, symbols, week, names, patterns, choices: Object.fromEntries(choices), ...phrasesOf(tag) };
-}
-
-/** @type {(timeZone: string, ms: number) => string} */
-function zoneNamesAt(timeZone, ms) {
-  const formats = TAGS.flatMap((tag) =>
-    ["short", "long"].map((timeZoneName) => formatOf(tag, { timeZone, timeZoneName })),
-  );
-  const names = formats.map((format) => partOf(format.formatToParts(ms), "timeZoneName").replace(/^GMT.\d.*/, ""));
-  return names.map((name, at) => (name && at > 1 && name === names[at % 2] ? "=" : name)).join("|");
-}
-
-/** Goes back in time until an offset has had another name. @type {(timeZone: string, names: string[]) => string} */
-function zoneLineOf(timeZone, names) {
-  const formats = ["longOffset", "long"].map((timeZoneName) => formatOf("en-US", { timeZone, timeZoneName }));
-  const known = new Map();
-  let line = "";
-  for (let ms = Date.UTC(2030, 0); ms >= 0; ms -= 5 * DAY_MS) {
-    const [offset, name] = formats.map((format) => format.format(ms).split(", ")[1]);
-    if (known.get(offset) === name) continue;
-    if (known.has(offset)) return `${new Date(ms + 5 * DAY_MS).getUTCFullYear() + 1}${line}`;
-    known.set(offset, name);
-    const [hours, minutes, seconds = 0] = offset.slice(4).split(":").map(Number);
-    const offsetSeconds = (offset[3] === "-" ? -1 : 1) * (hours * 3600 + minutes * 60 + seconds);
-    line += ` ${offsetSeconds}=${intern(names, zoneNamesAt(timeZone, ms))}`;
+  for (const skeleton of Object.keys(availableFormats).sort()) {
+    if (/[^GyMEcdBhHmsvz]/.test(skeleton)) continue;
+    const sorted = Object.values(fieldsOf(split(skeleton)))
+      .sort()
+      .join("");
+    candidates.set(sorted, [skeleton, plain(availableFormats[skeleton])]);
   }
-  return `1970${line}`;
-}
-
-function zoneTables() {
-  const listed = readFileSync("/usr/share/zoneinfo/tzdata.zi", "utf8").match(/(?<=^Z |^L \S+ )(?!Factory)\S+/gm) ?? [];
-  // Node.js also accepts the abbreviations of Java.
-  const short = "ACT AET AGT ART AST BET BST CAT CNT CST CTT EAT ECT IET IST JST MIT NET NST PLT PNT PRT PST SST VST";
-  const [ZONES, ALIASES, NAMES] = /** @type {[Options, Options, string[]]} */ ([{}, {}, []]);
-  for (const timeZone of [...listed, ...Intl.supportedValuesOf("timeZone"), ...short.split(" ")].sort()) {
-    const format = formatOf("en-US", { timeZone, timeZoneName: "short" });
-    const resolved = format.resolvedOptions().timeZone;
-    // Some aliases of UTC have the name "GMT".
-    const preferred = resolved === "UTC" && format.format(0).endsWith("GMT") ? "Greenwich" : resolved;
-    if (preferred === timeZone) ZONES[timeZone] ??= zoneLineOf(timeZone, NAMES);
-    else ALIASES[timeZone.toLowerCase()] = preferred;
+  for (const [skeleton, candidate] of candidates) {
+    const key = keyOf(fieldsOf(split(skeleton)));
+    texts[key] = (texts[key] ? `${texts[key]}|` : "") + candidate.join("=");
   }
-  const type = "Record<string, string>";
-  return constant("ZONES", type, ZONES) + constant("ALIASES", type, ALIASES) + constant("NAMES", "string[]", NAMES);
+  return texts;
 }
 
-/** @type {(name: string, type: string, value: object) => string} */
-function constant(name, type, value) {
-  const lines = Object.entries(value).map(
-    ([key, item]) => (Array.isArray(value) ? "" : `"${key}":`) + JSON.stringify(item),
-  );
-  const [open, close] = Array.isArray(value) ? "[]" : "{}";
-  return `\n/** @type {${type}} */\nexport const ${name} = ${open}\n${lines.join(",\n")}\n${close};\n`;
+/** @type {(pattern: string) => string} */
+const template = (pattern) => pattern.split(";")[0].replace(/#[#,.0]*/, "#");
+/** @type {(tag: string) => Record<string, Texts>} */
+const currenciesOf = (tag) => ofLocale("numbers", tag, "currencies").numbers.currencies;
+
+/** @type {(tag: string) => Texts} */
+function symbolsOf(tag) {
+  const { numbers } = ofLocale("numbers", tag, "numbers");
+  /** @type {Texts} */
+  const texts = {};
+  for (const system of ["latn", numbers.defaultNumberingSystem]) {
+    const { nan, exponential, currencyDecimal, currencyGroup, percentSign } = numbers[`symbols-numberSystem-${system}`];
+    texts[`rare ${system}`] = [nan, exponential, currencyDecimal, currencyGroup].join("|");
+    const percent = template(numbers[`percentFormats-numberSystem-${system}`].standard).replace("%", percentSign);
+    if (system !== "latn") texts[`percent ${system}`] = `${percent}|±${percent}`;
+  }
+  const codes = [];
+  const inherited = [];
+  for (let other = tag; (other = parentOf(other));) if (TAGS.includes(other)) inherited.push(currenciesOf(other));
+  for (const [code, { pattern, symbol }] of Object.entries(currenciesOf(tag))) {
+    texts[`pattern ${code}`] = pattern && template(pattern);
+    if (symbol === code && inherited.some((other) => (other[code]?.symbol ?? code) !== code)) codes.push(code);
+  }
+  // ICU4X drops a symbol that equals its code, and so finds that of the parent: "US$" instead of "USD" in Polish.
+  texts.codes = codes.join("|") || undefined;
+  return texts;
 }
 
-/** @type {(file: string, text: string) => void} */
-function write(file, text) {
-  const header = `// Written by intl/generate.mjs, from CLDR ${process.versions.cldr} (licence: Unicode-3.0).\n`;
-  writeFileSync(new URL(`../runtime/globals/intl/generated/${file}`, import.meta.url), header + text);
+/** Returns the texts that are the same for all locales. @returns {Sections} */
+function worldwide() {
+  /** @type {Sections} */
+  const { digits = {}, aliases = {} } = {};
+  for (const [name, system] of Object.entries(supplement("numberingSystems"))) digits[name] = system._digits;
+  for (const file of readdirSync("node_modules/cldr-bcp47/bcp47").sort()) {
+    const { keyword } = read(`bcp47/bcp47/${file.slice(0, -5)}`);
+    for (const [key, values] of Object.entries({ ...keyword?.u, ...keyword?.t })) {
+      for (const [value, { _alias = "", _preferred }] of Object.entries(values)) {
+        for (const alias of _preferred ? [value] : _alias.toLowerCase().split(" ")) {
+          if (/^(-[a-z\d]{3,8})+$/.test(`-${alias}`)) aliases[`${key}-${alias}`] = _preferred ?? value;
+        }
+      }
+    }
+  }
+  return { digits, aliases, minimalDays: supplement("weekData").minDays };
 }
 
-const tables = Object.fromEntries(TAGS.map((tag, column) => [tag, tableOf(tag, column)]));
-write("locales.js", constant("LOCALES", 'Record<string, import("../locale.js").LocaleTable>', tables));
-write("zones.js", zoneTables());
+/** @type {(tag: string) => Sections} */
+function sectionsOf(tag) {
+  if (!TAGS.includes(tag)) return sectionsOf(parentOf(tag));
+  const [language] = tag.split("-");
+  const region = /-([A-Z]{2}|\d{3})\b/.exec(`${tag}-${LIKELY[tag] ?? LIKELY[language]}`)?.[1] ?? "001";
+  const clock = CLOCKS[`${language}-${region}`] ?? CLOCKS[region] ?? CLOCKS["001"];
+  const calendar = (CALENDARS[region] ?? CALENDARS["001"])[0].replace("gregorian", "gregory");
+  const twelve = clock._allowed.includes("K") ? "h11" : "h12";
+  /** @type {Sections} */
+  const sections = { gregory: patternsOf("dates", tag, "gregorian"), numbers: symbolsOf(tag) };
+  sections.gregory.defaults = [calendar, clock._preferred === "H" ? "h23" : twelve, twelve].join("|");
+  if (calendar !== "gregory") {
+    const hasOwn = existsSync(`node_modules/cldr-cal-${calendar}-full/main/${tag}`);
+    sections[calendar] = hasOwn ? patternsOf(`cal-${calendar}`, tag, calendar) : patternsOf("dates", tag, "generic");
+    sections[calendar].glue = sections.gregory.glue;
+  }
+  return tag === "und" ? { ...sections, ...worldwide() } : sections;
+}
+
+/** Returns the texts in which a locale differs from its parent. @type {(tag: string) => Sections} */
+function differencesOf(tag) {
+  /** @type {Sections[]} */
+  const [differences, inherited] = [{}, tag === "und" ? {} : sectionsOf(parentOf(tag))];
+  for (const [section, texts] of Object.entries(sectionsOf(tag))) {
+    for (const key of Object.keys({ ...texts, ...inherited[section] })) {
+      if (texts[key] !== inherited[section]?.[key]) (differences[section] ??= {})[key] = texts[key] ?? "";
+    }
+  }
+  return differences;
+}
+
+const tags = [...TAGS, ...read("core/defaultContent").defaultContent].sort();
+const lines = tags.map((tag) => `"${tag}":${JSON.stringify([parentOf(tag), differencesOf(tag)])}`);
+writeFileSync(new URL("generated/cldr.json", import.meta.url), `{\n${lines.join(",\n")}\n}\n`);

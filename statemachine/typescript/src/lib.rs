@@ -17,6 +17,7 @@ mod definition;
 mod effects;
 mod encode;
 mod faults;
+mod intl;
 mod js;
 mod lacks;
 mod literals;

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use crate::{
     binding::{Arguments, add_functions},
     call::{self, Phase},
-    dates, faults,
+    dates, faults, intl,
     js::{Result, Thrown, Value},
     lacks, workflows,
 };
@@ -17,6 +17,7 @@ thread_local! {
 
 pub(crate) fn install(native: &Value) {
     dates::install(native);
+    intl::install(native);
     add_functions(
         native,
         &[

@@ -34,8 +34,6 @@ const importing = (format: string, text: string, name: string) =>
 test("what is missing says what to use instead", async () => {
   const { write } = start(app).anonymous;
   for (const [code, advice] of [
-    ["new Intl.NumberFormat('en', { style: 'currency', currency: 'USD' })", "format it in the page"],
-    ["new Intl.Collator()", "no Intl.Collator"],
     ["setTimeout(() => {}, 1)", "cx.after()"],
     ["fetch('https://a.example')", "cx.fetch()"],
     ["process.env.KEY", "configuration"],
@@ -50,39 +48,14 @@ test("what is missing says what to use instead", async () => {
     [importing("raw", "a password", "PBKDF2"), "accounts"],
     [importing("raw", "{secret:tokens}", "HMAC"), "it is a placeholder"],
     [importing("spki", "-----BEGIN PUBLIC KEY-----", "Ed25519"), "it is PEM"],
-    ["'a'.localeCompare('B')", "no locales"],
-    ["'I'.toLocaleLowerCase('tr')", 'rules of "tr"'],
     ["console.time()", "stands still"],
   ]) {
     await expect(write({ code })).rejects.toThrow(advice);
   }
 });
 
-test("Intl names the locale or option that it lacks", async () => {
-  const { read } = start(app).anonymous;
-  for (const [code, cause] of [
-    ["[1234.5].toLocaleString('fr')", 'the locale "fr"'],
-    ["new Uint16Array([1234]).toLocaleString('fr')", 'the locale "fr"'],
-    ["1234n.toLocaleString('en', { notation: 'compact' })", 'the option notation: "compact"'],
-    ["1n.toLocaleString('en', { style: 'unit', unit: 'meter' })", 'the unit "meter"'],
-    ["new Date().toLocaleDateString(['de-AT', 'de'])", 'the locale "de-AT"'],
-    ["Intl.DateTimeFormat('en-u-ca-hebrew')", 'the locale "en-u-ca-hebrew"'],
-    ["Intl.DateTimeFormat('en', { calendar: 'hebrew' })", 'the option calendar: "hebrew"'],
-    ["Intl.DateTimeFormat('en', { numberingSystem: 'arab' })", 'the option numberingSystem: "arab"'],
-    ["Intl.DateTimeFormat('en', { dayPeriod: 'long' })", 'the option dayPeriod: "long"'],
-    ["Intl.DateTimeFormat('en', { timeZoneName: 'longGeneric' })", 'the option timeZoneName: "longGeneric"'],
-    ["Intl.DateTimeFormat('en', { hour: 'numeric', second: 'numeric' })", "a format with just hour, second"],
-    ["Intl.DateTimeFormat().formatRange(0, 1)", "formatRange() of DateTimeFormat"],
-    ["new Date(-1).toLocaleString('en', { timeZone: 'Japan', timeStyle: 'full' })", "the name of Asia/Tokyo in 1969"],
-    ["new Intl.RelativeTimeFormat('fr')", 'the locale "fr"'],
-    ["new Intl.Locale('en').maximize()", "maximize of Locale"],
-  ]) {
-    await expect(read({ code })).rejects.toThrow(`lacks ${cause}`);
-  }
-});
-
 test("packages can test for what is missing", async () => {
   const code =
-    "[typeof Intl.Segmenter, typeof process, typeof setImmediate, 'Buffer' in globalThis, 'Collator' in Intl]";
+    "[typeof Intl.Segmenter, typeof process, typeof setImmediate, 'Buffer' in globalThis, 'Segmenter' in Intl]";
   expect(await start(app).anonymous.read({ code })).toBe("undefined,undefined,undefined,false,false");
 });

@@ -235,10 +235,3 @@ declare class AbortController {
   readonly signal: AbortSignal;
   abort(reason?: unknown): void;
 }
-
-// The language's library declares these methods, so they can only be struck out.
-
-interface String {
-  /** @deprecated Throws, as a service has no rules for sorting. Compare with `<` and `>`, or sort in SQL or in the page. */
-  localeCompare(other: string, locales?: unknown, options?: unknown): number;
-}

@@ -24,18 +24,18 @@ const MISSING = [
   ["Atomics Worker WebAssembly", "A service runs JavaScript on one thread. Write a service that computes much in Rust"],
 ];
 
-/** The missing member of `Intl` that was read last, and the line that read it. Only `advice` uses them. */
-let missedInIntl = { name: "", line: "" };
+/** The message about the missing member of `Intl` that was read last, and the line that read it. */
+let missedInIntl = { message: "", line: "" };
 
 /** Returns the file and line of the innermost call outside of the runtime. @type {(error: Error) => string} */
 const lineOf = (error) => /^(?!.*replicator:).*:\d+(?=:\d)/m.exec(`${error.stack}`)?.[0] ?? "";
 
 /**
  * Lets `advice` name the cause if the line goes on to call the member. QuickJS itself says only "not a function".
- * @type {(name: string | symbol) => void}
+ * @type {(message: string) => void}
  */
-export function noteMissingFromIntl(name) {
-  if (typeof name === "string") missedInIntl = { name, line: lineOf(new Error()) };
+export function noteMissingFromIntl(message) {
+  missedInIntl = { message, line: lineOf(new Error()) };
 }
 
 /**
@@ -45,7 +45,7 @@ export function noteMissingFromIntl(name) {
  */
 export function advice(error) {
   if (error instanceof TypeError && missedInIntl.line && missedInIntl.line === lineOf(error)) {
-    return `A service has no Intl.${missedInIntl.name}. Return plain values, and sort or format them in the page`;
+    return missedInIntl.message.replace("the", "The");
   }
   const name = error instanceof ReferenceError && /^(\w+) is not defined$/.exec(error.message)?.[1];
   return MISSING.find(([names]) => name && names.split(" ").includes(name))?.[1];
@@ -54,12 +54,8 @@ export function advice(error) {
 /** Removes the built-ins of QuickJS that answer differently from browsers, or makes them throw. */
 export function removeMisleading() {
   for (const name of ["WeakRef", "FinalizationRegistry"]) Reflect.deleteProperty(globalThis, name);
-  const order = "Compare with < and >, after toLowerCase() if case shouldn't count, or sort in SQL or in the page";
-  refuse(String.prototype, "localeCompare", `a service has no locales for sorting. ${order}`);
   for (const name of ["time", "timeLog", "timeEnd"]) refuse(console, name, CLOCK);
   for (const name of ["count", "countReset"]) refuse(console, name, "a service counts in its tables");
-  refuseSpecialCasing("toLocaleLowerCase", /^(az|lt|tr)\b/i);
-  refuseSpecialCasing("toLocaleUpperCase", /^(az|el|hy|lt|tr)\b/i);
 }
 
 /**
@@ -70,24 +66,6 @@ export function refuse(owner, name, why) {
   define(owner, name, () => {
     throw new TypeError(`${name}() isn't available: ${why}`);
   });
-}
-
-/**
- * QuickJS ignores the locale of a conversion, which is right for all languages but a few.
- * @param {"toLocaleLowerCase" | "toLocaleUpperCase"} name
- * @param {RegExp} languages The locales with rules of their own.
- */
-function refuseSpecialCasing(name, languages) {
-  const convert = String.prototype[name];
-  /** @type {(this: string, locales?: string | string[]) => string} */
-  const checked = function (locales) {
-    const locale = Array.isArray(locales) ? locales[0] : locales;
-    if (languages.test(`${locale}`)) {
-      throw new RangeError(`${name}() lacks the rules of "${locale}". Replace its special letters first`);
-    }
-    return convert.call(this);
-  };
-  define(String.prototype, name, checked);
 }
 
 /**

@@ -27,6 +27,15 @@ fn pages_show_both_languages_from_tested_services() {
     }
 }
 
+#[test]
+fn code_about_money_and_languages_is_tested() {
+    let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
+    let (page, tested) = (read("docs/guide/languages.md"), read("tests/typescript/globals/languages.test.ts"));
+    for line in blocks(&page).iter().flat_map(|(_, block)| block.lines()) {
+        assert!(tested.contains(line), "languages.test.ts lacks: {line}");
+    }
+}
+
 const CONTINUING_TEST: &str = r#"import { expect, start, test } from "replicator/test"; import app from "./app";
     test("continues", async () => {
       const ann = start(app, { recording: "tests/lost.run" }).as("ann");

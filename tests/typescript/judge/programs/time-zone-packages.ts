@@ -1,4 +1,4 @@
-// The packages with which programs compute in time zones.
+// The packages with which programs compute in time zones, and write in languages.
 
 import { TZDate, tz, tzName, tzOffset } from "@date-fns/tz";
 import { addDays } from "date-fns/addDays";
@@ -7,6 +7,7 @@ import { startOfDay } from "date-fns/startOfDay";
 import dayjs from "dayjs";
 import timezone from "dayjs/plugin/timezone.js";
 import utc from "dayjs/plugin/utc.js";
+import i18next from "i18next";
 import { DateTime, Duration, Info } from "luxon";
 
 dayjs.extend(utc);
@@ -25,7 +26,7 @@ export const luxonComputes = () =>
   );
 
 export const luxonWritesAndReads = () =>
-  ["en-US", "en-GB", "de"].map((locale) => {
+  ["en-US", "en-GB", "de", "fr"].map((locale) => {
     const time = DateTime.fromISO(TIMES[0], { zone: "Europe/Berlin", locale });
     return [
       [DateTime.DATE_SHORT, DateTime.TIME_24_SIMPLE, DateTime.DATETIME_HUGE].map((style) => time.toLocaleString(style)),
@@ -36,7 +37,7 @@ export const luxonWritesAndReads = () =>
   });
 
 export const luxonDurations = () =>
-  ["en-US", "de"].map((locale) => {
+  ["en-US", "de", "fr", "pl"].map((locale) => {
     const base = DateTime.fromISO(TIMES[0], { locale });
     const duration = Duration.fromObject({ days: 1, hours: 5, minutes: 6 }, { locale });
     const later = base.plus(duration);
@@ -70,4 +71,17 @@ export const dateFnsWrites = () =>
   ZONES.map((zone) => {
     const time = new TZDate(2024, 9, 27, 2, 30, zone);
     return [`${time}`, time.toLocaleString("en-GB"), tzName(zone, time, "short")];
+  });
+
+export const i18nextWrites = () =>
+  ["en", "pl", "fr"].map((lng) => {
+    const forms = { item_one: "one", item_few: "few", item_many: "many", item_other: "other" };
+    const order = "{{sum, currency(USD)}} {{day, datetime}} {{days, relativetime}} {{names, list}}";
+    const mail = i18next.createInstance();
+    mail.init({ lng, initAsync: false, resources: { [lng]: { translation: { ...forms, order } } } });
+    return [
+      [0, 1, 2, 5].map((count) => mail.t("item", { count })),
+      mail.t("order", { sum: 1234.5, day: new Date(0), days: 3, names: ["a", "b"] }),
+      mail.dir(),
+    ];
   });

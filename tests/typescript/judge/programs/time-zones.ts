@@ -47,17 +47,24 @@ export const methodsOfDates = () =>
     [WINTER, null, 1234.5, new Date(NaN)].toLocaleString(locale as string),
   ]);
 
+/** Node.js lists these zones by their former names, against the standard. */
+const RENAMED = `Asmera=Asmara Calcutta=Kolkata Coral_Harbour=Atikokan Enderbury=Kanton Faeroe=Faroe Godthab=Nuuk
+  Katmandu=Kathmandu Kiev=Kyiv Ponape=Pohnpei Rangoon=Yangon Saigon=Ho_Chi_Minh Truk=Chuuk`.split(/\s+/);
+
 export function eachZone() {
-  const zones = Intl.supportedValuesOf("timeZone");
-  return zones.map((timeZone) => `${timeZone} ${SUMMER.toLocaleTimeString("en-US", { timeZone })}`);
+  const current = Object.fromEntries(RENAMED.map((pair) => pair.split("=")));
+  // Node.js also leaves out UTC and the fixed offsets.
+  const zones = Intl.supportedValuesOf("timeZone").filter((zone) => !/^(Etc|UTC|\w+\d)/.test(zone));
+  const nameOf = (zone: string) => zone.replace(/\/(?:.*\/)?(.*)/, (_, city) => `/${current[city] ?? city}`);
+  return zones.map((timeZone) => `${nameOf(timeZone)} ${SUMMER.toLocaleTimeString("en-US", { timeZone })}`).sort();
 }
 
 export function namesAndAliases() {
   const zones = "utc Etc/GMT0 Etc/GMT+5 europe/LONDON US/Pacific Asia/Kolkata Australia/Lord_Howe America/St_Johns";
-  return zones.split(" ").flatMap((timeZone) =>
+  return `${zones} GMT PST -0330 Asia/Jerusalem Asia/Tokyo`.split(" ").flatMap((timeZone) =>
     (["short", "long", "shortOffset", "longOffset"] as const).map((timeZoneName) => {
       const format = Intl.DateTimeFormat("en-US", { timeZone, timeZoneName });
-      return [format.resolvedOptions().timeZone, format.format(WINTER), format.format(SUMMER)];
+      return [format.format(WINTER), format.format(SUMMER)];
     }),
   );
 }

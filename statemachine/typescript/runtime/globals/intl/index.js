@@ -1,75 +1,139 @@
-// The part of `Intl` that dates, time zones and the packages for them need.
+// `Intl`, and the methods such as `toLocaleString` and `localeCompare`.
 //
-// Node.js has megabytes of locale data, and searches them for the best format. Here its results for a few locales are
-// in small tables, which `intl/generate.mjs` of this crate records. Whatever the tables lack throws, and names itself.
+// The algorithms and the texts of the locales come from ICU4X (icu.js). These files add what the standard ECMA-402
+// says about options, and about the parts of a result. Each option has its effect, or throws and is logged (lacks.js).
 
+import { logLack } from "../lacks.js";
 import { define, noteMissingFromIntl } from "../missing.js";
+import { Collator, orderOf } from "./collator.js";
 import { DateTimeFormat, formatDate } from "./date-time.js";
-import { findLocale, Locale, tagsOf, unsupported } from "./locale.js";
-import { ListFormat, NumberFormat, RelativeTimeFormat } from "./numbers.js";
-import { zoneNames } from "./zone.js";
+import { icu } from "./icu.js";
+import { Locale, tagsOf } from "./locale.js";
+import { supportedLocales } from "./lookup.js";
+import { formatNumber, NumberFormat } from "./number-format.js";
+import { unsupported } from "./options.js";
+import { ListFormat, PluralRules, RelativeTimeFormat } from "./phrases.js";
+import { zoneIds } from "./zone.js";
 
-/** @import { Options } from "./locale.js" */
+/** These classes stay undefined, because packages test for them, and then do without. */
+const MISSING = ["DisplayNames", "DurationFormat", "Segmenter"];
 
-/** @type {(locales: unknown) => string[]} */
-const getCanonicalLocales = (locales) => [...new Set(tagsOf(locales).map((tag) => findLocale(tag).tag))];
-
-/** @type {(key: string) => string[]} */
-const supportedValuesOf = (key) => (key === "timeZone" ? zoneNames() : unsupported(`supportedValuesOf("${key}")`));
-
-/** Lets scripts omit `new`. @type {(Class: new () => object) => object} */
-function callable(Class) {
-  const proxy = new Proxy(Class, { apply: (_, __, values) => Reflect.construct(Class, values) });
-  define(Class.prototype, "constructor", proxy);
-  return proxy;
+/** @type {(key: string | symbol) => void} */
+function noteAccess(key) {
+  if (typeof key !== "string" || !MISSING.includes(key)) return;
+  noteMissingFromIntl(logLack("Intl", key, "Use a package that implements it, or do this in the page"));
 }
 
-for (const Class of [DateTimeFormat, ListFormat, Locale, NumberFormat, RelativeTimeFormat]) {
-  define(Class.prototype, Symbol.toStringTag, `Intl.${Class.name}`);
-  if (Class !== Locale) define(Class, "supportedLocalesOf", getCanonicalLocales);
-}
-for (const [Class, names] of /** @type {const} */ ([
-  [DateTimeFormat, ["formatRange", "formatRangeToParts"]],
-  [NumberFormat, ["formatRange", "formatRangeToParts", "formatToParts", "resolvedOptions"]],
-  [RelativeTimeFormat, ["formatToParts", "resolvedOptions"]],
-  [ListFormat, ["formatToParts", "resolvedOptions"]],
-])) {
-  for (const name of names) define(Class.prototype, name, () => unsupported(`${name}() of ${Class.name}`));
-}
-
-/** The prototype sees each access to a missing member, which must stay undefined for the packages that test it. */
+/** The prototype sees each access to a missing member. */
 export const Intl = Object.create(
-  new Proxy({}, { get: (base, key) => Reflect.get(base, key) ?? noteMissingFromIntl(key) }),
+  new Proxy(
+    {},
+    {
+      get: (base, key) => (noteAccess(key), Reflect.get(base, key)),
+      has: (base, key) => (noteAccess(key), key in base),
+    },
+  ),
 );
 
-define(Intl, Symbol.toStringTag, "Intl");
-for (const Class of [DateTimeFormat, NumberFormat]) define(Intl, Class.name, callable(Class));
-for (const member of [ListFormat, Locale, RelativeTimeFormat, getCanonicalLocales, supportedValuesOf]) {
-  define(Intl, member.name, member);
+/**
+ * Defines a method with the name and the length of a built-in one. `run` gets `this` and then the arguments.
+ * @type {(owner: object, name: string, length: number, run: (self: never, ...values: never[]) => unknown) => void}
+ */
+function defineMethod(owner, name, length, run) {
+  const { [name]: method } = {
+    /** @this {never} @param {never} first @param {never} second @param {never} third */
+    [name](first, second, third) {
+      return run(this, first, second, third);
+    },
+  };
+  define(owner, name, Object.defineProperty(method, "length", { value: length }));
 }
 
-/**
- * @type {(owner: object, name: string, format: (value: never, locales: unknown, options?: Options) => string) => void}
- */
-function defineFormat(owner, name, format) {
-  /** @type {(this: never, locales: unknown, options?: Options) => string} */
-  const method = function (locales, options) {
-    return format(this, locales, options);
-  };
-  define(owner, name, method);
+Object.defineProperty(Intl, Symbol.toStringTag, { value: "Intl", configurable: true });
+defineMethod(Intl, "getCanonicalLocales", 1, (_, locales) => tagsOf(locales).map((tag) => tag.text));
+defineMethod(Intl, "supportedValuesOf", 1, (_, given) => {
+  const key = `${given}`;
+  return key === "timeZone" ? zoneIds() : unsupported(`supportedValuesOf("${key}")`, "List the values that you need");
+});
+
+for (const Class of [Collator, DateTimeFormat, ListFormat, Locale, NumberFormat, PluralRules, RelativeTimeFormat]) {
+  Object.defineProperty(Class.prototype, Symbol.toStringTag, { value: `Intl.${Class.name}`, configurable: true });
+  if (Class !== Locale)
+    defineMethod(Class, "supportedLocalesOf", 1, (_, tags, options) => supportedLocales(tags, options));
+  define(Intl, Class.name, Class);
+}
+// Scripts may omit `new` for the oldest classes.
+for (const Class of [Collator, DateTimeFormat, NumberFormat]) {
+  Intl[Class.name] = new Proxy(Class, { apply: (_, __, values) => Reflect.construct(Class, values) });
+  Class.prototype.constructor = Intl[Class.name];
+}
+for (const [Class, length, names] of /** @type {const} */ ([
+  [DateTimeFormat, 2, "formatRange formatRangeToParts"],
+  [NumberFormat, 2, "formatRange formatRangeToParts"],
+  [Locale, 0, "getCalendars getCollations getHourCycles getNumberingSystems getTimeZones"],
+])) {
+  const advice = length ? "Format the start and the end" : "The resolvedOptions() of a format have the defaults";
+  for (const name of names.split(" ")) {
+    defineMethod(Class.prototype, name, length, () => unsupported(`${name}() of ${Class.name}`, advice));
+  }
 }
 
 for (const kind of /** @type {const} */ (["", "Date", "Time"])) {
-  defineFormat(Date.prototype, `toLocale${kind}String`, formatDate.bind(null, kind));
+  defineMethod(Date.prototype, `toLocale${kind}String`, 0, formatDate.bind(null, kind));
 }
 for (const { prototype } of [Number, BigInt]) {
-  defineFormat(prototype, "toLocaleString", (value, locales, options) =>
-    new NumberFormat(locales, options).format(value),
+  const { valueOf } = prototype;
+  defineMethod(prototype, "toLocaleString", 0, (value, locales, options) =>
+    formatNumber(Reflect.apply(valueOf, value, []), locales, options),
   );
 }
-// QuickJS doesn't pass the locale on to the elements.
-for (const { prototype } of [Array, Object.getPrototypeOf(Uint8Array)]) {
-  defineFormat(prototype, "toLocaleString", (/** @type {number[]} */ list, locales, options) =>
-    Array.from(list, (value) => value?.toLocaleString(/** @type {string} */ (locales), options)).join(),
-  );
+
+/**
+ * Implements `toLocaleString` of arrays. That of QuickJS doesn't pass the locale on to the elements.
+ * @type {(list: number[], length: number, locales: string, options: object) => string}
+ */
+function formatElements(list, length, locales, options) {
+  let text = "";
+  for (let at = 0; at + 1 <= length; at++) {
+    const value = list[at];
+    text += `${at ? "," : ""}${value === undefined || value === null ? "" : value.toLocaleString(locales, options)}`;
+  }
+  return text;
 }
+
+const typedArrays = Object.getPrototypeOf(Uint8Array.prototype);
+const { keys: checkTypedArray } = typedArrays;
+const typedLength = Object.getOwnPropertyDescriptor(typedArrays, "length")?.get;
+defineMethod(Array.prototype, "toLocaleString", 0, (/** @type {number[]} */ list, locales, options) =>
+  formatElements(list, +list.length, locales, options),
+);
+defineMethod(typedArrays, "toLocaleString", 0, (list, locales, options) => {
+  checkTypedArray.call(list);
+  return formatElements(list, typedLength?.call(list), locales, options);
+});
+
+/** @type {(self: unknown) => string} */
+function textOfThis(self) {
+  if (self === undefined || self === null) throw new TypeError(`${self} is no string`);
+  return `${self}`;
+}
+
+defineMethod(String.prototype, "localeCompare", 1, (self, other, locales, options) => {
+  const first = typeof self === "string" ? self : textOfThis(self);
+  const second = typeof other === "string" ? other : `${other}`;
+  return orderOf(locales, options).compare(first, second);
+});
+for (const kind of /** @type {const} */ (["Lower", "Upper"])) {
+  const convert = String.prototype[`to${kind}Case`];
+  defineMethod(String.prototype, `toLocale${kind}Case`, 0, (self, locales) => {
+    const text = textOfThis(self);
+    // Only these languages have rules of their own. ICU4X would replace lone surrogates.
+    const language = locales !== undefined && /^(az|el|hy|lt|tr)\b/.exec(tagsOf(locales)[0]?.text)?.[0];
+    return language
+      ? text.replace(/\P{Cs}+/gu, (run) => icu.changeCase(language, run, kind === "Upper"))
+      : convert.call(text);
+  });
+}
+
+// A query's caches are discarded with it. So the build fills those for the default locale.
+for (const kind of /** @type {const} */ (["", "Date", "Time"])) formatDate(kind, new Date(0), undefined, undefined);

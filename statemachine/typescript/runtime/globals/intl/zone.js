@@ -1,53 +1,61 @@
-// Finds time zones, and their names for people, such as "EST". Their offsets come from the rules of `cx.at`.
-//
-// `ZONES` has a line such as `1970 3600=12 7200=13` for each zone: the year since which its names are known, and for
-// each offset in seconds a position in `NAMES`. An entry of `NAMES` has the short and the long name in each locale.
-// A name is empty if the locale writes the offset instead, and `=` if it is that of the first locale.
+// Finds time zones, and their names for people, such as "EST".
 
-import { ALIASES, NAMES, ZONES } from "./generated/zones.js";
-import { unsupported } from "./locale.js";
+import { icu, remembering } from "./icu.js";
 
-/** @import { LocaleTable } from "./locale.js" */
+/** @import { Symbols } from "./symbols.js" */
 
-/** Node.js has no names for later times. */
-const NAMES_END_MS = Date.UTC(9999, 11, 31, 23, 59);
+/**
+ * @typedef {object} Zone
+ * @property {string} id The `timeZone` of `resolvedOptions()`. An alias stays as it is.
+ * @property {number | undefined} offsetSeconds The offset of a zone such as "+05:30".
+ */
 
-/** The name that Node.js prefers for a zone, by all of its names in lower case. */
-const PREFERRED = new Map(Object.entries(ALIASES));
-for (const zone in ZONES) PREFERRED.set(zone.toLowerCase(), zone);
+/** The standard refuses these names from Java, but Node.js accepts them, and services may have stored them. */
+const ABBREVIATIONS = `ACT=Australia/Darwin AET=Australia/Sydney AGT=America/Buenos_Aires ART=Africa/Cairo
+  AST=America/Anchorage BET=America/Sao_Paulo BST=Asia/Dhaka CAT=Africa/Maputo CNT=America/St_Johns CST=America/Chicago
+  CTT=Asia/Shanghai EAT=Africa/Nairobi ECT=Europe/Paris IET=America/Indianapolis IST=Asia/Kolkata JST=Asia/Tokyo
+  MIT=Pacific/Apia NET=Asia/Yerevan NST=Pacific/Auckland PLT=Asia/Karachi PNT=America/Phoenix PRT=America/Puerto_Rico
+  PST=America/Los_Angeles SST=Pacific/Guadalcanal VST=Asia/Saigon`;
 
-export const zoneNames = () => Object.keys(ZONES).filter((zone) => zone.includes("/") && !zone.startsWith("Etc/"));
+/** Aliases of GMT that browsers call UTC. */
+const LIKE_UTC = ["GMT", "Etc/GMT", "GMT0", "GMT+0", "GMT-0"];
+/** ICU4X lacks the short name "GMT" for the winter of these zones. */
+const BRITISH_ISLES = /^(gblon|iedub|gggci|imdgs|jesth)$/;
 
-/** @type {(name: string) => string} */
-export function findZone(name) {
-  const zone = Object.hasOwn(ZONES, name) ? name : PREFERRED.get(name.toLowerCase());
-  if (!zone) throw new RangeError(`Invalid time zone specified: ${name}`);
-  return zone;
-}
+export const zoneIds = () => [...icu.zones().filter((id) => id !== "Etc/UTC" && id !== "Etc/GMT"), "UTC"].sort();
 
-/** @type {(zone: string, ms: number, offsetSeconds: number, width: string, table: LocaleTable) => string} */
-export function nameOf(zone, ms, offsetSeconds, width, table) {
-  const isLong = width.startsWith("long");
-  if (width.endsWith("Offset")) return offsetText(offsetSeconds, isLong, table);
-  const line = ZONES[zone];
-  const [, position] = line.split(` ${offsetSeconds}=`);
-  const year = new Date(ms).getUTCFullYear();
-  if (!position || (zone !== "UTC" && (year < parseInt(line) || ms >= NAMES_END_MS))) {
-    unsupported(`the name of ${zone} in ${year}`, 'Use timeZoneName: "shortOffset" or "longOffset"');
+/** @type {(name: string) => Zone} */
+export const findZone = remembering((name) => {
+  const [, sign, hours, minutes = "00"] = /^([-+])([01]\d|2[0-3])(?::?([0-5]\d))?$/.exec(name) ?? [];
+  if (sign) {
+    const offsetSeconds = Number(sign + hours) * 3600 + Number(sign + minutes) * 60;
+    return { id: `${offsetSeconds < 0 ? "-" : "+"}${hours}:${minutes}`, offsetSeconds };
   }
-  const names = NAMES[parseInt(position)].split("|");
-  const name = names[2 * table.column + Number(isLong)];
-  return (name === "=" ? names[Number(isLong)] : name) || offsetText(offsetSeconds, isLong, table);
-}
+  const expand = () => (/^\w{3}$/.test(name) && RegExp(`${name}=(\\S+)`, "i").exec(ABBREVIATIONS)?.[1]) || "";
+  const id = icu.findZone(name) ?? icu.findZone(expand());
+  if (!id) throw new RangeError(`Invalid time zone specified: ${name}`);
+  return { id, offsetSeconds: undefined };
+});
 
 /** @type {(number: number) => string} */
-const twoDigits = (number) => (number < 10 ? `0${number}` : `${number}`);
+const twoDigits = (number) => `${Math.floor(number) % 60}`.padStart(2, "0");
 
-/** @type {(offsetSeconds: number, isLong: boolean, table: LocaleTable) => string} */
-function offsetText(offsetSeconds, isLong, table) {
+/**
+ * Returns the text of a field such as `zzzz`. That is the offset if the locale has no name for the zone at this time.
+ * @type {(zone: Zone, ms: number, offsetSeconds: number, field: string, symbols: Symbols) => string}
+ */
+export function zoneName(zone, ms, offsetSeconds, field, { source, minus, plus, localize }) {
+  const isLong = field.length === 4;
+  const keys = field[0] === "O" ? [] : icu.zoneKeys(LIKE_UTC.includes(zone.id) ? "UTC" : zone.id, ms, offsetSeconds);
+  if (offsetSeconds === 0 && BRITISH_ISLES.test(keys[0])) keys.push(...icu.zoneKeys("GMT", ms, 0));
+  for (const key of keys) {
+    const name = icu.text(source, isLong ? "longZones" : "zones", key);
+    if (name) return name;
+  }
+  const [template, separator] = icu.text(source, "zones", "offset").split("|");
   const seconds = Math.abs(offsetSeconds);
-  const hours = Math.floor(seconds / 3600);
-  let text = `GMT${offsetSeconds < 0 ? table.symbols.minus : "+"}${isLong ? twoDigits(hours) : hours}`;
-  if (isLong || seconds % 3600) text += `:${twoDigits(Math.floor(seconds / 60) % 60)}`;
-  return seconds % 60 ? `${text}:${twoDigits(seconds % 60)}` : text;
+  let text = isLong ? twoDigits(seconds / 3600) : `${Math.floor(seconds / 3600)}`;
+  if (isLong || seconds % 3600) text += separator + twoDigits(seconds / 60);
+  if (seconds % 60) text += separator + twoDigits(seconds);
+  return template.replace("#", (offsetSeconds < 0 ? minus : plus) + localize(text));
 }

@@ -1,0 +1,92 @@
+//! Compresses the data of all locales for `src/intl`. In ICU4X's own form, it would take several megabytes.
+//!
+//! A locale has sections, such as `numbers` and `zones`, so that a call inflates only what it needs. A section has a
+//! line for each text: its key, a tab, and the text, in which `|` separates the items of a list. A locale has only the
+//! lines in which it differs from its parent: those of en-GB precede those of en-001, en and und. An empty text hides
+//! that of the parent.
+//!
+//! `generated/cldr.json` lists the locales, each with its parent and the lines that ICU4X lacks.
+
+mod collations;
+mod dates;
+mod numbers;
+
+use std::{collections::BTreeMap, env, error::Error, fmt::Write as _, fs, path::PathBuf};
+
+use icu_provider::prelude::*;
+use miniz_oxide::deflate::compress_to_vec;
+
+/// Texts by their keys.
+type Texts = BTreeMap<String, String>;
+type Sections = BTreeMap<String, Texts>;
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo::rerun-if-changed=intl/generated");
+    let locales: BTreeMap<String, (String, Sections)> = serde_json::from_slice(&fs::read("intl/generated/cldr.json")?)?;
+    let (mut complete, mut tailorings) = (BTreeMap::new(), Vec::new());
+    for (tag, (parent, added)) in &locales {
+        let locale = DataLocale::try_from_str(tag)?;
+        let inherited = locales.get(parent).map_or(added, |(_, inherited)| inherited);
+        if locale.is_unknown() || dates::has_names(&locale) {
+            let mut sections =
+                dates::sections(&locale, |name| added.contains_key(name) || inherited.contains_key(name));
+            sections.extend(numbers::sections(&locale));
+            sections.push(("collations", collations::positions(&locale, &mut tailorings)));
+            complete.insert(tag, Sections::from_iter(sections.into_iter().map(|(name, texts)| (name.into(), texts))));
+        }
+    }
+    let mut code = String::new();
+    for (tag, (parent, added)) in &locales {
+        let own = complete.get(tag);
+        write!(code, "Locale {{ tag: {tag:?}, parent: {parent:?}, has_texts: {}, sections: &[", own.is_some())?;
+        for (name, texts) in own.map(|own| differences(own, complete.get(parent), added)).unwrap_or_default() {
+            let lines: Vec<_> = texts.iter().map(|(key, text)| format!("\n{key}\t{text}")).collect();
+            write!(code, "({name:?}, {}),", compressed(lines.concat().as_bytes()))?;
+        }
+        code += "] },\n";
+    }
+    let folder = PathBuf::from(env::var("OUT_DIR")?);
+    fs::write(folder.join("locales.rs"), format!("[{code}]"))?;
+    let tailorings: Vec<_> = tailorings.iter().map(|bytes| compressed(bytes)).collect();
+    Ok(fs::write(folder.join("tailorings.rs"), format!("[{}]", tailorings.join(",\n")))?)
+}
+
+/// Returns a literal of Rust.
+fn compressed(bytes: &[u8]) -> String {
+    format!("b\"{}\"", compress_to_vec(bytes, 10).escape_ascii())
+}
+
+/// Returns the texts in which `own` differs from `parent`, together with `added`.
+fn differences(own: &Sections, parent: Option<&Sections>, added: &Sections) -> Sections {
+    let (mut differences, empty) = (added.clone(), Texts::new());
+    for (name, texts) in own {
+        let inherited = parent.and_then(|parent| parent.get(name)).unwrap_or(&empty);
+        for key in texts.keys().chain(inherited.keys()).filter(|key| texts.get(*key) != inherited.get(*key)) {
+            let text = texts.get(key).cloned().unwrap_or_default();
+            differences.entry(name.clone()).or_default().insert(key.clone(), text);
+        }
+    }
+    differences
+}
+
+/// Returns ICU4X's data of the kind `M`. `attributes` select a variant, such as a width or a currency.
+fn load<M: DataMarker>(source: &impl DataProvider<M>, locale: &DataLocale, attributes: &str) -> Option<DataPayload<M>> {
+    respond(source, locale, attributes).map(|response| response.payload)
+}
+
+/// Like [`load`], but the response also names the ancestor of `locale` from which the data is.
+fn respond<M: DataMarker>(
+    source: &impl DataProvider<M>,
+    locale: &DataLocale,
+    attributes: &str,
+) -> Option<DataResponse<M>> {
+    let attributes = DataMarkerAttributes::from_str_or_panic(attributes);
+    let id = DataIdentifierBorrowed::for_marker_attributes_and_locale(attributes, locale);
+    let mut request = DataRequest { id, ..Default::default() };
+    request.metadata.silent = true;
+    source.load(request).ok()
+}
+
+fn join<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
+    Vec::from_iter(items).join("|")
+}
