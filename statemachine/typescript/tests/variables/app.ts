@@ -41,6 +41,8 @@ const long = Array.from({ length: 20_000 }, () => ({ number: 0 }));
 const [keys, url, { resolve }] = [new Map([[0, 0]]), new URL("https://a.example"), Promise.withResolvers()];
 const headers = new Headers();
 const [WORD, BASE] = [/\w/g, new URL("https://a.example/?b=c")];
+const EUROS = new Intl.NumberFormat("de", { style: "currency", currency: "EUR" });
+const [DAYS, ORDER] = [new Intl.DateTimeFormat("fr"), new Intl.Collator("sv")];
 Reflect.set(globalThis, "known", []);
 
 /** The ways, by the names that the engine reports. */
@@ -82,6 +84,7 @@ export default service({
     read: request({}, t.json, () => [
       ["ab".replace(WORD, ""), BASE.searchParams.get("b"), setByInit, text.at(-1) ?? "", box.add(0.5) + box.add(-0.5)],
       [typeof memo.prototype, Math.hypot(3, 4), structuredClone([...keys]), floats.buffer.byteLength],
+      [EUROS.format(-1234), DAYS.format(0), ORDER.compare("a", "b"), "a".localeCompare("b", "pl")],
     ]),
   },
 });

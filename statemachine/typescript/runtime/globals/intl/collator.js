@@ -10,18 +10,18 @@ import { CASE_ORDERS, choice, code, flag, toOptions, unsupported } from "./optio
 
 export class Collator {
   #resolved;
-  /** @type {((a: unknown, b: unknown) => number) | undefined} */
+  /** @type {(a: unknown, b: unknown) => number} */
   #compare;
 
   /** @param {unknown} locales @param {unknown} options */
   constructor(locales = undefined, options = undefined) {
     this.#resolved = resolve(locales, options);
+    const { order } = this.#resolved;
+    this.#compare = (a, b) => order.compare(typeof a === "string" ? a : `${a}`, typeof b === "string" ? b : `${b}`);
   }
 
   get compare() {
-    const { order } = this.#resolved;
-    return (this.#compare ??= (a, b) =>
-      order.compare(typeof a === "string" ? a : `${a}`, typeof b === "string" ? b : `${b}`));
+    return this.#compare;
   }
 
   resolvedOptions() {

@@ -42,16 +42,17 @@ const {
 
 export class DateTimeFormat {
   #format;
-  /** @type {((date?: number | Date) => string) | undefined} */
+  /** @type {(date?: number | Date) => string} */
   #toText;
 
   /** @param {unknown} locales @param {unknown} options */
   constructor(locales = undefined, options = undefined) {
     this.#format = resolve("Intl", locales, options);
+    this.#toText = (date) => valuesOf(this.#format, timeOf(date)).join("");
   }
 
   get format() {
-    return (this.#toText ??= (date) => valuesOf(this.#format, timeOf(date)).join(""));
+    return this.#toText;
   }
 
   /** @param {number | Date} [date] */

@@ -23,16 +23,17 @@ const UNITS =
 
 export class NumberFormat {
   #format;
-  /** @type {((value: unknown) => string) | undefined} */
+  /** @type {(value: unknown) => string} */
   #toText;
 
   /** @param {unknown} locales @param {unknown} options */
   constructor(locales = undefined, options = undefined) {
     this.#format = resolveNumberFormat(locales, options);
+    this.#toText = (value) => textOf(partsOf(this.#format, value));
   }
 
   get format() {
-    return (this.#toText ??= (value) => textOf(partsOf(this.#format, value)));
+    return this.#toText;
   }
 
   /** @param {unknown} value */
