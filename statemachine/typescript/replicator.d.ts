@@ -373,7 +373,10 @@ declare module "replicator" {
     readonly kind: "webhook";
   }
 
-  /** Declares a method for `/v1/webhook/NAME`. A `Refusal` may have a text or a response. */
+  /**
+   * Declares a method for `/v1/webhook/NAME`. A `Refusal` may have a text or a response.
+   * The request is logged, passwords too: let people log in with accounts or a provider instead.
+   */
   export function webhook(
     run: (cx: Context, request: WebhookRequest) => Returned<WebhookResponse | Response | string | void>,
     options?: { unsigned?: boolean },

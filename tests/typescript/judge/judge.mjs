@@ -2,7 +2,7 @@
 //
 // A program is `programs/NAME.ts`, or a folder `programs/NAME` with `main.ts`. It can import the packages of
 // tests/tools. A folder's own tsconfig.json replaces the one beside this file. tsc checks the types, unless the name
-// contains "packages". If it contains "workflow", the service has the globals of workflows.
+// contains "packages".
 //
 // NAME can also stand for `generators/NAME.mjs`, which writes programs for the seeds in JUDGE_SEEDS (generate.mjs).
 //
@@ -95,9 +95,6 @@ function runInNode(folder, generated) {
 /** @type {(folder: string, cases: string[]) => Outcomes} */
 function runInModule(folder, cases) {
   fs.cpSync(path.join(HERE, "service"), folder, { recursive: true });
-  if (path.basename(folder).includes("workflow")) {
-    fs.appendFileSync(path.join(folder, "app.ts"), 'export { workflow } from "replicator";');
-  }
   fs.writeFileSync(path.join(folder, "judge-cases.json"), JSON.stringify(cases));
   const { tests } = run(REPLICATOR, ["test", "--output", "json", path.join(folder, "app.test.ts")]);
   return JSON.parse(tests[0].logs.at(-1));

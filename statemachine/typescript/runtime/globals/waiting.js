@@ -25,7 +25,7 @@ function currentFor(name, advice) {
   if (execution) return execution;
   const message = `${name} works only in a workflow(), because other calls can't wait. Use ${advice}`;
   // A package may catch the error.
-  native.log(`warning: ${message}`);
+  native.logOnce(`warning: ${message}`);
   throw new TypeError(message);
 }
 

@@ -1,5 +1,7 @@
 // The algorithms that `crypto.subtle` has, and the advice for all others.
 
+import { logLack } from "../lacks.js";
+
 /**
  * An algorithm as a caller describes it. @typedef {string | Parameters} Given
  * @typedef {{name: string, hash?: Given, namedCurve?: string, length?: number, saltLength?: number}} Parameters
@@ -20,7 +22,7 @@ const PASSWORDS =
 const PACKAGES = "For encryption and key agreement, use a package such as @noble/ciphers or @noble/curves";
 
 /** @type {(what: string, advice: string) => Error} */
-const unsupported = (what, advice) => new DOMException(`crypto.subtle lacks ${what}. ${advice}`, "NotSupportedError");
+const unsupported = (what, advice) => new DOMException(logLack("crypto.subtle", what, advice), "NotSupportedError");
 
 /** @type {(what: string) => Error} */
 export const lacksMethod = (what) => unsupported(what, `It hashes, signs and verifies. ${PACKAGES}`);

@@ -107,7 +107,7 @@ function checkSecret(bytes, { length = bytes.length * 8 }) {
   // Anybody who guesses the placeholder could sign with it.
   if (!native.decodeUtf8(bytes, false).includes("{secret:")) return;
   const why = "it is a placeholder, which nodes replace only in fetches. Keep the key in the configuration or a table";
-  native.log(`crypto.subtle has refused a key: ${why}`);
+  native.logOnce(`warning: crypto.subtle has refused a key: ${why}`);
   throw invalid(why);
 }
 
