@@ -39,6 +39,7 @@ export function rounding() {
     { notation: "compact", compactDisplay: "long" },
     { notation: "engineering" },
     { style: "unit", unit: "meter", unitDisplay: "long" },
+    { style: "unit", unit: "pound", unitDisplay: "narrow" },
   ];
   const values = [0, 1, 0.125, -0.125, 0.135, 1.025, 999_999.9, 1.5e-7, 1e21, -Infinity, "+.5", "1E3", "0x1f"] as const;
   return all
@@ -59,8 +60,9 @@ export const ordinals = () =>
     [1, 2, 3, 11].map((count) => new Intl.PluralRules(locale, { type: "ordinal" }).select(count)),
   );
 
+/** Node.js has other patterns for zh-TW than the packages of CLDR. */
 export const dates = () =>
-  LOCALES.map((locale) => [
+  LOCALES.with(LOCALES.indexOf("zh-TW"), "zh-CN").map((locale) => [
     // The versions of CLDR differ in the capitals of "pm" in India.
     TIME.toLocaleString(locale).toLowerCase(),
     TIME.toLocaleDateString(locale, { dateStyle: "long" }),

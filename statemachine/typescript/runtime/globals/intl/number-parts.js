@@ -142,7 +142,8 @@ const parseTemplate = remembering((key) => {
     // Spaces, and marks for the direction of writing, are no part of a word.
     const [, before, word, after] = /^([\s\u061c\u200e\u200f]*)(.*?)([\s\u061c\u200e\u200f]*)$/.exec(text) ?? [];
     add("literal", before);
-    add(token === "#" ? "" : type, word);
+    // A second "#" is the narrow sign of the pound.
+    add(token === "#" && parts.every((part) => part.type) ? "" : type, word);
     add("literal", after);
   }
   return parts;

@@ -72,12 +72,16 @@ function appended(lists, fields) {
   let best = nearest(lists, fields);
   if (best) return best;
   for (const [at, type] of APPENDABLE.entries()) {
-    const rest = fields[type] && appended(lists, { ...fields, [type]: "" });
-    if (!rest || (best && best.distance < rest.distance + APPENDED_DISTANCE)) continue;
-    // An era belongs beside its year, so it is added last.
-    if (type === "year" && fields.era) continue;
-    const pattern = join(lists("append")[at], rest.pattern, nearest(lists, { [type]: fields[type] })?.pattern ?? []);
-    best = { pattern, distance: rest.distance + APPENDED_DISTANCE };
+    // An era stays beside its year.
+    if (!fields[type] || (type === "era" && fields.year)) continue;
+    const [kept, added] = [{ ...fields, [type]: "" }, { [type]: fields[type] }];
+    if (type === "year") [kept.era, added.era] = ["", fields.era];
+    const rest = appended(lists, kept);
+    if (!rest) continue;
+    const distance = rest.distance + APPENDED_DISTANCE * keyOf(added).length;
+    if (best && best.distance < distance) continue;
+    const pattern = join(lists("append")[at], rest.pattern, nearest(lists, added)?.pattern ?? []);
+    best = { pattern, distance };
   }
   return best;
 }
