@@ -5,7 +5,7 @@
 //! what its oldest program refuses ([`ModuleInfo::excess`]).
 
 use replicator_types::ModuleHash;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{SHA256, digest};
 use wasmparser::{
     BinaryReaderError, CompositeInnerType, ExternalKind, FuncType, Parser, Payload, TypeRef, ValType, Validator,
     WasmFeatures,
@@ -416,5 +416,6 @@ fn at_most_pages(pages: u64, max: u64) -> Result<(), LoadError> {
 
 /// Returns the SHA-256 of a module.
 pub fn hash(bytes: &[u8]) -> ModuleHash {
-    ModuleHash(Sha256::digest(bytes).into())
+    // Without the processor's instructions for SHA, ring is faster than sha2.
+    ModuleHash(digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }

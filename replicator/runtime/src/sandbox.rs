@@ -4,9 +4,9 @@ use replicator_module::{layout::BUDGET_BYTES, load, trap::TrapKind};
 use wasmtime::{Val, ValType};
 
 use crate::{
-    compile::precompile,
     guest::{Instance, bits},
     halt::Halt,
+    program::SharedModule,
     stack::with_apply_stack,
 };
 
@@ -22,19 +22,18 @@ pub enum SandboxError {
     NoFunction { export: String, arguments: usize },
     #[error("{0}")]
     Trap(TrapKind),
-    /// The module is refused, or this host has failed.
+    /// This host has failed.
     #[error(transparent)]
     Halt(#[from] Halt),
 }
 
 impl Sandbox {
-    /// Checks and compiles `module`, and creates an instance whose memory may grow to `memory_bytes_max`. Calls
-    /// nothing in this instance, not even `_initialize`.
+    /// Creates an instance whose memory may grow to `memory_bytes_max`. Calls nothing in this instance, not even
+    /// `_initialize`.
     ///
     /// # Errors
-    /// Those of [`precompile`].
-    pub fn new(module: &[u8], memory_bytes_max: usize) -> Result<Self, SandboxError> {
-        let compiled = precompile(module)?;
+    /// If this host can't create the instance.
+    pub fn new(compiled: &SharedModule, memory_bytes_max: usize) -> Result<Self, SandboxError> {
         Ok(Self { instance: Instance::new(&compiled.program, memory_bytes_max, u64::MAX, None)? })
     }
 

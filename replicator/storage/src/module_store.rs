@@ -1,13 +1,16 @@
 //! Stores wasm modules in files that are named by the SHA-256 of their bytes: `modules/<sha256>.wasm`.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
 use replicator_types::ModuleHash;
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{ModulesReport, NodeDir, StorageError, atomic_file, disk_room, node_dir::FileKind};
 
@@ -20,6 +23,9 @@ pub struct ModuleStore {
     path: PathBuf,
     /// Keeps the folder locked.
     dir: NodeDir,
+    /// The checksums of the modules that this store has written. A swap reads a module several times, and a checksum
+    /// finds damage in a small part of the time of SHA-256.
+    checksums: Arc<Mutex<BTreeMap<ModuleHash, u128>>>,
 }
 
 impl NodeDir {
@@ -31,7 +37,7 @@ impl NodeDir {
         for name in atomic_file::names(&path)?.iter().filter(|name| name.ends_with(atomic_file::TEMPORARY)) {
             atomic_file::remove(&path.join(name))?; // left by an interrupted `put`
         }
-        Ok(ModuleStore { path, dir: self.clone() })
+        Ok(ModuleStore { path, dir: self.clone(), checksums: Arc::default() })
     }
 }
 
@@ -56,6 +62,8 @@ impl ModuleStore {
             disk_room::require(&self.path, needed)?;
             atomic_file::replace(&path, bytes).map_err(|error| disk_room::full_or(error, &self.path, needed))?;
         }
+        let checksum = xxh3_128(bytes);
+        self.checksums().insert(hash, checksum);
         Ok(hash)
     }
 
@@ -64,7 +72,12 @@ impl ModuleStore {
     /// # Errors
     /// [`StorageError::Damaged`] if the content is wrong. To repair it, [`Self::put`] the right bytes from a peer.
     pub fn get(&self, hash: ModuleHash) -> Result<Option<Bytes>, StorageError> {
-        read(&self.path, hash)
+        let checksum = self.checksums().get(&hash).copied();
+        read(&self.path, hash, checksum)
+    }
+
+    fn checksums(&self) -> MutexGuard<'_, BTreeMap<ModuleHash, u128>> {
+        self.checksums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The size of a module's file, whose content isn't checked. None if the module isn't stored.
@@ -85,6 +98,7 @@ impl ModuleStore {
     pub fn remove(&self, hash: ModuleHash) -> Result<(), StorageError> {
         let path = path_in(&self.path, hash);
         let _changing = self.dir.lock_files(FileKind::Modules);
+        self.checksums().remove(&hash);
         atomic_file::remove(&path)?;
         atomic_file::sync_dir(&self.path)
     }
@@ -95,7 +109,7 @@ pub(crate) fn check(dir: &Path) -> Result<ModulesReport, StorageError> {
     let dir = dir.join(FOLDER);
     let mut report = ModulesReport::default();
     for name in list(&dir)? {
-        match name.and_then(|hash| read(&dir, hash).map(|_| hash)) {
+        match name.and_then(|hash| read(&dir, hash, None).map(|_| hash)) {
             Ok(hash) => report.whole.push(hash),
             Err(error) => report.damages.push(error),
         }
@@ -105,7 +119,7 @@ pub(crate) fn check(dir: &Path) -> Result<ModulesReport, StorageError> {
 
 /// The bytes of a module in the node's folder `dir`, checked against its hash. None if the module isn't stored.
 pub(crate) fn get_in(dir: &Path, hash: ModuleHash) -> Result<Option<Bytes>, StorageError> {
-    read(&dir.join(FOLDER), hash)
+    read(&dir.join(FOLDER), hash, None)
 }
 
 /// The hashes in the sorted file names of the module folder, and an error for each other name.
@@ -119,11 +133,12 @@ fn list(dir: &Path) -> Result<Vec<Result<ModuleHash, StorageError>>, StorageErro
     Ok(hashes.collect())
 }
 
-fn read(dir: &Path, hash: ModuleHash) -> Result<Option<Bytes>, StorageError> {
+/// Reads and checks a module. `checksum` is that of bytes which are known to have the `hash`.
+fn read(dir: &Path, hash: ModuleHash, checksum: Option<u128>) -> Result<Option<Bytes>, StorageError> {
     let path = path_in(dir, hash);
     // Treat a file that the disk can't read as damaged, because any peer with the module can replace it.
     let Some(bytes) = atomic_file::read(&path).map_err(StorageError::unread_is_damage)? else { return Ok(None) };
-    let found = hash_of(&bytes);
+    let found = if checksum.is_some_and(|known| known == xxh3_128(&bytes)) { hash } else { hash_of(&bytes) };
     if found != hash {
         return Err(StorageError::damaged(path, None, format!("its SHA-256 is {found}")));
     }
@@ -135,5 +150,6 @@ fn path_in(dir: &Path, hash: ModuleHash) -> PathBuf {
 }
 
 pub(crate) fn hash_of(bytes: &[u8]) -> ModuleHash {
-    ModuleHash(Sha256::digest(bytes).into())
+    // Without the processor's instructions for SHA, ring is faster than sha2.
+    ModuleHash(digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }

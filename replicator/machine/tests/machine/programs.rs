@@ -162,7 +162,7 @@ fn sandbox_calls_exports_by_name_and_shares_its_memory() {
         r#"{INTERPRET} (export "interpret" (func $interpret))
         (func (export "add") (param i32 i64) (i64.store (local.get 0) (i64.add (i64.load (local.get 0)) (local.get 1))))"#
     ));
-    let mut sandbox = Sandbox::new(&wasm, 1 << 20).unwrap();
+    let mut sandbox = Sandbox::new(&precompile(&wasm).unwrap(), 1 << 20).unwrap();
     assert_eq!(sandbox.call("rsm_input", &[10], 1_000).unwrap(), 65_536);
     assert_eq!(sandbox.call("interpret", &[2_000], 1_000_000).unwrap(), 2_000);
     assert!(sandbox.fuel_left() < 990_000);

@@ -10,7 +10,7 @@ use replicator_storage::{Repair, StorageError};
 use replicator_types::ModuleHash;
 use tokio::task::JoinError;
 
-use super::{MODULE_BYTES_MAX, ModuleCache, hash_of};
+use super::{MODULE_BYTES_MAX, ModuleCache};
 
 /// The delay between two attempts to fetch a module.
 const RETRY: Duration = Duration::from_millis(300);
@@ -130,7 +130,7 @@ impl ModuleCache {
                     continue;
                 }
             };
-            if hash_of(&bytes) != hash {
+            if replicator_machine::load::hash(&bytes) != hash {
                 tracing::warn!(peer, %hash, "the peer sent wrong bytes for this hash");
                 why = FetchError::WrongBytes { peer };
                 continue;

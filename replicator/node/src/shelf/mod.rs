@@ -21,7 +21,6 @@ use replicator_machine::{Halt, ModuleSource, SharedModule};
 use replicator_replication::transport::{ModuleReadiness, ModuleStatus};
 use replicator_storage::{ModuleStore, StorageError};
 use replicator_types::ModuleHash;
-use sha2::{Digest as _, Sha256};
 use tokio::{runtime::Handle, sync::watch};
 
 use self::fetching::Fetch;
@@ -169,7 +168,8 @@ impl ModuleCache {
     pub(crate) async fn check_bytes(&self, bytes: Bytes) -> io::Result<(Result<SharedModule, Halt>, ModuleHash)> {
         let check = move || {
             let checked = catch_panic(|| replicator_machine::precompile(&bytes))?;
-            let hash = checked.as_ref().map_or_else(|_| hash_of(&bytes), |compiled| compiled.hash());
+            let hash =
+                checked.as_ref().map_or_else(|_| replicator_machine::load::hash(&bytes), |compiled| compiled.hash());
             Ok((checked, hash))
         };
         let checked = if self.folder.dir.meta().cluster.is_none() {
@@ -266,8 +266,4 @@ impl ModuleSource for ModuleCache {
             None
         })
     }
-}
-
-fn hash_of(bytes: &[u8]) -> ModuleHash {
-    ModuleHash(Sha256::digest(bytes).into())
 }

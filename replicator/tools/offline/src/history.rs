@@ -6,7 +6,6 @@ use bytes::Bytes;
 use replicator_machine::{Entry, ModuleSource};
 use replicator_types::{Digest, LogIndex, ModuleHash, Position, codec};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::OfflineError;
 
@@ -117,7 +116,7 @@ impl Modules {
 
     /// Adds a module, and returns its hash.
     pub fn add(&mut self, bytes: Bytes) -> ModuleHash {
-        let hash = ModuleHash(Sha256::digest(&bytes).into());
+        let hash = replicator_machine::load::hash(&bytes);
         self.own.insert(hash, bytes);
         hash
     }

@@ -1,10 +1,10 @@
 //! The engine's files, and the commands that its instances take.
 
-use std::{borrow::Cow, env, fs, path::PathBuf};
+use std::{borrow::Cow, env, fs, path::PathBuf, sync::OnceLock};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use include_dir::{Dir, include_dir};
-use replicator_machine::{Sandbox, SandboxError, TrapKind};
+use replicator_machine::{Sandbox, SandboxError, SharedModule, TrapKind, precompile};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
@@ -28,6 +28,8 @@ const FUEL: u64 = 30_000_000_000;
 
 pub(crate) struct Engine {
     wasm: Cow<'static, [u8]>,
+    /// Spares later builds the hash of `wasm`, by which its compiled code would be looked up.
+    compiled: OnceLock<SharedModule>,
     /// The folder that [`FOLDER_VARIABLE`] names.
     folder: Option<PathBuf>,
 }
@@ -48,12 +50,20 @@ impl Engine {
         if let Some(folder) = &folder {
             ensure!(folder.is_dir(), "{FOLDER_VARIABLE} names {}, which is no folder", folder.display());
         }
-        let engine = Self { wasm: Cow::default(), folder };
+        let engine = Self { wasm: Cow::default(), compiled: OnceLock::new(), folder };
         Ok(Self { wasm: engine.file("generated/engine.wasm", WASM), ..engine })
     }
 
     pub(crate) fn wasm(&self) -> &[u8] {
         &self.wasm
+    }
+
+    pub(crate) fn compiled(&self) -> Result<&SharedModule> {
+        if let Some(compiled) = self.compiled.get() {
+            return Ok(compiled);
+        }
+        let compiled = precompile(&self.wasm).context("can't compile the TypeScript engine")?;
+        Ok(self.compiled.get_or_init(|| compiled))
     }
 
     pub(crate) fn compiler(&self) -> Compiler {
@@ -84,7 +94,7 @@ impl Engine {
     }
 
     fn start(&self) -> Result<Instance> {
-        Ok(Instance(Sandbox::new(&self.wasm, MEMORY_BYTES_MAX).context("can't start the TypeScript engine")?))
+        Ok(Instance(Sandbox::new(self.compiled()?, MEMORY_BYTES_MAX).context("can't start the TypeScript engine")?))
     }
 
     fn file(&self, path: &str, embedded: &'static [u8]) -> Cow<'static, [u8]> {

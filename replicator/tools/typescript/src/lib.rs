@@ -115,7 +115,7 @@ impl Builder {
         let mut bundle = thread::scope(|scope| {
             // The engine is compiled beside the scripts, as its largest functions leave cores idle. An error comes again
             // when the engine starts.
-            scope.spawn(|| replicator_machine::precompile(self.engine.wasm()));
+            scope.spawn(|| self.engine.compiled());
             self.compiler
                 .run(Some(project.main_file()), |compilation| Bundle::collect(project.folder(), file, compilation))
         })?;

@@ -11,7 +11,6 @@ use clap::Args;
 use indicatif::ProgressBar;
 use replicator_proto::replicator::v1 as pb;
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 use tonic::Status;
 
 use super::nodes::{Admin, Nodes};
@@ -113,7 +112,7 @@ pub async fn upload_to_all(cluster: &Nodes, module: Bytes, wait: Duration) -> an
 
 /// Returns the hash that identifies a module in a cluster.
 pub fn hash(module: &[u8]) -> Bytes {
-    Bytes::copy_from_slice(&Sha256::digest(module))
+    Bytes::copy_from_slice(&replicator_machine::load::hash(module).0)
 }
 
 /// Uploads a module to one node.
