@@ -136,7 +136,7 @@ declare module "replicator" {
   }
 
   /** Throws a `Refusal`, also within an expression: `const user = cx.user ?? refuse("log in first")`. */
-  export function refuse(error: Json): never;
+  export function refuse(error: Json | Response): never;
 
   /** What every call knows. `Date.now()` is the time of the log entry. */
   export interface QueryContext {

@@ -161,10 +161,9 @@ export function withWebhook(run) {
 /** @type {(given: unknown, isRefused: boolean) => object} */
 function completeResponse(given, isRefused) {
   if (given instanceof Response) {
-    return completeResponse(
-      { status: given.status, headers: given.headers, body: contentOf(given) ?? undefined },
-      isRefused,
-    );
+    // 200 is the default of a `Response`, and would tell the sender of a refused request that all is well.
+    const status = isRefused && given.status === 200 ? undefined : given.status;
+    return completeResponse({ status, headers: given.headers, body: contentOf(given) ?? undefined }, isRefused);
   }
   const response = /** @type {WebhookResponse} */ (typeof given === "string" ? { body: given } : (given ?? {}));
   const { status, headers, body, json } = response;

@@ -48,7 +48,7 @@ export function setTimeout(callback, ms, ...args) {
 
 /** Sets the timer of `AbortSignal.timeout`. @type {(abort: () => void, ms: number) => void} */
 export function setDeadline(abort, ms) {
-  const execution = currentFor("AbortSignal.timeout()", "the timeoutMs of cx.fetch()");
+  const execution = currentFor("AbortSignal.timeout()", "cx.fetch(), with its timeoutMs");
   waits.setDeadline(execution, abort, ms);
 }
 

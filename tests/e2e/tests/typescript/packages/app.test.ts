@@ -44,6 +44,8 @@ test("a cache from a package is the author's variable, but a schema isn't", asyn
 
 test("jose's tokens work in requests and webhooks until the log's time ends them", async () => {
   const [partner, shop] = [start(app), start(app)];
+  await expect(partner.anonymous.public_key()).rejects.toThrow("no own key yet");
+  await partner.anonymous.make_key();
   const token = await partner.as("ann").ticket();
   await shop.sql`insert into signing_key values ('partner', ${JSON.stringify(await partner.anonymous.public_key())})`;
   expect(await shop.anonymous.redeem({ token })).toContain("ann");
@@ -51,6 +53,7 @@ test("jose's tokens work in requests and webhooks until the log's time ends them
   expect([answer.status, answer.headers["content-type"]]).toEqual([201, "application/json"]);
   expect(answer.text()).toContain("ann");
   expect((await shop.webhook("link", { body: token.replace(".e", ".f") })).status).toBe(400);
+  expect((await shop.webhook("closed")).status).toBe(400);
   await shop.advance({ hours: 2 });
   await expect(shop.anonymous.redeem({ token })).rejects.toThrow("has expired");
 });

@@ -2,7 +2,10 @@
 import { SignJWT, errors, exportJWK, generateKeyPair, jwtVerify } from "jose";
 import { query, refuse, request, sql, t, webhook } from "replicator";
 
-const key = (name: string) => JSON.parse(sql`select jwk from signing_key where name = ${name}`.one(t.string));
+function key(name: string) {
+  const jwk = sql`select jwk from signing_key where name = ${name}`.first(t.string);
+  return JSON.parse(jwk ?? refuse(`there is no ${name} key yet`));
+}
 
 async function customerOf(token: string) {
   try {
@@ -16,12 +19,13 @@ async function customerOf(token: string) {
 
 const redeem = request({ token: t.string }, t.string, async (cx, { token }) => `Welcome, ${await customerOf(token)}`);
 
+const make_key = request({}, async () => {
+  const { privateKey } = await generateKeyPair("ES256", { extractable: true });
+  sql`insert or ignore into signing_key values ('own', ${JSON.stringify(await exportJWK(privateKey))})`.run();
+});
+
 const ticket = request({}, t.string, async (cx) => {
   const user = cx.user ?? refuse("log in first");
-  if (!sql`select 1 from signing_key where name = 'own'`.first(t.int)) {
-    const { privateKey } = await generateKeyPair("ES256", { extractable: true });
-    sql`insert into signing_key values ('own', ${JSON.stringify(await exportJWK(privateKey))})`.run();
-  }
   const claims = new SignJWT().setSubject(user).setAudience("shop").setExpirationTime("1h");
   return claims.setProtectedHeader({ alg: "ES256" }).sign(key("own"));
 });
@@ -34,6 +38,7 @@ const public_key = query({}, t.json, () => {
 const link = webhook(async (cx, hook) => Response.json([await customerOf(hook.text())], { status: 201 }), {
   unsigned: true,
 });
+const closed = webhook(() => refuse(Response.json("no")));
 
-export const methods = { redeem, ticket, public_key };
-export const webhooks = { link };
+export const methods = { redeem, make_key, ticket, public_key };
+export const webhooks = { link, closed };
