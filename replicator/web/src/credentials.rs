@@ -12,6 +12,8 @@
 //! Some credentials can't be told from a sender's own token, which a module may check: any 32 random bytes are a login
 //! secret. Releases up to 0.6 passed these *ambiguous* credentials on, so modules that name no SDK still get them.
 
+mod escapes;
+
 use std::ops::Range;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -33,15 +35,14 @@ const SEARCHED_BYTES_MIN: usize = 12;
 const SEARCHED_LOGINS_MAX: usize = 4;
 /// Longer tokens fit into no header. They aren't parsed, which would take many times their size in memory.
 const TOKEN_BYTES_MAX: usize = 80 << 10;
-/// The characters that libraries encode in a URL or a form.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The characters of a secret that the node encodes in a URL or a form.
-pub(crate) const ENCODED_IN_FETCH: &AsciiSet = &ENCODED.remove(b':').remove(b'@');
+pub(crate) const ENCODED_IN_FETCH: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@');
 
 /// The credentials to look for in one message.
 #[derive(Default)]
 pub(crate) struct Credentials<'a> {
-    /// The known secrets, each in all its usual encodings.
+    /// The known secrets, each also in base64 and as the node writes it in a URL.
     texts: Vec<String>,
     /// Whether to look for the tokens of certificates, and for those of `providers`.
     includes_tokens: bool,
@@ -56,6 +57,13 @@ pub(crate) struct WebhookSender<'a> {
     pub(crate) user: Option<&'a User>,
     /// The secret that has signed the request.
     pub(crate) signing_secret: Option<&'a str>,
+}
+
+impl WebhookSender<'_> {
+    /// Whether a certificate or a provider vouches for the user. Anybody can make a login secret.
+    pub(crate) fn is_verified(&self) -> bool {
+        self.user.is_some_and(|user| !user.as_str().starts_with("login:"))
+    }
 }
 
 /// The configuration by which ambiguous credentials are recognised.
@@ -80,8 +88,7 @@ impl<'a> Credentials<'a> {
         configured: Option<Configured<'a>>,
     ) -> Self {
         let mut credentials = Self { includes_tokens: true, ..Self::default() };
-        let is_verified = sender.user.is_some_and(|user| !user.as_str().starts_with("login:"));
-        if let Some(token) = bearer_token(headers).filter(|_| is_verified) {
+        if let Some(token) = bearer_token(headers).filter(|_| sender.is_verified()) {
             credentials.add(token);
         }
         let cookies = headers.get_all(COOKIE).iter().flat_map(cookies).filter(|cookie| is_own_cookie(cookie));
@@ -108,12 +115,8 @@ impl<'a> Credentials<'a> {
         if secret.len() < SEARCHED_BYTES_MIN {
             return;
         }
-        let quoted = serde_json::Value::from(secret).to_string();
-        let in_json = &quoted[1..quoted.len() - 1];
-        let in_urls = [ENCODED, ENCODED_IN_FETCH].map(|encoded| utf8_percent_encode(secret, encoded).to_string());
-        let others =
-            [secret.to_owned(), in_json.to_owned(), in_json.replace('/', "\\/"), BASE64_STANDARD.encode(secret)];
-        for text in in_urls.into_iter().chain(others) {
+        let in_fetch = utf8_percent_encode(secret, ENCODED_IN_FETCH).to_string();
+        for text in [secret.to_owned(), in_fetch, BASE64_STANDARD.encode(secret)] {
             if !self.texts.contains(&text) {
                 self.texts.push(text);
             }
@@ -125,9 +128,9 @@ impl<'a> Credentials<'a> {
         let (mut overwritten, mut offset) = (None, 0);
         for chunk in bytes.utf8_chunks() {
             let text = chunk.valid();
-            let fitting = self.texts.iter().filter(|secret| secret.len() <= text.len());
-            let secrets = fitting.flat_map(|secret| text.match_indices(secret)).map(|(at, found)| at..at + found.len());
-            for range in secrets.chain(self.find_tokens(text)) {
+            let mut escaped = escapes::unescape(text).map(|plain| self.find(&plain)).unwrap_or_default();
+            escapes::locate(text, &mut escaped);
+            for range in self.find(text).into_iter().chain(escaped) {
                 overwritten.get_or_insert_with(|| bytes.to_vec())[offset..][range].fill(b'*');
             }
             offset += text.len() + chunk.invalid().len();
@@ -138,6 +141,12 @@ impl<'a> Credentials<'a> {
     /// [`Self::overwrite`] for a text.
     pub(crate) fn overwrite_text(&self, text: &str) -> Option<String> {
         self.overwrite(text.as_bytes()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    fn find(&self, text: &str) -> Vec<Range<usize>> {
+        let fitting = self.texts.iter().filter(|secret| secret.len() <= text.len());
+        let secrets = fitting.flat_map(|secret| text.match_indices(secret)).map(|(at, found)| at..at + found.len());
+        secrets.chain(self.find_tokens(text)).collect()
     }
 
     /// Finds the JSON Web Tokens that are meant for a node. They aren't verified, because a token that this node
@@ -184,6 +193,11 @@ impl<'a> Credentials<'a> {
             }
         }
         headers
+    }
+
+    /// Returns the headers, other than cookies, that a method doesn't get because they have a credential.
+    pub(crate) fn withheld<'h>(&self, headers: &'h HeaderMap) -> impl Iterator<Item = &'h HeaderName> {
+        headers.iter().filter(|(name, value)| *name != COOKIE && self.are_in(name, value)).map(|(name, _)| name)
     }
 
     fn are_in(&self, name: &HeaderName, value: &HeaderValue) -> bool {

@@ -14,6 +14,10 @@ fn token(claims: &Value) -> String {
     format!("{}.{}.c2ln", encode(&json!({ "alg": "ES256", "x5c": ["AAAA"] })), encode(claims))
 }
 
+fn login_token(issuer: &str, audience: &Value) -> String {
+    token(&json!({ "iss": issuer, "aud": audience, "sub": "7", "exp": 1 }))
+}
+
 fn headers(lines: &[(&str, &str)]) -> HeaderMap {
     lines.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
 }
@@ -50,8 +54,8 @@ fn no_module_gets_cookies_or_tokens_that_only_a_node_takes() {
 fn only_modules_that_name_no_sdk_get_ambiguous_credentials() {
     for (text, line, sender) in [
         (LOGIN, ("AUTHORIZATION", "bEARER  "), &STRANGER),
-        (&token(&json!({ "iss": "https://id.example", "aud": "shop" })), ("authorization", "Bearer "), &STRANGER),
-        (&token(&json!({ "iss": "id.example", "aud": ["a", "shop"] })), ("x-forwarded-access-token", ""), &SIGNER),
+        (&login_token("https://id.example", &json!("shop")), ("authorization", "Bearer "), &STRANGER),
+        (&login_token("id.example", &json!(["a", "shop"])), ("x-forwarded-access-token", ""), &SIGNER),
         (LONG, ("x-key", ""), &STRANGER),
         ("whsec_Zq8vK2xWm5Rb7Tn4%2Bc1Hd9Fg6%2Fs3Lp0A", ("referer", "/?key="), &STRANGER),
         (&BASE64_STANDARD.encode(SHORT), ("x-original-authorization", "Basic "), &SIGNER),
@@ -63,12 +67,15 @@ fn only_modules_that_name_no_sdk_get_ambiguous_credentials() {
 
 #[test]
 fn senders_own_tokens_and_guesses_of_short_secrets_stay() {
+    let logout = json!({ "http://schemas.openid.net/event/backchannel-logout": {} });
     for text in [
         "known-to-both",
         SHORT,
         &format!("{LOGIN}A"),
-        &token(&json!({ "iss": "https://id.example", "aud": "https://shop.example/push" })),
-        &token(&json!({ "iss": "https://other.example", "aud": "shop", "exp": 1 })),
+        &token(&json!({ "iss": "https://id.example", "aud": "shop", "events": {} })),
+        &token(&json!({ "iss": "https://id.example", "aud": "shop", "sub": "7", "exp": 1, "events": logout })),
+        &login_token("https://id.example", &json!("https://shop.example/push")),
+        &login_token("https://other.example", &json!("shop")),
     ] {
         assert_eq!(is_logged(text, ("authorization", "Bearer "), &STRANGER, true), [true; 3], "{text}");
     }
@@ -89,6 +96,16 @@ fn answer_keeps_its_length_and_short_words() {
     let credentials = Credentials::in_answer(&["abcdef/ghijkl".to_owned(), "key".to_owned()]);
     let answer = credentials.overwrite_text(r#"{"key":"ä abcdef\/ghijkl"}"#);
     assert_eq!(answer.unwrap(), r#"{"key":"ä **************"}"#);
+}
+
+#[test]
+fn secret_is_found_whichever_characters_are_escaped() {
+    let credentials = Credentials::in_answer(&["+abcde/fghij=".to_owned()]);
+    let around = |text: &str| format!(r#"100%ä%C3%A4\"{text}%20{text}\"#);
+    for escaped in [r"+abcde/fghij\u003d", r"\u002Babcde\/fghij=", "%2babcde%2Ffghij%3d", r"%2Babcde\/fghij%3D"] {
+        assert_eq!(credentials.overwrite_text(&around(escaped)), Some(around(&"*".repeat(escaped.len()))));
+    }
+    assert_eq!(credentials.overwrite_text(&around("%2Cabcde/fghij=")), None);
 }
 
 #[test]

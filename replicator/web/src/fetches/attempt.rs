@@ -75,7 +75,9 @@ impl Hosts {
             let is_redirect = follows_redirects && matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308);
             let Some(location) = response.headers().get(LOCATION).filter(|_| is_redirect) else {
                 return Ok(match request.extensions().get::<FilledSecrets>() {
-                    Some(FilledSecrets(secrets)) if hides_secrets => overwrite_secrets(response, secrets),
+                    Some(FilledSecrets(secrets)) if hides_secrets => {
+                        overwrite_secrets(response, secrets, request.uri().host())
+                    }
                     _ => response,
                 });
             };
@@ -87,7 +89,7 @@ impl Hosts {
 }
 
 /// Overwrites the `secrets` of a request where the server has repeated them, because the response is logged.
-fn overwrite_secrets(mut response: Response<Bytes>, secrets: &[String]) -> Response<Bytes> {
+fn overwrite_secrets(mut response: Response<Bytes>, secrets: &[String], host: Option<&str>) -> Response<Bytes> {
     let (credentials, mut is_changed) = (Credentials::in_answer(secrets), false);
     let mut overwrite = |bytes: &[u8]| credentials.overwrite(bytes).inspect(|_| is_changed = true);
     for value in response.headers_mut().values_mut() {
@@ -97,7 +99,11 @@ fn overwrite_secrets(mut response: Response<Bytes>, secrets: &[String]) -> Respo
     }
     let response = response.map(|body| overwrite(&body).map_or(body, Bytes::from));
     if is_changed {
-        tracing::warn!("a server has repeated a secret in its answer: the module gets asterisks");
+        tracing::warn!(
+            host,
+            "a server has repeated a secret in its answer, so the module gets asterisks; an account's id or name belongs \
+             into the application's configuration"
+        );
     }
     response
 }

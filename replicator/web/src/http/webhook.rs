@@ -83,6 +83,19 @@ impl HttpApi {
             Some(_) => credentials.remove_from(&parts.headers),
             None => credentials.empty_in(&parts.headers),
         };
+        // A credential that has admitted the sender is no surprise.
+        if marked.is_some()
+            && !is_signed
+            && !sender.is_verified()
+            && let Some(header) = credentials.withheld(&parts.headers).next()
+        {
+            tracing::warn!(
+                method = name,
+                %header,
+                "a webhook's header has the form of a credential, so the method doesn't get it; if it is the sender's \
+                 own token, let a [[webhook]] with `signature = \"token\"` check it"
+            );
+        }
         caller.user.take_if(|_| marked.is_some());
         if let Some((webhook, _)) = signer {
             // With a signature, a reader of the log could send the webhook again. The header stays, because a method

@@ -34,6 +34,9 @@ const KEYS_AGE_MAX: Duration = Duration::from_secs(600);
 /// The minimum time between two attempts to read the keys, however many tokens name an unknown key, and between two
 /// attempts to read a discovery document that can't be read.
 pub(super) const READ_AGAIN: Duration = Duration::from_secs(5);
+const REQUIRED_CLAIMS: [&str; 4] = ["exp", "iss", "aud", "sub"];
+/// The event by which a token of OpenID Connect's back-channel logout differs from that of a login.
+const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
 /// A provider's discovery document, or why it can't be read.
 type DiscoveryResult = Result<Arc<Discovery>, String>;
@@ -75,16 +78,21 @@ pub(super) fn issuer_of(token: &str) -> Option<String> {
     insecure_decode_claims::<IssuerClaim>(token).ok().map(|issued| issued.iss)
 }
 
-/// Whether a token says that one of the `providers` has issued it for this application. Only the issuers' hosts are
-/// compared, as the path may name a tenant.
+/// Whether a token with these claims can log a user in. Providers also send tokens that report events, such as a logout.
+fn can_log_in(claims: &Claims) -> bool {
+    let logout = claims.get("events").and_then(|events| events.get(LOGOUT_EVENT));
+    logout.is_none() && REQUIRED_CLAIMS.iter().all(|name| claims.contains_key(*name))
+}
+
+/// Whether a token says that one of the `providers` has issued it for a login to this application. Only the issuers'
+/// hosts are compared, as the path may name a tenant.
 pub(crate) fn is_token_for(providers: &[LoginConfig], token: &str) -> bool {
     fn host(url: &str) -> &str {
         url.split('/').nth(2).unwrap_or(url)
     }
     let Some(issuer) = issuer_of(token) else { return false };
-    let Some(named) = insecure_decode_claims::<Claims>(token).ok().and_then(|mut claims| claims.remove("aud")) else {
-        return false;
-    };
+    let claims = insecure_decode_claims::<Claims>(token).ok().filter(can_log_in);
+    let Some(named) = claims.and_then(|mut claims| claims.remove("aud")) else { return false };
     let audiences = named.as_array().map_or(std::slice::from_ref(&named), Vec::as_slice);
     let issuers = providers.iter().filter(|provider| host(&provider.issuer) == host(&issuer));
     issuers.flat_map(|provider| &provider.audience).any(|own| audiences.iter().any(|audience| audience == own))
@@ -168,7 +176,7 @@ impl Provider {
         let key = self.key(header.kid.as_deref()).await?;
         let mut rules = Validation::new(header.alg);
         rules.validate_nbf = true;
-        rules.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+        rules.set_required_spec_claims(&REQUIRED_CLAIMS);
         rules.set_issuer(&[iss]);
         rules.set_audience(&self.config.audience);
         let why = |error: jsonwebtoken::errors::Error| match error.into_kind() {
@@ -185,6 +193,9 @@ impl Provider {
             other => format!("the token of {issuer} isn't valid: {other:?}"),
         };
         let claims = decode::<Claims>(token, &key, &rules).map_err(why)?.claims;
+        if !can_log_in(&claims) {
+            return Err(format!("the token of {issuer} reports a logout"));
+        }
         let text = |name: &str| claims.get(name).and_then(|claim| claim.as_str());
         if nonce.is_some_and(|nonce| text("nonce") != Some(nonce)) {
             return Err(format!("the token of {issuer} is for another login"));
