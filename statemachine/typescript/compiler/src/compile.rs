@@ -142,6 +142,7 @@ fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, S
         names::separate(file, &mut program);
     }
     program.mutate(fixer(None));
+    corrections::restore_parentheses(&mut program);
     (script.code, script.lines) = print::print(file, &program);
     Ok(script)
 }

@@ -4,6 +4,7 @@ import { VALUES } from "../values.mjs";
 
 const ARITHMETIC = "+ - * / % & | ^ >>> && || ??";
 const COMPARISONS = "< <= > >= == != === !== in instanceof";
+const NESTED = `${ARITHMETIC} << < == ,`.split(" ");
 const UNARY = "+ - ~ ! typeof void";
 
 export const PRELUDE = `
@@ -26,8 +27,16 @@ export function fixedCases() {
   const calls = [
     ...[...binary, ...growing].map((text) => `withPairs((x, y) => ${text})`),
     ...[...unary, "x++", "(x++, x)", "x--", "(x--, x)", "`${x}`"].map((text) => `withEach("", (x) => ${text})`),
+    ...NESTED.map(nestInside),
   ];
   return Object.fromEntries(calls.map((call, at) => [`table${at}`, `return ${call};`]));
+}
+
+/** The compiler prints each expression anew, and must keep the parentheses that matter. @param {string} outer */
+function nestInside(outer) {
+  const inner = NESTED.flatMap((operator) => ["", "-", "~", "~-"].map((sign) => `(${sign}(0.3 ${operator} 3))`));
+  const texts = inner.flatMap((text) => [`7.1 ${outer} ${text}`, `${text} ${outer} 7.1`]);
+  return `[${texts.map((text) => `"${text} is " + (${text})`)}]`;
 }
 
 /** @param {import("../random.mjs").Random} random */
