@@ -5,6 +5,7 @@
 #include "quickjs.h"
 
 // The functions that the hooks call.
+struct JSFunctionBytecode;
 struct JSParseState;
 static void append_format(DynBuf *buffer, const char *format, ...);
 static JSValue join_scheme(JSContext *ctx, JSValue left, JSValue right);
@@ -12,18 +13,22 @@ static bool keep_literal(JSValue text);
 static int next_token(struct JSParseState *s);
 static inline void note_call(JSValue function);
 static void note_match(JSContext *ctx, JSValue text, uint8_t **captures, int count);
+static char *note_source(struct JSParseState *s, const uint8_t *start, size_t length);
+static JSValue read_source(JSContext *ctx, struct JSFunctionBytecode *function);
+
+// src/loader.rs
+bool engine_is_loading(void);
+int engine_source_line(size_t offset, int line);
 
 #include "quickjs.c"
 
 #include "collector.c"
 #include "effects.c"
+#include "function-text.c"
 #include "last-match.c"
 #include "promises.c"
 #include "variables.c"
 
-// src/loader.rs
-bool engine_is_loading(void);
-int engine_source_line(size_t offset, int line);
 // src/literals.rs
 bool engine_keep_literal(JSValue value);
 JSValue engine_join_scheme(const JSValue *scheme, const JSValue *key);

@@ -29,6 +29,7 @@ mod request;
 mod rows;
 mod runtime;
 mod script;
+mod sources;
 mod statement;
 mod tables;
 mod types;

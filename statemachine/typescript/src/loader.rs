@@ -14,7 +14,7 @@ use crate::{
     faults::RUNTIME,
     js::{Result, Thrown, Value, context},
     quickjs::*,
-    runtime,
+    runtime, sources,
 };
 
 /// The module that scripts import as "replicator".
@@ -118,6 +118,7 @@ unsafe extern "C" fn load(_: *mut JSContext, name: *const c_char, _: *mut c_void
 
 fn compile(name: &str, source: (String, Lines), script: Option<(String, Lines)>) -> Result<Value> {
     let evaluate = |(source, lines): (String, Lines), flags| {
+        sources::add(&source);
         LOADING.set(Some(lines));
         // QuickJS loads a module's imports before it returns, but only after it has parsed all of the module.
         let result = Value::evaluate(name, &source, flags);
