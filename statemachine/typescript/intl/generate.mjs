@@ -50,7 +50,10 @@ function patternsOf(source, tag, calendar) {
   const texts = {
     dateStyle: dates.join("|"),
     timeStyle: times.join("|"),
-    glue: glues.map((glue, at) => (glue === "{1}{0}" ? byStyle(formats.dateTimeFormats)[at] : glue)).join("|"),
+    glue: glues
+      .map((glue, at) => (glue === "{1}{0}" ? byStyle(formats.dateTimeFormats)[at] : glue))
+      .join("|")
+      .replaceAll("{1}{0}", "{1} {0}"),
     append: ["Era", "Year", "Day-Of-Week", "Timezone"].map((field) => appendItems[field]).join("|"),
   };
   // The patterns of the styles are candidates too, but only the first of those that differ just in their padding.

@@ -1,7 +1,7 @@
 //! Rounds decimal numbers, and finds their plural categories. The numbers are texts, so no digit is lost.
 
 use fixed_decimal::{Decimal, RoundingIncrement, SignedRoundingMode, UnsignedRoundingMode};
-use icu_plurals::{PluralCategory, PluralOperands, PluralRules, PluralRulesWithRanges};
+use icu_plurals::{PluralCategory, PluralOperands, PluralRules, PluralRulesPreferences, PluralRulesWithRanges};
 
 use super::locale;
 use crate::{
@@ -41,10 +41,20 @@ pub(super) fn round(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(number.absolute.trimmed_start().trimmed_end().to_string().as_str().into())
 }
 
+/// Returns the locale without its script. For `sr-Latn`, ICU4X would fall back to the root's rules, and not to Serbian.
+fn plural_locale(arguments: &Arguments<'_>) -> Result<PluralRulesPreferences> {
+    let mut locale = locale(arguments)?;
+    locale.id.script = None;
+    // A region may imply a script, as in `sr-ME`. Only Portuguese has rules that differ by region.
+    let is_portuguese = locale.id.language.as_str() == "pt";
+    locale.id.region.take_if(|_| !is_portuguese);
+    Ok((&locale).into())
+}
+
 fn rules(arguments: &Arguments<'_>) -> Result<PluralRules> {
     let create =
         if arguments.text(1)? == "ordinal" { PluralRules::try_new_ordinal } else { PluralRules::try_new_cardinal };
-    Ok(create((&locale(arguments)?).into()).expect("each locale has plural rules"))
+    Ok(create(plural_locale(arguments)?).expect("each locale has plural rules"))
 }
 
 fn name(category: PluralCategory) -> Value {
@@ -68,7 +78,7 @@ pub(super) fn plural_categories(arguments: &Arguments<'_>) -> Result<Value> {
 }
 
 pub(super) fn plural_of_range(arguments: &Arguments<'_>) -> Result<Value> {
-    let ranges = PluralRulesWithRanges::try_new_cardinal((&locale(arguments)?).into());
+    let ranges = PluralRulesWithRanges::try_new_cardinal(plural_locale(arguments)?);
     let category = |name: &str| PluralCategory::get_for_cldr_string(name).unwrap_or(PluralCategory::Other);
     let (start, end) = (category(&arguments.text(1)?), category(&arguments.text(2)?));
     Ok(name(ranges.expect("each locale has plural rules").resolve_range(start, end)))

@@ -60,6 +60,22 @@ export const ordinals = () =>
     [1, 2, 3, 11].map((count) => new Intl.PluralRules(locale, { type: "ordinal" }).select(count)),
   );
 
+/** Each of these locales has a second script, or rules of its region, or more categories in a newer CLDR. */
+export const pluralsWithExceptions = () =>
+  "sr-Latn sr-ME bs-Cyrl uz-Cyrl hi-Latn pt-PT pt-BR vi gl es-MX bg af".split(" ").map((locale) =>
+    (["cardinal", "ordinal"] as const).map((type) => {
+      const rules = new Intl.PluralRules(locale, { type });
+      return [
+        locale,
+        rules.resolvedOptions().pluralCategories,
+        [0, 1, 2, 3, 5, 1e6].map((count) => rules.select(count)),
+      ];
+    }),
+  );
+
+export const dayAndHourStayApart = () =>
+  ["zh-TW", "zh-HK"].map((locale) => TIME.toLocaleString(locale, { hour12: false }).split(/\s/));
+
 /** Node.js has other patterns for zh-TW than the packages of CLDR. */
 export const dates = () =>
   LOCALES.with(LOCALES.indexOf("zh-TW"), "zh-CN").map((locale) => [

@@ -11,6 +11,16 @@ import { symbolsOf } from "./symbols.js";
 
 /** @import { Part } from "./number-parts.js" */
 
+/**
+ * The languages whose "other" ICU4X's newer CLDR splits up, with the categories that Node.js has for them. Translations
+ * lack texts for the new categories, so i18next would answer in another language.
+ * @type {Record<string, Record<string, string[] | undefined>>}
+ */
+const ESTABLISHED = {
+  cardinal: { gl: ["one", "other"], vi: ["other"] },
+  ordinal: { af: ["other"], bg: ["other"], es: ["other"] },
+};
+
 export class PluralRules {
   #format;
 
@@ -21,7 +31,9 @@ export class PluralRules {
     const type = choice(options, "type", ["cardinal", "ordinal"]) ?? "cardinal";
     const notation = choice(options, "notation", NOTATIONS) ?? "standard";
     const compactDisplay = readCompactDisplay(options, notation);
-    this.#format = { tag, source, type, notation, compactDisplay, rounding: readRounding(options, notation, 0, 3) };
+    const rounding = readRounding(options, notation, 0, 3);
+    const categories = ESTABLISHED[type][source.split("-")[0]];
+    this.#format = { tag, source, type, notation, compactDisplay, rounding, categories };
   }
 
   /** @param {unknown} value */
@@ -41,7 +53,7 @@ export class PluralRules {
 
   resolvedOptions() {
     const { tag: locale, source, type, notation, compactDisplay, rounding } = this.#format;
-    const pluralCategories = icu.pluralCategories(source, type);
+    const pluralCategories = this.#format.categories?.slice() ?? icu.pluralCategories(source, type);
     return defined({
       locale,
       type,
@@ -56,11 +68,15 @@ export class PluralRules {
   /** @param {string} number */
   #classify(number) {
     if (number === "NaN" || number.endsWith("Infinity")) return { text: number, category: "other" };
-    const { source, type, notation } = this.#format;
+    const { source, type, notation, categories } = this.#format;
     const format =
       notation === "compact" || notation === "standard" ? this.#format : { ...this.#format, notation: "standard" };
     const { digits, exponent } = toDigits(format, number);
-    return { text: `${digits}e${exponent}`, category: icu.plural(source, type, digits, exponent) };
+    const category = icu.plural(source, type, digits, exponent);
+    return {
+      text: `${digits}e${exponent}`,
+      category: !categories || categories.includes(category) ? category : "other",
+    };
   }
 }
 
