@@ -16,7 +16,8 @@ enum Library {
 }
 
 /// Each known bug, with the first version that doesn't have it. `docs/releases.md` has the details.
-const KNOWN_BUGS: [(Library, Version, &str); 7] = [
+const KNOWN_BUGS: [(Library, Version, &str); 8] = [
+    (Library::TypeScript, [0, 7, 0], "a / -(b * c) may lose its parentheses"),
     (Library::TypeScript, [0, 7, 0], "negative bigints compare wrongly with numbers"),
     (Library::TypeScript, [0, 7, 0], "Intl lacks plurals and currencies, or writes noon as 0:30 pm"),
     (Library::TypeScript, [0, 6, 0], "closures in loops may share variables"),
