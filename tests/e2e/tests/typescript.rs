@@ -365,6 +365,37 @@ fn dev_follows_sources_migrations_and_the_page() {
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
+fn dev_leaves_the_nodes_of_another_dev_alone() {
+    scenario(async |s| {
+        let (slow, quick) = (Folder::new(s, "slow").await?, Folder::new(s, "quick").await?);
+        let start = |app: &Folder| app.command("dev").stdout(File::create(app.0.with_extension("log"))?).spawn();
+        let line_with = async |app: &Folder, words: &str| {
+            wait_until_within(STEP_MAX, &format!("dev prints {words:?}"), async || {
+                let printed = fs::read_to_string(app.0.with_extension("log"))?;
+                printed.lines().find(|line| line.contains(words)).map(str::to_owned).context(printed)
+            })
+            .await
+        };
+        s.turn()?; // `dev` prefers fixed ports.
+        // One `dev` has chosen its ports, but starts its nodes only after the other one.
+        let text = slow.read("app.ts")?;
+        slow.write("app.ts", "(,")?;
+        let first = start(&slow)?;
+        line_with(&slow, "app.ts:1:").await?;
+        let second = start(&quick)?;
+        let taken = line_with(&quick, "ENDPOINTS=").await?;
+        slow.write("app.ts", text)?;
+        ensure!(line_with(&slow, "ENDPOINTS=").await? != taken);
+        for mut dev in [first, second] {
+            run(Path::new("kill"), ["-INT", &dev.id().context("dev has ended")?.to_string()], &[]).await?.exits(0)?;
+            ensure!(dev.wait().await?.success());
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
 fn backfill_that_begins_anew_is_named_as_a_loss() {
     scenario(async |s| {
         let app = Folder::new(s, "mine").await?;

@@ -116,6 +116,8 @@ impl DevArgs {
     async fn start(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
         cluster.stop().await; // The nodes are still running if an earlier version of the module was refused.
         for _ in 0..PORTS_TRIES {
+            // Another `dev` may have taken the ports during the build. Then the answers come from its nodes.
+            let has_ports = cluster.iter().all(|node| std::net::TcpStream::connect(&node.client_address).is_err());
             for node in cluster.iter_mut() {
                 node.start(&[])?;
             }
@@ -123,7 +125,7 @@ impl DevArgs {
             let fallen = loop {
                 let fallen = cluster.check_none_ended().err();
                 let answers = join_all((0..cluster.len()).map(|index| cluster.status(index))).await;
-                if fallen.is_some() || answers.iter().all(Result::is_ok) || Instant::now() > end {
+                if fallen.is_some() || (has_ports && answers.iter().all(Result::is_ok)) || Instant::now() > end {
                     break fallen;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
