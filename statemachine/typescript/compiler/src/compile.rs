@@ -6,7 +6,6 @@ use swc_common::{BytePos, FileName, GLOBALS, Globals, Mark, SourceFile, SourceMa
 use swc_ecma_ast::*;
 use swc_ecma_parser::{EsSyntax, Lexer, Parser, Syntax, TsSyntax};
 use swc_ecma_transforms_base::{
-    fixer::fixer,
     helpers::{HELPERS, Helpers, inject_helpers},
     resolver,
 };
@@ -14,7 +13,7 @@ use swc_ecma_transforms_proposal::{decorator_2023_11::decorator_2023_11, decorat
 use swc_ecma_transforms_typescript::{Config, typescript};
 
 use crate::{
-    corrections, finalizers, imports, names, print,
+    corrections, finalizers, imports, names, parentheses, print,
     protocol::{ImportKind, Script, Settings, Source},
 };
 
@@ -141,8 +140,7 @@ fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, S
         program.mutate(inject_helpers(file.unresolved));
         names::separate(file, &mut program);
     }
-    program.mutate(fixer(None));
-    corrections::restore_parentheses(&mut program);
+    parentheses::complete(&mut program);
     (script.code, script.lines) = print::print(file, &program);
     Ok(script)
 }

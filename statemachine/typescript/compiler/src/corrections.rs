@@ -42,20 +42,6 @@ pub(crate) fn finish(settings: &Settings, features: &Features, program: &mut Pro
     program.visit_mut_with(&mut After { settings, features });
 }
 
-/// Restores the parentheses that swc's `fixer` takes from a negated product or quotient, as in `ms / -(60 * 1000)`.
-pub(crate) fn restore_parentheses(program: &mut Program) {
-    struct Parentheses;
-    impl VisitMut for Parentheses {
-        fn visit_mut_unary_expr(&mut self, unary: &mut UnaryExpr) {
-            unary.visit_mut_children_with(self);
-            if unary.arg.is_bin() {
-                *unary.arg = ParenExpr { span: DUMMY_SP, expr: unary.arg.take() }.into();
-            }
-        }
-    }
-    program.visit_mut_with(&mut Parentheses);
-}
-
 /// A place in the source, and the message for it.
 pub(crate) type Refusal = (Span, &'static str);
 

@@ -14,6 +14,7 @@ mod finalizers;
 mod host;
 mod imports;
 mod names;
+mod parentheses;
 mod print;
 mod protocol;
 mod resolve;

@@ -272,3 +272,11 @@ export function lastMatch() {
     ["a1b2c".split(/(\d)/), read()],
   ];
 }
+
+export function parenthesesStay() {
+  const seen: unknown[] = [];
+  ((function () { return seen.pop(); })() ?? seen.push(1));
+  const pick = () => ((({ k: 1 } as object | null)?.toString() ?? 0) ? 2 : 3);
+  const find = () => (texts: TemplateStringsArray) => ({ texts, Set });
+  return [seen, pick(), new (find()`t`.Set)()];
+}
