@@ -7,6 +7,8 @@ import app from "./app";
 test("Intl names the locale or option that it lacks, and logs it", async () => {
   const service = start(app);
   for (const [code, cause] of [
+    ["new Intl.PluralRules('ff-Adlm')", 'the locale "ff-Adlm"'],
+    ["1n.toLocaleString('ars')", 'the locale "ars"'],
     ["[1234.5].toLocaleString('haw')", 'the locale "haw"'],
     ["new Uint16Array([1234]).toLocaleString('gsw-CH')", 'the locale "gsw-CH"'],
     ["1n.toLocaleString('en', { style: 'unit', unit: 'byte' })", 'the unit "byte"'],

@@ -10,12 +10,15 @@ import { choice, toOptions, unsupported } from "./options.js";
 /** @import { Options } from "./options.js" */
 
 const DEFAULT = { name: "en-US", source: "en-US", isSupported: true };
+/** Languages that browsers know, but for which ICU4X has no plural rules, or CLDR no texts. */
+const INCOMPLETE = ["ars", "ff"];
 const MATCHERS = ["best fit", "lookup"];
 /** @type {Keywords} */
 const NO_KEYWORDS = Object.create(null);
 
 /** Shortens a base name until CLDR knows it. The `source` of its texts has the script: zh-Hant-TW for zh-TW. */
 const match = remembering((baseName) => {
+  if (INCOMPLETE.includes(baseName.split("-")[0])) return { name: baseName, source: baseName, isSupported: false };
   for (let name = baseName; name && name !== "und"; name = name.replace(/-?\w+$/, "")) {
     const source = icu.hasTexts(name) === null && /^\w+-\w\w$/.test(name) ? withLikelySubtags(name, true) : name;
     const isSupported = icu.hasTexts(source);
