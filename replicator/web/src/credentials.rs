@@ -35,6 +35,8 @@ const SEARCHED_BYTES_MIN: usize = 12;
 const SEARCHED_LOGINS_MAX: usize = 4;
 /// Longer tokens fit into no header. They aren't parsed, which would take many times their size in memory.
 const TOKEN_BYTES_MAX: usize = 80 << 10;
+/// How a token's header can begin in base64: with `{`, and then a quote, a space, a tab or a line break.
+const TOKEN_STARTS: [&str; 6] = ["eyJ", "eyI", "eyA", "ewk", "ewo", "ew0"];
 /// The characters of a secret that the node encodes in a URL or a form.
 pub(crate) const ENCODED_IN_FETCH: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@');
@@ -146,16 +148,15 @@ impl<'a> Credentials<'a> {
     fn find(&self, text: &str) -> Vec<Range<usize>> {
         let fitting = self.texts.iter().filter(|secret| secret.len() <= text.len());
         let secrets = fitting.flat_map(|secret| text.match_indices(secret)).map(|(at, found)| at..at + found.len());
-        secrets.chain(self.find_tokens(text)).collect()
+        secrets.chain(TOKEN_STARTS.iter().flat_map(|prefix| self.find_tokens(text, prefix))).collect()
     }
 
-    /// Finds the JSON Web Tokens that are meant for a node. They aren't verified, because a token that this node
-    /// refuses now may be valid later, or at another node.
-    fn find_tokens(&self, text: &str) -> Vec<Range<usize>> {
+    /// Finds the JSON Web Tokens that begin with `prefix`, and are meant for a node. They aren't verified, because a
+    /// token that this node refuses now may be valid later, or at another node.
+    fn find_tokens(&self, text: &str, prefix: &str) -> Vec<Range<usize>> {
         let (mut found, mut end) = (Vec::new(), 0);
-        // A token begins with `{"` in base64.
         while self.includes_tokens
-            && let Some(start) = text[end..].find("eyJ").map(|at| end + at)
+            && let Some(start) = text[end..].find(prefix).map(|at| end + at)
         {
             let mut dots = 0;
             let is_in_token = |byte: &u8| {
@@ -175,7 +176,7 @@ impl<'a> Credentials<'a> {
     /// Returns the headers for a method that gets all of them: those without credentials or cookies.
     pub(crate) fn remove_from(&self, headers: &HeaderMap) -> HeaderMap {
         let lines = headers.iter().filter(|(name, _)| *name != COOKIE && *name != PROXY_AUTHORIZATION);
-        let lines = lines.filter(|(name, value)| !self.are_in(name, value));
+        let lines = lines.filter(|(name, value)| !self.is_in_header(name, value));
         lines.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
@@ -188,7 +189,7 @@ impl<'a> Credentials<'a> {
                 let others: Vec<_> = cookies(value).filter(|cookie| !is_own_cookie(cookie)).collect();
                 *value = HeaderValue::from_bytes(&others.join(&b"; "[..])).expect("the bytes come from a header");
             }
-            if self.are_in(name, value) {
+            if self.is_in_header(name, value) {
                 *value = HeaderValue::from_static("");
             }
         }
@@ -197,10 +198,10 @@ impl<'a> Credentials<'a> {
 
     /// Returns the headers, other than cookies, that a method doesn't get because they have a credential.
     pub(crate) fn withheld<'h>(&self, headers: &'h HeaderMap) -> impl Iterator<Item = &'h HeaderName> {
-        headers.iter().filter(|(name, value)| *name != COOKIE && self.are_in(name, value)).map(|(name, _)| name)
+        headers.iter().filter(|(name, value)| *name != COOKIE && self.is_in_header(name, value)).map(|(name, _)| name)
     }
 
-    fn are_in(&self, name: &HeaderName, value: &HeaderValue) -> bool {
+    fn is_in_header(&self, name: &HeaderName, value: &HeaderValue) -> bool {
         self.includes_bearer_secrets && name == AUTHORIZATION && bearer_secret(value).is_some()
             || self.overwrite(value.as_bytes()).is_some()
     }

@@ -66,6 +66,17 @@ fn only_modules_that_name_no_sdk_get_ambiguous_credentials() {
 }
 
 #[test]
+fn token_is_found_whatever_white_space_its_header_has() {
+    let compact = login_token("https://id.example", &json!("shop"));
+    for space in ["", " ", "\t", "\n  ", "\r\n\t", r#""0":0,"#] {
+        let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{{space}"alg": "ES256" }}"#));
+        let token = format!("{header}.{}", compact.split_once('.').unwrap().1);
+        assert_eq!(is_logged(&token, ("x-token", ""), &STRANGER, true), [false; 3], "{space:?}");
+    }
+    assert_eq!(is_logged(&compact, ("x-token", "framework-"), &STRANGER, true), [false; 3]);
+}
+
+#[test]
 fn senders_own_tokens_and_guesses_of_short_secrets_stay() {
     let logout = json!({ "http://schemas.openid.net/event/backchannel-logout": {} });
     for text in [

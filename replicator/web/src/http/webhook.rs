@@ -16,7 +16,10 @@ use replicator_types::User;
 use tonic::{
     Status,
     body::Body,
-    codegen::http::{HeaderMap, HeaderValue, Method, StatusCode, request::Parts, uri::PathAndQuery},
+    codegen::http::{
+        HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header::AUTHORIZATION, request::Parts,
+        uri::PathAndQuery,
+    },
 };
 
 use self::{secrets::Secrets, signature::Signed};
@@ -83,11 +86,12 @@ impl HttpApi {
             Some(_) => credentials.remove_from(&parts.headers),
             None => credentials.empty_in(&parts.headers),
         };
-        // A credential that has admitted the sender is no surprise.
+        let signatures = || self.users.webhooks_of(&name).flat_map(WebhookConfig::signature_headers);
+        let has_admitted = |header: &HeaderName| {
+            header == AUTHORIZATION && sender.is_verified() || signatures().any(|signature| signature == header)
+        };
         if marked.is_some()
-            && !is_signed
-            && !sender.is_verified()
-            && let Some(header) = credentials.withheld(&parts.headers).next()
+            && let Some(header) = credentials.withheld(&parts.headers).find(|header| !has_admitted(header))
         {
             tracing::warn!(
                 method = name,
@@ -100,8 +104,7 @@ impl HttpApi {
         if let Some((webhook, _)) = signer {
             // With a signature, a reader of the log could send the webhook again. The header stays, because a method
             // may require it as an argument.
-            let signatures = self.users.webhooks_of(&name).flat_map(WebhookConfig::signature_headers);
-            for header in signatures.filter(|header| parts.headers.contains_key(header)) {
+            for header in signatures().filter(|header| parts.headers.contains_key(header)) {
                 headers.insert(header, HeaderValue::from_static(""));
             }
             if webhook.scheme == SignatureScheme::Standard {
@@ -190,7 +193,7 @@ fn refuse(wrong: &WrongSignatures<'_>, method: &str, why: String) -> HttpError {
     Status::unauthenticated(why).into()
 }
 
-/// Fails unless a name that no webhook has is that of a method for clients.
+/// Fails unless `name` is a method for clients. The error lists all webhooks and methods.
 fn check_name(interface: &Interface, name: &str) -> Result<(), HttpError> {
     if interface.method(name).is_some() {
         return Ok(());

@@ -47,7 +47,7 @@ impl<'a> Secrets<'a> {
         self.usable(false).next().is_some()
     }
 
-    /// Returns the table and the secret that have signed the request, or why there is none.
+    /// Returns the `[[webhook]]` and the secret that have signed the request, or why there is none.
     pub(super) fn find_signer(
         &self,
         request: &Signed<'_>,
@@ -76,7 +76,7 @@ impl<'a> Secrets<'a> {
     }
 }
 
-/// Reads the secrets of all tables, to keep them out of the log. An unreadable one matters only to its own method.
+/// Reads the secret of each `[[webhook]]`, to keep it out of the log. An unreadable one matters only to its own method.
 pub(super) async fn read_all(webhooks: &[WebhookConfig]) -> Vec<String> {
     if webhooks.is_empty() {
         return Vec::new();
