@@ -6,6 +6,8 @@ use crate::demo::print_line;
 
 /// Text that marks log lines about the module's requests to other servers. Only the primary writes such lines.
 const FETCHES: &str = "of the module";
+/// Text that marks what a query has logged. Only the node that answers the query writes such lines.
+const QUERIES: &str = " INFO query: ";
 
 /// How much of each node's log was read.
 #[derive(Debug)]
@@ -38,7 +40,9 @@ impl ModuleLog {
 }
 
 fn is_shown(line: &str, is_first_node: bool) -> bool {
-    line.contains(FETCHES) || is_first_node && (line.contains(" INFO ") || line.contains("the module"))
+    line.contains(FETCHES)
+        || line.contains(QUERIES)
+        || is_first_node && (line.contains(" INFO ") || line.contains("the module"))
 }
 
 #[cfg(test)]
@@ -49,7 +53,8 @@ mod tests {
     fn lines_of_all_nodes_are_shown_once() {
         let trap = "2026-12-22T10:00:00Z  WARN the module trapped; its effects were rolled back traps=1";
         let fetch = "2026-12-22T10:00:00Z  WARN a request of the module to mail.example has failed: no answer in time";
-        assert_eq!([trap, fetch].map(|line| is_shown(line, true)), [true, true]);
-        assert_eq!([trap, fetch].map(|line| is_shown(line, false)), [false, true]);
+        let query = "2026-12-22T10:00:00Z  INFO query: hello index=7";
+        assert_eq!([trap, fetch, query].map(|line| is_shown(line, true)), [true, true, true]);
+        assert_eq!([trap, fetch, query].map(|line| is_shown(line, false)), [false, true, true]);
     }
 }
