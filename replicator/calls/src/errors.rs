@@ -130,7 +130,7 @@ fn message(error: &NodeError) -> String {
 fn too_expensive(call: &str) -> String {
     format!(
         "the {call} needs more computing time than one {call} may use, and had no effect; split the work into several \
-         calls. No safe password hash fits into a call: use accounts or a login provider"
+         calls. If it hashes a password, use accounts or a login provider instead"
     )
 }
 
