@@ -43,13 +43,25 @@ export function readJwk(jwk, algorithm) {
     if (jwk.d !== undefined) throw lacksPrivateRsa();
     return readMaterial(algorithm, "modulus", decode(jwk, "n"), decode(jwk, "e"));
   }
-  const x = decode(jwk, "x");
-  const point = algorithm.namedCurve ? Uint8Array.of(UNCOMPRESSED, ...x, ...decode(jwk, "y")) : x;
+  const { namedCurve: curve } = algorithm;
+  const read = (/** @type {string} */ name) => (curve ? fitToCurve(decode(jwk, name), curve) : decode(jwk, name));
+  const point = curve ? Uint8Array.of(UNCOMPRESSED, ...read("x"), ...read("y")) : read("x");
   if (jwk.d === undefined) return readMaterial(algorithm, "raw", point);
-  const material = readMaterial(algorithm, "private", decode(jwk, "d"));
+  const material = readMaterial(algorithm, "private", read("d"));
   if (native.writeKey(material.handle, "raw").toHex() !== point.toHex())
     throw invalid("its `d` belongs to another key");
   return material;
+}
+
+/**
+ * Gives a number the length of its curve's numbers. Some issuers leave out leading zeros, or add one for the sign.
+ * @type {(number: Uint8Array, curve: string) => Uint8Array}
+ */
+function fitToCurve(number, curve) {
+  const length = Number(curve.slice("P-".length)) / 8;
+  while (number.length > length && number[0] === 0) number = number.subarray(1);
+  if (number.length > length) throw invalid(`its numbers must have ${length} bytes`);
+  return Uint8Array.of(...new Uint8Array(length - number.length), ...number);
 }
 
 /** @type {(key: Slots) => Jwk} */

@@ -104,7 +104,7 @@ function checkFormat(format, algorithm) {
  */
 function useKey(given, key, usage) {
   const [name, { handle, algorithm, usages }] = [signatureName(given), slotsOf(key)];
-  // Only keys of Ed25519 have no hash of their own, as that algorithm always uses SHA-512.
+  // ECDSA takes its hash from the call, and Ed25519 always uses SHA-512.
   const hash = name === "ECDSA" ? hashName(Object(given).hash) : (algorithm.hash?.name ?? "SHA-512");
   const saltBytes = name === "RSA-PSS" ? Number(Object(given).saltLength) : undefined;
   if (saltBytes !== undefined && !(saltBytes >= 0)) throw new TypeError("RSA-PSS needs a `saltLength`, in bytes");

@@ -15,6 +15,12 @@ const HMAC = { name: "HMAC", hash: "SHA-256" };
 const ECDSA = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const RSA = { name: "RSASSA-PKCS1-v1_5", hash: "SHA-256" };
 const PSS = { name: "RSA-PSS", hash: "SHA-384" };
+/** A key whose `x` has 31 bytes. */
+const SHORT_KEY = {
+  x: "303dmdqPhrJEiD3i1966Ollzh0S3OVQiMj4mYDpz4g",
+  y: "EBP-lq9PncZjRF6Pg82af-kxx390D71fz_v5cb09aDE",
+  d: "YiBmZVQAadeWPxezXSjhsryZ5be39UduT4DEwc0YmIE",
+};
 
 const verifies = (alg: string) => async () => {
   const key = await jose.importJWK(publicPart(SIGNED[alg].key), alg);
@@ -69,6 +75,13 @@ export async function generatedKeysSurvivePemAndKeySets() {
     results.push(describe(pair.privateKey), describe(pair.publicKey), await outcome(jose.jwtVerify(token, keys)));
   }
   return [results, describe(await subtle.generateKey({ ...HMAC, hash: "SHA-384" }, false, ["sign"]))];
+}
+
+export async function coordinatesMayLackOrAddLeadingZeros() {
+  const { x, y, d } = SHORT_KEY;
+  const longY = jose.base64url.encode(Uint8Array.of(0, ...jose.base64url.decode(y)));
+  const key = await subtle.importKey("jwk", { kty: "EC", crv: "P-256", x, y: longY, d }, ECDSA, true, ["sign"]);
+  return sorted(await subtle.exportKey("jwk", key));
 }
 
 export async function hmacWithEachHashAndLongKeys() {
