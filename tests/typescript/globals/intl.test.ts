@@ -14,7 +14,7 @@ test("Intl names the locale or option that it lacks, and logs it", async () => {
     ["1n.toLocaleString('en', { style: 'unit', unit: 'byte' })", 'the unit "byte"'],
     [
       "1n.toLocaleString('en', { style: 'currency', currency: 'USD', currencyDisplay: 'name' })",
-      "the option currencyD",
+      "the option currencyDisplay",
     ],
     ["Intl.DateTimeFormat('en-u-ca-hebrew')", 'the calendar "hebrew"'],
     ["Intl.DateTimeFormat('en', { calendar: 'persian' })", 'the calendar "persian"'],
@@ -57,4 +57,9 @@ test("zones keep their names, and weeks their minimal days", () => {
   expect(ids.toLowerCase().split(" ").map(idOf).join(" ")).toBe(ids);
   const weekOf = (tag: string) => Object(new Intl.Locale(tag)).getWeekInfo();
   expect(["en-US", "de"].map((tag) => weekOf(tag).minimalDays)).toEqual([1, 4]);
+});
+
+test("a request has fuel for as many dates as with release 0.6", async () => {
+  const code = "for (let day = 0; day < 4700; day++) new Date(day * 864e5).toLocaleDateString('en-GB')";
+  expect(await start(app).anonymous.write({ code })).toBe("13/11/1982");
 });

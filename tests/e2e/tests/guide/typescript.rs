@@ -59,7 +59,7 @@ fn globals_work_or_say_what_is_missing() {
         s.may_take(4); // Compiles the engine.
         let folder = source().join("tests/typescript/globals");
         let tested = run(&replicator(), [Path::new("test"), &folder], &[]).await?.exits(0)?;
-        ensure!(tested.stdout.contains("11 passed"), "{tested:?}");
+        ensure!(tested.stdout.contains("12 passed"), "{tested:?}");
         Ok(())
     });
 }

@@ -12,9 +12,13 @@ import { zoneName } from "./zone.js";
 const DAY_MS = 86_400_000;
 /** After 400 years, the calendar repeats itself, with its weekdays. */
 const CYCLE_MS = 146_097 * DAY_MS;
+/** The weekday of 1 January 1970, where Sunday is 0. */
+const THURSDAY = 4;
 const BUDDHIST_YEARS_AHEAD = 543;
 /** Among the names of day periods, that of noon follows those of the hours. */
 const NOON = 24;
+/** The texts "00" to "99". Looking one up takes much less fuel than padding a number. */
+const TWO_DIGITS = Array.from({ length: 100 }, (_, number) => `${number}`.padStart(2, "0"));
 
 /** Returns a pattern, and at the position of each field that is no number the names of its values. */
 export const layoutOf = remembering((key) => {
@@ -48,6 +52,7 @@ export function valuesOf({ calendar, symbols, zone, layout: { pattern, names, no
   const offsetSeconds = zone.offsetSeconds ?? native.zoneOffset(zone.id, ms);
   const time = localTime(calendar, ms + offsetSeconds * 1000);
   const values = pattern.slice();
+  const isLatin = symbols.system === "latn";
   for (let at = 1; at < pattern.length; at += 2) {
     const field = pattern[at];
     const type = TYPES[field[0]];
@@ -57,8 +62,11 @@ export function valuesOf({ calendar, symbols, zone, layout: { pattern, names, no
     } else if (list && type === "dayPeriod") {
       const isNoon = time.hour === 12 && (time.minute * 60 + time.second) * 1000 < noonMs;
       values[at] = list.length === 2 ? list[Number(time.hour >= 12)] : (isNoon && list[NOON]) || list[time.hour];
+    } else if (list) {
+      values[at] = list[time[type] - 1];
     } else {
-      values[at] = list ? list[time[type] - 1] : symbols.localize(numberText(field, time[type]));
+      const text = numberText(type, field, time[type]);
+      values[at] = isLatin ? text : symbols.localize(text);
     }
   }
   return values;
@@ -69,31 +77,35 @@ function localTime(calendar, ms) {
   // Without whole cycles, the local time is a valid date even at the ends of the range.
   const cycles = Math.trunc(ms / CYCLE_MS);
   const date = new Date(ms - cycles * CYCLE_MS);
-  const dayMs = ((ms % DAY_MS) + DAY_MS) % DAY_MS;
+  // The remainder of integers takes much less fuel than that of floats.
+  const days = Math.floor(ms / DAY_MS) | 0;
+  const dayMs = (ms - days * DAY_MS) | 0;
   const time = {
     era: 1,
     year: date.getUTCFullYear() + cycles * 400,
     month: date.getUTCMonth() + 1,
     day: date.getUTCDate(),
-    weekday: date.getUTCDay() + 1,
+    weekday: (((days % 7) + 7 + THURSDAY) % 7) + 1,
     hour: (dayMs / 3_600_000) | 0,
-    minute: ((dayMs / 60_000) % 60) | 0,
-    second: ((dayMs / 1000) % 60) | 0,
+    minute: ((dayMs / 60_000) | 0) % 60,
+    second: ((dayMs / 1000) | 0) % 60,
     fractionalSecond: dayMs % 1000,
   };
-  if (calendar === "persian") [time.year, time.month, time.day] = icu.persianDate((ms - dayMs) / DAY_MS);
+  if (calendar === "persian") [time.year, time.month, time.day] = icu.persianDate(days);
   else if (calendar === "buddhist") time.year += BUDDHIST_YEARS_AHEAD;
   else if (time.year > 0) time.era = 2;
   else time.year = 1 - time.year;
   return time;
 }
 
-/** @type {(field: string, number: number) => string} */
-function numberText(field, number) {
-  const letter = field[0];
-  if (letter === "S") return `${1000 + number}`.slice(1, field.length + 1);
-  if (letter === "h") number = number % 12 || 12;
-  else if (letter === "K") number %= 12;
-  else if (letter === "k") number ||= 24;
-  return field.length === 2 ? `${number % 100}`.padStart(2, "0") : `${number}`;
+/** @type {(type: string, field: string, number: number) => string} */
+function numberText(type, field, number) {
+  if (type === "fractionalSecond") return `${1000 + number}`.slice(1, field.length + 1);
+  if (type === "hour") {
+    const letter = field[0];
+    if (letter === "h") number = number % 12 || 12;
+    else if (letter === "K") number %= 12;
+    else if (letter === "k") number ||= 24;
+  }
+  return field.length === 2 ? (TWO_DIGITS[number % 100] ?? `${number % 100}`) : `${number}`;
 }

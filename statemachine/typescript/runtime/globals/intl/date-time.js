@@ -4,8 +4,8 @@
 import { layoutOf, valuesOf } from "./date-parts.js";
 import { icu, remembering } from "./icu.js";
 import { tagsOf } from "./locale.js";
-import { ChosenLocale } from "./lookup.js";
-import { choice, code, count, defined, flag, HOUR_CYCLES, toOptions, unsupported } from "./options.js";
+import { ChosenLocale, DEFAULT } from "./lookup.js";
+import { choice, code, count, defined, flag, HOUR_CYCLES, invalid, toOptions, unsupported } from "./options.js";
 import { isNumeric, STYLES } from "./patterns.js";
 import { fieldsOf, TYPES } from "./skeleton.js";
 import { symbolsOf } from "./symbols.js";
@@ -88,8 +88,20 @@ export class DateTimeFormat {
  */
 export function formatDate(kind, date, locales, options) {
   const ms = getTime.call(date);
-  return Number.isNaN(ms) ? "Invalid Date" : valuesOf(resolve(kind, locales, options), ms).join("");
+  if (Number.isNaN(ms)) return "Invalid Date";
+  const isPlain = options === undefined && (locales === undefined || typeof locales === "string");
+  return valuesOf(isPlain ? PLAIN_FORMATS[kind](locales ?? DEFAULT.name) : resolve(kind, locales, options), ms).join(
+    "",
+  );
 }
+
+/** For each kind, returns the format of a locale without options. */
+const PLAIN_FORMATS = Object.fromEntries(
+  /** @type {const} */ (["", "Date", "Time"]).map((kind) => [
+    kind,
+    remembering((tag) => resolve(kind, tag, undefined)),
+  ]),
+);
 
 /** @type {(date?: number | Date) => number} */
 function timeOf(date = now()) {
@@ -132,20 +144,22 @@ function resolve(kind, locales, given) {
  * @type {(kind: Kind, options: Options, hour: string) => { skeleton: string, dateStyle?: string, timeStyle?: string }}
  */
 function readFields(kind, options, hour) {
-  /** @type {(name: string, letter: string, widths: string[]) => string} */
-  const field = (name, letter, widths) => {
-    const width = choice(options, name, widths);
-    return width ? letter.repeat(LENGTHS.indexOf(width) + 1) : "";
-  };
-  let date = field("weekday", "E", NAME);
-  const era = field("era", "G", NAME);
-  date += field("year", "y", NUMBER) + field("month", "M", LENGTHS) + field("day", "d", NUMBER);
-  const period = field("dayPeriod", "B", NAME);
-  let time = field("hour", hour, NUMBER);
+  // Most options are absent, and a call for each of them would take much fuel.
+  let date = "";
+  let time = "";
+  let value;
+  if ((value = options.weekday) !== undefined) date += toField(value, "weekday", "E", NAME);
+  const era = (value = options.era) === undefined ? "" : toField(value, "era", "G", NAME);
+  if ((value = options.year) !== undefined) date += toField(value, "year", "y", NUMBER);
+  if ((value = options.month) !== undefined) date += toField(value, "month", "M", LENGTHS);
+  if ((value = options.day) !== undefined) date += toField(value, "day", "d", NUMBER);
+  const period = (value = options.dayPeriod) === undefined ? "" : toField(value, "dayPeriod", "B", NAME);
+  if ((value = options.hour) !== undefined) time += toField(value, "hour", hour, NUMBER);
   // A clock of 24 hours has no day period.
   if (!time || hour === "h" || hour === "K") time += period;
-  time += field("minute", "m", NUMBER) + field("second", "s", NUMBER);
-  time += "S".repeat(count(options.fractionalSecondDigits, "fractionalSecondDigits", 1, 3) ?? 0);
+  if ((value = options.minute) !== undefined) time += toField(value, "minute", "m", NUMBER);
+  if ((value = options.second) !== undefined) time += toField(value, "second", "s", NUMBER);
+  if ((value = count(options.fractionalSecondDigits, "fractionalSecondDigits", 1, 3))) time += "S".repeat(value);
   const zoneWidth = choice(options, "timeZoneName", ZONE_WIDTHS);
   choice(options, "formatMatcher", ["best fit", "basic"]);
   const dateStyle = choice(options, "dateStyle", STYLES);
@@ -162,4 +176,14 @@ function readFields(kind, options, hour) {
     zoneWidth &&
     (ZONE_FIELDS[zoneWidth] || unsupported(`the option timeZoneName: "${zoneWidth}"`, 'Use "short" or "long"'));
   return { skeleton: era + date + time + (zone ?? ""), dateStyle, timeStyle };
+}
+
+/**
+ * Returns the skeleton's field for the `value` of the option `name`, such as "MMM" for a short month.
+ * @type {(value: unknown, name: string, letter: string, widths: string[]) => string}
+ */
+function toField(value, name, letter, widths) {
+  const width = `${value}`;
+  if (!widths.includes(width)) invalid(name, width, `one of ${widths.join(", ")}`);
+  return letter.repeat(LENGTHS.indexOf(width) + 1);
 }

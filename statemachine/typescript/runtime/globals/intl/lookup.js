@@ -9,7 +9,7 @@ import { choice, toOptions, unsupported } from "./options.js";
 /** @import { Keywords, Tag } from "./locale.js" */
 /** @import { Options } from "./options.js" */
 
-const DEFAULT = { name: "en-US", source: "en-US", isSupported: true };
+export const DEFAULT = { name: "en-US", source: "en-US", isSupported: true };
 /** Languages that browsers know, but for which ICU4X has no plural rules, or CLDR no texts. */
 const INCOMPLETE = ["ars", "ff"];
 const MATCHERS = ["best fit", "lookup"];
@@ -49,11 +49,15 @@ export class ChosenLocale {
    */
   constructor(tags, options) {
     choice(options, "localeMatcher", MATCHERS);
-    const tag = tags.find((tag) => match(tag.baseName)?.isSupported) ?? tags.find((tag) => match(tag.baseName));
-    const { name, source, isSupported } = (tag && match(tag.baseName)) ?? DEFAULT;
+    const tag =
+      tags.length < 2
+        ? tags[0]
+        : (tags.find((tag) => match(tag.baseName)?.isSupported) ?? tags.find((tag) => match(tag.baseName)));
+    const found = tag && match(tag.baseName);
+    const { name, source, isSupported } = found ?? DEFAULT;
     if (!isSupported) unsupported(`the locale "${name}"`, `Name a substitute too, as in ["${name}", "en"]`);
     this.#name = name;
-    this.#keywords = tag?.keywords ?? NO_KEYWORDS;
+    this.#keywords = found ? tag.keywords : NO_KEYWORDS;
     this.source = source;
   }
 

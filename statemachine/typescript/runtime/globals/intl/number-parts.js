@@ -142,7 +142,7 @@ const parseTemplate = remembering((key) => {
     // Spaces, and marks for the direction of writing, are no part of a word.
     const [, before, word, after] = /^([\s\u061c\u200e\u200f]*)(.*?)([\s\u061c\u200e\u200f]*)$/.exec(text) ?? [];
     add("literal", before);
-    // A second "#" is the narrow sign of the pound.
+    // A second "#" is the narrow symbol of the unit pound, as in 5#.
     add(token === "#" && parts.every((part) => part.type) ? "" : type, word);
     add("literal", after);
   }

@@ -5,8 +5,8 @@ import { icu, remembering } from "./icu.js";
 /** @import { ChosenLocale } from "./lookup.js" */
 /** @typedef {ReturnType<typeof load>} Symbols */
 
-/** Arabic digits have their own signs and separators in any language. These locales have the usual ones. */
-const LENDERS = new Map(Object.entries({ arab: "ar-EG", arabext: "ps" }));
+/** For each system of Arabic digits, the locale whose signs and separators serve if the chosen locale has none. */
+const FALLBACKS = new Map(Object.entries({ arab: "ar-EG", arabext: "ps" }));
 
 /** @type {(system: string) => unknown} */
 const isSystem = (system) => system === "latn" || icu.text("und", "digits", system);
@@ -22,9 +22,9 @@ const load = remembering((key) => {
   const list = remembering((name) =>
     (icu.text(source, "numbers", `${name} ${system}`) || icu.text(source, "numbers", `${name} latn`)).split("|"),
   );
-  const lender = !icu.text(source, "numbers", `symbols ${system}`) && LENDERS.get(system);
-  const [minus, plus, decimal, group] = lender
-    ? icu.text(lender, "numbers", `symbols ${system}`).split("|")
+  const fallback = !icu.text(source, "numbers", `symbols ${system}`) && FALLBACKS.get(system);
+  const [minus, plus, decimal, group] = fallback
+    ? icu.text(fallback, "numbers", `symbols ${system}`).split("|")
     : list("symbols");
   const [lastGroupSize, groupSize, firstGroupSizeMin] = list("symbols").slice(4).map(Number);
   const digits = system === "latn" ? undefined : [...icu.text("und", "digits", system)];
