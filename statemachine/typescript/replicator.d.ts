@@ -135,7 +135,10 @@ declare module "replicator" {
     readonly error: Json;
   }
 
-  /** Throws a `Refusal`, also within an expression: `const user = cx.user ?? refuse("log in first")`. */
+  /**
+   * Throws a `Refusal`, also within an expression: `const user = cx.user ?? refuse("log in first")`. Only a webhook may
+   * refuse with a `Response`.
+   */
   export function refuse(error: Json | Response): never;
 
   /** What every call knows. `Date.now()` is the time of the log entry. */

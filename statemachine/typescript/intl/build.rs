@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, env, error::Error, fmt::Write as _, fs, path::P
 use icu_provider::prelude::*;
 use miniz_oxide::deflate::compress_to_vec;
 
-/// Texts by their keys.
+/// One section of a locale's data, such as `numbers`: each text under the name by which the runtime asks for it.
 type Texts = BTreeMap<String, String>;
 type Sections = BTreeMap<String, Texts>;
 
@@ -51,7 +51,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(fs::write(folder.join("tailorings.rs"), format!("[{}]", tailorings.join(",\n")))?)
 }
 
-/// Returns a literal of Rust.
+/// Compresses `bytes` into a Rust literal of a byte string.
 fn compressed(bytes: &[u8]) -> String {
     format!("b\"{}\"", compress_to_vec(bytes, 10).escape_ascii())
 }

@@ -14,7 +14,7 @@ const LEVEL: u8 = 1;
 #[derive(Default)]
 struct Sources {
     blocks: Vec<Box<[u8]>>,
-    /// The end of the text, which doesn't fill a block yet.
+    /// The uncompressed end of all files' text, which doesn't fill a block yet.
     rest: Vec<u8>,
     /// The position of the file that was added last.
     last_start: usize,

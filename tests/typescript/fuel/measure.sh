@@ -9,7 +9,7 @@ cd "$scratch/fuel"
 
 replicator dev >"$scratch/dev.log" &
 dev=$!
-trap 'kill $dev; wait; rm -r "$scratch"' EXIT
+trap 'kill $dev || true; wait; rm -r "$scratch"' EXIT
 until grep -q 'export REPLICATOR_ENDPOINTS' "$scratch/dev.log"; do
   kill -0 $dev
   sleep 1
