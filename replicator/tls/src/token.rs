@@ -57,7 +57,7 @@ pub(crate) fn make(own: &OwnCertificate, until_s: i64) -> Result<String, String>
 }
 
 /// Whether a text has the form of a certificate's token, valid or not. Other parties' tokens may hold certificates too,
-/// but they claim more than their end.
+/// but they have other claims besides `exp`.
 #[must_use]
 pub fn has_token_form(text: &str) -> bool {
     let part =

@@ -35,8 +35,8 @@ const SEARCHED_BYTES_MIN: usize = 12;
 const SEARCHED_LOGINS_MAX: usize = 4;
 /// Longer tokens fit into no header. They aren't parsed, which would take many times their size in memory.
 const TOKEN_BYTES_MAX: usize = 80 << 10;
-/// How a token's header can begin in base64: with `{`, and then a quote, a space, a tab or a line break.
-const TOKEN_STARTS: [&str; 6] = ["eyJ", "eyI", "eyA", "ewk", "ewo", "ew0"];
+/// The length of `{"exp":1}` in base64. No token has shorter claims.
+const CLAIMS_BYTES_MIN: usize = 12;
 /// The characters of a secret that the node encodes in a URL or a form.
 pub(crate) const ENCODED_IN_FETCH: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@');
@@ -148,29 +148,30 @@ impl<'a> Credentials<'a> {
     fn find(&self, text: &str) -> Vec<Range<usize>> {
         let fitting = self.texts.iter().filter(|secret| secret.len() <= text.len());
         let secrets = fitting.flat_map(|secret| text.match_indices(secret)).map(|(at, found)| at..at + found.len());
-        secrets.chain(TOKEN_STARTS.iter().flat_map(|prefix| self.find_tokens(text, prefix))).collect()
+        secrets.chain(self.find_tokens(text)).collect()
     }
 
-    /// Finds the JSON Web Tokens that begin with `prefix`, and are meant for a node. They aren't verified, because a
-    /// token that this node refuses now may be valid later, or at another node.
-    fn find_tokens(&self, text: &str, prefix: &str) -> Vec<Range<usize>> {
-        let (mut found, mut end) = (Vec::new(), 0);
-        while self.includes_tokens
-            && let Some(start) = text[end..].find(prefix).map(|at| end + at)
-        {
-            let mut dots = 0;
-            let is_in_token = |byte: &u8| {
-                dots += u8::from(*byte == b'.');
-                dots < 3 && (byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
-            };
-            end = start + text[start..].bytes().take_while(is_in_token).count();
-            let token = &text[start..end];
-            let may_be_token = dots >= 2 && token.len() <= TOKEN_BYTES_MAX;
-            if may_be_token && (replicator_tls::has_token_form(token) || is_token_for(self.providers, token)) {
-                found.push(start..end);
+    /// Finds the JSON Web Tokens that are meant for a node, by their claims between two dots. They aren't verified,
+    /// because a token that this node refuses now may be valid later, or at another node.
+    fn find_tokens(&self, text: &str) -> Vec<Range<usize>> {
+        let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+        let part_end = |dot: usize| dot + 1 + text[dot + 1..].bytes().take_while(is_base64).count();
+        let token_at = |dot: usize| {
+            let claims_end = part_end(dot);
+            if claims_end - dot <= CLAIMS_BYTES_MIN || !text[claims_end..].starts_with('.') {
+                return None;
             }
-        }
-        found
+            // Other text may be joined to the header. A header is no secret, so it stays unless `{"` shows its start.
+            let word = dot - text[..dot].bytes().rev().take_while(is_base64).count();
+            let (header, end) = (text[word..dot].find("eyJ").map(|at| word + at), part_end(claims_end));
+            let is_for_node = |start| {
+                let token = &text[start..end];
+                token.len() <= TOKEN_BYTES_MAX
+                    && (replicator_tls::has_token_form(token) || is_token_for(self.providers, token))
+            };
+            header.into_iter().chain([word]).any(is_for_node).then(|| header.unwrap_or(dot)..end)
+        };
+        text.match_indices('.').take_while(|_| self.includes_tokens).filter_map(|(dot, _)| token_at(dot)).collect()
     }
 
     /// Returns the headers for a method that gets all of them: those without credentials or cookies.

@@ -68,12 +68,21 @@ fn only_modules_that_name_no_sdk_get_ambiguous_credentials() {
 #[test]
 fn token_is_found_whatever_white_space_its_header_has() {
     let compact = login_token("https://id.example", &json!("shop"));
-    for space in ["", " ", "\t", "\n  ", "\r\n\t", r#""0":0,"#] {
-        let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{{space}"alg": "ES256" }}"#));
-        let token = format!("{header}.{}", compact.split_once('.').unwrap().1);
-        assert_eq!(is_logged(&token, ("x-token", ""), &STRANGER, true), [false; 3], "{space:?}");
+    let secret = compact.split_once('.').unwrap().1;
+    for start in ["{", "{ ", "{\t", "{\n  ", "{\r\n\t", r#"{"0":0,"#, " {", "\n{"] {
+        let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{start}"alg": "ES256" }}"#));
+        assert_eq!(is_logged(&format!("{header}.{secret}"), ("x-token", ""), &STRANGER, true), [false; 3], "{start:?}");
     }
-    assert_eq!(is_logged(&compact, ("x-token", "framework-"), &STRANGER, true), [false; 3]);
+}
+
+#[test]
+fn text_that_is_joined_to_a_token_stays() {
+    let (credentials, token) =
+        (Credentials::in_webhook(&HeaderMap::new(), &STRANGER, None), token(&json!({ "exp": 1 })));
+    for before in ["homework_42_", "a.eyJ.", "ä"] {
+        let overwritten = credentials.overwrite_text(&format!("{before}{token}.pdf"));
+        assert_eq!(overwritten, Some(format!("{before}{}.pdf", "*".repeat(token.len()))));
+    }
 }
 
 #[test]
