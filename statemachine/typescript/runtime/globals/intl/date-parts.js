@@ -107,5 +107,6 @@ function numberText(type, field, number) {
     else if (letter === "K") number %= 12;
     else if (letter === "k") number ||= 24;
   }
+  // Persian and Buddhist years can be negative.
   return field.length === 2 ? (TWO_DIGITS[number % 100] ?? `${number % 100}`) : `${number}`;
 }

@@ -90,9 +90,8 @@ export function formatDate(kind, date, locales, options) {
   const ms = getTime.call(date);
   if (Number.isNaN(ms)) return "Invalid Date";
   const isPlain = options === undefined && (locales === undefined || typeof locales === "string");
-  return valuesOf(isPlain ? PLAIN_FORMATS[kind](locales ?? DEFAULT.name) : resolve(kind, locales, options), ms).join(
-    "",
-  );
+  const format = isPlain ? PLAIN_FORMATS[kind](locales ?? DEFAULT.name) : resolve(kind, locales, options);
+  return valuesOf(format, ms).join("");
 }
 
 /** For each kind, returns the format of a locale without options. */
