@@ -193,6 +193,7 @@ fn bench_reports_its_load_and_whether_it_is_optimised() {
         let table = run_in_test_dir(s, &["bench", "--clients", "2", "--seconds", "1"]).await?.exits(0)?.stdout;
         let is_unoptimised = replicator().parent().is_some_and(|profile| profile.ends_with("debug"));
         ensure!(table.contains("app=echo") && table.contains("unoptimised") == is_unoptimised, "{table}");
+        ensure!(table.contains("the primary's threads take") && table.contains("the busiest allows"), "{table}");
         Ok(())
     });
 }
@@ -201,10 +202,11 @@ fn bench_reports_its_load_and_whether_it_is_optimised() {
 #[ignore = "needs PostgreSQL: make test-all"]
 fn bench_compares_both_banks_with_postgres() {
     scenario(async |s| {
-        // The warm-up of each bank makes even transfers.
-        for (mode, load) in
-            [("majority", "TypeScript bank, look-ups, 1 client"), ("chain", "Rust bank, hot transfers, 64 clients")]
-        {
+        // The warm-up of each bank makes even transfers, and look-ups before a load of queries.
+        for (mode, load) in [
+            ("majority", "TypeScript bank, pages beside a writer, 64 clients"),
+            ("chain", "Rust bank, hot transfers, 64 clients"),
+        ] {
             let bench = ["bench", "--against", "postgres", "--seconds", "1", "--rounds", "1", "-o", "json"];
             let file = tempfile::NamedTempFile::new()?;
             let chart = file.path().display().to_string();

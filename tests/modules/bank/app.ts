@@ -30,8 +30,14 @@ const balance = query({ account: t.int }, t.int.nullable(), (_, { account }) => 
   return sql`select balance from account where id = ${account}`.first(t.int);
 }).doc("The money in an account, if it exists.");
 
+const Account = t.object("Account", { id: t.int, balance: t.int });
+
+const page = query({ first: t.int }, t.list(Account), (_, { first }) => {
+  return sql`select id, balance from account where id >= ${first} order by id limit 50`.all(Account);
+}).doc("The 50 accounts from `first` on.");
+
 const total = query({}, t.int, () => {
   return sql`select coalesce(sum(balance), 0) from account`.one(t.int);
 }).doc("The money in all accounts.");
 
-export default service({ app: "bank", init, methods: { transfer, balance, total } });
+export default service({ app: "bank", init, methods: { transfer, balance, page, total } });

@@ -1,6 +1,7 @@
 //! Accounts in a table, for benchmarks and tests of SQL. `tests/modules/transfers` has them in a `BTreeMap`.
 #![forbid(unsafe_code)]
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service::{service, sql};
 
@@ -9,6 +10,12 @@ const FIRST_BALANCE: i64 = 1_000_000_000;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Bank {}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Account {
+    id: i64,
+    balance: i64,
+}
 
 #[service(app = "bank", schema = 1, tables = "migrations")]
 impl Bank {
@@ -53,6 +60,11 @@ impl Bank {
     /// The money in an account, if it exists.
     fn balance(&self, account: i64) -> sql::Result<Option<i64>> {
         sql!("select balance from account where id = ?", account).fetch_optional()
+    }
+
+    /// The 50 accounts from `first` on.
+    fn page(&self, first: i64) -> sql::Result<Vec<Account>> {
+        sql!("select id, balance from account where id >= ? order by id limit 50", first).fetch_all()
     }
 
     /// The money in all accounts.

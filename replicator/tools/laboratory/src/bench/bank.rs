@@ -12,6 +12,8 @@ use crate::random::SeededRandom;
 pub(super) const ACCOUNTS: usize = 100_000;
 /// The money in each new account.
 pub(super) const FIRST_BALANCE: u64 = 1_000_000_000;
+/// Number of accounts on a page.
+const PAGE_ROWS: usize = 50;
 /// The exponent of Zipf's law for hot accounts. The first account is chosen 38 times in 100.
 const ZIPF_EXPONENT: f64 = 1.5;
 
@@ -32,27 +34,31 @@ pub(super) enum Accounts {
     Even,
     /// A few accounts get most of the calls.
     Hot,
+    /// All accounts at which a whole page begins are equally likely, and a query reads that page.
+    Pages,
 }
 
 /// A call of the bank. A transfer moves one unit of money.
 pub(super) enum Call {
     Transfer { from: usize, to: usize },
     Balance { account: usize },
+    Page { first: usize },
 }
 
 impl Accounts {
     pub(super) fn draw_call(self, random: &mut SeededRandom, is_query: bool) -> Call {
         let account = self.draw_account(random);
-        if is_query {
-            Call::Balance { account }
-        } else {
-            Call::Transfer { from: account, to: self.draw_account(random) }
+        match (is_query, self) {
+            (true, Self::Pages) => Call::Page { first: account },
+            (true, _) => Call::Balance { account },
+            (false, _) => Call::Transfer { from: account, to: self.draw_account(random) },
         }
     }
 
     fn draw_account(self, random: &mut SeededRandom) -> usize {
         match self {
             Self::Even => random.below(ACCOUNTS),
+            Self::Pages => random.below(ACCOUNTS - PAGE_ROWS + 1),
             Self::Hot => {
                 let point = random.next() as f64 / u64::MAX as f64 * ZIPF_SUMS[ACCOUNTS - 1];
                 ZIPF_SUMS.partition_point(|sum| *sum < point)
@@ -67,6 +73,7 @@ impl Call {
         match self {
             Self::Transfer { from, to } => format!(r#"{{"transfer":{{"from":{from},"to":{to},"amount":1}}}}"#),
             Self::Balance { account } => format!(r#"{{"balance":{{"account":{account}}}}}"#),
+            Self::Page { first } => format!(r#"{{"page":{{"first":{first}}}}}"#),
         }
     }
 }
@@ -76,9 +83,9 @@ pub(super) fn result(answer: &[u8]) -> Option<&[u8]> {
     answer.strip_prefix(br#"{"ok":"#)?.strip_suffix(b"}")
 }
 
-/// Whether the module has made a transfer, or has found the account of a query.
+/// Whether the module has made a transfer, or has found the accounts of a query.
 pub(super) fn is_success(answer: &[u8], is_query: bool) -> bool {
-    result(answer).is_some_and(|value| !is_query || value != b"null")
+    result(answer).is_some_and(|value| !is_query || !matches!(value, b"null" | b"[]"))
 }
 
 /// Fails unless `total`, the sum of all balances in decimal digits, is the money with which the bank has started.

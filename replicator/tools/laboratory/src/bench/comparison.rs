@@ -302,6 +302,7 @@ mod tests {
             first_error: None,
             server_cpu_seconds: None,
             client_cpu_seconds: None,
+            primary_threads: Default::default(),
         }
     }
 

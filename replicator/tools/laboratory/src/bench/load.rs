@@ -23,6 +23,7 @@ use super::{
     bank::{self, Accounts},
     machine::cpu_seconds,
     template::Template,
+    threads::ThreadTimes,
 };
 use crate::{progress, random::SeededRandom};
 
@@ -32,8 +33,8 @@ pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 pub(super) const WARM_UP: Duration = Duration::from_secs(1);
 /// Pause after a failed request, so that errors don't become the load.
 const AFTER_ERROR: Duration = Duration::from_millis(5);
-/// In a mixed load, one of this many requests is a write.
-const MIXED: u64 = 10;
+/// How many histograms the clients share. One for each would fill the CPU's caches.
+const HISTOGRAMS: usize = 4;
 /// Number of accounts that the module `transfers` creates.
 const ACCOUNTS: usize = 100_000;
 /// How many sessions are opened or closed at the same time.
@@ -69,14 +70,18 @@ pub(super) struct Load {
     pub(super) requests: Option<u64>,
     /// Sends queries with this consistency instead of writes.
     pub(super) query: Option<Consistency>,
-    /// Sends a write after nine queries.
-    pub(super) mixed: bool,
+    /// In a load of queries, makes one of this many requests a write.
+    pub(super) write_period: Option<u64>,
+    /// For comparisons with other systems: adds a client that only writes, and is measured by itself.
+    pub(super) has_lone_writer: bool,
     /// Uses a call for each request, instead of streams.
     pub(super) unary: bool,
     /// Limit on the connections that the clients share.
     pub(super) connections: usize,
     /// Process ids of the nodes, if they run on this machine.
     pub(super) servers: Vec<u32>,
+    /// Process id of the primary, if its threads are to be measured.
+    pub(super) primary: Option<u32>,
 }
 
 impl Load {
@@ -88,10 +93,12 @@ impl Load {
             work,
             requests: None,
             query: None,
-            mixed: false,
+            write_period: None,
+            has_lone_writer: false,
             unary: false,
             connections: 4,
             servers: Vec::new(),
+            primary: None,
         }
     }
 
@@ -108,6 +115,8 @@ pub(super) struct LoadMeasurement {
     pub(super) first_error: Option<String>,
     pub(super) server_cpu_seconds: Option<f64>,
     pub(super) client_cpu_seconds: Option<f64>,
+    /// What the threads of [`Load::primary`] have used.
+    pub(super) primary_threads: ThreadTimes,
 }
 
 impl LoadMeasurement {
@@ -151,18 +160,19 @@ pub(super) async fn run_clients<C: LoadClient>(
     let _progress = progress::of_load(load.clients, load.requests, load.seconds, Arc::clone(&done));
     let warm = Instant::now() + WARM_UP;
     let end = warm + Duration::from_secs_f64(load.seconds);
-    // One histogram per connection. One per client would fill the CPU's caches.
-    let latencies: Vec<_> = (0..load.connections()).map(|_| Arc::new(Mutex::new(histogram()))).collect();
+    let latencies: Vec<_> = (0..HISTOGRAMS).map(|_| Arc::new(Mutex::new(histogram()))).collect();
     let clients = clients.into_iter().enumerate().map(|(number, mut client)| {
         let mut count = ClientRecorder::new(warm, Arc::clone(&latencies[number % latencies.len()]));
         let (done, done_max) = (Arc::clone(&done), load.requests.unwrap_or(u64::MAX));
-        let (query, mixed) = (load.query, load.mixed);
+        let (query, write_period) = (load.query, load.write_period);
         tokio::spawn(async move {
-            for turn in 0_u64.. {
+            // The clients begin at different turns, so that they don't all write at once.
+            for turn in number as u64.. {
                 if Instant::now() >= end || done.load(Ordering::Relaxed) >= done_max {
                     break;
                 }
-                let answer = client.ask(query.filter(|_| !(mixed && turn.is_multiple_of(MIXED))));
+                let answer =
+                    client.ask(query.filter(|_| write_period.is_none_or(|period| !turn.is_multiple_of(period))));
                 let began = Instant::now();
                 match answer.await {
                     Ok(()) => {
@@ -181,7 +191,8 @@ pub(super) async fn run_clients<C: LoadClient>(
     let mut ended = join_all(clients.collect::<Vec<_>>());
     tokio::time::sleep_until(warm.into()).await;
     let own = [std::process::id()];
-    let before = (cpu_seconds(&load.servers), cpu_seconds(&own));
+    let threads = || load.primary.map(ThreadTimes::of_node).unwrap_or_default();
+    let before = (cpu_seconds(&load.servers), cpu_seconds(&own), threads());
     let all = tokio::select! {
         all = &mut ended, if load.requests.is_some() => Some(all),
         () = tokio::time::sleep_until(end.into()) => None,
@@ -198,6 +209,7 @@ pub(super) async fn run_clients<C: LoadClient>(
         first_error: None,
         server_cpu_seconds: used(before.0, after.0).filter(|_| !load.servers.is_empty()),
         client_cpu_seconds: used(before.1, after.1),
+        primary_threads: threads().since(&before.2),
     };
     let mut clients = Vec::with_capacity(load.clients);
     let all = match all {
@@ -226,7 +238,7 @@ const NO_PANIC: &str = "no code panics while it holds this";
 /// Counts a client's requests that began after the warm-up.
 struct ClientRecorder {
     warm: Instant,
-    /// Latencies of all clients that share a connection.
+    /// The latencies of this client and some others.
     latency_us: Arc<Mutex<Histogram<u64>>>,
     errors: u64,
     first_error: Option<String>,

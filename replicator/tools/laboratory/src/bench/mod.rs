@@ -1,7 +1,7 @@
 //! `replicator bench`: measures throughput and latency.
 //!
 //! The load is a closed loop: each client has a session with one request in flight, and sends the next one after the
-//! answer. The clients share a few connections to the primary. Latencies are measured at the clients.
+//! answer. The clients are spread over the connections to the primary. Latencies are measured at the clients.
 
 mod against;
 mod applications;
@@ -23,7 +23,9 @@ mod soak;
 mod state;
 mod swap;
 mod template;
+mod threads;
 mod traps;
+mod write_cost;
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -34,6 +36,7 @@ use replicator_client::{Client, ClientBuilder, Consistency};
 use replicator_cluster::Cluster;
 use replicator_launcher::local_cluster::EmbeddedModules;
 use replicator_proto::replicator::v1::{NodeState, StatusResponse};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 
 use self::{
@@ -92,7 +95,7 @@ pub struct BenchArgs {
     #[arg(long, value_enum, default_value_t = Reads::Linearizable, requires = "query")]
     consistency: Reads,
     /// Connections that the clients share
-    #[arg(long, value_name = "N", default_value = "4", value_parser = clap::value_parser!(u32).range(1..=1_024))]
+    #[arg(long, value_name = "N", default_value = "4", value_parser = clap::value_parser!(u32).range(1..=50_000))]
     connections: u32,
     /// Number of replicas to start: 1, 3 or 5 in majority mode
     #[arg(long, default_value_t = 3, value_name = "N", conflicts_with = "endpoints")]
@@ -176,6 +179,9 @@ fn request_bytes(text: &str) -> Result<usize, String> {
 
 pub(crate) async fn run(mut args: BenchArgs, embedded: EmbeddedModules) -> Result<(), Failure> {
     args.cluster.embedded = embedded;
+    // Each connection is an open file. If the limit can't be raised, the connections report it.
+    let files = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
     match args.experiment.take() {
         None if !args.against.is_empty() => against::run(&args).await,
         None => throughput(args).await,
@@ -282,6 +288,7 @@ async fn measure(args: &BenchArgs, own: Option<&Cluster>) -> anyhow::Result<Repo
             unary: args.unary,
             connections: args.connections as usize,
             servers: servers.clone(),
+            primary: own.and_then(|own| own.iter().find(|node| node.client_address == before)?.pid()),
             ..Load::new(clients, args.seconds.into(), work)
         };
         report.runs.push(load::run(&load, &builder.clone().endpoints([&before]), Arc::default()).await?);
@@ -289,6 +296,11 @@ async fn measure(args: &BenchArgs, own: Option<&Cluster>) -> anyhow::Result<Repo
         if after != before {
             report.notes.push(format!("the primary moved while {clients} clients measured: from {before} to {after}"));
         }
+    }
+    if let Some(own) = own
+        .filter(|_| args.clients.contains(&1) && !args.query && !args.unary && bytes <= write_cost::REQUEST_BYTES_MAX)
+    {
+        report.notes.extend(write_cost::check(own, work).await);
     }
     Ok(report)
 }

@@ -51,6 +51,7 @@ impl Report {
             ]);
         }
         let mut text = head(&self.machine, &self.about, &self.notes) + &output::table_text(&mut table);
+        text.extend(self.runs.iter().filter_map(describe_threads));
         for run in self.runs.iter().filter(|run| run.errors > 0) {
             let colour = output::paint(if run.latency_us.is_empty() { AnsiColor::Red } else { AnsiColor::Yellow });
             let what = output::count(usize::try_from(run.errors).unwrap_or(usize::MAX), "error");
@@ -84,10 +85,21 @@ impl Report {
         value["max_us"] = json!(run.latency_us.max());
         value["server_cpu_seconds"] = json!(hundredths(run.server_cpu_seconds));
         value["client_cpu_seconds"] = json!(hundredths(run.client_cpu_seconds));
+        value["primary_cpu_us"] = json!(run.primary_threads.us_each(run.latency_us.len()));
+        value["busiest_thread_requests_per_sec"] =
+            json!(run.primary_threads.rate_max(run.latency_us.len()).map(f64::round));
         value["errors"] = json!(run.errors);
         value["first_error"] = json!(run.first_error);
         value
     }
+}
+
+/// Returns a line about the primary's threads, if they were measured.
+fn describe_threads(run: &LoadMeasurement) -> Option<String> {
+    let (threads, requests) = (&run.primary_threads, run.latency_us.len());
+    let (rate, clients) = (threads.rate_max(requests)?, output::count(run.clients, "client"));
+    let times = Vec::from_iter(threads.us_each(requests).iter().map(|(name, us)| format!("{name} {us:.1}"))).join(", ");
+    Some(format!("{clients}: the primary's threads take {times} us for a request; the busiest allows {rate:.0}/s\n"))
 }
 
 /// Rounds CPU seconds to hundredths, the resolution at which the kernel counts them.
@@ -114,6 +126,7 @@ mod tests {
             first_error: None,
             server_cpu_seconds: Some(1.5),
             client_cpu_seconds: None,
+            primary_threads: Default::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! `replicator bench --against`: runs the same loads on other systems and on ours.
 //!
-//! All systems run on this machine, with their data on the same disk. The clients run in a closed loop, and share four
-//! connections to the leader if its protocol allows that. Each system is warmed up before its first load.
+//! All systems run on this machine, with their data on the same disk. The clients run in a closed loop, and have the
+//! same number of connections to the leader of each system. Each system is warmed up before its first load.
 
 pub(super) mod etcd;
 mod nats;
@@ -43,6 +43,7 @@ use super::{
     comparison::Comparison,
     load::{Load, LoadMeasurement, Work},
     local_cluster_args::NodeSetup,
+    write_cost,
 };
 
 /// A system to compare with.
@@ -71,7 +72,7 @@ impl OtherProgram {
             Self::Postgres => (
                 "postgres",
                 "PostgreSQL syncs on its primary and 1 of 2 standbys before it answers, reads without asking a standby, \
-                 and has a connection for each client, so it gets no load of 1,024",
+                 and needs a process for each client, so it gets no load of 1,024 and none on shared connections",
             ),
         }
     }
@@ -92,7 +93,11 @@ impl OtherProgram {
             Self::Etcd | Self::Zookeeper => matches!(load.work, Work::Bytes(_)),
             Self::Nats => matches!(load.work, Work::Bytes(_)) && load.query.is_none(),
             Self::Spacetimedb => load.work == Work::Transfers,
-            Self::Postgres => matches!(load.work, Work::Bank(_)) && load.clients <= postgres::CLIENTS_MAX,
+            Self::Postgres => {
+                matches!(load.work, Work::Bank(_))
+                    && load.clients <= postgres::CLIENTS_MAX
+                    && load.connections() == load.clients
+            }
         }
     }
 
@@ -115,6 +120,11 @@ pub(super) trait OtherSystem {
 
     /// Runs a load, and counts the answers in `done`.
     fn run<'a>(&'a self, load: &'a Load, done: Arc<AtomicU64>) -> LocalBoxFuture<'a, anyhow::Result<LoadMeasurement>>;
+
+    /// Whether the system's application has the methods for this kind of load. That of an earlier release may not.
+    fn has_methods(&self, _: Work) -> LocalBoxFuture<'_, anyhow::Result<bool>> {
+        Box::pin(async { Ok(true) })
+    }
 
     /// Fails if the system has lost a replica or data during loads of this kind, so that their figures mean nothing.
     fn check(&self, _: Work) -> LocalBoxFuture<'_, anyhow::Result<()>> {
@@ -152,7 +162,12 @@ pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
     for (selection, (module, baseline)) in selections.iter().zip(modules) {
         interruption.as_mut().now_or_never().transpose()?;
         let measuring = async |cluster: &mut Cluster| {
+            let is_first = report.is_none();
             let report = report.get_or_insert_with(|| new_report(cluster, &layout, args));
+            let lone_writes = selection.loads.iter().find(|(_, load)| load.clients == 1 && load.query.is_none());
+            if let Some((_, load)) = lone_writes.filter(|_| is_first) {
+                report.notes.extend(write_cost::check(cluster, load.work).await);
+            }
             let baseline = match baseline {
                 Some((program, module)) => {
                     let started =
@@ -215,7 +230,11 @@ fn new_report(cluster: &Cluster, layout: &ClusterLayout, args: &BenchArgs) -> Co
     let mut report = Comparison::new(cluster);
     report.about = format!("{}; medians, and the median of each round's ratio", describe_rounds(args));
     report.notes.push(format!("replicator has {} in mode {layout}", output::count(cluster.len(), "node")));
-    report.notes.extend(args.baseline.iter().map(|program| format!("the baseline is {}", program.display())));
+    let connections = "all systems get equal connections: one for each client of a bank, unless the load names a number, and otherwise 4";
+    report.notes.push(connections.to_owned());
+    let baseline =
+        |program: &PathBuf| format!("the baseline is {}; it reads pages only if its bank can", program.display());
+    report.notes.extend(args.baseline.as_ref().map(baseline));
     let programs = OtherProgram::value_variants().iter().filter(|program| args.against.contains(program));
     report.notes.extend(programs.map(|program| program.describe().1.to_owned()));
     report
@@ -268,6 +287,15 @@ mod tests {
             let supported = loads.filter(|(_, load)| program.supports(load)).count();
             assert!(supported >= 3, "{program:?} has {supported} loads");
         }
+    }
+
+    #[test]
+    fn postgres_gets_each_load_of_the_bank_whose_connections_it_can_match() {
+        let others = Suite::RustBank.loads(1.0).into_iter().filter(|(_, load)| !OtherProgram::Postgres.supports(load));
+        for (name, _) in others {
+            assert!(name.contains("1,024") || name.contains("4 connections"), "{name}");
+        }
+        assert!(!OtherProgram::Postgres.supports(&Load::new(64, 1.0, Suite::RustBank.warm_up_work())));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use replicator_proto::replicator::v1 as pb;
 
 use super::OtherSystem;
 use crate::bench::{
-    bank,
+    bank::{self, Accounts, Call},
     load::{self, DEADLINE, Load, LoadMeasurement, Work},
     local_cluster_args::SESSIONS_MAX,
 };
@@ -38,7 +38,17 @@ impl OtherSystem for Cluster {
     }
 
     fn run<'a>(&'a self, load: &'a Load, done: Arc<AtomicU64>) -> LocalBoxFuture<'a, anyhow::Result<LoadMeasurement>> {
-        Box::pin(async move { load::run(load, &self.builder_of(self.wait_primary().await?), done).await })
+        Box::pin(async move {
+            let primary = self.wait_primary().await?;
+            load::run(&Load { primary: self[primary].pid(), ..load.clone() }, &self.builder_of(primary), done).await
+        })
+    }
+
+    fn has_methods(&self, work: Work) -> LocalBoxFuture<'_, anyhow::Result<bool>> {
+        Box::pin(async move {
+            let Work::Bank(Accounts::Pages) = work else { return Ok(true) };
+            Ok(!query(self, Call::Page { first: 0 }.json()).await?.starts_with(br#"{"invalid":"#))
+        })
     }
 
     fn check(&self, work: Work) -> LocalBoxFuture<'_, anyhow::Result<()>> {
@@ -47,9 +57,13 @@ impl OtherSystem for Cluster {
                 self.wait_healthy(index).await?;
             }
             let Work::Bank(_) = work else { return Ok(()) };
-            let client = self.builder_of(self.wait_primary().await?).deadline(DEADLINE).build()?;
-            let answer = client.query(r#"{"total":{}}"#, Consistency::Linearizable, None).await?.response;
+            let answer = query(self, r#"{"total":{}}"#.to_owned()).await?;
             bank::check_total(bank::result(&answer).unwrap_or(&answer))
         })
     }
+}
+
+async fn query(cluster: &Cluster, request: String) -> anyhow::Result<Bytes> {
+    let client = cluster.builder_of(cluster.wait_primary().await?).deadline(DEADLINE).build()?;
+    Ok(client.query(request, Consistency::Linearizable, None).await?.response)
 }

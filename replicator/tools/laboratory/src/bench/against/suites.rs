@@ -82,14 +82,27 @@ async fn build_bank(program: &Path) -> anyhow::Result<Bytes> {
 }
 
 fn bank_loads(seconds: f64) -> Vec<(&'static str, Load)> {
-    let transfers = |clients, accounts| Load::new(clients, seconds, Work::Bank(accounts));
+    let transfers =
+        |clients, accounts| Load { connections: clients, ..Load::new(clients, seconds, Work::Bank(accounts)) };
     let look_ups = |clients| Load { query: Some(Consistency::Linearizable), ..transfers(clients, Accounts::Even) };
+    let pages = || Load { work: Work::Bank(Accounts::Pages), ..look_ups(64) };
+    let in_session = |load| Load { query: Some(Consistency::Session), ..load };
+    let shared = |load| Load { connections: 4, ..load };
     vec![
         ("even transfers, 64 clients", transfers(64, Accounts::Even)),
         ("even transfers, 1 client", transfers(1, Accounts::Even)),
         ("even transfers, 1,024 clients", transfers(1_024, Accounts::Even)),
         ("look-ups, 64 clients", look_ups(64)),
         ("look-ups, 1 client", look_ups(1)),
+        ("session look-ups, 64 clients", in_session(look_ups(64))),
+        ("session look-ups, 1 client", in_session(look_ups(1))),
+        ("nine look-ups to a transfer, 64 clients", Load { write_period: Some(10), ..look_ups(64) }),
+        ("one look-up to a transfer, 64 clients", Load { write_period: Some(2), ..look_ups(64) }),
+        ("pages of 50 rows, 64 clients", pages()),
+        ("pages beside a writer, 64 clients", Load { has_lone_writer: true, ..pages() }),
+        ("transfers, 64 on 4 connections", shared(transfers(64, Accounts::Even))),
+        ("look-ups, 64 on 4 connections", shared(look_ups(64))),
+        ("pages, 64 on 4 connections", shared(pages())),
         // Last, because the dead rows of hot accounts could slow PostgreSQL's other loads.
         ("hot transfers, 64 clients", transfers(64, Accounts::Hot)),
     ]
@@ -106,7 +119,7 @@ fn echo_loads(seconds: f64) -> Vec<(&'static str, Load)> {
         ("writes, 64 clients, unary", Load { unary: true, ..writes(64, 128) }),
         ("reads, 64 clients, stream", reads()),
         ("reads, 64 clients, unary", Load { unary: true, ..reads() }),
-        ("nine reads to a write, 64 clients", Load { mixed: true, ..reads() }),
+        ("nine reads to a write, 64 clients", Load { write_period: Some(10), ..reads() }),
         ("writes of 4 KiB, 64 clients", writes(64, 4 << 10)),
         ("writes of 64 KiB, 64 clients", writes(64, 64 << 10)),
     ]

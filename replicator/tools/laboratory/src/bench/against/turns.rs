@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
+use futures::future::OptionFuture;
 use replicator_client::Consistency;
 
 use super::{OtherProgram, OtherSystem};
@@ -43,7 +44,10 @@ impl Contender<'_> {
     /// Sends the writes of `work` without measuring them, and then its queries if `with_queries`.
     pub(super) async fn warm_up(&self, work: Work, with_queries: bool) -> anyhow::Result<()> {
         let time = if self.program == Some(OtherProgram::Zookeeper) { JVM_WARM_UP } else { FIRST_WARM_UP };
-        let writes = Load::new(64, (time - WARM_UP).as_secs_f64(), work);
+        let mut writes = Load::new(64, (time - WARM_UP).as_secs_f64(), work);
+        if matches!(work, Work::Bank(_)) {
+            writes.connections = writes.clients;
+        }
         let reads = with_queries.then(|| Load { query: Some(Consistency::Linearizable), ..writes.clone() });
         for load in std::iter::once(writes).chain(reads).filter(|load| self.supports(load)) {
             run(self.system, &load, Arc::default()).await.with_context(|| format!("{}: warm-up", self.name))?;
@@ -54,22 +58,27 @@ impl Contender<'_> {
 
 /// Runs rounds of a load on each system that supports it, and then checks the systems.
 pub(super) async fn compare_load(
-    contenders: &[Contender<'_>],
+    all: &[Contender<'_>],
     (load_name, load): &(String, Load),
     rounds: u32,
     report: &mut Comparison,
 ) -> anyhow::Result<()> {
-    let contenders: Vec<_> = contenders.iter().filter(|contender| contender.supports(load)).collect();
+    let mut contenders = vec![&all[0]];
+    for other in &all[1..] {
+        if other.supports(load) && other.system.has_methods(load.work).await? {
+            contenders.push(other);
+        }
+    }
     for _ in 0..rounds {
         let mut measured = Vec::new();
         for Contender { name, system, .. } in &contenders {
             measured.push(measure(*system, load).await.with_context(|| format!("{name}: {load_name}"))?);
         }
-        for (index, (what, unit, ours)) in measured[0].iter().enumerate() {
+        for (what, unit, ours) in &measured[0] {
             let Some(ours) = ours else { continue };
             let figure = report.figure(format!("{load_name}{what}"), unit, *ours);
             for (contender, theirs) in contenders.iter().zip(&measured).skip(1) {
-                if let Some(theirs) = theirs[index].2 {
+                if let Some(&(_, _, Some(theirs))) = theirs.iter().find(|(name, ..)| name == what) {
                     figure.add_reference(contender.name, theirs);
                 }
             }
@@ -102,7 +111,10 @@ async fn measure(system: &dyn OtherSystem, load: &Load) -> anyhow::Result<Vec<(S
     // Counting slows each system call, and PostgreSQL makes many more of them for a request.
     let counting = if matches!(load.work, Work::Bank(_)) { None } else { Some(PerfCounters::of(&system.pids()).await) };
     let before = usage(&system.pids());
-    let measured = run(system, load, Arc::clone(&done)).await?;
+    let lone_writes = Load::new(1, load.seconds, load.work);
+    let writer = OptionFuture::from(load.has_lone_writer.then(|| run(system, &lone_writes, Arc::default())));
+    let (measured, writer) = tokio::join!(run(system, load, Arc::clone(&done)), writer);
+    let (measured, writer) = (measured?, writer.transpose()?);
     ensure!(!measured.latency_us.is_empty(), "no request ended in time; give it more --seconds");
     let used = usage(&system.pids()).since(&before);
     // `done` counts the answers of the warm-up too, because `used` includes it.
@@ -113,6 +125,13 @@ async fn measure(system: &dyn OtherSystem, load: &Load) -> anyhow::Result<Vec<(S
         (": CPU of the nodes".to_owned(), "us each", Some(each(used.cpu_seconds * 1e6))),
         (": thread switches".to_owned(), "each", Some(each(used.switches as f64))),
     ];
+    let (threads, requests) = (&measured.primary_threads, measured.latency_us.len());
+    for (name, us) in threads.us_each(requests) {
+        figures.push((format!(": the primary's thread {name}"), "us each", Some(us)));
+    }
+    figures.push((": its busiest thread allows".to_owned(), "a second", threads.rate_max(requests)));
+    let writes_us = writer.map(|writer| writer.latency_us).filter(|latency_us| !latency_us.is_empty());
+    figures.push((": p99 of the writer".to_owned(), "us", writes_us.map(|us| us.value_at_quantile(0.99) as f64)));
     let counted = COUNTED.iter().zip(counting.into_iter().flat_map(PerfCounters::end));
     figures.extend(counted.map(|((_, what), count)| (format!(": {what}"), "each", count.map(each))));
     Ok(figures)

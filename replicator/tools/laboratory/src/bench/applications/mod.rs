@@ -19,7 +19,6 @@ use replicator_cli::{
 use replicator_cluster::Cluster;
 use replicator_launcher::local_cluster::{bundled_module, module_beside};
 use replicator_proto::replicator::v1 as pb;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{
     comparison::Comparison,
@@ -132,9 +131,6 @@ pub(super) async fn run(args: ApplicationsArgs) -> Result<(), Failure> {
     if args.seconds > SECONDS_MAX && args.loads != [Scenario::Mixed] {
         return Err(Failure::Usage(format!("--seconds can be above {SECONDS_MAX} only with --loads mixed")));
     }
-    // Each listener is an open file. If the limit can't be raised, their connections report it.
-    let files = getrlimit(Resource::Nofile);
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
     let find = |program: &PathBuf| program.canonicalize().with_context(|| format!("can't find {}", program.display()));
     let baseline = args.baseline.as_ref().map(find).transpose()?;
     let (layout, format) = (args.cluster.mode.layout(args.nodes)?, args.cluster.output.output);

@@ -22,8 +22,8 @@ const DATA_ROW: u8 = b'D';
 const ERROR: u8 = b'E';
 const READY: u8 = b'Z';
 
-/// Room for each read from the socket.
-const READ_BYTES: usize = 1_024;
+/// Room for each read from the socket. A page of rows fits.
+const READ_BYTES: usize = 4 << 10;
 
 pub(super) struct Connection {
     stream: TcpStream,

@@ -49,7 +49,8 @@ end $$";
 
 const STATEMENTS: &str = "
 prepare transfer (int, int) as select transfer($1, $2, 1);
-prepare balance (int) as select balance from account where id = $1";
+prepare balance (int) as select balance from account where id = $1;
+prepare page (int) as select id, balance from account where id >= $1 order by id limit 50";
 
 /// Counts the standbys that can confirm a commit, provided that commits wait for their disks.
 const SYNCHRONOUS_STANDBYS: &str = "
@@ -72,7 +73,8 @@ impl Postgres {
             admin.query(sql).await?;
         }
         let mut connections = Vec::new();
-        for _ in 0..CLIENTS_MAX {
+        // The last connection is for a lone writer.
+        for _ in 0..=CLIENTS_MAX {
             let mut connection = servers.connect().await?;
             connection.query(STATEMENTS).await?;
             connections.push(connection);
@@ -95,7 +97,8 @@ impl OtherSystem for Postgres {
     fn run<'a>(&'a self, load: &'a Load, done: Arc<AtomicU64>) -> LocalBoxFuture<'a, anyhow::Result<LoadMeasurement>> {
         Box::pin(async move {
             let Work::Bank(accounts) = load.work else { bail!("PostgreSQL has only the bank") };
-            let connections = self.connections.borrow_mut().split_off(CLIENTS_MAX - load.clients);
+            let unused = self.connections.borrow().len() - load.clients;
+            let connections = self.connections.borrow_mut().split_off(unused);
             let client =
                 |(number, connection)| BankClient { connection, accounts, random: SeededRandom::new(number, 0) };
             let running = load::run_clients(load, (0..).zip(connections).map(client).collect(), done);
@@ -127,6 +130,7 @@ impl LoadClient for BankClient {
         let row = match self.accounts.draw_call(&mut self.random, query.is_some()) {
             Call::Transfer { from, to } => self.connection.call("transfer", &[from, to]).await,
             Call::Balance { account } => self.connection.call("balance", &[account]).await,
+            Call::Page { first } => self.connection.call("page", &[first]).await,
         };
         row.and_then(|row| row.context("the answer has no row")).map(drop).map_err(|error| error.to_string())
     }

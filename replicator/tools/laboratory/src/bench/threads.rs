@@ -1,0 +1,66 @@
+//! Measures the CPU time of each thread of a node.
+//!
+//! One thread can't use more than one core. So the busiest one tells which rate a node with enough cores of its own could
+//! reach: if the apply thread takes 10 µs for a request, that is 100,000 a second. With more cores, a node also has more
+//! threads for clients and for queries, so it can exceed a rate that these limit.
+
+use std::{collections::BTreeMap, fs};
+
+/// The name and the CPU seconds of each thread of a process, by the thread's id.
+#[derive(Debug, Default)]
+pub(super) struct ThreadTimes(BTreeMap<u32, (String, f64)>);
+
+impl ThreadTimes {
+    /// Reads what the threads of the node `pid` have used so far.
+    pub(super) fn of_node(pid: u32) -> Self {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(|thread| {
+            let id = thread.file_name().to_str()?.parse().ok()?;
+            let stat = fs::read_to_string(thread.path().join("stat")).ok()?;
+            let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+            // Fields 14 and 15 have the time in user mode and in the kernel.
+            let ticks: f64 = fields.split_whitespace().skip(11).take(2).flat_map(str::parse::<f64>).sum();
+            let name = if id == pid || name.starts_with("tokio-") { "clients" } else { name };
+            Some((id, (name.to_owned(), ticks / rustix::param::clock_ticks_per_second() as f64)))
+        });
+        Self(threads.collect())
+    }
+
+    /// Returns what was used since an earlier measurement.
+    pub(super) fn since(mut self, before: &Self) -> Self {
+        for (id, (_, seconds)) in &mut self.0 {
+            *seconds -= before.0.get(id).map_or(0.0, |(_, earlier)| *earlier);
+        }
+        self
+    }
+
+    /// Returns the microseconds for each of the `requests`, summed over threads of one name. Leaves idle threads out.
+    pub(super) fn us_each(&self, requests: u64) -> BTreeMap<&str, f64> {
+        let mut sums = BTreeMap::new();
+        for (name, seconds) in self.0.values().filter(|(_, seconds)| *seconds > 0.0 && requests > 0) {
+            *sums.entry(name.as_str()).or_default() += seconds * 1e6 / requests as f64;
+        }
+        sums
+    }
+
+    /// Returns the requests a second at which the busiest thread would fill a core.
+    pub(super) fn rate_max(&self, requests: u64) -> Option<f64> {
+        let busiest = self.0.values().map(|(_, seconds)| *seconds).fold(0.0, f64::max);
+        (busiest > 0.0 && requests > 0).then(|| requests as f64 / busiest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn threads_of_one_name_are_summed_but_the_busiest_single_one_limits_the_rate() {
+        let times = |threads: &[(&str, f64)]| {
+            ThreadTimes((0..).zip(threads.iter().map(|(name, seconds)| ((*name).to_owned(), *seconds))).collect())
+        };
+        let before = times(&[("apply", 5.0), ("group", 9.0)]);
+        let used = times(&[("apply", 7.0), ("group", 9.0), ("clients", 1.5), ("clients", 1.5)]).since(&before);
+        assert_eq!(used.us_each(100_000), BTreeMap::from([("apply", 20.0), ("clients", 30.0)]));
+        assert_eq!((used.rate_max(100_000), used.rate_max(0)), (Some(50_000.0), None));
+    }
+}
