@@ -250,6 +250,11 @@ pub trait Strategy: Send + Sync + 'static {
     /// replica isn't the primary.
     fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>>;
 
+    /// Like [`Self::read_index`], for a read at another node, which must also learn soon that the index is committed.
+    fn read_index_for_peer(&self) -> BoxFuture<'_, Option<LogIndex>> {
+        self.read_index()
+    }
+
     /// Announces the next commit to the other replicas immediately, because a client of another node is waiting.
     fn announce_commits_soon(&self) {}
 

@@ -178,8 +178,7 @@ async fn answer(
         }
         PeerRequest::ReadIndex(envelope) => {
             let running = node.identity.admit_member(&envelope).map_err(envelope_error)?;
-            running.strategy.announce_commits_soon();
-            single_answer(running.strategy.read_index().await)
+            single_answer(running.strategy.read_index_for_peer().await)
         }
         PeerRequest::Deliver(envelope, pushes) => {
             node.identity.check_envelope(&envelope).map_err(envelope_error)?;

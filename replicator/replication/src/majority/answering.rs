@@ -25,6 +25,7 @@ use super::{
     MajorityRaft,
     batching::in_batches,
     notices::Append,
+    repeats::{Repeats, VotedTerm},
     types::{TypeConfig, position},
 };
 
@@ -36,11 +37,19 @@ pub(super) type Answer = Result<StreamAppendResult<TypeConfig>, RaftError<TypeCo
 pub(super) type Appends = BoxStream<'static, Append>;
 
 /// Answers a stream of appends in order, up to the first error.
-pub(super) fn answer(raft: MajorityRaft, log: Arc<dyn Log>, appends: Appends) -> BoxStream<'static, Answer> {
-    let (pipeline, answered_early) = (raft.clone(), watch::Sender::default());
+pub(super) fn answer(
+    raft: MajorityRaft,
+    log: Arc<dyn Log>,
+    voted: VotedTerm,
+    appends: Appends,
+) -> BoxStream<'static, Answer> {
+    let (pipeline, answered_early, repeats) = (raft.clone(), watch::Sender::default(), Repeats::new(voted));
     dispatch(
         appends,
-        move |heartbeat| Box::pin(answer_heartbeat(raft.clone(), log.clone(), answered_early.clone(), heartbeat)),
+        move |heartbeat| {
+            let (raft, log, answered_early) = (raft.clone(), log.clone(), answered_early.clone());
+            Box::pin(repeats.clone().answer_or(heartbeat, |new| answer_heartbeat(raft, log, answered_early, new)))
+        },
         move |rest| {
             let store = |batches| pipeline.stream_append(batches).map_ok(|answer| answer.map_err(Into::into));
             in_batches(rest, |batches| store(batches).map_err(RaftError::Fatal).boxed())

@@ -19,7 +19,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver as _,
     raft::{StreamAppendError, StreamAppendResult},
 };
-use replicator_types::{DiskId, is_planted};
+use replicator_types::{DiskId, Position, is_planted};
 use tokio::{
     sync::watch,
     task::AbortHandle,
@@ -33,7 +33,7 @@ use super::{
     network::{Destination, RETRY},
     notices::Append,
     timing::Limits,
-    types::TypeConfig,
+    types::{TypeConfig, position},
 };
 use crate::transport::{self, Lane, TransportError};
 
@@ -79,6 +79,12 @@ struct Contact {
 impl Contact {
     fn silence(&self) -> Duration {
         self.silent_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Returns how long the follower is expected to take for an answer. None if it has no working stream.
+    fn expected_delay(&self) -> Option<Duration> {
+        let (sent, arrived) = self.answered.filter(|_| self.failure.is_none())?;
+        Some(self.silence().max(arrived - sent))
     }
 
     /// Fails if the follower is out of contact.
@@ -157,18 +163,48 @@ impl Followers {
         self.all().values().filter_map(Weak::upgrade).for_each(|follower| follower.send(|_| {}));
     }
 
+    /// Whether the last heartbeat to each follower says that this position is `committed`.
+    pub(super) fn have_heard_of(&self, committed: Option<Position>) -> bool {
+        let told = |follower: Arc<Follower>| Some(position(&follower.heartbeat.borrow().as_ref()?.leader_commit?));
+        self.all().values().filter_map(Weak::upgrade).all(|follower| told(follower) >= committed)
+    }
+
+    /// Whether heartbeats are paused, so that no read is confirmed.
+    pub(super) fn is_quiet(&self) -> bool {
+        self.is_quiet.load(Relaxed)
+    }
+
+    /// Repeats the last heartbeat to the quickest followers that give the leader `own` a majority of each group of voters.
+    pub(super) fn ask_quickest(&self, groups: &[BTreeSet<DiskId>], own: DiskId) {
+        for voters in groups {
+            self.ask(quickest(voters, own, |disk| self.read(disk, Contact::expected_delay).flatten()));
+        }
+    }
+
+    /// Repeats the last heartbeat to the voters that owe no answer which would confirm the `read` with this number.
+    pub(super) fn ask_unasked(&self, groups: &[BTreeSet<DiskId>], read: u64) {
+        let is_unasked = |contact: &Contact| contact.unanswered.back().is_none_or(|(_, reads)| *reads < read);
+        self.ask(groups.iter().flatten().copied().filter(|disk| self.read(*disk, is_unasked) == Some(true)));
+    }
+
+    fn ask(&self, disks: impl Iterator<Item = DiskId>) {
+        if !self.is_quiet() {
+            disks.filter_map(|disk| self.all().get(&disk)?.upgrade()).for_each(|follower| follower.send(|_| {}));
+        }
+    }
+
     /// Makes openraft send heartbeats while this replica is the leader, the first ones immediately. Without a majority
     /// that stores entries, times with and without heartbeats take turns: a follower that hears the leader elects no
     /// other one.
-    pub(super) async fn beat(self, raft: MajorityRaft) {
-        let (mut metrics, mut turn_began) = (raft.server_metrics(), None::<Instant>);
+    pub(super) async fn beat(self, raft: MajorityRaft, mut role_changes: watch::Receiver<()>) {
+        let mut turn_began = None::<Instant>;
         let mut commits = CommitWatch::default();
         let mut clock = tokio::time::interval(self.limits.heartbeat());
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = clock.tick(), if raft.is_leader() => {}
-                changed = metrics.changed() => if changed.is_err() { return },
+                changed = role_changes.changed() => if changed.is_err() { return },
             }
             let has_quorum = self.has_quorum(&raft);
             let blocks = commits.blocks_others(&raft, self.limits.farthest_voter(), |disk| self.is_in_contact(disk));
@@ -191,6 +227,18 @@ impl Followers {
             }
         }
     }
+}
+
+/// Returns the `voters` with the shortest `delay` that are a majority together with the leader `own`. Those whose delay
+/// is unknown come last.
+fn quickest(
+    voters: &BTreeSet<DiskId>,
+    own: DiskId,
+    delay: impl Fn(DiskId) -> Option<Duration>,
+) -> impl Iterator<Item = DiskId> {
+    let mut others: Vec<DiskId> = voters.iter().copied().filter(|disk| *disk != own).collect();
+    others.sort_by_cached_key(|disk| delay(*disk).unwrap_or(Duration::MAX));
+    others.into_iter().take(voters.len() / 2 + usize::from(!voters.contains(&own)))
 }
 
 /// Returns the shortest silence that a majority of each group of voters doesn't exceed.
@@ -349,6 +397,16 @@ mod tests {
         assert_eq!(follower.contact().record_answer(), Some(4));
         sleep(10 * limit).await;
         assert!(follower.contact().check(limit).is_ok(), "the leader stood still, and asked nothing");
+    }
+
+    #[test]
+    fn read_asks_only_the_quickest_voters_that_a_majority_needs() {
+        let asked = |voters: &[u64]| {
+            let delay = |disk: DiskId| (disk.0 != 9).then(|| Duration::from_millis(9 - disk.0));
+            Vec::from_iter(quickest(&voters.iter().copied().map(DiskId).collect(), DiskId(1), delay).map(|disk| disk.0))
+        };
+        assert_eq!([&[1][..], &[1, 9], &[1, 2, 3], &[1, 2, 9]].map(asked), [vec![], vec![9], vec![3], vec![2]]);
+        assert_eq!([&[1, 2, 3, 4][..], &[1, 2, 3, 4, 9], &[2, 3, 4]].map(asked), [[4, 3]; 3]);
     }
 
     #[test]

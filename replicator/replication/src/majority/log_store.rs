@@ -183,6 +183,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     /// Also waits for all earlier log writes, since openraft then takes them for durable too (safety rule 4).
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.elections.voted.raise(vote);
         future::try_join(self.flush_log(), self.store_vote(*vote)).await?;
         Ok(())
     }
@@ -285,6 +286,13 @@ mod tests {
         let (elections, committable) =
             (Elections::new(DiskId(1), RaftTiming::default()), watch::channel(ApplyTarget::of_image(None)).1);
         LogStore { own: DiskId(1), log, promises, elections, committable }
+    }
+
+    #[tokio::test]
+    async fn stored_vote_ends_the_repeated_answers_to_earlier_leaders() {
+        let mut store = store(Arc::default(), Arc::default());
+        store.save_vote(&Vote::new(6, DiskId(2))).await.unwrap();
+        assert_eq!(store.elections.voted.get(), 6);
     }
 
     #[tokio::test]

@@ -42,7 +42,9 @@ mod network;
 mod notices;
 pub mod offline;
 mod probing;
+mod reading;
 mod receiving;
+mod repeats;
 mod reserving;
 mod state_machine;
 mod timing;
@@ -51,7 +53,6 @@ mod types;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    pin::pin,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -63,7 +64,7 @@ use futures::{
     stream::BoxStream,
 };
 use openraft::{
-    Config, Raft, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy, async_runtime::watch::WatchReceiver as _,
+    Config, Raft, RaftMetrics, ServerState, SnapshotPolicy, async_runtime::watch::WatchReceiver as _,
     errors::ClientWriteError, raft::WriteOption,
 };
 use replicator_storage::{Log, LogRecord};
@@ -84,7 +85,7 @@ use self::{
     probing::VoterLogs,
     state_machine::{Memberships, Snapshots, StateMachine},
     timing::Limits,
-    types::{Address, RaftRequest, TypeConfig, members, position},
+    types::{Address, RaftRequest, TypeConfig, members},
 };
 pub use self::{reserving::ReservedLog, timing::RaftTiming};
 use crate::{
@@ -228,6 +229,8 @@ fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: None,
+        // This only tells `reading` the commit index without a message to openraft. No read relies on a lease.
+        enable_local_lease_read: Some(true),
         // A voter is its disk, so an empty log under a known id must never be accepted (safety rule 1).
         allow_log_reversion: Some(false),
         // A restarted leader would start an election without a pre-vote, and depose its successor.
@@ -275,7 +278,8 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
     };
     let raft = Raft::new(disk, config, links.clone(), store, machine).await.map_err(io::Error::other)?;
     links.metrics.get_or_init(|| raft.server_metrics());
-    tokio::spawn(links.followers.clone().beat(raft.clone()));
+    let (role_changed, role_changes) = watch::channel(());
+    tokio::spawn(links.followers.clone().beat(raft.clone(), role_changes));
     if !is_planted("hasty-elections") {
         tokio::spawn(elections.run(disk, raft.clone(), limits.clone()));
     }
@@ -285,9 +289,16 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
     let is_chain = images.is_none();
     let watched = raft.clone();
     tokio::spawn(async move {
-        let (mut metrics, mut logged) = (watched.server_metrics(), None);
+        let (mut metrics, mut known, mut logged) = (watched.server_metrics(), None, None);
         while metrics.changed().await.is_ok() {
-            let (view, vote) = (view_of(&watched), metrics.borrow_watched().vote);
+            // At a follower, the time of the last contact changes with each message.
+            let mut now = metrics.borrow_watched().clone();
+            now.last_leader_contact = None;
+            if known.as_ref() == Some(&now) {
+                continue;
+            }
+            role_changed.send_replace(());
+            let (view, vote) = (view_of(&watched), known.insert(now).vote);
             // Until the new leader's term is durable, the view has the one before it.
             if view.primary == Some(vote.leader_id.voted_for) {
                 log_new_leader(&view, &mut logged, is_chain);
@@ -370,12 +381,12 @@ impl Strategy for Majority {
         }
     }
 
-    /// Waits until openraft closes its `server_metrics` channel. Its `metrics` channel changes with every entry, which
-    /// would wake this task each time.
+    /// Waits until the channel of views is closed, which follows the end of openraft. Its own channels change with
+    /// every message, which would wake the caller's thread each time.
     fn stopped(&self) -> BoxFuture<'static, String> {
-        let (mut server, metrics, applied) = (self.raft.server_metrics(), self.raft.metrics(), self.applied.clone());
+        let (mut view, metrics, applied) = (self.view(), self.raft.metrics(), self.applied.clone());
         let group = async move {
-            while server.changed().await.is_ok() {}
+            while view.changed().await.is_ok() {}
             // If the group's task panics, the last state still says that it runs.
             let fatal = metrics.borrow_watched().running_state.clone().err();
             fatal.map_or_else(|| "its task has ended".to_owned(), |fatal| fatal.to_string())
@@ -427,28 +438,17 @@ impl Strategy for Majority {
     }
 
     fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>> {
+        self.confirm_read().boxed()
+    }
+
+    fn read_index_for_peer(&self) -> BoxFuture<'_, Option<LogIndex>> {
         async move {
-            if is_planted("stale-read") {
-                return self.progress().committed;
+            self.announce_commits_soon();
+            // A commit notice may wait behind large entries, but a heartbeat doesn't.
+            if !self.links.followers.have_heard_of(self.snapshots.committed()) {
+                self.raft.trigger().heartbeat().await.ok()?;
             }
-            if is_planted("lease-read") {
-                let leased = self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await.ok()?;
-                return Some(position(leased.read_log_id().log_id()).index);
-            }
-            let (read, committed) = (self.links.confirmations.add(), self.snapshots.committed());
-            let confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-            let read_from @ Position { epoch, index } = position(confirmed.read_log_id().log_id());
-            assert!(committed <= Some(read_from), "a read from {read_from}, below the commit {committed:?} (9)");
-            let metrics = self.raft.server_metrics();
-            let voters = || metrics.borrow_watched().membership_config.membership().get_joint_config().clone();
-            let mut confirmed = pin!(self.links.confirmations.confirmed(read, self.disk, epoch.0, voters));
-            while tokio::time::timeout(self.links.limits.heartbeat(), &mut confirmed).await.is_err() {
-                let term = metrics.borrow_watched().vote.leader_id.term;
-                if term != epoch.0 || !self.links.followers.has_quorum(&self.raft) {
-                    return None;
-                }
-            }
-            Some(index)
+            self.confirm_read().await
         }
         .boxed()
     }

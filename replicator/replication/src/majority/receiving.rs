@@ -54,8 +54,8 @@ impl Majority {
             }
             Some((append, (requests, log, asked)))
         });
-        let (answers, log) =
-            (answering::answer(self.raft.clone(), self.log.clone(), requests.boxed()), self.log.clone());
+        let (log, voted) = (self.log.clone(), self.links.elections.voted.clone());
+        let answers = answering::answer(self.raft.clone(), log.clone(), voted, requests.boxed());
         let is_flushing = move || {
             let ends = log.ends();
             ends.durable != ends.last && !log.is_stalled()

@@ -24,6 +24,7 @@ pub(super) use self::pacing::VOTE_MAX;
 use self::pacing::{ElectionPacer, LeaderState};
 use super::{
     MajorityRaft,
+    repeats::VotedTerm,
     timing::{Limits, RaftTiming},
     types::{TypeConfig, Vote},
 };
@@ -36,6 +37,7 @@ const LOGGED_FAILURES_MIN: u32 = 4;
 #[derive(Clone)]
 pub(super) struct Elections {
     pacer: Arc<Mutex<ElectionPacer>>,
+    pub(super) voted: VotedTerm,
     /// The arrivals of appends, by their sender.
     heard: Arc<Mutex<BTreeMap<DiskId, Arrivals>>>,
     /// What each voter has answered since the last leader, by name.
@@ -66,7 +68,7 @@ impl Elections {
     pub(super) fn new(own: DiskId, timing: RaftTiming) -> Self {
         let seed = RandomState::new().hash_one(own.0);
         let pacer = Arc::new(Mutex::new(ElectionPacer::new(own, timing, seed)));
-        Self { pacer, heard: Arc::default(), answers: Arc::default() }
+        Self { pacer, voted: VotedTerm::default(), heard: Arc::default(), answers: Arc::default() }
     }
 
     fn pacer(&self) -> MutexGuard<'_, ElectionPacer> {
