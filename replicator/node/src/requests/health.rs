@@ -14,13 +14,13 @@ use replicator_replication::{ReplicaRole, steward::Lag};
 use replicator_types::LogIndex;
 use tokio::{
     runtime::Handle,
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, watch},
 };
 
 pub(super) use self::contact::Contact;
 use super::{
     ASK_MAX,
-    read_indexes::{ReadIndexes, ReadWaiter},
+    read_indexes::{ReadGatherer, ReadIndexes},
 };
 use crate::{
     addresses::Addresses,
@@ -29,7 +29,7 @@ use crate::{
     replica::{Replica, RunningReplica},
 };
 
-/// The most linearizable reads that may wait until this node asks the primary for their log index.
+/// The most groups of linearizable reads that may wait until this node asks the primary for their log index.
 const READERS_MAX: usize = 1_024;
 /// The interval between health checks while this node serves clients, or if it is a witness.
 const HEALTH_PERIOD: Duration = Duration::from_secs(1);
@@ -81,7 +81,7 @@ pub struct HealthMonitor {
     configured_round_trip: Duration,
     contact: Mutex<Contact>,
     /// Sends reads to the task that requests their log index. Set when this node becomes a member.
-    readers: OnceLock<mpsc::Sender<ReadWaiter>>,
+    readers: OnceLock<Arc<ReadGatherer>>,
 }
 
 impl HealthMonitor {
@@ -105,7 +105,7 @@ impl HealthMonitor {
     /// Starts the task that asks the primary for read indexes, on the replication runtime.
     pub(crate) fn start_read_indexes(&self, group: &Handle, running: &Arc<RunningReplica>, addresses: &Addresses) {
         let (readers, incoming) = mpsc::channel(READERS_MAX);
-        let _ = self.readers.set(readers); // This happens only once per node.
+        let _ = self.readers.set(ReadGatherer::new(readers)); // This happens only once per node.
         let indexes = ReadIndexes {
             replica: self.replica.clone(),
             running: running.clone(),
@@ -210,11 +210,7 @@ impl HealthMonitor {
     pub(super) async fn read_index(&self, deadline: Instant) -> Result<LogIndex, NodeError> {
         self.replica.running()?;
         let asked_at = Instant::now();
-        let (reader, index) = oneshot::channel();
-        let asked = async {
-            self.readers.get()?.send(reader).await.ok()?;
-            index.await.ok()
-        };
+        let asked = async { self.readers.get()?.read_index().await };
         let index = tokio::time::timeout_at(deadline.into(), asked).await;
         let index = index.ok().flatten().ok_or_else(|| NodeError::NotReady(self.replica.why_no_primary()))?;
         self.record_confirmation(index, asked_at);

@@ -2,6 +2,7 @@
 //!
 //! [`rounds`] decides when to ask, and when this node has lost its primary. This file makes the calls.
 
+mod gathering;
 mod rounds;
 
 use std::{sync::Arc, time::Duration};
@@ -17,6 +18,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+pub(super) use self::gathering::ReadGatherer;
 use self::rounds::{Cluster, Limits};
 use crate::{
     addresses::Addresses,
