@@ -40,8 +40,8 @@ pub use history::{Erasure, ModuleSpan};
 pub use image::{Image, ImageChecker, ImageSummary, ImageUnavailable, image_time_us};
 pub use logins::{LOGINS_MAX, LogOut, Login, LoginTable, USER_LOGINS_MAX};
 pub use machine::{
-    CHECKPOINT_ENTRIES, CostlyTimer, LogTime, Machine, ModuleSource, SURVEY_PAGE_BYTES, StateHashes, StatePartHashes,
-    Stats, is_checkpoint,
+    BriefQueries, CHECKPOINT_ENTRIES, CostlyTimer, LogTime, Machine, ModuleSource, SURVEY_PAGE_BYTES, StateHashes,
+    StatePartHashes, Stats, is_checkpoint,
 };
 pub use pushes::{CursorExpired, PushCursor, RetainedPush};
 pub use replicator_module::{

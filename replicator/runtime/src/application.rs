@@ -1,20 +1,19 @@
 //! Runs the module: calls for log entries, with rollback after a trap, and queries.
 
+mod querying;
 mod restoring;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use replicator_module::{
-    limits::Limits,
-    load::ModuleInfo,
-    outcome::{QueryOutcome, RequestResult},
-    rules::Rules,
-    trap::Trap,
-};
+use replicator_module::{limits::Limits, load::ModuleInfo, outcome::RequestResult, rules::Rules, trap::Trap};
 use replicator_types::{Position, Seed, Sequence, SessionId, User};
 
-pub use self::restoring::{RestoreError, SavedInstance};
+use self::querying::Views;
+pub use self::{
+    querying::QueryRunner,
+    restoring::{RestoreError, SavedInstance},
+};
 use crate::{
     costs,
     decode::Output,
@@ -22,7 +21,7 @@ use crate::{
     halt::Halt,
     host_memory::Rank,
     program::CompiledModule,
-    query::{self, DetachedQuery, QueryInstance},
+    query,
     rollback::{CopyDuration, Journal},
     shadow::FrozenMemory,
     stack,
@@ -78,7 +77,7 @@ impl Context {
 pub struct Application {
     live: Guest,
     journal: Journal,
-    view: Option<QueryInstance>,
+    views: Views,
     /// Number of traps in calls for log entries, except for those with which the module refused a request on purpose.
     pub traps: u64,
     pub last_trap: Option<Trap>,
@@ -107,11 +106,11 @@ impl Application {
     fn from_guest(mut live: Guest) -> Result<Self, Halt> {
         live.set_stack_budget(stack::budget_bytes(Rules::FIRST));
         let journal = Journal::new(&mut live)?;
-        let (view, last_trap, recorded) = (None, None, None);
+        let (views, last_trap, recorded) = (Views::default(), None, None);
         Ok(Self {
             live,
             journal,
-            view,
+            views,
             traps: 0,
             last_trap,
             trap_places: Vec::new(),
@@ -153,7 +152,7 @@ impl Application {
         self.live.allows_long_work = rules.allows_long_work;
         // The calls that a rollback repeats have succeeded, so a larger budget doesn't change their results.
         self.live.set_stack_budget(stack::budget_bytes(rules));
-        self.view = None;
+        self.views.clear();
     }
 
     /// Whether each timer of the module runs in a call of its own, and the module may begin fetches.
@@ -185,7 +184,7 @@ impl Application {
         reply_bytes_max: usize,
         fetch_bytes_max: u64,
     ) -> Result<Option<Result<Output, Trap>>, Halt> {
-        let user = self.user_field(user);
+        let user = user_field_for(&self.live, user);
         let call = &Input { header: &context.header(&user), user: &user, payload };
         if self.recorded.is_none() {
             return self.execute(call, reply_bytes_max, fetch_bytes_max);
@@ -256,7 +255,7 @@ impl Application {
         }
         let trapped_bytes = self.live.memory().len();
         if trapped_bytes > self.journal.memory_bytes {
-            self.view = None; // The live memory is about to be replaced.
+            self.views.clear(); // The live memory is about to be replaced.
         }
         self.journal.restore_copy(&mut self.live)?;
         for (call, fingerprint) in &self.journal.calls {
@@ -276,12 +275,10 @@ impl Application {
         Ok(())
     }
 
-    /// Takes a new rollback copy, which the instance for queries follows.
+    /// Takes a new rollback copy, which the instances for queries follow.
     fn take_copy(&mut self, rank: Rank) -> Result<(), Halt> {
-        let written = self.journal.take_copy(&mut self.live, rank).inspect_err(|_| self.view = None)?;
-        if let Some(view) = &mut self.view {
-            view.follow(self.live.memory(), &written);
-        }
+        let marked = self.journal.take_copy(&mut self.live, rank).inspect_err(|_| self.views.clear())?;
+        self.views.follow(self.live.memory(), &marked, self.journal.keeps_memory_twice());
         Ok(())
     }
 
@@ -293,7 +290,7 @@ impl Application {
 
     /// Continues with other limits. `request_bytes` must be unchanged.
     pub fn set_limits(&mut self, limits: &Limits) -> Result<(), Halt> {
-        self.view = None;
+        self.views.clear();
         self.live.set_limits(limits);
         // A rollback replays the calls since the last copy. With other limits they could have other results, so take a
         // new copy.
@@ -330,7 +327,7 @@ impl Application {
 
     /// Returns a copy of the live instance, for use until the next call. Calls to it have no effect on the state.
     pub(crate) fn fork(&mut self) -> Result<Guest, Halt> {
-        self.view = None; // A swap may need its memory, and a successor needs another one.
+        self.views.clear(); // A swap may need its memory, and a successor needs another one.
         self.update_copy(Rank::Log)?;
         query::fork(&mut self.live, false)
     }
@@ -349,61 +346,6 @@ impl Application {
         let mut numbers = vec![self.journal.memory_bytes as u64, self.journal.page_sum()];
         numbers.extend_from_slice(&self.journal.globals);
         Ok(numbers)
-    }
-
-    /// Encodes the part of the header that names the user. Empty without a user, or if the module doesn't ask for
-    /// users.
-    #[inline]
-    fn user_field(&self, user: Option<&User>) -> Bytes {
-        user.filter(|_| self.live.wants_users).map_or_else(Bytes::new, user_field)
-    }
-
-    /// Answers a query without changing the state. Returns None if it needs more than `fuel_max`, and the limit allows
-    /// more.
-    pub fn query(
-        &mut self,
-        context: &Context,
-        user: Option<&User>,
-        request: &[u8],
-        fuel_max: u64,
-    ) -> Option<QueryOutcome> {
-        let (limit, user) = (query::fuel_limit(self.live.limits.query_fuel, user), self.user_field(user));
-        let input = Input { header: &context.header(&user), user: &user, payload: request };
-        self.try_query(&input, fuel_max.min(limit), limit).unwrap_or_else(|halt| {
-            self.drop_query_instance();
-            Some(query::failure(&halt))
-        })
-    }
-
-    /// Prepares a query that another thread can answer from the present state.
-    pub fn detach_query(&mut self, context: &Context, user: Option<&User>, request: &[u8]) -> DetachedQuery {
-        let (fuel, user) = (query::fuel_limit(self.live.limits.query_fuel, user), self.user_field(user));
-        let input = Input { header: &context.header(&user), user: &user, payload: request };
-        let mut detach = || {
-            self.update_copy(Rank::Query)?;
-            self.journal.shorten_copy_interval();
-            DetachedQuery::new(query::fork(&mut self.live, true)?, &input, fuel)
-        };
-        detach().unwrap_or_else(|halt| DetachedQuery::failed(query::failure(&halt)))
-    }
-
-    /// Drops the instance for queries. The next query gets a new one.
-    pub fn drop_query_instance(&mut self) {
-        self.view = None;
-    }
-
-    fn try_query(&mut self, input: &Input<'_>, fuel: u64, limit: u64) -> Result<Option<QueryOutcome>, Halt> {
-        self.update_copy(Rank::Query)?;
-        let view = match &mut self.view {
-            Some(view) => view,
-            empty => empty.insert(QueryInstance::new(&self.live)?),
-        };
-        let (outcome, is_reusable) = view.query(&mut self.live, input, fuel, limit)?;
-        self.last_call_fuel = fuel.saturating_sub(view.guest.fuel_left()?);
-        if !is_reusable {
-            self.view = None;
-        }
-        Ok(outcome)
     }
 
     pub fn info(&self) -> &ModuleInfo {
@@ -441,6 +383,12 @@ impl Application {
     pub fn globals(&mut self) -> impl Iterator<Item = GlobalBits> {
         self.live.globals()
     }
+}
+
+/// Encodes the part of the header that names the user. Empty without a user, or if the module doesn't ask for users.
+#[inline]
+fn user_field_for(guest: &Guest, user: Option<&User>) -> Bytes {
+    user.filter(|_| guest.wants_users).map_or_else(Bytes::new, user_field)
 }
 
 fn index_of(header: &[u8; HEADER_BYTES]) -> u64 {

@@ -550,6 +550,9 @@ impl Guest {
     /// host's.
     pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), Halt> {
         let more = bytes - self.memory().len();
+        if more == 0 {
+            return Ok(());
+        }
         let grown = self.instance.memory.grow(&mut self.instance.store, (more / PAGE_BYTES) as u64);
         grown.map(|_| ()).map_err(|error| Halt::HostMemory(format!("{error:#}")))
     }

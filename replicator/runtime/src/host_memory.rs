@@ -152,6 +152,15 @@ impl HostMemory {
         reading.group.filter(|group| needed > group.free).map_or(Ok(()), |group| Err(group.shortage()))
     }
 
+    /// Whether `bytes` are free for something that only saves time. No lease is revoked for that.
+    pub(crate) fn can_spare(&self, bytes: usize) -> bool {
+        let (bytes, headroom) = (bytes as i64, |allowance: Allowance| allowance.size / HEADROOM_SHARE);
+        self.waiting.load(Ordering::Relaxed) == 0
+            && self.read_if_needed(bytes, headroom).is_none_or(|(ledger, reading)| {
+                bytes + ledger.promised() + headroom(reading.tightest()) <= reading.tightest().free
+            })
+    }
+
     /// Counts a grant of `bytes`. Returns a new reading, unless the last one leaves no doubt that they are free, with
     /// `headroom` to spare.
     fn read_if_needed(

@@ -44,7 +44,7 @@ mod stack;
 mod swap;
 
 pub use self::{
-    application::{Application, CallKind, Context, RecordedCall, RestoreError, SavedInstance},
+    application::{Application, CallKind, Context, QueryRunner, RecordedCall, RestoreError, SavedInstance},
     code_store::{CodeLock, CodeStore, Compiler},
     compile::{precompile, prepare},
     costs::{NewFetch, PUSH_OVERHEAD_BYTES, fetch_cost},

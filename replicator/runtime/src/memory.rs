@@ -14,9 +14,9 @@
 //! *Invariant:* compiled code can address 4 GiB from `base`, plus an offset that is limited by the guard. All of that
 //! is reserved, and only `[base, base + size)` is accessible.
 //!
-//! A page of a view shows later changes of the file as long as the view hasn't written it. So it is only used on the
-//! apply thread, between entries, or while that thread waits. Only a *pinned* view keeps its content, and may be used
-//! on another thread while the machine goes on ([`pinned`]).
+//! A page of a view shows later changes of the file as long as the view hasn't written it. So it is only used
+//! between entries. Only a *pinned* view keeps its content, and may be used on another thread while the machine goes on
+//! ([`pinned`]).
 
 use std::{
     cell::RefCell,

@@ -27,13 +27,16 @@ impl PrivatePages {
     /// Adds the marked ranges of a memory of `memory_bytes`, with their overhangs: a store makes a page private even if
     /// it changes nothing. Returns the size of the pages that are new in the set.
     pub(crate) fn add(&mut self, marked: &[Range<usize>], memory_bytes: usize) -> usize {
-        let (size, before) = (page_size(), self.bytes);
-        for range in marked {
-            for page in range.start / size..overhang(range, memory_bytes).end.div_ceil(size) {
-                self.insert(page);
-            }
+        let before = self.bytes;
+        for page in host_pages(marked, memory_bytes) {
+            self.insert(page);
         }
         self.bytes - before
+    }
+
+    /// Returns at least the size that [`Self::add`] would add.
+    pub(crate) fn missing_bytes(&self, marked: &[Range<usize>], memory_bytes: usize) -> usize {
+        host_pages(marked, memory_bytes).filter(|page| !self.contains(*page)).count() * page_size()
     }
 
     /// Adds the page with this number. Returns whether it is new in the set.
@@ -52,9 +55,9 @@ impl PrivatePages {
     }
 
     /// Returns the parts of `range` that are in private pages.
-    pub(crate) fn within(&self, range: &Range<usize>) -> impl Iterator<Item = Range<usize>> {
+    pub(crate) fn within(&self, range: Range<usize>) -> impl Iterator<Item = Range<usize>> {
         let size = page_size();
-        let private = (range.start / size..range.end.div_ceil(size)).filter(|page| self.contains(*page));
+        let private = pages_of(&range).filter(|page| self.contains(*page));
         private.map(move |page| range.start.max(page * size)..range.end.min((page + 1) * size))
     }
 
@@ -72,6 +75,17 @@ impl PrivatePages {
         self.bytes = 0;
         ranges.into_iter().try_for_each(|range| discard(&mut memory[range]))
     }
+}
+
+/// Returns the numbers of the host's pages with the `marked` ranges and their overhangs.
+fn host_pages(marked: &[Range<usize>], memory_bytes: usize) -> impl Iterator<Item = usize> {
+    marked.iter().flat_map(move |range| pages_of(&(range.start..overhang(range, memory_bytes).end)))
+}
+
+/// Returns the numbers of the host's pages with these bytes. Each query needs dozens, so this avoids divisions.
+fn pages_of(bytes: &Range<usize>) -> Range<usize> {
+    let size = page_size();
+    bytes.start >> size.ilog2()..(bytes.end + size - 1) >> size.ilog2()
 }
 
 /// Drops the private pages among `pages`, a part of a private mapping. The file's pages take their place.

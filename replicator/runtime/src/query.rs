@@ -5,12 +5,15 @@
 //! result of a query depends only on the state and the request, and a query affects neither the state nor other
 //! queries.
 //!
+//! The view gets the pages that requests have written in one of two ways. A rollback copy writes them to the file, which
+//! takes two system calls and a hash for each. Or they are *laid over* the file as private pages of the view. That is
+//! several times cheaper for a page that is private already, so it is done while the view has few private pages.
+//!
 //! A query that isn't over after [`BRIEF_FUEL`] can start again as a [`DetachedQuery`], on a view of its own that
 //! doesn't change.
 
 mod detached;
-
-use std::ops::Range;
+mod instance;
 
 use replicator_module::{
     outcome::{QueryOutcome, RequestResult},
@@ -19,21 +22,16 @@ use replicator_module::{
 use replicator_types::User;
 
 pub use self::detached::{DetachedQuery, QueryEnd};
+pub(crate) use self::instance::{QueryInstance, QueryState};
 use crate::{
     decode::Output,
-    guest::{CallResult, Failure, Guest, Input},
+    guest::{CallResult, Failure, Guest},
     halt::Halt,
     imitation::ImitatedHost,
-    marks::overhang,
-    page_set::PrivatePages,
 };
 
 /// The fuel of a brief query: half a millisecond of computing, about what detaching a query costs.
 const BRIEF_FUEL: u64 = 1 << 21;
-
-/// The most memory that the instance for queries keeps in private pages, so that the next queries can write to them
-/// without page faults.
-const PRIVATE_BYTES_MAX: usize = 32 << 20;
 
 /// How many times the usual fuel the queries of operators' tools get, so that a report can read the whole state.
 const OPERATOR_FUEL_FACTOR: u64 = 100;
@@ -51,81 +49,12 @@ pub fn brief_fuel() -> u64 {
     }
 }
 
-/// The module's instance for queries, whose memory is a copy-on-write view of the memory's file.
-///
-/// The caller keeps the file up to date ([`crate::rollback`]), and reports its changes to [`Self::follow`].
-///
-/// Invariant between queries: its memory isn't larger than the live one, equals the file, and has no marks.
-pub(crate) struct QueryInstance {
-    pub(crate) guest: Guest,
-    /// The pages that queries have written, which therefore no longer follow the file.
-    private: PrivatePages,
-}
-
-impl QueryInstance {
-    pub(crate) fn new(live: &Guest) -> Result<Self, Halt> {
-        Ok(Self { guest: live.view(false)?, private: PrivatePages::default() })
-    }
-
-    /// Updates the private pages after the `written` ranges of the `live` memory were copied to the file.
-    pub(crate) fn follow(&mut self, live: &[u8], written: &[Range<usize>]) {
-        let memory = self.guest.memory_mut();
-        for part in written.iter().flat_map(|range| self.private.within(range)) {
-            memory[part.clone()].copy_from_slice(&live[part]);
-        }
-    }
-
-    /// Answers a query with `fuel`, or returns None if that runs out below the `limit`. Also returns whether this
-    /// instance can be used again: not if the query has grown its memory, nor after an error.
-    pub(crate) fn query(
-        &mut self,
-        live: &mut Guest,
-        input: &Input<'_>,
-        fuel: u64,
-        limit: u64,
-    ) -> Result<(Option<QueryOutcome>, bool), Halt> {
-        synchronise(&mut self.guest, live)?;
-        let arguments = self.guest.put_input(input, fuel)?;
-        let region = self.guest.call_query(arguments);
-        let answered = match self.guest.take_query_output(region) {
-            Err(Failure::Trap(trap)) if trap.kind == TrapKind::OutOfFuel && fuel < limit => None,
-            called => Some(outcome(called, &mut self.guest)?),
-        };
-        let is_reusable = self.guest.memory().len() == live.memory().len();
-        if is_reusable {
-            self.undo_writes(live.memory())?;
-        }
-        Ok((answered, is_reusable))
-    }
-
-    fn undo_writes(&mut self, live: &[u8]) -> Result<(), Halt> {
-        let marked = self.guest.marks().ranges(live.len());
-        self.guest.marks().clear(&marked);
-        self.private.add(&marked, live.len());
-        let memory = self.guest.memory_mut();
-        if self.private.bytes > PRIVATE_BYTES_MAX {
-            return Ok(self.private.discard(memory)?);
-        }
-        for range in marked {
-            // Copying an unchanged overhang could make its page private for nothing.
-            let overhang = overhang(&range, live.len());
-            let end = if memory[overhang.clone()] == live[overhang.clone()] { range.end } else { overhang.end };
-            memory[range.start..end].copy_from_slice(&live[range.start..end]);
-        }
-        Ok(())
-    }
-}
-
 /// Returns an independent copy of the `live` instance, whose memory must equal its file.
 pub(crate) fn fork(live: &mut Guest, may_be_spare: bool) -> Result<Guest, Halt> {
     let mut fork = live.view(may_be_spare)?;
-    synchronise(&mut fork, live)?;
+    fork.grow_to(live.memory().len())?;
+    fork.set_globals(live.globals())?;
     Ok(fork)
-}
-
-fn synchronise(view: &mut Guest, live: &mut Guest) -> Result<(), Halt> {
-    view.grow_to(live.memory().len())?;
-    view.set_globals(live.globals())
 }
 
 /// Converts what `guest` has just returned for a query.

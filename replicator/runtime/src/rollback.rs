@@ -24,6 +24,8 @@
 //! each page. So while traps are frequent, a call that grows the memory is followed by a copy.
 
 use std::{
+    collections::BTreeSet,
+    mem,
     ops::Range,
     sync::Arc,
     time::{Duration, Instant},
@@ -158,6 +160,10 @@ pub(crate) struct Journal {
     recent_rollback_calls: usize,
     /// The pages that undo a call alone. None unless traps are frequent.
     recent: Option<RecentPages>,
+    /// The addresses of written pages whose marks were cleared by [`Self::set_marks_aside`].
+    pub(crate) marks_aside: BTreeSet<usize>,
+    /// How many of `calls` have all their marks in `marks_aside`.
+    calls_aside: usize,
     /// The longest time that a rollback copy took, since (and including) the last one from which an image was made.
     pub(crate) longest_copy: CopyDuration,
 }
@@ -191,6 +197,8 @@ impl Journal {
             calls_max: CALLS_MAX / 8,
             recent_rollback_calls: 0,
             recent: None,
+            marks_aside: BTreeSet::new(),
+            calls_aside: 0,
             longest_copy: CopyDuration::since(began),
         };
         journal.add_private_pages(&[], size);
@@ -204,13 +212,13 @@ impl Journal {
         Ok(())
     }
 
-    /// Takes a new rollback copy, and returns the ranges of the file that it has written. The memory that the next
-    /// calls need is requested with `rank`.
+    /// Takes a new rollback copy, and returns the ranges that were marked since the last one. The memory that the
+    /// next calls need is requested with `rank`.
     pub(crate) fn take_copy(&mut self, guest: &mut Guest, rank: Rank) -> Result<Vec<Range<usize>>, Halt> {
         self.is_torn = true;
         let began = (Instant::now(), thread_time());
         let size = guest.memory().len();
-        let recent = self.take_recent_pages(guest);
+        let recent = self.restore_marks(guest);
         let marked = guest.marks().ranges(size);
         let written = self.shadow.find_written(guest.memory(), &marked)?;
         self.sums.update(guest.memory(), &written);
@@ -240,7 +248,30 @@ impl Journal {
             // The next calls may write as many pages again, and each takes memory until the next copy.
             self.budget.grant(rank, written_bytes)?;
         }
-        Ok(written)
+        Ok(marked)
+    }
+
+    pub(crate) const fn keeps_memory_twice(&self) -> bool {
+        matches!(self.second_copy, SecondCopy::Whole { .. })
+    }
+
+    /// Whether a call has succeeded since the last copy, and since marks were last set aside.
+    pub(crate) const fn has_new_calls(&self) -> bool {
+        self.calls.len() > self.calls_aside
+    }
+
+    /// Returns the ranges that the [new calls](Self::has_new_calls) of `guest` have marked. None if only a copy can
+    /// pass their changes on.
+    pub(crate) fn new_marks(&self, guest: &mut Guest) -> Option<Vec<Range<usize>>> {
+        let has_all_marks = !self.is_torn && self.recent.is_none() && guest.memory().len() == self.memory_bytes;
+        has_all_marks.then(|| guest.marks().ranges(self.memory_bytes))
+    }
+
+    /// Clears the result of [`Self::new_marks`] until the next copy or rollback, so that later calls' marks stand out.
+    pub(crate) fn set_marks_aside(&mut self, guest: &mut Guest, marked: &[Range<usize>]) {
+        self.marks_aside.extend(marked.iter().flat_map(|range| range.clone().step_by(PAGE_BYTES)));
+        guest.marks().clear(marked);
+        self.calls_aside = self.calls.len();
     }
 
     /// Gives up the second copy of the module's memory if the host has no room for the rehearsal of a swap. Its pages
@@ -311,7 +342,7 @@ impl Journal {
         self.recent_rollback_calls = self.recent_rollback_calls.saturating_sub(1);
         let is_full = self.calls.len() > self.calls_max || self.bytes > BYTES_MAX || self.fuel > FUEL_MAX;
         if self.recent.as_mut().is_some_and(|recent| !recent.save_call(guest, fuel)) {
-            self.take_recent_pages(guest);
+            self.restore_marks(guest);
         }
         is_full
             || self.recent.as_ref().is_some_and(RecentPages::is_half_full)
@@ -329,8 +360,11 @@ impl Journal {
         self.recent = RecentPages::begin(guest);
     }
 
-    /// Stops saving the pages of each call. The marks then tell again where the memory may differ from the copy.
-    fn take_recent_pages(&mut self, guest: &mut Guest) -> Option<RecentPages> {
+    /// Makes the marks tell again where the memory may differ from the copy. Stops saving the pages of each call, and
+    /// returns those that were saved.
+    fn restore_marks(&mut self, guest: &mut Guest) -> Option<RecentPages> {
+        self.calls_aside = 0;
+        mem::take(&mut self.marks_aside).into_iter().for_each(|page| guest.marks().mark(page..page + PAGE_BYTES));
         let mut recent = self.recent.take()?;
         recent.return_marks(guest);
         Some(recent)
@@ -340,7 +374,7 @@ impl Journal {
     /// `guest` is replaced by another instance.
     pub(crate) fn restore_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
         assert!(!self.is_torn, "an interrupted copy is repeated before the next call");
-        self.take_recent_pages(guest);
+        self.restore_marks(guest);
         let (size, grown) = (self.memory_bytes, guest.memory().len());
         if grown > size {
             *guest = guest.successor(size)?;

@@ -1,7 +1,7 @@
 //! The shadow: a copy of the module's memory from some calls ago, for rollbacks and images.
 //!
 //! It is the memory's file ([`crate::memory`]), of which the live memory is a private mapping. An update copies the
-//! written pages to the file, and a rollback copies them back. Queries read the file, so they need an update first.
+//! written pages to the file, and a rollback copies them back. Queries read the file too ([`crate::query`]).
 //!
 //! **Freezing** gives another thread a snapshot of the shadow to read, chunk by chunk, while the shadow changes. Before
 //! a page changes that the reader hasn't reached yet, its old bytes are saved for the reader. So a reader costs at most

@@ -36,6 +36,12 @@ pub(crate) fn wasm_stack_bytes() -> usize {
     *BYTES
 }
 
+/// Whether the kernel reserves all of a thread's stack, so that an optional thread would take memory from the log.
+pub(crate) fn is_reserved_whole() -> bool {
+    static IS_STRICT: LazyLock<bool> = LazyLock::new(system::is_strict);
+    *IS_STRICT
+}
+
 /// Returns more stack space than any frames can use within the budget, unless the kernel wouldn't grant that much: it
 /// refuses a stack that is larger than its `memory`, and with strict accounting it reserves all of each stack.
 ///

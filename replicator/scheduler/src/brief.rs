@@ -6,6 +6,9 @@ use crate::{CallerId, FairQueue};
 
 /// After this time, the rest of a group of queries waits for another turn of its caller.
 pub const GROUP_TIME: Duration = Duration::from_millis(5);
+/// The shortest turn of all queries together, and the planned time of a batch of them. An entry that arrives during a
+/// flood of queries waits for about this long.
+pub(crate) const BATCH_TIME: Duration = Duration::from_millis(1);
 /// The longest turn of all queries together.
 const TURN_MAX: Duration = Duration::from_millis(100);
 /// In a long batch of entries, the log gets this many times as much time as the queries.
@@ -31,7 +34,7 @@ impl MachineTurns {
 
     /// Begins a turn of queries, after the log has taken `log_time`. That is zero if it had no entries.
     pub fn begin_queries(&mut self, log_time: Duration) {
-        self.left = log_time.clamp(GROUP_TIME, TURN_MAX);
+        self.left = log_time.clamp(BATCH_TIME, TURN_MAX);
     }
 
     pub const fn begin_batch(&mut self) {
@@ -87,6 +90,16 @@ impl<T> BriefQueue<T> {
         self.scheduled.pop_front().or_else(|| self.waiting.pop())
     }
 
+    /// Undoes [`Self::pop`] for work from [`Self::push`]. Call this before [`Self::charge`], or the caller loses its turn.
+    pub fn put_back(&mut self, caller: CallerId, work: T) {
+        self.waiting.push_front(caller, work);
+    }
+
+    /// Undoes [`Self::pop`] for work from [`Self::push_scheduled`].
+    pub fn put_back_scheduled(&mut self, caller: CallerId, work: T) {
+        self.scheduled.push_front((caller, work));
+    }
+
     pub fn charge(&mut self, caller: CallerId, took: Duration) {
         self.waiting.charge(caller, took);
     }
@@ -95,6 +108,22 @@ impl<T> BriefQueue<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn callers_take_turns_although_each_batch_has_time_for_only_one_group() {
+        let (mut queue, mut answered) = (BriefQueue::default(), Vec::new());
+        for work in ["a1", "a2", "a3", "b1", "b2"] {
+            queue.push(CallerId::new(&work[..1], 0), work);
+        }
+        while let Some((caller, work)) = queue.pop() {
+            let rest = Vec::from_iter(std::iter::from_fn(|| queue.pop()));
+            rest.into_iter().rev().for_each(|(caller, work)| queue.put_back(caller, work));
+            queue.charge(caller, GROUP_TIME);
+            answered.push(work);
+        }
+        answered.chunks_mut(2).for_each(<[_]>::sort_unstable);
+        assert_eq!(answered, ["a1", "b1", "a2", "b2", "a3"]);
+    }
 
     #[test]
     fn flood_of_queries_takes_half_of_a_short_batch_and_little_of_a_long_one() {

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! requests, imports ──▶ Places ──▶ Gate ──▶ log ──┐
-//!                                                 ├─▶ MachineTurns ──▶ the apply thread
+//!                                                 ├─▶ MachineTurns ──▶ the apply thread, and helpers
 //! queries ─────────────────────┬──▶ BriefQueue ───┘                       │ not over after half a millisecond
 //! live queries ──▶ LiveQueue ──┘                                          ▼
 //!                       a thread for each core ◀── StepQueue ◀── LongQueue, TrialQueue
@@ -16,6 +16,7 @@
 //!
 //! This crate has no threads, locks or clock. The node reports what has happened and when, and asks what is next.
 
+mod batches;
 mod brief;
 mod fair_queue;
 mod live;
@@ -29,6 +30,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use self::fair_queue::FairQueue;
 pub use self::{
+    batches::BatchPlanner,
     brief::{BriefQueue, GROUP_TIME, MachineTurns},
     live::{LIVE_INTERVAL_MIN, LiveGroup, LiveId, LiveQueue},
     long::LongQueue,

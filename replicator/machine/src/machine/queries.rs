@@ -8,10 +8,52 @@
 use std::sync::{Arc, Weak};
 
 use replicator_module::outcome::{QueryOutcome, RequestRefusal};
-use replicator_runtime::{Application, Context, DetachedQuery, Halt, brief_fuel};
+use replicator_runtime::{Application, Context, DetachedQuery, Halt, QueryRunner, brief_fuel};
 use replicator_types::{Seed, SessionId, User};
 
 use super::Machine;
+
+/// Answers brief queries on one thread. The machine can't change while this exists.
+pub struct BriefQueries<'a> {
+    runner: QueryRunner<'a>,
+    terms: QueryTerms,
+    fuel: u64,
+}
+
+impl BriefQueries<'_> {
+    /// Answers a query like [`Machine::query_as`], unless it computes for more than half a millisecond. Then returns
+    /// None, and [`Machine::detach_query`] can start it again. Its time is `earliest_us` if the log's is earlier.
+    pub fn query(
+        &mut self,
+        user: Option<&User>,
+        session: Option<SessionId>,
+        request: &[u8],
+        earliest_us: i64,
+    ) -> Option<QueryOutcome> {
+        match self.terms.admit(session, request, earliest_us) {
+            Ok(context) => self.runner.query(&context, user, request, self.fuel),
+            Err(refusal) => Some(QueryOutcome::Refused(refusal)),
+        }
+    }
+}
+
+/// What all queries of one state have in common.
+#[derive(Clone, Copy)]
+struct QueryTerms {
+    context: Context,
+    request_bytes_max: u64,
+}
+
+impl QueryTerms {
+    fn admit(&self, session: Option<SessionId>, request: &[u8], earliest_us: i64) -> Result<Context, RequestRefusal> {
+        let (bytes, max) = (request.len() as u64, self.request_bytes_max);
+        if bytes > max {
+            return Err(RequestRefusal::TooLarge { bytes, max });
+        }
+        let (client, time_us) = (session.unwrap_or_default(), self.context.time_us.max(earliest_us));
+        Ok(Context { client, time_us, ..self.context })
+    }
+}
 
 impl Machine {
     /// Answers a query from the state at [`Machine::applied`], without changing it.
@@ -24,7 +66,13 @@ impl Machine {
         session: Option<SessionId>,
         request: &[u8],
     ) -> Result<QueryOutcome, Halt> {
-        Ok(self.query_within(user, session, request, i64::MIN, u64::MAX)?.expect("no limit allows more fuel"))
+        self.check_not_halted()?;
+        Ok(match self.admit_query(session, request, i64::MIN) {
+            Ok((application, context)) => {
+                application.query(&context, user, request, u64::MAX).expect("no limit allows more fuel")
+            }
+            Err(refusal) => QueryOutcome::Refused(refusal),
+        })
     }
 
     /// Answers a query of an anonymous caller, like [`Machine::query_as`].
@@ -35,19 +83,16 @@ impl Machine {
         self.query_as(None, session, request)
     }
 
-    /// Answers a query like [`Machine::query_as`], unless it computes for more than half a millisecond. Then returns
-    /// None, and [`Machine::detach_query`] can start it again. Its time is `earliest_us` if the log's is earlier.
+    /// Prepares brief queries for this thread, which gets the first element, and for up to `threads - 1` others.
     ///
     /// # Errors
-    /// If the machine has halted.
-    pub fn query_briefly(
-        &mut self,
-        user: Option<&User>,
-        session: Option<SessionId>,
-        request: &[u8],
-        earliest_us: i64,
-    ) -> Result<Option<QueryOutcome>, Halt> {
-        self.query_within(user, session, request, earliest_us, brief_fuel())
+    /// If the machine has halted. The inner error is the outcome for the next query, which can't be run now.
+    pub fn brief_queries(&mut self, threads: usize) -> Result<Result<Vec<BriefQueries<'_>>, QueryOutcome>, Halt> {
+        self.check_not_halted()?;
+        Ok(self.query_terms().map_err(QueryOutcome::Refused).and_then(|(application, terms)| {
+            let runners = application.query_runners(threads)?.into_iter();
+            Ok(runners.map(|runner| BriefQueries { runner, terms, fuel: brief_fuel() }).collect())
+        }))
     }
 
     /// Prepares a query for another thread. Its outcome is the one that [`Machine::query_as`] would have now, but
@@ -81,36 +126,22 @@ impl Machine {
         self.state.iter_mut().for_each(|state| state.application.drop_query_instance());
     }
 
-    fn query_within(
-        &mut self,
-        user: Option<&User>,
-        session: Option<SessionId>,
-        request: &[u8],
-        earliest_us: i64,
-        fuel_max: u64,
-    ) -> Result<Option<QueryOutcome>, Halt> {
-        self.check_not_halted()?;
-        Ok(match self.admit_query(session, request, earliest_us) {
-            Ok((application, context)) => application.query(&context, user, request, fuel_max),
-            Err(refusal) => Some(QueryOutcome::Refused(refusal)),
-        })
-    }
-
     fn admit_query(
         &mut self,
         session: Option<SessionId>,
         request: &[u8],
         earliest_us: i64,
     ) -> Result<(&mut Application, Context), RequestRefusal> {
+        let (application, terms) = self.query_terms()?;
+        Ok((application, terms.admit(session, request, earliest_us)?))
+    }
+
+    fn query_terms(&mut self) -> Result<(&mut Application, QueryTerms), RequestRefusal> {
         let (Some(state), Some(applied)) = (&mut self.state, self.applied) else {
             return Err(RequestRefusal::NoGenesis);
         };
-        let (bytes, max) = (request.len() as u64, state.metadata.genesis.limits.request_bytes.into());
-        if bytes > max {
-            return Err(RequestRefusal::TooLarge { bytes, max });
-        }
-        let (client, time_us) = (session.unwrap_or_default(), state.metadata.time_us.max(earliest_us));
-        let context = Context { client, time_us, ..state.context(applied, Seed::default()) };
-        Ok((&mut state.application, context))
+        let context = Context { time_us: state.metadata.time_us, ..state.context(applied, Seed::default()) };
+        let request_bytes_max = state.metadata.genesis.limits.request_bytes.into();
+        Ok((&mut state.application, QueryTerms { context, request_bytes_max }))
     }
 }

@@ -104,6 +104,8 @@ fn write() -> impl Strategy<Value = Write> {
 enum Step {
     Request(Write),
     Query(Write),
+    /// Runs a query twice on each of so many threads.
+    Brief(Write, usize),
     Detach(Write),
     /// Runs the oldest detached query.
     Finish,
@@ -113,6 +115,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         5 => write().prop_map(Step::Request),
         3 => write().prop_map(Step::Query),
+        2 => (write(), 1..4usize).prop_map(|(write, threads)| Step::Brief(write, threads)),
         1 => write().prop_map(Step::Detach),
         1 => Just(Step::Finish),
     ]
@@ -144,6 +147,19 @@ fn check_steps(steps: &[Step]) {
                 }
             }
             Step::Query(write) => check_result(&node.query(&write.encode()), write, &memory),
+            Step::Brief(write, threads) => thread::scope(|scope| {
+                for mut queries in
+                    node.machine.brief_queries(threads).expect("the node goes on").expect("it has memory")
+                {
+                    let memory = &memory;
+                    scope.spawn(move || {
+                        for _ in 0..2 {
+                            let outcome = queries.query(None, None, &write.encode(), 0).expect("it is brief");
+                            check_result(&result_of(outcome), write, memory);
+                        }
+                    });
+                }
+            }),
             Step::Detach(write) => detached.push((detach(&mut node, write), write, memory.clone())),
             Step::Finish if detached.is_empty() => {}
             Step::Finish => finish(detached.remove(0)),
@@ -170,6 +186,17 @@ proptest! {
         second_copy_max in prop::sample::select(&[u64::MAX, 0, 40 << 10, 128 << 10][..]),
     ) {
         ImitatedHost::SecondCopyUpTo(second_copy_max).runs(|| check_steps(&steps));
+    }
+
+    /// While traps are frequent, every query takes a rollback copy. So here only the last requests may trap.
+    #[test]
+    fn queries_see_writes_that_no_rollback_copy_has(mut steps in prop::collection::vec(step(), 40)) {
+        for step in &mut steps[..30] {
+            if let Step::Request(write) = step && write.traps() {
+                write.then = 0;
+            }
+        }
+        check_steps(&steps);
     }
 }
 
@@ -211,9 +238,12 @@ fn only_a_query_that_may_use_more_fuel_counts_as_long() {
         let mut node = Node::with(&hostile(), Limits { query_fuel, ..limits() });
         let whole = node.machine.query(None, b"l").unwrap();
         assert!(matches!(result_of(whole.clone()), RequestResult::Trap(trap) if trap.kind == TrapKind::OutOfFuel));
-        assert_eq!(node.machine.query_briefly(None, None, b"l", 0).unwrap(), (!is_long).then(|| whole.clone()));
+        assert_eq!(
+            node.machine.brief_queries(1).unwrap().unwrap()[0].query(None, None, b"l", 0),
+            (!is_long).then(|| whole.clone())
+        );
         assert_eq!(outcome_of(node.machine.detach_query(None, None, b"l", 0).unwrap()), whole);
-        let brief = node.machine.query_briefly(None, None, b"c", 0).unwrap();
+        let brief = node.machine.brief_queries(1).unwrap().unwrap()[0].query(None, None, b"c", 0);
         assert_eq!(brief.map(result_of), Some(RequestResult::Reply(vec![0; 8].into())), "the attempt has no effect");
     }
 }

@@ -6,15 +6,15 @@ use futures::{FutureExt, future::BoxFuture};
 use replicator_environment::{ClientMemory, Environment};
 use replicator_machine::{Image, ImageUnavailable, Machine, Push};
 use replicator_replication::{ApplySink, CommittedEntry};
-use replicator_scheduler::MachineTurns;
+use replicator_scheduler::{BatchPlanner, MachineTurns};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
 };
 
 use super::{
-    AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, LongExecutions, OwnOutcome, ReportedEntries,
-    SlowState, StateChanges, SubscriptionHub, WORK_MAX, Waiters, query_queue::QueryQueue,
+    AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, Helpers, LongExecutions, ReplyQueue,
+    ReportedEntries, SlowState, StateChanges, SubscriptionHub, WORK_MAX, Waiters, query_queue::QueryQueue,
 };
 use crate::{error::NodeError, quarantine::Quarantine, shelf::ModuleCache};
 
@@ -86,8 +86,7 @@ impl ApplyHandle {
         let (published_slow_state, slow_state) = watch::channel(SlowState::default());
         let waiters = Arc::new(Waiters::new(WAITERS_MAX, WAITING_BYTES_MAX));
         let (reported, long_executions) = (ReportedEntries::default(), LongExecutions::default());
-        let (answers, answered) = mpsc::unbounded_channel();
-        tokio::spawn(send_answers(answered));
+        let helpers = Helpers::for_all_cores();
         let applying = ApplyLoop {
             machine: Machine::new(shelf.clone()),
             waiters: waiters.clone(),
@@ -99,7 +98,7 @@ impl ApplyHandle {
             published_slow_state,
             hub: SubscriptionHub::new(&client_memory),
             ephemeral,
-            answers,
+            replies: ReplyQueue::start(),
             faults: environment.faults.clone(),
             image_position: None,
             machine_dropped: false,
@@ -110,6 +109,8 @@ impl ApplyHandle {
             long_executions: long_executions.clone(),
             queries: asked,
             turns: MachineTurns::default(),
+            planner: BatchPlanner::new(helpers.threads_max),
+            helpers,
             log_began: Instant::now(),
         };
         let changes = applying.hub.changes.clone();
@@ -173,13 +174,5 @@ impl ApplySink for ApplyHandle {
     fn spawn_feeder(&self, applying: BoxFuture<'static, ()>) {
         let work = self.work.clone();
         tokio::spawn(async move { work.send(Work::Spawn(applying)).await });
-    }
-}
-
-async fn send_answers(mut answered: mpsc::UnboundedReceiver<Vec<OwnOutcome>>) {
-    while let Some(answers) = answered.recv().await {
-        for (reply, done) in answers {
-            let _ = reply.send(Ok(done)); // Fails only if the caller no longer waits.
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! Measures the latencies of clients' requests, and counts their outcomes.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use replicator_machine::{Outcome, RequestResult};
 pub use replicator_storage::{LATENCY_BOUNDS_US, LatencyHistogram};
@@ -25,13 +25,16 @@ pub struct RequestMetrics {
     pub executed: LatencyHistogram,
     /// How long the module took for each query of this node's clients.
     pub queried: LatencyHistogram,
+    /// How long batches of queries have kept the apply thread from the log. Their queries may have run side by side.
+    pub query_batches: Duration,
 }
 
-/// The two histograms of [`RequestMetrics`] that the apply loop fills.
+/// The fields of [`RequestMetrics`] that the apply loop fills.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ExecutionTimes {
     pub(crate) executed: LatencyHistogram,
     pub(super) queried: LatencyHistogram,
+    pub(super) query_batches: Duration,
 }
 
 impl RequestMetrics {

@@ -3,13 +3,16 @@
 //! It applies committed entries in order, sends outcomes to waiting clients and pushes to subscribers, and runs queries
 //! in short turns between entries. A module that uses all its fuel delays only this thread.
 
+mod batches;
 mod executing;
 mod handle;
+mod helpers;
 mod latency;
 mod long;
 mod queries;
 mod query_queue;
 mod renewal;
+mod replies;
 mod state;
 mod subscriptions;
 mod waiters;
@@ -19,7 +22,7 @@ use std::{mem, sync::Arc, time::Duration};
 use replicator_environment::{ClientMemory, Faults};
 use replicator_machine::{Halt, Machine, Push};
 use replicator_replication::{CommittedEntry, UnreadableEntry, transport::DigestAt};
-use replicator_scheduler::{GROUP_TIME, MachineTurns};
+use replicator_scheduler::{BatchPlanner, MachineTurns};
 use replicator_storage::StorageError;
 use replicator_types::{Digest, LogIndex, Position, Seed};
 use tokio::{
@@ -37,6 +40,7 @@ pub(crate) use self::{
     subscriptions::{Dependency, StateChanges, SubscriptionHub, TakenChanges},
     waiters::{Admissions, EntryKind, EntryOutcome, EntryResult, OutcomesSender, ReplyTo, Waiters},
 };
+use self::{helpers::Helpers, query_queue::QueryReceiver, replies::ReplyQueue, state::SlowState};
 pub use self::{
     latency::{LATENCY_BOUNDS_US, LatencyHistogram, RequestMetrics},
     long::{LONG_EXECUTION, LongExecution},
@@ -44,7 +48,6 @@ pub use self::{
     state::AppliedState,
     subscriptions::{PushTarget, Subscription, SubscriptionEvent},
 };
-use self::{query_queue::QueryReceiver, state::SlowState, waiters::OwnOutcome};
 use crate::{quarantine::Quarantine, shelf::ModuleCache};
 
 /// How many queries may have pushes that wait to be forwarded to the other nodes.
@@ -65,8 +68,7 @@ struct ApplyLoop {
     hub: SubscriptionHub,
     /// Forwards the pushes of queries to the other nodes.
     ephemeral: mpsc::Sender<Vec<Push>>,
-    /// Sends outcomes to waiting clients. The channel needs no limit, because the number of [`Waiters`] is limited.
-    answers: mpsc::UnboundedSender<Vec<OwnOutcome>>,
+    replies: ReplyQueue,
     faults: Option<Arc<dyn Faults>>,
     /// The position of the image that the current machine was loaded from. The machine skips entries up to there.
     image_position: Option<Position>,
@@ -82,6 +84,8 @@ struct ApplyLoop {
     long_executions: LongExecutions,
     queries: QueryReceiver,
     turns: MachineTurns,
+    planner: BatchPlanner,
+    helpers: Helpers,
     /// When the present turn of the log began.
     log_began: Instant,
 }
@@ -163,14 +167,10 @@ impl ApplyLoop {
     /// Gives waiting queries their turn, after the log has had `log_time`. All applied entries must be published.
     fn answer_queries(&mut self, log_time: Duration) -> Result<(), Halt> {
         self.turns.begin_queries(log_time);
-        while self.turns.prefers_queries()
-            && let Some((caller, work)) = self.queries.pop()
-        {
+        while self.turns.prefers_queries() && !self.queries.is_empty() {
             let began = Instant::now();
-            self.query(work, began + GROUP_TIME)?;
-            let took = began.elapsed();
-            self.queries.charge(caller, took);
-            self.turns.charge_queries(took);
+            self.answer_batch()?;
+            self.turns.charge_queries(began.elapsed());
         }
         Ok(())
     }
@@ -252,10 +252,7 @@ impl ApplyLoop {
         if self.quarantine.is_silent() {
             return self.drop_clients();
         }
-        let answers = self.waiters.complete(finished.into_iter(), std::time::Instant::now());
-        if !answers.is_empty() {
-            let _ = self.answers.send(answers); // Fails only when the node ends.
-        }
+        self.replies.push(self.waiters.complete(finished.into_iter(), std::time::Instant::now()));
     }
 
     /// Drops all waiters and subscribers. Their clients try again, here or at another node.

@@ -1,5 +1,5 @@
-//! Answers brief queries on the apply thread, between log entries. A long one is given up, and later
-//! detached for another thread. Its outcome comes back here, and is delivered like any other.
+//! The way of a query through the apply loop. It is first tried in a [batch](super::batches). A long one is given up
+//! there, and later detached for another thread. Its outcome comes back here, and is delivered like any other.
 
 use std::{sync::Weak, time::Duration};
 
@@ -10,9 +10,9 @@ use replicator_machine::{
 };
 use replicator_scheduler::CallerId;
 use replicator_types::{LogIndex, SessionId, User};
-use tokio::{sync::oneshot, time::Instant};
+use tokio::sync::oneshot;
 
-use super::{ApplyHandle, ApplyLoop, LongExecution, Turn};
+use super::{ApplyHandle, ApplyLoop, Turn, batches::QueryGroup};
 use crate::error::NodeError;
 
 /// A query for the module.
@@ -33,14 +33,6 @@ pub(crate) struct QueryTime {
     pub(crate) earliest_us: i64,
     /// The present time, if the queries' time is old. A query whose outcome differs at the two times isn't answered.
     pub(crate) compare_at_us: Option<i64>,
-}
-
-/// The result of running a query on the apply thread.
-enum Attempt<T> {
-    Answered(T),
-    Long,
-    /// The query has a different outcome at the present time.
-    Outdated,
 }
 
 /// The module's reply, and the log index whose state it reflects.
@@ -76,9 +68,11 @@ type Detached = Result<(DetachedQuery, QueryOrigin), NodeError>;
 
 /// What the apply loop does for queries in one step, with the channel for the reply.
 pub(super) enum QueryWork {
-    /// Answers queries that arrived together, or only the first ones if the time is short. None stands for a long one.
-    /// The answers end before the first query that needs a more recent time, so there may be none.
-    Answer(Vec<QueryRequest>, QueryTime, oneshot::Sender<Vec<Option<EvaluatedQuery>>>),
+    Answer(QueryGroup),
+    Long(LongQueryWork),
+}
+
+pub(super) enum LongQueryWork {
     /// Prepares a long query for another thread, with its [`QueryTime::earliest_us`].
     Detach(QueryRequest, i64, oneshot::Sender<Detached>),
     /// Delivers the outcome of a detached query, which took so long.
@@ -93,7 +87,7 @@ impl ApplyHandle {
         reads: Vec<QueryRequest>,
         time: QueryTime,
     ) -> Option<Vec<Option<EvaluatedQuery>>> {
-        self.ask_for_queries(turn, |reply| QueryWork::Answer(reads, time, reply)).await
+        self.ask_for_queries(turn, |reply| QueryWork::Answer(QueryGroup { turn, reads, time, reply })).await
     }
 
     pub(crate) async fn detach_query(
@@ -102,7 +96,10 @@ impl ApplyHandle {
         read: QueryRequest,
         earliest_us: i64,
     ) -> Option<Detached> {
-        self.ask_for_queries(Turn::Granted(caller), |reply| QueryWork::Detach(read, earliest_us, reply)).await
+        self.ask_for_queries(Turn::Granted(caller), |reply| {
+            QueryWork::Long(LongQueryWork::Detach(read, earliest_us, reply))
+        })
+        .await
     }
 
     pub(crate) async fn finish_query(
@@ -112,7 +109,10 @@ impl ApplyHandle {
         outcome: Result<QueryOutcome, Panicked>,
         took: Duration,
     ) -> Option<EvaluatedQuery> {
-        self.ask_for_queries(Turn::Granted(caller), |reply| QueryWork::Finish(origin, outcome, took, reply)).await
+        self.ask_for_queries(Turn::Granted(caller), |reply| {
+            QueryWork::Long(LongQueryWork::Finish(origin, outcome, took, reply))
+        })
+        .await
     }
 
     async fn ask_for_queries<T>(&self, turn: Turn, work: impl FnOnce(oneshot::Sender<T>) -> QueryWork) -> Option<T> {
@@ -123,23 +123,17 @@ impl ApplyHandle {
 }
 
 impl ApplyLoop {
-    /// Does a step for queries, whose turn lasts until `end`. A reply can only fail if its caller no longer waits.
-    pub(super) fn query(&mut self, work: QueryWork, end: Instant) -> Result<(), Halt> {
-        // While the state isn't trusted, queries are dropped. Their callers find the reason in the node's state.
-        if self.machine_dropped || self.quarantine.is_silent() {
-            return Ok(());
-        }
-        assert_eq!(self.state.position, self.machine.applied(), "a query would read entries that aren't published");
+    /// Begins or ends a long query. A reply can only fail if its caller no longer waits.
+    pub(super) fn serve_long_query(&mut self, work: LongQueryWork) -> Result<(), Halt> {
         match work {
-            QueryWork::Answer(reads, time, reply) => self.answer_group(reads, time, reply, end)?,
-            QueryWork::Detach(.., reply) if reply.is_closed() => {}
-            QueryWork::Detach(read, earliest_us, reply) => {
+            LongQueryWork::Detach(.., reply) if reply.is_closed() => {}
+            LongQueryWork::Detach(read, earliest_us, reply) => {
                 let detached =
                     self.detach(&read, earliest_us).inspect_err(|halt| self.publish_halt(halt.to_string()))?;
                 let _ = reply.send(detached);
             }
-            QueryWork::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
-            QueryWork::Finish(origin, outcome, took, reply) => {
+            LongQueryWork::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
+            LongQueryWork::Finish(origin, outcome, took, reply) => {
                 // The time of other threads isn't added to `self.times`, which tells how busy the machine is.
                 let _ = reply.send(EvaluatedQuery { took, ..self.deliver(outcome, origin.index) });
             }
@@ -147,82 +141,10 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Answers queries in order until `end`, but at least one. Stops at an outdated one, or if no client waits.
-    fn answer_group(
-        &mut self,
-        reads: Vec<QueryRequest>,
-        time: QueryTime,
-        answers: oneshot::Sender<Vec<Option<EvaluatedQuery>>>,
-        end: Instant,
-    ) -> Result<(), Halt> {
-        let mut answered = Vec::with_capacity(reads.len());
-        let mut began = Instant::now();
-        for read in reads {
-            if answers.is_closed() || self.quarantine.is_silent() {
-                return Ok(());
-            }
-            let attempt = self.answer(&read, time).inspect_err(|halt| self.publish_halt(halt.to_string()))?;
-            let now = Instant::now();
-            let took = now - began;
-            self.times.queried.add(took);
-            self.long_executions.report(took, || LongExecution {
-                is_query: true,
-                request: Some(read.request),
-                user: read.user,
-                index: self.applied_index(),
-                took,
-            });
-            match attempt {
-                Attempt::Answered(evaluated) => answered.push(Some(EvaluatedQuery { took, ..evaluated })),
-                Attempt::Long => answered.push(None),
-                Attempt::Outdated => break,
-            }
-            if now > end {
-                break;
-            }
-            began = now;
-        }
-        self.waiters.set_execution_times(self.times);
-        let _ = answers.send(answered); // Fails only if the caller no longer waits.
-        Ok(())
-    }
-
-    /// Answers one query, unless it is long or outdated. A panic ends only the query: otherwise its client could end
-    /// one node after the other.
-    fn answer(&mut self, query: &QueryRequest, time: QueryTime) -> Result<Attempt<EvaluatedQuery>, Halt> {
-        if let Err(error) = self.check_session(query.session) {
-            return Ok(Attempt::Answered(EvaluatedQuery::failed(error, Duration::ZERO)));
-        }
-        let outcome = match catch_panic(|| self.evaluate(query, time)) {
-            Ok(attempt) => match attempt? {
-                Attempt::Answered(outcome) => Ok(outcome),
-                Attempt::Long => return Ok(Attempt::Long),
-                Attempt::Outdated => return Ok(Attempt::Outdated),
-            },
-            Err(panicked) => {
-                self.machine.drop_query_instance();
-                Err(panicked)
-            }
-        };
-        Ok(Attempt::Answered(self.deliver(outcome, self.applied_index())))
-    }
-
-    fn evaluate(&mut self, query: &QueryRequest, time: QueryTime) -> Result<Attempt<QueryOutcome>, Halt> {
-        let QueryRequest { session, user, request } = query;
-        let mut evaluate_at = |time_us| self.machine.query_briefly(user.as_ref(), *session, request, time_us);
-        let Some(outcome) = evaluate_at(time.earliest_us)? else { return Ok(Attempt::Long) };
-        if let (Some(now_us), QueryOutcome::Answered { is_timeless: false, .. }) = (time.compare_at_us, &outcome)
-            && evaluate_at(now_us)?.as_ref() != Some(&outcome)
-        {
-            return Ok(Attempt::Outdated);
-        }
-        Ok(Attempt::Answered(outcome))
-    }
-
     fn detach(&mut self, query: &QueryRequest, earliest_us: i64) -> Result<Detached, Halt> {
         let QueryRequest { session, user, request } = query;
-        if let Err(error) = self.check_session(*session) {
-            return Ok(Err(error));
+        if !self.has_session(query) {
+            return Ok(Err(RequestRefusal::SessionExpired.into()));
         }
         let origin = QueryOrigin { index: self.applied_index(), machine: self.machine.lifetime() };
         match catch_panic(|| self.machine.detach_query(user.as_ref(), *session, request, earliest_us)) {
@@ -234,19 +156,18 @@ impl ApplyLoop {
         }
     }
 
-    fn applied_index(&self) -> LogIndex {
+    pub(super) fn applied_index(&self) -> LogIndex {
         self.machine.applied().unwrap_or_default().index
     }
 
-    /// If a query has a session, that must be open.
-    fn check_session(&self, session: Option<SessionId>) -> Result<(), NodeError> {
-        let is_open = session.is_none_or(|session| self.machine.has_session(&session));
-        if is_open { Ok(()) } else { Err(RequestRefusal::SessionExpired.into()) }
+    /// Whether the query's session is open, or it names none.
+    pub(super) fn has_session(&self, query: &QueryRequest) -> bool {
+        query.session.is_none_or(|session| self.machine.has_session(&session))
     }
 
     /// Passes on the log lines and pushes of a query that has read the state at `index`, and returns its answer. The
     /// caller adds how long it took.
-    fn deliver(&mut self, outcome: Result<QueryOutcome, Panicked>, index: LogIndex) -> EvaluatedQuery {
+    pub(super) fn deliver(&mut self, outcome: Result<QueryOutcome, Panicked>, index: LogIndex) -> EvaluatedQuery {
         let took = Duration::ZERO;
         let (result, is_for_all, is_timeless, mut pushes, logs) = match outcome {
             Ok(QueryOutcome::Answered { result, is_for_all, is_timeless, pushes, logs }) => {

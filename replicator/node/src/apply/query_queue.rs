@@ -8,7 +8,7 @@ use std::{
 use replicator_scheduler::{BriefQueue, CallerId};
 use tokio::sync::Notify;
 
-use super::queries::QueryWork;
+use super::{batches::QueryGroup, queries::QueryWork};
 
 /// Says for whom work is done, and whether it must wait for this caller's turn.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +55,15 @@ impl QueryReceiver {
 
     pub(super) fn pop(&self) -> Option<(CallerId, QueryWork)> {
         self.0.lock().as_mut()?.pop()
+    }
+
+    /// Returns a group for which its batch had no time to the front of its queue.
+    pub(super) fn put_back(&self, group: QueryGroup) {
+        match (self.0.lock().as_mut(), group.turn) {
+            (Some(waiting), Turn::Awaited(caller)) => waiting.put_back(caller, QueryWork::Answer(group)),
+            (Some(waiting), Turn::Granted(caller)) => waiting.put_back_scheduled(caller, QueryWork::Answer(group)),
+            (None, _) => {}
+        }
     }
 
     pub(super) async fn wait_for_work(&self) {

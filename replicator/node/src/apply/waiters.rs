@@ -20,7 +20,10 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::admissions::{AbandonedEntry, Admission, Place};
 pub(crate) use self::admissions::{Added, Admissions, EntryKind};
-use super::latency::{ExecutionTimes, RequestMetrics};
+use super::{
+    latency::{ExecutionTimes, RequestMetrics},
+    replies::Reply,
+};
 use crate::error::NodeError;
 
 /// The outcome of an entry on this replica.
@@ -57,10 +60,6 @@ impl ReplyTo {
         }
     }
 }
-
-/// An outcome and the channel for it. Send it on the runtime that serves clients: then all answers of a batch are ready
-/// before the connections are written to, and leave together.
-pub(crate) type OwnOutcome = (oneshot::Sender<EntryResult>, EntryOutcome);
 
 struct EntryWaiter {
     reply: ReplyTo,
@@ -317,15 +316,10 @@ impl Waiters {
     /// If an entry was refused, but a later copy of it might be accepted and may still come, its client goes on
     /// waiting. If that copy is most likely lost, the client is told that the outcome is unknown.
     #[must_use]
-    pub(crate) fn complete(
-        &self,
-        applied: impl Iterator<Item = (Seed, EntryOutcome)>,
-        now: Instant,
-    ) -> Vec<OwnOutcome> {
+    pub(crate) fn complete(&self, applied: impl Iterator<Item = (Seed, EntryOutcome)>, now: Instant) -> Vec<Reply> {
         let mut waiting = self.lock();
         waiting.advance(now);
         let mut answers = Vec::new();
-        let mut pipelined: Vec<(OutcomesSender, Vec<_>)> = Vec::new();
         for (seed, done) in applied {
             let is_transient = is_transient(&done.outcome);
             if is_transient
@@ -350,14 +344,16 @@ impl Waiters {
             }
             waiting.answers.count(&done.outcome, waiter.arrived_at, waiter.sent_at.unwrap_or(now), now);
             match waiter.reply {
-                ReplyTo::One(reply) => answers.push((reply, done)),
-                ReplyTo::Many(sender, number) => match pipelined.last_mut() {
-                    Some((last, outcomes)) if Arc::ptr_eq(last, &sender) => outcomes.push((number, Ok(done))),
-                    _ => pipelined.push((sender, vec![(number, Ok(done))])),
+                ReplyTo::One(reply) => answers.push(Reply::Outcome(reply, done)),
+                ReplyTo::Many(sender, number) => match answers.last_mut() {
+                    Some(Reply::Pipelined(last, outcomes)) if Arc::ptr_eq(last, &sender) => {
+                        outcomes.push((number, Ok(done)))
+                    }
+                    _ => answers.push(Reply::Pipelined(sender, vec![(number, Ok(done))])),
                 },
             }
         }
-        let (executed, queried) = (waiting.answers.executed.sum, waiting.answers.queried.sum);
+        let (executed, queried) = (waiting.answers.executed.sum, waiting.answers.query_batches);
         waiting.backlog.on_results(now, executed, queried);
         let (has_held, has_orphans) = (waiting.held > 0, !waiting.orphans.is_empty());
         drop(waiting);
@@ -366,9 +362,6 @@ impl Waiters {
         }
         if has_orphans {
             self.has_orphans.notify_one();
-        }
-        for (sender, outcomes) in pipelined {
-            let _ = sender.send(outcomes); // Fails only if the caller no longer waits.
         }
         answers
     }
@@ -381,9 +374,9 @@ impl Waiters {
         }
     }
 
-    pub(crate) fn set_execution_times(&self, ExecutionTimes { executed, queried }: ExecutionTimes) {
+    pub(crate) fn set_execution_times(&self, ExecutionTimes { executed, queried, query_batches }: ExecutionTimes) {
         let answers = &mut self.lock().answers;
-        (answers.executed, answers.queried) = (executed, queried);
+        (answers.executed, answers.queried, answers.query_batches) = (executed, queried, query_batches);
     }
 
     /// Returns the counters of all outcomes so far.

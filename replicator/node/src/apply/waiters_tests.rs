@@ -9,9 +9,7 @@ fn done(outcome: Outcome) -> EntryOutcome {
 }
 
 fn answer(waiters: &Waiters, done: EntryOutcome) {
-    for (reply, done) in waiters.complete([(SEED, done)].into_iter(), Instant::now()) {
-        reply.send(Ok(done)).unwrap();
-    }
+    waiters.complete([(SEED, done)].into_iter(), Instant::now()).into_iter().for_each(Reply::send);
 }
 
 /// Marks the entry as sent to the primary of this epoch. Each epoch has another primary.
@@ -192,7 +190,8 @@ fn outcomes_for_one_pipeline_are_sent_together() {
         (seed, 1, EntryKind::Request(CallerId::default(), MethodId(0)), ReplyTo::Many(sender.clone(), number))
     };
     waiters.add_all((7..).zip(seeds).map(entry), Instant::now());
-    assert!(waiters.complete(seeds.map(|seed| (seed, done(Outcome::Genesis))).into_iter(), Instant::now()).is_empty());
+    let replies = waiters.complete(seeds.map(|seed| (seed, done(Outcome::Genesis))).into_iter(), Instant::now());
+    replies.into_iter().for_each(Reply::send);
     assert!(outcomes.try_recv().unwrap().iter().map(|(number, _)| *number).eq(7..10));
 }
 

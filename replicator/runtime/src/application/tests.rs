@@ -1,9 +1,13 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use replicator_module::{limits::PAGE_BYTES, trap::TrapKind};
+use replicator_module::{limits::PAGE_BYTES, outcome::QueryOutcome, trap::TrapKind};
 
 use super::*;
-use crate::{compile::precompile, host_memory::tests::Container, query::QueryEnd};
+use crate::{
+    compile::precompile,
+    host_memory::tests::Container,
+    query::{DetachedQuery, QueryEnd},
+};
 
 fn prepared() -> Arc<CompiledModule> {
     let module = wat::parse_str(include_str!("../../../machine/tests/machine/guest.wat")).unwrap();
@@ -48,6 +52,46 @@ fn query_that_lacks_host_memory_fails_alone() {
     assert!(trap.message.contains("limited to 512 MiB"), "{trap}");
     assert!(matches!(query(&mut application, b"g"), RequestResult::Reply(_)), "there is memory again");
     assert!(call(&mut application, b"m").expect("the state is intact").is_ok());
+}
+
+#[test]
+fn queries_between_calls_take_no_rollback_copy() {
+    let (mut application, mut copying) = (begun(8), begun(8));
+    for _ in 0..10 {
+        assert!(call(&mut application, b"c").unwrap().is_ok() && call(&mut copying, b"c").unwrap().is_ok());
+        copying.drop_query_instance();
+        assert_eq!(query(&mut application, b"c"), query(&mut copying, b"c"));
+    }
+    assert_eq!((application.journal.calls.len(), copying.journal.calls.len()), (8, 0));
+    assert_eq!(application.fingerprint().unwrap(), copying.fingerprint().unwrap());
+}
+
+#[test]
+fn helpers_get_only_spare_memory() {
+    let container = Container::enter(100);
+    let mut application = begun(8);
+    let long = application.detach_query(&CONTEXT, None, b"c");
+    container.fill_for(1);
+    assert_eq!(application.query_runners(32).unwrap().len(), 1);
+    assert_eq!(application.query_runners(32).unwrap().len(), 9, "each takes 8 MiB, and 32 stay free");
+    assert!(matches!(answer(long), RequestResult::Reply(_)));
+    assert_eq!(with_one_copy().query_runners(32).unwrap().len(), 1);
+}
+
+#[test]
+fn helper_leaves_a_query_that_overflows_its_stack() {
+    let answered = stack::with_apply_stack(|| {
+        let text = include_str!("../../../machine/tests/machine/guest.wat");
+        let recursing = text.replace("(loop $ever (br $ever))", "(drop (call $recurse (i32.const 0)))");
+        let prepared = precompile(&wat::parse_str(recursing).unwrap()).unwrap();
+        let limits = Limits { request_bytes: 100, ..Limits::default() };
+        let mut application = Application::begin(prepared, &limits, b"", Setup::default()).unwrap();
+        let answers = |mut runner: QueryRunner<'_>| {
+            [b"l", b"c"].map(|request| runner.query(&CONTEXT, None, request, u64::MAX).is_some())
+        };
+        Vec::from_iter(application.query_runners(2).unwrap().into_iter().map(answers))
+    });
+    assert_eq!(answered.unwrap(), [[true, true], [false, true]]);
 }
 
 /// Returns an application that keeps its memory once, and has calls since its last rollback copy.

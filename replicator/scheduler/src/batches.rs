@@ -1,0 +1,79 @@
+//! Decides how many brief queries are answered in one batch, and on how many threads.
+//!
+//! Waking a thread costs more than most queries, so each thread must get enough work. The time of recent queries tells
+//! how much that is. If they took 100 µs each, 5 waiting queries stay on the apply thread, and 40 get up to ten threads.
+
+use std::time::Duration;
+
+use crate::brief::BATCH_TIME;
+
+/// The least work for which another thread is woken.
+const SHARE_MIN: Duration = Duration::from_micros(400);
+/// A batch with this many queries for each thread is full, however quick they seem.
+const THREAD_QUERIES_MAX: usize = 256;
+/// How many queries the earlier estimate counts for, beside those of a new batch.
+const ESTIMATE_WEIGHT: u32 = 32;
+
+/// Plans batches of brief queries.
+#[derive(Debug)]
+pub struct BatchPlanner {
+    cores: usize,
+    /// The expected time of a query.
+    query_time: Duration,
+}
+
+impl BatchPlanner {
+    #[must_use]
+    pub const fn new(cores: usize) -> Self {
+        Self { cores, query_time: Duration::ZERO }
+    }
+
+    /// Returns how many threads should answer this many `queries`.
+    #[must_use]
+    pub fn threads(&self, queries: usize) -> usize {
+        self.shares(queries, SHARE_MIN).min(self.cores).min(queries).max(1)
+    }
+
+    /// Whether a batch of this many `queries` should take another group.
+    #[must_use]
+    pub fn has_room(&self, queries: usize) -> bool {
+        self.shares(queries, BATCH_TIME) < self.cores && queries < THREAD_QUERIES_MAX * self.threads(queries)
+    }
+
+    /// Records the `times` of a batch's queries. One that took longer than a batch may was most likely interrupted.
+    pub fn record(&mut self, times: impl Iterator<Item = Duration>) {
+        let earlier = (ESTIMATE_WEIGHT * self.query_time, ESTIMATE_WEIGHT);
+        let (sum, count) = times.fold(earlier, |(sum, count), took| (sum + took.min(BATCH_TIME), count + 1));
+        self.query_time = sum / count;
+    }
+
+    /// Returns how many times this many `queries` are expected to take `share`.
+    fn shares(&self, queries: usize, share: Duration) -> usize {
+        queries * self.query_time.subsec_nanos() as usize / share.subsec_nanos() as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn planner(cores: usize, query_us: u64) -> BatchPlanner {
+        let mut planner = BatchPlanner::new(cores);
+        planner.record(std::iter::repeat_n(Duration::from_micros(query_us), 10_000));
+        planner
+    }
+
+    #[test]
+    fn only_enough_work_wakes_other_threads() {
+        assert_eq!([1, 5, 10, 30, 1_000].map(|queries| planner(8, 100).threads(queries)), [1, 1, 2, 7, 8]);
+        assert_eq!([1, 3].map(|queries| planner(8, 50_000).threads(queries)), [1, 3]);
+        assert_eq!((planner(8, 5).threads(64), planner(1, 100).threads(1_000)), (1, 1));
+    }
+
+    #[test]
+    fn batch_takes_a_millisecond_of_each_core() {
+        let size = |planner: BatchPlanner| (0..).find(|queries| !planner.has_room(*queries));
+        let planners = [planner(1, 100), planner(8, 100), planner(8, 0)];
+        assert_eq!(planners.map(size), [Some(11), Some(81), Some(256)]);
+    }
+}
