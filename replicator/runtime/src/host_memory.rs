@@ -152,13 +152,14 @@ impl HostMemory {
         reading.group.filter(|group| needed > group.free).map_or(Ok(()), |group| Err(group.shortage()))
     }
 
-    /// Whether `bytes` are free for something that only saves time. No lease is revoked for that.
-    pub(crate) fn can_spare(&self, bytes: usize) -> bool {
-        let (bytes, headroom) = (bytes as i64, |allowance: Allowance| allowance.size / HEADROOM_SHARE);
-        self.waiting.load(Ordering::Relaxed) == 0
-            && self.read_if_needed(bytes, headroom).is_none_or(|(ledger, reading)| {
-                bytes + ledger.promised() + headroom(reading.tightest()) <= reading.tightest().free
-            })
+    /// Returns how much is free for something that only saves time, and is about to take `bytes`. No lease is revoked
+    /// for that. The result comes from a recent reading, as each call counts towards the next one.
+    pub(crate) fn spare_bytes(&self, bytes: usize) -> usize {
+        let headroom = |allowance: Allowance| allowance.size / HEADROOM_SHARE;
+        drop(self.read_if_needed(CHECK_BYTES.max(bytes as i64), headroom));
+        let ledger = self.ledger();
+        let tightest = ledger.reading.filter(|_| self.waiting.load(Ordering::Relaxed) == 0).map(|now| now.tightest());
+        tightest.map_or(0, |now| (now.free - headroom(now) - ledger.promised()).max(0) as usize)
     }
 
     /// Counts a grant of `bytes`. Returns a new reading, unless the last one leaves no doubt that they are free, with

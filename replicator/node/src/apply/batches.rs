@@ -113,7 +113,7 @@ impl ApplyLoop {
     /// client could end one node after the other.
     fn evaluate_all(&mut self, groups: &[QueryGroup], end: Instant) -> Result<Vec<(Attempt, Duration)>, Halt> {
         let reads = groups.iter().flat_map(|group| group.reads.iter().map(|read| (read, group.time)));
-        let reads: Vec<_> = reads.map(|(read, time)| (read, time, self.has_session(read))).collect();
+        let reads: Vec<_> = reads.map(|(read, time)| (read, time, self.is_session_expired(read))).collect();
         let only_first = |outcome| Ok(vec![(Attempt::Answered(outcome), Duration::ZERO)]);
         let output_bytes = AtomicUsize::new(0);
         let goes_on = |now| now <= end && output_bytes.load(Relaxed) < OUTPUT_BYTES_MAX;
@@ -122,8 +122,8 @@ impl ApplyLoop {
                 Ok(workers) => workers,
                 Err(outcome) => return only_first(Ok(outcome)),
             };
-            Ok(self.helpers.share(workers, &reads, goes_on, |queries, &(read, time, has_session)| {
-                if !has_session {
+            Ok(self.helpers.share(workers, &reads, goes_on, |queries, &(read, time, is_expired)| {
+                if is_expired {
                     return Attempt::Answered(Ok(QueryOutcome::Refused(RequestRefusal::SessionExpired)));
                 }
                 let attempt = catch_panic(|| evaluate(queries, read, time));

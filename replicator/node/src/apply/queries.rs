@@ -143,7 +143,7 @@ impl ApplyLoop {
 
     fn detach(&mut self, query: &QueryRequest, earliest_us: i64) -> Result<Detached, Halt> {
         let QueryRequest { session, user, request } = query;
-        if !self.has_session(query) {
+        if self.is_session_expired(query) {
             return Ok(Err(RequestRefusal::SessionExpired.into()));
         }
         let origin = QueryOrigin { index: self.applied_index(), machine: self.machine.lifetime() };
@@ -160,9 +160,9 @@ impl ApplyLoop {
         self.machine.applied().unwrap_or_default().index
     }
 
-    /// Whether the query's session is open, or it names none.
-    pub(super) fn has_session(&self, query: &QueryRequest) -> bool {
-        query.session.is_none_or(|session| self.machine.has_session(&session))
+    /// Whether the query names a session that isn't open.
+    pub(super) fn is_session_expired(&self, query: &QueryRequest) -> bool {
+        query.session.is_some_and(|session| !self.machine.has_session(&session))
     }
 
     /// Passes on the log lines and pushes of a query that has read the state at `index`, and returns its answer. The

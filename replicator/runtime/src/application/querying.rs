@@ -140,14 +140,14 @@ impl Application {
 
     /// Makes sure of a slot for each of the `threads`, as far as the host can spare their memory. Returns for how many.
     fn add_slots(&mut self, threads: usize) -> usize {
-        let (slots, budget) = (&mut self.views.slots, &self.live.file().budget);
-        let may_help = self.journal.keeps_memory_twice() && !stack::is_reserved_whole();
-        // A helper takes its memory only by and by, so each new one needs room for all.
-        let has_room = |helpers| may_help && budget.can_spare(helpers * QueryInstance::HELPER_BYTES);
-        while slots.is_empty() || slots.len() < threads && has_room(slots.len()) {
-            slots.push(Slot::default());
+        let slots = &mut self.views.slots;
+        let mut helpers = 0;
+        if threads > 1 && self.journal.keeps_memory_twice() && !stack::is_reserved_whole() {
+            helpers = self.live.file().budget.spare_bytes(0) / QueryInstance::helper_bytes_max(&self.live);
+            slots.truncate(1 + helpers);
         }
-        let threads = threads.clamp(1, slots.len());
+        let threads = threads.clamp(1, 1 + helpers);
+        slots.resize_with(slots.len().max(threads), Slot::default);
         slots[..threads].iter_mut().for_each(|slot| slot.idle_copies = 0);
         threads
     }

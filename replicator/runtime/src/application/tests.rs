@@ -73,25 +73,35 @@ fn helpers_get_only_spare_memory() {
     let long = application.detach_query(&CONTEXT, None, b"c");
     container.fill_for(1);
     assert_eq!(application.query_runners(32).unwrap().len(), 1);
-    assert_eq!(application.query_runners(32).unwrap().len(), 9, "each takes 8 MiB, and 32 stay free");
+    assert_eq!(application.query_runners(32).unwrap().len(), 9, "each may take over 8 MiB, and 32 stay free");
+    container.fill_for(1);
+    assert_eq!(application.query_runners(32).unwrap().len(), 1, "helpers that exist need room too");
+    let mut large = begun(400);
+    assert!(call(&mut large, b"m").unwrap().is_ok());
+    assert_eq!(large.query_runners(32).unwrap().len(), 3, "each may also write all 25 MiB of the memory");
     assert!(matches!(answer(long), RequestResult::Reply(_)));
     assert_eq!(with_one_copy().query_runners(32).unwrap().len(), 1);
 }
 
 #[test]
-fn helper_leaves_a_query_that_overflows_its_stack() {
-    let answered = stack::with_apply_stack(|| {
-        let text = include_str!("../../../machine/tests/machine/guest.wat");
-        let recursing = text.replace("(loop $ever (br $ever))", "(drop (call $recurse (i32.const 0)))");
-        let prepared = precompile(&wat::parse_str(recursing).unwrap()).unwrap();
-        let limits = Limits { request_bytes: 100, ..Limits::default() };
-        let mut application = Application::begin(prepared, &limits, b"", Setup::default()).unwrap();
-        let answers = |mut runner: QueryRunner<'_>| {
-            [b"l", b"c"].map(|request| runner.query(&CONTEXT, None, request, u64::MAX).is_some())
-        };
-        Vec::from_iter(application.query_runners(2).unwrap().into_iter().map(answers))
-    });
-    assert_eq!(answered.unwrap(), [[true, true], [false, true]]);
+fn helper_leaves_a_query_that_needs_much_stack_or_memory() {
+    let answered = |work: &str| {
+        stack::with_apply_stack(|| {
+            let text = include_str!("../../../machine/tests/machine/guest.wat");
+            let text = text.replace("(loop $ever (br $ever))", work);
+            let prepared = precompile(&wat::parse_str(text).unwrap()).unwrap();
+            let limits = Limits { request_bytes: 100, ..Limits::default() };
+            let mut application = Application::begin(prepared, &limits, b"", Setup::default()).unwrap();
+            let answers = |mut runner: QueryRunner<'_>| {
+                [b"l", b"c"].map(|request| runner.query(&CONTEXT, None, request, u64::MAX).is_some())
+            };
+            Vec::from_iter(application.query_runners(2).unwrap().into_iter().map(answers))
+        })
+    };
+    for work in ["(drop (call $recurse (i32.const 0)))", "(drop (memory.grow (i32.const 65)))"] {
+        assert_eq!(answered(work).unwrap(), [[true, true], [false, true]], "{work}");
+    }
+    assert_eq!(answered("(drop (memory.grow (i32.const 64)))").unwrap(), [[true; 2]; 2]);
 }
 
 /// Returns an application that keeps its memory once, and has calls since its last rollback copy.

@@ -15,6 +15,7 @@ use super::outcome;
 use crate::{
     guest::{Failure, GlobalBits, Guest, Input},
     halt::Halt,
+    host_memory::Rank,
     marks::overhang,
     page_set::PrivatePages,
 };
@@ -26,6 +27,8 @@ const PRIVATE_BYTES_MAX: usize = 32 << 20;
 const OVERLAY_BYTES_MAX: usize = PRIVATE_BYTES_MAX / 2;
 /// The most memory that a helper's instance keeps in private pages.
 const HELPER_PRIVATE_BYTES_MAX: usize = 4 << 20;
+/// How far a query may grow the memory on a helper thread.
+const HELPER_GROWTH_BYTES_MAX: usize = 4 << 20;
 /// The stack budget on a helper thread. A thread never gives back the pages of its stack, so this is small.
 const HELPER_STACK_BYTES: u32 = FIRST_BUDGET_BYTES;
 
@@ -54,8 +57,10 @@ pub(crate) struct QueryInstance {
 }
 
 impl QueryInstance {
-    /// About the most memory that a helper keeps between queries.
-    pub(crate) const HELPER_BYTES: usize = HELPER_PRIVATE_BYTES_MAX + HELPER_STACK_BYTES as usize;
+    /// Returns the most memory that a helper can take. Little fuel is enough to write to each page of the `live` memory.
+    pub(crate) fn helper_bytes_max(live: &Guest) -> usize {
+        live.memory().len() + HELPER_GROWTH_BYTES_MAX + HELPER_STACK_BYTES as usize
+    }
 
     pub(crate) fn new(QueryState { live, overlay, .. }: QueryState<'_>, is_helper: bool) -> Result<Self, Halt> {
         let mut guest = live.view(false)?;
@@ -83,15 +88,15 @@ impl QueryInstance {
         let fits = self.has_lasted
             && self.guest.memory().len() == live.len()
             && self.private.bytes + new_bytes <= OVERLAY_BYTES_MAX
-            && (new_bytes == 0 || self.guest.file().budget.can_spare(new_bytes));
+            && (new_bytes == 0 || new_bytes <= self.guest.file().budget.spare_bytes(new_bytes));
         if fits {
             self.copy_pages(live, marked);
         }
         fits
     }
 
-    /// Answers a query with `fuel`. Returns None if it needs more fuel below the `limit`, or more stack than a helper
-    /// has. [`Self::undo_writes`] must follow.
+    /// Answers a query with `fuel`. Returns None if it needs more fuel below the `limit`, or more stack or memory
+    /// than a helper has. [`Self::undo_writes`] must follow.
     pub(crate) fn query(
         &mut self,
         state: QueryState<'_>,
@@ -99,11 +104,16 @@ impl QueryInstance {
         fuel: u64,
         limit: u64,
     ) -> Result<Option<QueryOutcome>, Halt> {
-        self.guest.grow_to(state.live.memory().len())?;
+        let size = state.live.memory().len();
+        if self.is_helper {
+            self.guest.allow_growth(state.live.limits.memory_bytes().min(size + HELPER_GROWTH_BYTES_MAX), Rank::Query);
+        }
+        self.guest.grow_to(size)?;
         self.guest.set_globals(state.globals.iter().copied())?;
         let arguments = self.guest.put_input(input, fuel)?;
         let region = self.guest.call_query(arguments);
         match self.guest.take_query_output(region) {
+            _ if self.is_helper && self.guest.take_limit_reached() => Ok(None),
             Err(Failure::Trap(trap)) if trap.kind == TrapKind::OutOfFuel && fuel < limit => Ok(None),
             Err(Failure::Trap(trap)) if trap.kind == TrapKind::StackOverflow && self.is_helper => Ok(None),
             called => outcome(called, &mut self.guest).map(Some),
