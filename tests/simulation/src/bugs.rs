@@ -151,13 +151,14 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
         "repeated-activation" => 2,
-        "early-answer" | "old-copy" => 3,
-        "resumed-member" | "skipped-image" => 5,
-        "lost-proposal" => 6,
+        "early-answer" => 3,
+        "old-copy" => 4,
+        "resumed-member" | "seal-before-log" | "skipped-image" | "unflushed-image" => 5,
+        "lost-proposal" | "unequal-member" => 6,
         "stale-read" => 11,
         "lease-read" => 14,
-        "slow-disk-kept-out" => 21,
         "replaced-leader" => 31,
+        "slow-disk-kept-out" => 47,
         _ => 1,
     }
 }
