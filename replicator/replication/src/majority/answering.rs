@@ -13,18 +13,16 @@ use futures::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use openraft::{RaftState, errors::RaftError, raft::StreamAppendResult};
+use openraft::{errors::RaftError, raft::StreamAppendResult};
 use replicator_storage::Log;
 use replicator_types::{Position, is_planted};
-use tokio::{
-    sync::{oneshot, watch},
-    time::Instant,
-};
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     MajorityRaft,
     batching::in_batches,
     notices::Append,
+    read_state,
     repeats::{Repeats, VotedTerm},
     types::{TypeConfig, position},
 };
@@ -84,13 +82,8 @@ async fn answer_heartbeat(
 ) -> Answer {
     let (vote, previous) = (heartbeat.vote, heartbeat.prev_log_id);
     let is_accepted = || async {
-        // openraft handles requests in order, so it has handled the heartbeat before this one. Its method
-        // `with_raft_state` would log an error whenever it answers the heartbeat first, which drops this future.
-        let (answer, answered) = oneshot::channel();
-        let check = move |state: &RaftState<TypeConfig>| {
-            let _ = answer.send(*state.vote_ref() == vote); // Fails if openraft has answered meanwhile.
-        };
-        let follows = raft.external_request(check).await.is_ok() && answered.await.unwrap_or(false);
+        // openraft handles requests in order, so it has handled the heartbeat before this one.
+        let follows = read_state(&raft, move |state| *state.vote_ref() == vote).await.unwrap_or(false);
         follows && previous.is_none_or(|previous| has_durably(&*log, position(&previous)))
     };
     let pass = async { raft.append_entries(heartbeat).await.map(|answer| answer.map_err(Into::into)) };

@@ -86,7 +86,7 @@ impl Majority {
 
     /// Waits until the voter has answered a heartbeat since `began`, and has all entries that were proposed so far.
     async fn catch_up(&self, to: DiskId, began: Instant, grace: Duration) -> Result<(), ChangeError> {
-        let last = self.raft.with_raft_state(|state| state.log_ids.last().map(|id| id.index)).await;
+        let last = super::read_state(&self.raft, |state| state.log_ids.last().map(|id| id.index)).await;
         let entries = last.map_err(|_| ChangeError::Stopping)?.map_or(0, |last| last + 1);
         let (mut metrics, mut least_lack, mut progressed) = (self.raft.metrics(), u64::MAX, Instant::now());
         loop {

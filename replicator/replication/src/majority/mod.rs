@@ -64,14 +64,16 @@ use futures::{
     stream::BoxStream,
 };
 use openraft::{
-    Config, Raft, RaftMetrics, ServerState, SnapshotPolicy, async_runtime::watch::WatchReceiver as _,
-    errors::ClientWriteError, raft::WriteOption,
+    Config, Raft, RaftMetrics, RaftState, ServerState, SnapshotPolicy,
+    async_runtime::watch::WatchReceiver as _,
+    errors::{ClientWriteError, Fatal},
+    raft::WriteOption,
 };
 use replicator_storage::{Log, LogRecord};
 use replicator_types::{ClusterId, DiskId, Epoch, LogIndex, Position, codec, is_planted};
 use tokio::{
     runtime::Handle,
-    sync::{RwLock, watch},
+    sync::{RwLock, oneshot, watch},
 };
 
 pub(crate) use self::membership::MembersVersion;
@@ -215,6 +217,18 @@ impl Majority {
     }
 }
 
+/// Runs `read` in openraft's task, after all requests that openraft has got so far.
+///
+/// openraft's own `with_raft_state` logs an error if its future is dropped, as when a peer stops waiting for a vote.
+async fn read_state<T: Send + 'static>(
+    raft: &MajorityRaft,
+    read: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
+) -> Result<T, Fatal<TypeConfig>> {
+    let (answer, answered) = oneshot::channel();
+    raft.external_request(move |state| drop(answer.send(read(state)))).await?;
+    answered.await.map_err(|_| Fatal::Stopped)
+}
+
 /// Configures openraft, and disables what this adapter does itself.
 fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
     Config {
@@ -229,7 +243,8 @@ fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: None,
-        // This only tells `reading` the commit index without a message to openraft. No read relies on a lease.
+        // With this option, `confirm_read` learns the commit index without a message to openraft's task. It still asks
+        // a majority for each read, so no read relies on the lease.
         enable_local_lease_read: Some(true),
         // A voter is its disk, so an empty log under a known id must never be accepted (safety rule 1).
         allow_log_reversion: Some(false),

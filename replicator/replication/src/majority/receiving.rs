@@ -92,7 +92,7 @@ impl Majority {
                     Frame::new(answer)
                 }
                 RaftRequest::Vote(candidacy) => {
-                    let current = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(stopped)?;
+                    let current = super::read_state(&self.raft, |state| *state.vote_ref()).await.map_err(stopped)?;
                     Frame::new(self.raft.vote(candidacy.into_request(current)).await.map_err(stopped)?)
                 }
                 RaftRequest::Transfer(request) => {

@@ -178,7 +178,7 @@ impl Elections {
         let mut failures = 0_u32;
         loop {
             let (elections, measured) = (self.clone(), limits.clone());
-            let leader = raft.with_raft_state(move |state| elections.leader_state(state, own, &measured)).await;
+            let leader = super::read_state(&raft, move |state| elections.leader_state(state, own, &measured)).await;
             let Ok(leader) = leader else { return }; // The group has stopped.
             if leader.is_led() {
                 failures = 0;
