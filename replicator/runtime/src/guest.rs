@@ -296,6 +296,11 @@ impl Guest {
         (host.memory_bytes_max, host.growth_rank) = (bytes_max, Some(rank));
     }
 
+    /// Sets the size beyond which the memory can't grow.
+    pub(crate) fn limit_memory(&mut self, bytes_max: usize) {
+        self.instance.store.data_mut().memory_bytes_max = bytes_max;
+    }
+
     /// Returns whether the limit has stopped the memory from growing since the last call of this method.
     pub(crate) fn take_limit_reached(&mut self) -> bool {
         std::mem::take(&mut self.instance.store.data_mut().limit_reached)

@@ -152,8 +152,10 @@ impl HostMemory {
         reading.group.filter(|group| needed > group.free).map_or(Ok(()), |group| Err(group.shortage()))
     }
 
-    /// Returns how much is free for something that only saves time, and is about to take `bytes`. No lease is revoked
-    /// for that. The result comes from a recent reading, as each call counts towards the next one.
+    /// Returns how much memory is free for an optimisation, such as a helper's instance. No lease is revoked to free more.
+    ///
+    /// The host's free memory isn't read at each call. `bytes` is what the caller is about to take: the more callers
+    /// have taken, the sooner it is read again.
     pub(crate) fn spare_bytes(&self, bytes: usize) -> usize {
         let headroom = |allowance: Allowance| allowance.size / HEADROOM_SHARE;
         drop(self.read_if_needed(CHECK_BYTES.max(bytes as i64), headroom));

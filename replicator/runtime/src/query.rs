@@ -7,7 +7,7 @@
 //!
 //! The view gets the pages that requests have written in one of two ways. A rollback copy writes them to the file, which
 //! takes two system calls and a hash for each. Or they are *laid over* the file as private pages of the view. That is
-//! several times cheaper for a page that is private already, so it is done while the view has few private pages.
+//! cheaper for a page that is private already, so it is done while the view has few private pages.
 //!
 //! A query that isn't over after [`BRIEF_FUEL`] can start again as a [`DetachedQuery`], on a view of its own that
 //! doesn't change.

@@ -260,8 +260,8 @@ impl Journal {
         self.calls.len() > self.calls_aside
     }
 
-    /// Returns the ranges that the [new calls](Self::has_new_calls) of `guest` have marked. None if only a copy can
-    /// pass their changes on.
+    /// Returns the ranges of memory that the [new calls](Self::has_new_calls) of `guest` have written. None if the marks
+    /// don't show all changes, as after the memory has grown. A query then needs a rollback copy.
     pub(crate) fn new_marks(&self, guest: &mut Guest) -> Option<Vec<Range<usize>>> {
         let has_all_marks = !self.is_torn && self.recent.is_none() && guest.memory().len() == self.memory_bytes;
         has_all_marks.then(|| guest.marks().ranges(self.memory_bytes))

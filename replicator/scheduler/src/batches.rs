@@ -18,6 +18,8 @@ const ESTIMATE_WEIGHT: u32 = 32;
 #[derive(Debug)]
 pub struct BatchPlanner {
     cores: usize,
+    /// How many threads a full batch is planned for: fewer than `cores` while the node lacks memory for more.
+    usable_cores: usize,
     /// The expected time of a query.
     query_time: Duration,
 }
@@ -25,7 +27,7 @@ pub struct BatchPlanner {
 impl BatchPlanner {
     #[must_use]
     pub const fn new(cores: usize) -> Self {
-        Self { cores, query_time: Duration::ZERO }
+        Self { cores, usable_cores: cores, query_time: Duration::ZERO }
     }
 
     /// Returns how many threads should answer this many `queries`.
@@ -37,10 +39,16 @@ impl BatchPlanner {
     /// Whether a batch of this many `queries` should take another group.
     #[must_use]
     pub fn has_room(&self, queries: usize) -> bool {
-        self.shares(queries, BATCH_TIME) < self.cores && queries < THREAD_QUERIES_MAX * self.threads(queries)
+        self.shares(queries, BATCH_TIME) < self.usable_cores && queries < THREAD_QUERIES_MAX * self.threads(queries)
     }
 
-    /// Records the `times` of a batch's queries. One that took longer than a batch may was most likely interrupted.
+    /// Records that a batch has `got` some of the threads that it `wanted`.
+    pub fn record_threads(&mut self, wanted: usize, got: usize) {
+        self.usable_cores = if got < wanted { got } else { self.usable_cores.max(got) };
+    }
+
+    /// Updates the expected time of a query from the `times` of a batch's queries. Each counts for at most the planned
+    /// time of a batch, because a brief query takes longer only if its thread is interrupted.
     pub fn record(&mut self, times: impl Iterator<Item = Duration>) {
         let earlier = (ESTIMATE_WEIGHT * self.query_time, ESTIMATE_WEIGHT);
         let (sum, count) = times.fold(earlier, |(sum, count), took| (sum + took.min(BATCH_TIME), count + 1));
@@ -75,5 +83,17 @@ mod tests {
         let size = |planner: BatchPlanner| (0..).find(|queries| !planner.has_room(*queries));
         let planners = [planner(1, 100), planner(8, 100), planner(8, 0)];
         assert_eq!(planners.map(size), [Some(11), Some(81), Some(256)]);
+    }
+
+    #[test]
+    fn batches_shrink_and_grow_with_the_threads_that_memory_allows() {
+        let mut planner = planner(8, 100);
+        let sizes = [1, 1, 8, 8, 8, 8].map(|allowed| {
+            let size = (0..1_000).find(|queries| !planner.has_room(*queries)).unwrap();
+            let wanted = planner.threads(size);
+            planner.record_threads(wanted, wanted.min(allowed));
+            size
+        });
+        assert_eq!(sizes, [81, 11, 11, 21, 51, 81]);
     }
 }

@@ -32,6 +32,7 @@ mod memory;
 mod offline;
 mod other_languages;
 mod pages;
+mod parallel_queries;
 mod power;
 mod python;
 mod quarantine;

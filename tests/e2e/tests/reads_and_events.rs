@@ -1,7 +1,7 @@
 //! Tests reads with every consistency at every node, and events, which have no gaps even if the node that sends them is
 //! killed.
 
-use std::{cell::Cell, collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use prost::Message as _;
@@ -44,41 +44,6 @@ fn linearizable_read_sees_a_write_just_acknowledged_elsewhere() {
                 ensure!(read.node_id == cluster[reader].name, "{read:?} was answered by another node");
             }
         }
-        Ok(())
-    });
-}
-
-#[test]
-#[ignore = "compiles a module with SQLite: make test-all"]
-fn flood_of_pages_uses_several_threads_and_sees_whole_acknowledged_transfers() {
-    scenario(async |s| {
-        const FIRST_BALANCE: u64 = 1_000_000_000;
-        let cluster = s.cluster(1, &module("bank")).await?;
-        let (client, transfers) = (cluster.builder_of(0).build()?, Cell::new(0));
-        let write = async {
-            let session = client.open_session(None).await?;
-            for count in 1..=100 {
-                session.execute(r#"{"transfer":{"from":0,"to":49,"amount":1}}"#).await?;
-                transfers.set(count);
-                if count > 80 {
-                    session.execute(r#"{"transfer":{"from":0,"to":-1,"amount":1}}"#).await?; // Refused half-way.
-                }
-            }
-            anyhow::Ok(())
-        };
-        let read = async |_| {
-            while let acknowledged @ ..100 = transfers.get() {
-                let page = client.query(r#"{"page":{"first":0}}"#, replicator_client::Consistency::Linearizable, None);
-                let page: serde_json::Value = serde_json::from_slice(&page.await?.response)?;
-                let [payer, payee] = [0, 49].map(|row| page["ok"][row]["balance"].as_u64().unwrap_or_default());
-                ensure!(payer + payee == 2 * FIRST_BALANCE && payee >= FIRST_BALANCE + acknowledged, "{page}");
-            }
-            Ok(())
-        };
-        tokio::try_join!(write, futures::future::try_join_all((0..256).map(read)))?;
-        let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.pids()[0]))?.flatten();
-        let names: String = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("comm"))).collect();
-        ensure!(names.contains("brief-query") == (std::thread::available_parallelism()?.get() > 1), "{names}");
         Ok(())
     });
 }

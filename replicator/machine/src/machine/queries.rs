@@ -21,8 +21,10 @@ pub struct BriefQueries<'a> {
 }
 
 impl BriefQueries<'_> {
-    /// Answers a query like [`Machine::query_as`], unless it computes for more than half a millisecond. Then returns
-    /// None, and [`Machine::detach_query`] can start it again. Its time is `earliest_us` if the log's is earlier.
+    /// Answers a query like [`Machine::query_as`], at the time `earliest_us` if the log's is earlier.
+    ///
+    /// Returns None if the query is long: it uses much fuel, or more stack or memory than a helper has.
+    /// [`Machine::detach_query`] can then start it again.
     pub fn query(
         &mut self,
         user: Option<&User>,
@@ -68,9 +70,7 @@ impl Machine {
     ) -> Result<QueryOutcome, Halt> {
         self.check_not_halted()?;
         Ok(match self.admit_query(session, request, i64::MIN) {
-            Ok((application, context)) => {
-                application.query(&context, user, request, u64::MAX).expect("no limit allows more fuel")
-            }
+            Ok((application, context)) => application.query(&context, user, request),
             Err(refusal) => QueryOutcome::Refused(refusal),
         })
     }

@@ -118,10 +118,12 @@ impl ApplyLoop {
         let output_bytes = AtomicUsize::new(0);
         let goes_on = |now| now <= end && output_bytes.load(Relaxed) < OUTPUT_BYTES_MAX;
         let evaluated = catch_panic(|| {
-            let workers = match self.machine.brief_queries(self.planner.threads(reads.len()))? {
+            let threads = self.planner.threads(reads.len());
+            let workers = match self.machine.brief_queries(threads)? {
                 Ok(workers) => workers,
                 Err(outcome) => return only_first(Ok(outcome)),
             };
+            self.planner.record_threads(threads, workers.len());
             Ok(self.helpers.share(workers, &reads, goes_on, |queries, &(read, time, is_expired)| {
                 if is_expired {
                     return Attempt::Answered(Ok(QueryOutcome::Refused(RequestRefusal::SessionExpired)));

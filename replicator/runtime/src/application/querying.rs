@@ -47,8 +47,10 @@ impl Views {
         self.slots.clear();
     }
 
-    /// Updates the instances after a rollback copy of the `marked` ranges of the `live` memory. Drops those of idle
-    /// helpers, and of all helpers unless the host `has_room`.
+    /// Updates the instances after the `marked` ranges of the `live` memory were copied to the memory's file.
+    ///
+    /// The instances of idle helpers are dropped instead. `has_room` is false if the host is short of memory, and then
+    /// only the apply thread keeps its instance.
     pub(super) fn follow(&mut self, live: &[u8], marked: &[Range<usize>], has_room: bool) {
         let needed = self.slots.partition_point(|slot| has_room && slot.idle_copies < IDLE_COPIES_MAX);
         self.slots.truncate(needed.max(1));
@@ -99,19 +101,13 @@ impl QueryRunner<'_> {
 }
 
 impl Application {
-    /// Answers one query on this thread, like [`QueryRunner::query`].
-    pub fn query(
-        &mut self,
-        context: &Context,
-        user: Option<&User>,
-        request: &[u8],
-        fuel_max: u64,
-    ) -> Option<QueryOutcome> {
+    /// Answers one query on this thread, however long it takes.
+    pub fn query(&mut self, context: &Context, user: Option<&User>, request: &[u8]) -> QueryOutcome {
         let mut runner = match self.query_runners(1) {
             Ok(mut runners) => runners.remove(0),
-            Err(failure) => return Some(failure),
+            Err(failure) => return failure,
         };
-        let outcome = runner.query(context, user, request, fuel_max);
+        let outcome = runner.query(context, user, request, u64::MAX).expect("no limit allows more fuel");
         self.last_call_fuel = runner.last_fuel;
         outcome
     }
@@ -141,12 +137,14 @@ impl Application {
     /// Makes sure of a slot for each of the `threads`, as far as the host can spare their memory. Returns for how many.
     fn add_slots(&mut self, threads: usize) -> usize {
         let slots = &mut self.views.slots;
-        let mut helpers = 0;
+        let mut threads_max = 1;
         if threads > 1 && self.journal.keeps_memory_twice() && !stack::is_reserved_whole() {
-            helpers = self.live.file().budget.spare_bytes(0) / QueryInstance::helper_bytes_max(&self.live);
-            slots.truncate(1 + helpers);
+            // The apply thread counts like a helper, because its query can write as many pages at the same time.
+            let spare_bytes = self.live.file().budget.spare_bytes(0);
+            threads_max = (spare_bytes / QueryInstance::helper_bytes_max(&self.live)).max(1);
+            slots.truncate(threads_max);
         }
-        let threads = threads.clamp(1, 1 + helpers);
+        let threads = threads.clamp(1, threads_max);
         slots.resize_with(slots.len().max(threads), Slot::default);
         slots[..threads].iter_mut().for_each(|slot| slot.idle_copies = 0);
         threads

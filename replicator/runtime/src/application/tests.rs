@@ -33,7 +33,7 @@ fn call(application: &mut Application, request: &'static [u8]) -> Result<Result<
 }
 
 fn query(application: &mut Application, request: &[u8]) -> RequestResult {
-    match application.query(&CONTEXT, None, request, u64::MAX).unwrap() {
+    match application.query(&CONTEXT, None, request) {
         QueryOutcome::Answered { result, .. } => result,
         refused @ QueryOutcome::Refused(_) => panic!("{refused:?}"),
     }
@@ -73,12 +73,12 @@ fn helpers_get_only_spare_memory() {
     let long = application.detach_query(&CONTEXT, None, b"c");
     container.fill_for(1);
     assert_eq!(application.query_runners(32).unwrap().len(), 1);
-    assert_eq!(application.query_runners(32).unwrap().len(), 9, "each may take over 8 MiB, and 32 stay free");
+    assert_eq!(application.query_runners(32).unwrap().len(), 8, "each thread may take over 8 MiB, and 32 stay free");
     container.fill_for(1);
     assert_eq!(application.query_runners(32).unwrap().len(), 1, "helpers that exist need room too");
     let mut large = begun(400);
     assert!(call(&mut large, b"m").unwrap().is_ok());
-    assert_eq!(large.query_runners(32).unwrap().len(), 3, "each may also write all 25 MiB of the memory");
+    assert_eq!(large.query_runners(32).unwrap().len(), 2, "each may also write all 25 MiB of the memory");
     assert!(matches!(answer(long), RequestResult::Reply(_)));
     assert_eq!(with_one_copy().query_runners(32).unwrap().len(), 1);
 }

@@ -1,6 +1,6 @@
 //! An instance for brief queries, which is used again and again.
 //!
-//! For example, a look-up writes some twenty pages of its stack and heap. They become private pages of the view, and get
+//! For example, a look-up writes some pages of its stack and heap. They become private pages of the view, and get
 //! the live bytes back afterwards. The next look-up writes the same pages, without a page fault.
 
 use std::{collections::BTreeSet, ops::Range};
@@ -15,7 +15,6 @@ use super::outcome;
 use crate::{
     guest::{Failure, GlobalBits, Guest, Input},
     halt::Halt,
-    host_memory::Rank,
     marks::overhang,
     page_set::PrivatePages,
 };
@@ -106,7 +105,7 @@ impl QueryInstance {
     ) -> Result<Option<QueryOutcome>, Halt> {
         let size = state.live.memory().len();
         if self.is_helper {
-            self.guest.allow_growth(state.live.limits.memory_bytes().min(size + HELPER_GROWTH_BYTES_MAX), Rank::Query);
+            self.guest.limit_memory(state.live.limits.memory_bytes().min(size + HELPER_GROWTH_BYTES_MAX));
         }
         self.guest.grow_to(size)?;
         self.guest.set_globals(state.globals.iter().copied())?;

@@ -115,7 +115,7 @@ impl Repeated {
     fn call(&mut self, Call { is_query, user, request, context }: Call, logs: &mut Vec<String>) -> Result<()> {
         anyhow::ensure!(request.len() <= self.limits.request_bytes as usize, "the request exceeds request_bytes");
         let (result, lines) = if is_query {
-            match self.application.query(&context, user.as_ref(), &request, u64::MAX).expect("no limit is higher") {
+            match self.application.query(&context, user.as_ref(), &request) {
                 QueryOutcome::Answered { result, logs, .. } => (result, logs),
                 QueryOutcome::Refused(refusal) => return Err(refusal.into()),
             }

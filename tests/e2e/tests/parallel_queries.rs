@@ -1,0 +1,42 @@
+//! Tests brief queries that a node answers on several threads.
+
+use std::cell::Cell;
+
+use anyhow::ensure;
+use replicator_client::Consistency;
+use replicator_tests::{module, scenario};
+
+#[test]
+#[ignore = "compiles a module with SQLite: make test-all"]
+fn flood_of_pages_uses_several_threads_and_sees_whole_acknowledged_transfers() {
+    scenario(async |s| {
+        const FIRST_BALANCE: u64 = 1_000_000_000;
+        let cluster = s.cluster(1, &module("bank")).await?;
+        let (client, transfers) = (cluster.builder_of(0).build()?, Cell::new(0));
+        let write = async {
+            let session = client.open_session(None).await?;
+            for count in 1..=100 {
+                session.execute(r#"{"transfer":{"from":0,"to":49,"amount":1}}"#).await?;
+                transfers.set(count);
+                if count > 80 {
+                    session.execute(r#"{"transfer":{"from":0,"to":-1,"amount":1}}"#).await?; // Refused half-way.
+                }
+            }
+            anyhow::Ok(())
+        };
+        let read = async |_| {
+            while let acknowledged @ ..100 = transfers.get() {
+                let page = client.query(r#"{"page":{"first":0}}"#, Consistency::Linearizable, None);
+                let page: serde_json::Value = serde_json::from_slice(&page.await?.response)?;
+                let [payer, payee] = [0, 49].map(|row| page["ok"][row]["balance"].as_u64().unwrap_or_default());
+                ensure!(payer + payee == 2 * FIRST_BALANCE && payee >= FIRST_BALANCE + acknowledged, "{page}");
+            }
+            Ok(())
+        };
+        tokio::try_join!(write, futures::future::try_join_all((0..256).map(read)))?;
+        let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.pids()[0]))?.flatten();
+        let names: String = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("comm"))).collect();
+        ensure!(names.contains("brief-query") == (std::thread::available_parallelism()?.get() > 1), "{names}");
+        Ok(())
+    });
+}
