@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use replicator_client::{Consistency, Cursor, DEFAULT_DEADLINE, Error, LogIndex, Subscription};
+use futures::future::try_join_all;
+use replicator_client::{Client, Consistency, Cursor, DEFAULT_DEADLINE, Error, LogIndex, Subscription};
 use replicator_cluster::load::Push;
 
 use super::{
@@ -16,16 +17,21 @@ use super::{
 pub(super) struct ReadTiming {
     /// How long a read waits for an answer.
     deadline: Duration,
-    /// Pause between two reads.
+    /// How many reads are sent at once.
+    burst: usize,
+    /// Pause between two bursts.
     pace: Duration,
 }
 
 impl ReadTiming {
     /// Waits for less time than a node is stopped. So the read that waits when a stopped node resumes began after other
     /// nodes had acknowledged writes, and finds out whether the node answers with a stale state.
-    pub(super) const HASTY: Self = Self { deadline: Duration::from_millis(300), pace: Duration::from_millis(10) };
+    pub(super) const HASTY: Self =
+        Self { deadline: Duration::from_millis(300), burst: 1, pace: Duration::from_millis(10) };
     /// Waits as long as a user's client does, so that the late answers of far or busy nodes are checked too.
-    pub(super) const PATIENT: Self = Self { deadline: DEFAULT_DEADLINE, pace: Duration::from_millis(200) };
+    pub(super) const PATIENT: Self = Self { deadline: DEFAULT_DEADLINE, burst: 1, pace: Duration::from_millis(200) };
+    /// Sends so many queries of SQL tables at once that the node answers them on several threads.
+    pub(super) const FLOODING: Self = Self { burst: 128, ..Self::PATIENT };
 }
 
 /// How many events a subscriber requests again when it reconnects to another node.
@@ -51,26 +57,35 @@ pub(super) fn read(
             if run.load.is_stopped() {
                 break;
             }
-            let writer = turn % run.writers;
-            let read = run.load.ledger().begin_read(writer);
-            match client.query(run.load.application.query(&writer_name(writer)), consistency, None).await {
-                Ok(answer) => {
-                    let executed = run.load.application.executed(&answer.response)?;
-                    let mut ledger = run.load.ledger();
-                    ledger.end_read(read, &answer.node_id, answer.log_index.0, &executed);
-                    if answer.node_id == node_id {
-                        ledger.count_answered_read(&reader);
-                    } else {
-                        client = new_client()?; // The client was redirected to the primary, and would stay there.
-                    }
-                }
-                Err(Error::Unavailable { .. } | Error::OutcomeUnknown { .. }) => {}
-                Err(error) => return Err(anyhow!(error).context(format!("a read at {}", run.endpoints[node]))),
+            let reads =
+                (turn..turn + timing.burst).map(|turn| check_read(&run, &client, turn % run.writers, consistency));
+            let answerers = try_join_all(reads).await.with_context(|| format!("a read at {}", run.endpoints[node]))?;
+            match answerers.into_iter().flatten().next_back() {
+                Some(answerer) if answerer == node_id => run.load.ledger().count_answered_read(&reader),
+                Some(_) => client = new_client()?, // The client was redirected to the primary, and would stay there.
+                None => {}
             }
             tokio::time::sleep(timing.pace).await;
         }
         Ok(())
     }
+}
+
+/// Reads the requests of a `writer`, and lets the ledger check them. Returns the node that has answered, if any.
+async fn check_read(
+    run: &Run,
+    client: &Client,
+    writer: usize,
+    consistency: Consistency,
+) -> anyhow::Result<Option<String>> {
+    let read = run.load.ledger().begin_read(writer);
+    let answer = match client.query(run.load.application.query(&writer_name(writer)), consistency, None).await {
+        Err(Error::Unavailable { .. } | Error::OutcomeUnknown { .. }) => return Ok(None),
+        answer => answer?,
+    };
+    let executed = run.load.application.executed(&answer.response)?;
+    run.load.ledger().end_read(read, &answer.node_id, answer.log_index.0, &executed);
+    Ok(Some(answer.node_id))
 }
 
 /// Subscribes to a writer's topic.

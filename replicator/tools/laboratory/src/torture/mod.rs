@@ -294,7 +294,8 @@ async fn torture(
     };
     for node in cluster.replicas() {
         for streams in [false, true] {
-            for timing in [ReadTiming::HASTY, ReadTiming::PATIENT] {
+            let patient = if streams && args.tables { ReadTiming::FLOODING } else { ReadTiming::PATIENT };
+            for timing in [ReadTiming::HASTY, patient] {
                 load.spawn(read(run.clone(), node, cluster[node].name.clone(), streams, consistency, timing));
             }
         }
