@@ -85,7 +85,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// A load of writes over streams.
+    /// A load of writes over streams. Each client of the bank has a connection of its own, as PostgreSQL's clients must.
     pub(super) const fn new(clients: usize, seconds: f64, work: Work) -> Self {
         Self {
             clients,
@@ -96,7 +96,7 @@ impl Load {
             write_period: None,
             has_lone_writer: false,
             unary: false,
-            connections: 4,
+            connections: if matches!(work, Work::Bank(_)) { clients } else { 4 },
             servers: Vec::new(),
             primary: None,
         }

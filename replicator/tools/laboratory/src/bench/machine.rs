@@ -167,12 +167,26 @@ pub(super) fn cpu_seconds(pids: &[u32]) -> Option<f64> {
     Some(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// The CPU time in /proc/PID/stat: the sum of fields 14 to 17, which include the children that have ended. The process
-/// name before them is in parentheses, and may contain anything.
+/// The CPU time in /proc/PID/stat, including that of the children that have ended.
 fn cpu_ticks(stat: &str) -> Option<u64> {
-    let mut after_name = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let mut next = || after_name.next()?.parse::<u64>().ok();
-    Some(next()? + next()? + next()? + next()?)
+    Stat::parse(stat).map(|stat| stat.own_ticks + stat.children_ticks)
+}
+
+/// What the file `stat` in /proc says about a process or a thread. Times count both user and kernel mode.
+pub(super) struct Stat<'a> {
+    pub(super) name: &'a str,
+    pub(super) own_ticks: u64,
+    children_ticks: u64,
+}
+
+impl<'a> Stat<'a> {
+    /// Parses the name, which is in parentheses and may contain anything, and the times in fields 14 to 17.
+    pub(super) fn parse(stat: &'a str) -> Option<Self> {
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+        let mut times = fields.split_whitespace().skip(11);
+        let mut next = || times.next()?.parse::<u64>().ok();
+        Some(Self { name, own_ticks: next()? + next()?, children_ticks: next()? + next()? })
+    }
 }
 
 #[cfg(test)]

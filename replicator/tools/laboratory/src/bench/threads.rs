@@ -6,6 +6,8 @@
 
 use std::{collections::BTreeMap, fs};
 
+use super::machine::Stat;
+
 /// The name and the CPU seconds of each thread of a process, by the thread's id.
 #[derive(Debug, Default)]
 pub(super) struct ThreadTimes(BTreeMap<u32, (String, f64)>);
@@ -16,11 +18,9 @@ impl ThreadTimes {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(|thread| {
             let id = thread.file_name().to_str()?.parse().ok()?;
             let stat = fs::read_to_string(thread.path().join("stat")).ok()?;
-            let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
-            // Fields 14 and 15 have the time in user mode and in the kernel.
-            let ticks: f64 = fields.split_whitespace().skip(11).take(2).flat_map(str::parse::<f64>).sum();
+            let Stat { name, own_ticks, .. } = Stat::parse(&stat)?;
             let name = if id == pid || name.starts_with("tokio-") { "clients" } else { name };
-            Some((id, (name.to_owned(), ticks / rustix::param::clock_ticks_per_second() as f64)))
+            Some((id, (name.to_owned(), own_ticks as f64 / rustix::param::clock_ticks_per_second() as f64)))
         });
         Self(threads.collect())
     }

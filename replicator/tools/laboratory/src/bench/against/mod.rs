@@ -295,7 +295,9 @@ mod tests {
         for (name, _) in others {
             assert!(name.contains("1,024") || name.contains("4 connections"), "{name}");
         }
-        assert!(!OtherProgram::Postgres.supports(&Load::new(64, 1.0, Suite::RustBank.warm_up_work())));
+        let warm_up = Load::new(64, 1.0, Suite::RustBank.warm_up_work());
+        assert!(OtherProgram::Postgres.supports(&warm_up));
+        assert!(!OtherProgram::Postgres.supports(&Load { connections: 4, ..warm_up }));
     }
 
     #[test]

@@ -82,8 +82,7 @@ async fn build_bank(program: &Path) -> anyhow::Result<Bytes> {
 }
 
 fn bank_loads(seconds: f64) -> Vec<(&'static str, Load)> {
-    let transfers =
-        |clients, accounts| Load { connections: clients, ..Load::new(clients, seconds, Work::Bank(accounts)) };
+    let transfers = |clients, accounts| Load::new(clients, seconds, Work::Bank(accounts));
     let look_ups = |clients| Load { query: Some(Consistency::Linearizable), ..transfers(clients, Accounts::Even) };
     let pages = || Load { work: Work::Bank(Accounts::Pages), ..look_ups(64) };
     let in_session = |load| Load { query: Some(Consistency::Session), ..load };

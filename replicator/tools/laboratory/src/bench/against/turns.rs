@@ -44,10 +44,7 @@ impl Contender<'_> {
     /// Sends the writes of `work` without measuring them, and then its queries if `with_queries`.
     pub(super) async fn warm_up(&self, work: Work, with_queries: bool) -> anyhow::Result<()> {
         let time = if self.program == Some(OtherProgram::Zookeeper) { JVM_WARM_UP } else { FIRST_WARM_UP };
-        let mut writes = Load::new(64, (time - WARM_UP).as_secs_f64(), work);
-        if matches!(work, Work::Bank(_)) {
-            writes.connections = writes.clients;
-        }
+        let writes = Load::new(64, (time - WARM_UP).as_secs_f64(), work);
         let reads = with_queries.then(|| Load { query: Some(Consistency::Linearizable), ..writes.clone() });
         for load in std::iter::once(writes).chain(reads).filter(|load| self.supports(load)) {
             run(self.system, &load, Arc::default()).await.with_context(|| format!("{}: warm-up", self.name))?;
