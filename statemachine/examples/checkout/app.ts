@@ -35,7 +35,7 @@ const checkout = workflow({ order: t.int, card: t.string }, async (cx, { order, 
   const { email, amount } = sql`select email, amount from orders where id = ${order}`.one(Order);
   const payment = await charge(order, amount, card);
   cx.undo(async () => {
-    const refund = await stripe.refunds.create({ payment_intent: payment });
+    const refund = await stripe.refunds.create({ payment_intent: payment }, { idempotencyKey: `refund-${payment}` });
     record(order, "refunded", refund.id);
   });
   record(order, "paid", payment);

@@ -4,7 +4,7 @@
 //! terminal". The tests here do what the words say. They take each page's [`samples`] as an array of a fixed length, so
 //! a new sample fails them until it is checked too.
 
-use std::{fs, process::Stdio, time::Duration};
+use std::{fs, os::unix::fs::symlink, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use replicator_tests::{Cluster, PATIENCE, scenario, source, wait_until};
@@ -180,6 +180,65 @@ fn log_lists_a_booking_and_its_refused_repetition_as_on_the_page() {
             ensure!(text.matches(r#"book {"room":7}"#).count() == 2, "{text}");
         }
         check_command(&reader, &requests.command, &requests.lines()).await
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn shop_is_moved_asked_and_exported_as_on_the_page() {
+    const ROWS: &str = "insert into customers values (1, 'Ann', 'DE'), (2, 'Bob', 'FR'), (3, 'Cem', 'DE');";
+    scenario(async |s| {
+        let author = Reader::new(s)?;
+        fs::write(author.folder.join("old.sql"), first_block("data.md", "sql")? + ROWS)?;
+        fs::write(author.folder.join("app.ts"), first_block("data.md", "ts")?)?;
+        fs::write(author.folder.join("customers.csv"), first_block("data.md", "csv")?)?;
+        author.run("sqlite3 old.db < old.sql").await?.exits(0)?;
+        let [schema, build, on_cluster @ ..] = samples::<10>("data.md")?;
+        for sample in [schema, build] {
+            check_command(&author, &sample.command, &sample.lines()).await?;
+        }
+        let cluster = s.cluster(1, &author.folder.join("target/shop.wasm")).await?;
+        for sample in on_cluster {
+            sample.check(&reader_at(&author, &cluster), &cluster).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn service_prints_the_samples_about_tokens_languages_and_workflows() {
+    const APP: &str = r#"import { query, request, service, t } from "replicator";
+        import { workflow } from "replicator/workflows";
+        import { methods } from "./tokens.ts";
+        const checkout = workflow({}, async (cx) => { await cx.sleep(3_600_000); });
+        const buy = request({}, (cx) => { cx.start(checkout, {}, { id: "order-1" }); });
+        const rows = query({}, t.list(t.string), () => ["en-US", "de-DE", "ja-JP"].map((locale) => {
+          const [cents, dueMs] = [123_450, Date.UTC(2027, 0, 15)];
+          FROM_THE_PAGE
+          return `"${locale}"\` | ${total} | ${day} |`.replaceAll("\u00a0", " ");
+        }));
+        export default service({ app: "shop", methods: { ...methods, buy, rows }, workflows: { checkout } });"#;
+    scenario(async |s| {
+        let author = Reader::new(s)?;
+        fs::create_dir(author.folder.join("migrations"))?;
+        fs::write(author.folder.join("migrations/001_keys.sql"), first_block("tokens.md", "sql")?)?;
+        fs::write(author.folder.join("app.ts"), APP.replace("FROM_THE_PAGE", &first_block("languages.md", "ts")?))?;
+        fs::copy(source().join("tests/e2e/tests/typescript/packages/tokens.ts"), author.folder.join("tokens.ts"))?;
+        symlink(source().join("tests/tools/node_modules"), author.folder.join("node_modules"))?;
+        let cluster = start_service(&author, ".", "").await?;
+        let reader = reader_at(&author, &cluster);
+        reader.run("replicator call buy").await?.exits(0)?;
+        for sample in samples::<2>("tokens.md")? {
+            sample.check(&reader, &cluster).await?;
+        }
+        let rows: [String; 3] = serde_json::from_value(reader.run("replicator query rows").await?.exits(0)?.json()?)?;
+        for row in rows {
+            ensure!(read_page("languages.md")?.contains(&row), "languages.md lacks {row}");
+        }
+        let [list, cancel] = samples("workflows.md")?;
+        wait_until("the run sleeps", async || check_command(&reader, &list.command, &list.lines()).await).await?;
+        cancel.check(&reader, &cluster).await
     });
 }
 

@@ -45,7 +45,7 @@ fn code_about_tokens_is_from_a_tested_service() {
     let files = ["tokens.ts", "migrations/002_keys.sql"];
     let tested = files.map(|file| read(&format!("tests/e2e/tests/typescript/packages/{file}"))).concat();
     let page = read("docs/guide/tokens.md");
-    let code = blocks(&page);
+    let code = Vec::from_iter(blocks(&page).into_iter().filter(|(kind, _)| *kind != "console"));
     assert_eq!(code.len(), 3);
     for (_, block) in code {
         assert!(tested.contains(block.trim()), "{files:?} lack: {block}");
