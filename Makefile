@@ -34,7 +34,11 @@ build_modules = flags=($(MODULE_FLAGS)); CARGO_ENCODED_RUSTFLAGS=$$(IFS=$$'\x1f'
 # Unoptimised programs are built with --workspace, as the tests are. Both then share all compiled dependencies.
 DEV := $(CARGO) build --locked --workspace
 # Optimised programs for tests name the packages of `make` too, so that they share all compiled dependencies.
-RELEASE := $(CARGO) build --locked --release -p replicator -p chat
+PLAIN_RELEASE := $(CARGO) build --locked --release -p replicator -p chat
+# The profile for profile-guided optimisation fits only the compiler that has recorded it. RUSTFLAGS replaces these flags.
+PGO_DIR := replicator/package/pgo
+USE_PGO := --config "build.rustflags=[\"-Cprofile-use=$$PWD/$(PGO_DIR)/generated/nodes.profdata\", '-Cllvm-args=-no-pgo-warn-mismatch']"
+RELEASE = $(PLAIN_RELEASE) $(if $(shell rustc -vV | cmp -s - $(PGO_DIR)/generated/compiler.txt && echo fits),$(USE_PGO))
 # The engine and the compiler for TypeScript are workspaces of their own.
 COMPILER := --manifest-path statemachine/typescript/compiler/Cargo.toml
 ENGINE := --manifest-path statemachine/typescript/Cargo.toml
@@ -65,7 +69,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots generate embed-chat sqlite engine licenses reference build simulation demo test end-to-end-tests other-tests test-all test-proxies package test-upgrade torture faults sim fuzz judge api-docs manual check check-format-and-layers verify fix bench clean
+.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots generate embed-chat sqlite engine licenses reference pgo-profile build simulation demo test end-to-end-tests other-tests test-all test-proxies package test-upgrade torture faults sim fuzz judge api-docs manual check check-format-and-layers verify fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -133,6 +137,14 @@ reference: small-modules ## Write the manual's lists of commands, metrics and er
 	$(DEV) --bins
 	UPDATE_GOLDEN=1 $(CARGO) test --locked --workspace --quiet --lib --test end_to_end reference_lists_every_
 
+# No two recordings are equal, so this is no part of `make generate`.
+pgo-profile: modules ## Record the profile by which `make` optimises the nodes, after a change of dependencies, versions or the compiler
+	rustup component add llvm-tools
+	$(call timed,counting program,$(PLAIN_RELEASE) --bin replicator --target-dir $(TARGET_DIR)/pgo \
+	  --config "build.rustflags=[\"-Cprofile-generate=$(abspath $(TARGET_DIR))/pgo/counts\"]")
+	@cp -r $(MODULES_DIR) $(TARGET_DIR)/pgo
+	$(call timed,recording,$(PGO_DIR)/record.sh $(TARGET_DIR)/pgo/release/replicator)
+
 build:
 	$(call timed,programs,$(RELEASE))
 
@@ -167,6 +179,8 @@ test-proxies: modules build ## Test pages, logins and clients behind each proxy 
 
 package: modules build ## Build a tar file and a Debian package with the programs, modules, manual pages and systemd units, in target/packages
 	@replicator/package/build.sh $(TARGET_DIR) $(TARGET_DIR)/packages
+	@$(PGO_DIR)/check.sh $(TARGET_DIR)/release/replicator || \
+	  echo "warning: these nodes are slower than they could be, as the profile for optimising them doesn't fit; run make pgo-profile"
 
 test-upgrade: build ## Build the last release from its commit, and upgrade its clusters to this build under load
 	$(call timed,last release,CARGO="$(CARGO)" tests/released/build.sh)
