@@ -179,8 +179,7 @@ test-proxies: modules build ## Test pages, logins and clients behind each proxy 
 
 package: modules build ## Build a tar file and a Debian package with the programs, modules, manual pages and systemd units, in target/packages
 	@replicator/package/build.sh $(TARGET_DIR) $(TARGET_DIR)/packages
-	@$(PGO_DIR)/check.sh $(TARGET_DIR)/release/replicator || \
-	  echo "warning: these nodes are slower than they could be, as the profile for optimising them doesn't fit; run make pgo-profile"
+	@$(PGO_DIR)/check.sh $(TARGET_DIR)/release/replicator
 
 test-upgrade: build ## Build the last release from its commit, and upgrade its clusters to this build under load
 	$(call timed,last release,CARGO="$(CARGO)" tests/released/build.sh)
