@@ -20,11 +20,11 @@ pub(super) struct Group {
 }
 
 // The layout, in pixels.
-const WIDTH: usize = 760;
+const WIDTH: usize = 820;
 const MARGIN: usize = 16;
 const ROW_HEIGHT: usize = 18;
 const GROUP_GAP: usize = 10;
-const BARS_LEFT: usize = 400;
+const BARS_LEFT: usize = 460;
 const BAR_WIDTH_MAX: f64 = 280.0;
 
 /// How many characters of the method fit on a line.
