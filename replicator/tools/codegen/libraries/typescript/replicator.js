@@ -160,8 +160,23 @@ export class Cluster {
    */
   async logIn(token) {
     const user = await this.#ask("login", token === undefined ? {} : { token }, { key: "" });
+    await this.#checkLoginKept();
     this.#connection.renew();
     return user;
+  }
+
+  /**
+   * Throws if the page has continued at a node on another host, and the browser has dropped that node's login cookie.
+   * Browsers keep the cookie only if both hosts are of one site. A script can't tell that, so this asks the node.
+   */
+  async #checkLoginKept() {
+    const { isOwn, current, credentials } = this.#endpoints;
+    if (!isOwn || new URL(current).hostname === location.hostname) return;
+    const request = { headers: this.#headers(), credentials, signal: AbortSignal.timeout(SILENCE_MS) };
+    const answer = await fetch(`${current}/v1/user`, request)
+      .then((response) => response.json())
+      .catch(() => ({})); // Without an answer, the login may well have worked.
+    if (answer.ok === null) throw new Error(`this page has moved to a node on another host: open ${current} to log in`);
   }
 
   /** Logs this browser out. */
