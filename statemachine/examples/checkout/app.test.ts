@@ -13,6 +13,8 @@ async function ordered() {
 test("the ticket is sent an hour after the payment", async () => {
   const { shop, payment, progress } = await ordered();
   expect(payment.headers.authorization).toBe("Bearer {secret:stripe}");
+  // The library's own key would change after a restore.
+  expect(payment.headers["idempotency-key"]).not.toContain("stripe");
   await payment.answer({ json: { id: "pi_1", status: "succeeded" } });
   await shop.swap();
   await shop.advance({ hours: 1 });

@@ -19,10 +19,10 @@ function record(order: number, event: string, detail: string): void {
 }
 
 /** Returns the payment's id, or refuses if the card is declined. */
-async function charge(order: number, amount: number, card: string): Promise<string> {
+async function charge(order: number, amount: number, card: string, idempotencyKey: string): Promise<string> {
   const payment = { amount, currency: "eur", payment_method: card, confirm: true, off_session: true };
   try {
-    return (await stripe.paymentIntents.create({ ...payment, metadata: { order } })).id;
+    return (await stripe.paymentIntents.create({ ...payment, metadata: { order } }, { idempotencyKey })).id;
   } catch (error) {
     const { StripeCardError, StripeInvalidRequestError } = Stripe.errors;
     if (!(error instanceof StripeCardError || error instanceof StripeInvalidRequestError)) throw error;
@@ -31,9 +31,9 @@ async function charge(order: number, amount: number, card: string): Promise<stri
   }
 }
 
-const checkout = workflow({ order: t.int, card: t.string }, async (cx, { order, card }) => {
+const checkout = workflow({ order: t.int, card: t.string, key: t.string }, async (cx, { order, card, key }) => {
   const { email, amount } = sql`select email, amount from orders where id = ${order}`.one(Order);
-  const payment = await charge(order, amount, card);
+  const payment = await charge(order, amount, card, key);
   cx.undo(async () => {
     const refund = await stripe.refunds.create({ payment_intent: payment }, { idempotencyKey: `refund-${payment}` });
     record(order, "refunded", refund.id);
@@ -54,7 +54,8 @@ function checkBuyer(order: number, user: string | null): void {
 const buy = request({ email: t.string.max(254), card: t.string.max(100) }, t.int, (cx, { email, card }) => {
   const buyer = cx.user ?? refuse("please log in");
   const order = sql`insert into orders values (null, ${buyer}, ${email}, ${PRICE_CENTS}) returning id`.one(t.int);
-  cx.start(checkout, { order, card }, { id: `order-${order}` });
+  // The payment's key is made here, because a step that runs again after a restore gets other random numbers.
+  cx.start(checkout, { order, card, key: cx.id() }, { id: `order-${order}` });
   return order;
 });
 
