@@ -2,13 +2,17 @@
 
 mod access;
 
-use std::{fs, os::unix::fs::MetadataExt as _};
+use std::{fs, os::unix::fs::MetadataExt as _, process::Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{
     Cluster, CommandOutput, Scenario, find_program, module, replicator, run, run_with, scenario, source,
 };
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    process::Command,
+};
 
 const PEOPLE: &str =
     "create table people (id integer primary key, name text not null unique, zip text, debt real, owes as (debt > 0))";
@@ -189,6 +193,26 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Creates objects that `file` lacks, of which only one has rows of its own, and answers the import's question with no.
+async fn decline_loss_of_newer_table(cluster: &Cluster, file: &str) -> Result<()> {
+    let newer = "create table [new keys] as select 7; create table unused (id); create view constant as select 1";
+    sql(cluster, &["--write", newer]).await?.exits(0)?;
+    let import = format!("'{}' import '{file}' --replace", replicator().display());
+    // `script` gives the command a terminal.
+    let mut terminal = Command::new("script");
+    terminal.args(["--quiet", "--return", "--command", &import, "/dev/null"]).kill_on_drop(true);
+    terminal.env("REPLICATOR_ENDPOINTS", cluster.endpoints().join(","));
+    let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let (mut screen, mut shown) = (terminal.stdout.take().context("no output")?, Vec::new());
+    while !shown.ends_with(b"[y/N] ") {
+        ensure!(screen.read_buf(&mut shown).await? > 0, "it doesn't ask: {}", String::from_utf8_lossy(&shown));
+    }
+    terminal.stdin.as_mut().context("no input")?.write_all(b"n\n").await?;
+    ensure!(terminal.wait().await?.code() == Some(1), "the import has gone on");
+    ensure!(rows(cluster, &["select * from [new keys]"]).await? == json!([[7]]), "the key is gone");
+    Ok(())
+}
+
 async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Result<()> {
     let file = path(s, "bank.sqlite");
     cluster.replicator(&["export", "--file", &file]).await?.exits(0)?;
@@ -207,6 +231,8 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
     let original = fs::read(&file)?;
     cluster.replicator(&["import", &file]).await?.exits(1)?.complains_of(&["nothing was imported", "replace"])?;
 
+    decline_loss_of_newer_table(cluster, &file).await?;
+
     // The primary dies after the first of more than a hundred chunks.
     let primary = cluster.wait_primary().await?;
     let logged = cluster.status(primary).await?.last_log_index;
@@ -215,7 +241,7 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
         cluster.wait_status(primary, "has chunks", |status| status.last_log_index > logged + 5).await?;
         cluster[primary].send_kill()
     });
-    killed.and(imported)?.exits(0)?;
+    killed.and(imported)?.exits(0)?.complains_of(&["rows are deleted: new keys\n"])?;
     cluster.kill(&[primary])?;
     cluster.restart(primary).await?;
     cluster.wait_all_serve().await?;

@@ -7,6 +7,7 @@ pub(crate) mod csv;
 mod files;
 mod input;
 pub(crate) mod json_lines;
+mod lost_tables;
 mod rows;
 mod sqlite;
 #[path = "../../../../../statemachine/service/src/sql/surrogates.rs"]
@@ -108,19 +109,23 @@ fn explain_failure(error: anyhow::Error) -> anyhow::Error {
 impl ImportArgs {
     async fn import_database(&self, input: &Input<'_>, dump: Option<String>) -> Result<(), Failure> {
         let mut writer = TableWriter::connect(&self.cluster, None, &self.writing).await?;
-        let (database, flaws) = {
+        let (database, flaws, file_tables) = {
             // Returning drops the folder, which deletes the copies of the data.
             let scratch = tempfile::tempdir().context("can't create a temporary folder")?;
             let (file, folder, name) = (input.file.to_owned(), scratch.path().to_owned(), input.name.clone());
             let read = move || {
                 let read = dump
                     .map_or_else(|| sqlite::normalise(&file, &folder), |dump| sqlite::normalise_dump(&dump, &folder));
-                Ok((read.with_context(|| format!("can't read {name}"))?, sqlite::find_flaws(&folder)?))
+                let database = read.with_context(|| format!("can't read {name}"))?;
+                Ok((database, sqlite::find_flaws(&folder)?, sqlite::list_tables(&folder)?))
             };
             run_until_signal(in_background(read)).await??
         };
         flaws.iter().for_each(|flaw| output::print_remark(self.cluster.format(), flaw));
         let upload = Upload::new(&self.cluster, &database).await?;
+        if self.replace {
+            lost_tables::confirm(&mut writer, &file_tables).await.map_err(explain_failure)?;
+        }
         let applied = self.applied.as_deref().map(|last| last.parse::<u64>().map_or_else(|_| last.into(), Value::from));
         if !writer.knows_files {
             let remark = "the module's SDK is too old to check which migrations the file has had. Unless the file is \

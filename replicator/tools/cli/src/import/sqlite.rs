@@ -92,6 +92,13 @@ pub(super) fn find_flaws(scratch: &Path) -> anyhow::Result<Vec<String>> {
     Ok(flaws)
 }
 
+/// Returns the names of the tables of the database that [`normalise`] has left in `scratch`.
+pub(super) fn list_tables(scratch: &Path) -> anyhow::Result<Vec<String>> {
+    let database = Connection::open(scratch.join("result"))?;
+    let tables = text_pairs(&database, "select name, type from sqlite_schema where type = 'table'")?;
+    Ok(tables.into_iter().map(|(name, _)| name).collect())
+}
+
 fn convert(copy: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
     let (source, result) = (Connection::open(copy)?, scratch.join("result"));
     // Another version of SQLite may have computed the expressions of an index differently.

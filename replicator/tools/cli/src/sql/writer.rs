@@ -25,7 +25,7 @@ use crate::{
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct WriteArgs {
-    /// Don't ask if foreign keys or triggers remove rows of other tables
+    /// Don't ask if other tables lose rows, as by foreign keys or triggers
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// Try the change on this computer first, and refuse it if other requests would wait for longer
@@ -131,12 +131,16 @@ impl<'a> TableWriter<'a> {
         }
     }
 
+    /// Returns the operator's answer, or None with `--yes`, with `-o json`, or without a terminal.
+    pub(crate) fn ask_to_go_on(&self) -> anyhow::Result<Option<bool>> {
+        let may_ask = !self.args.yes && self.cluster.format() == Format::Table;
+        Ok(may_ask.then(|| ask("Go on?")).transpose()?.flatten())
+    }
+
     /// Names losses. Where nobody can be asked, only risks and the losses of a `delete` or an `update` are accepted.
     fn accept_losses(&mut self, call: &Call, losses: &str, is_unasked: bool) -> anyhow::Result<()> {
         losses.lines().for_each(|loss| output::print_remark(self.cluster.format(), loss));
-        let may_ask = !self.args.yes && self.cluster.format() == Format::Table;
-        let answer = may_ask.then(|| ask("Go on?")).transpose()?.flatten();
-        if !answer.unwrap_or(self.args.yes || !is_unasked) {
+        if !self.ask_to_go_on()?.unwrap_or(self.args.yes || !is_unasked) {
             ensure!(!matches!(call, Call::ImportFile { .. }), "its migrations may lose data. --yes accepts that");
             bail!(
                 "other tables would lose data. --yes accepts that; to rebuild a table, begin with `pragma foreign_keys = off`"
