@@ -8,7 +8,7 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, CommandOutput, module, scenario, source, wait_until};
+use replicator_tests::{Cluster, module, scenario, source, wait_until};
 
 use super::{Reader, blocks, is_line, steps};
 
@@ -117,7 +117,7 @@ pub(super) async fn check_command(reader: &Reader<'_>, command: &str, expected: 
     let check = async || {
         let output = reader.run(command).await?;
         ensure!((output.code == Some(0)) == should_succeed, "{output:?}");
-        check_output(&output, expected)
+        check_output(&format!("{}{}", output.stdout, output.stderr), expected)
     };
     match READING_COMMANDS.iter().any(|start| command.starts_with(*start)) {
         true => wait_until("the command ends as on the page", check).await,
@@ -126,8 +126,7 @@ pub(super) async fn check_command(reader: &Reader<'_>, command: &str, expected: 
 }
 
 /// Checks that the output has lines with the shapes of the `expected` ones, in their order.
-fn check_output(output: &CommandOutput, expected: &[&str]) -> Result<()> {
-    let printed = format!("{}{}", output.stdout, output.stderr);
+pub(super) fn check_output(printed: &str, expected: &[&str]) -> Result<()> {
     let mut shapes = printed.lines().map(shape);
     for line in expected.iter().filter(|line| **line != "…") {
         let wanted = shape(line);

@@ -4,7 +4,7 @@
 //! terminal". The tests here do what the words say. They take each page's [`samples`] as an array of a fixed length, so
 //! a new sample fails them until it is checked too.
 
-use std::{fs, os::unix::fs::symlink, process::Stdio, time::Duration};
+use std::{fs, net::TcpListener, os::unix::fs::symlink, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use replicator_tests::{Cluster, PATIENCE, scenario, source, wait_until};
@@ -136,13 +136,17 @@ async fn start_service(reader: &Reader<'_>, folder: &str, settings: &str) -> Res
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
-fn hall_prints_the_samples_about_users_timers_and_webhooks() {
+fn hall_prints_the_samples_about_users_timers_webhooks_and_fetches() {
     scenario(async |s| {
         let author = Reader::new(s)?;
         let secret = s.file("trial.secret", "only-a-trial")?;
         let settings = first_block("webhooks.md", "toml")?
             .replace(r#"signature = "slack""#, r#"signature = "token""#)
             .replace("/etc/replicator/slack.secret", &secret.display().to_string());
+        // This proxy never answers, so the mail keeps waiting, and nothing leaves this computer.
+        let proxy = TcpListener::bind("127.0.0.1:0")?;
+        let host = first_block("fetch.md", "toml")?.replace("/etc/replicator/mail.key", &secret.display().to_string());
+        let settings = format!("{settings}{host}proxy = 'http://{}'\n", proxy.local_addr()?);
         let hall = source().join("statemachine/typescript/tests/guide");
         let cluster = start_service(&author, &hall.display().to_string(), &settings).await?;
         let reader = reader_at(&author, &cluster);
@@ -151,7 +155,10 @@ fn hall_prints_the_samples_about_users_timers_and_webhooks() {
         }
         let [mut timers, _listen] = samples("context.md")?;
         timers.output.iter_mut().for_each(|line| *line = line.replace("2027-01-01 10:46:09", "…"));
-        timers.check(&reader, &cluster).await
+        timers.check(&reader, &cluster).await?;
+        reader.run("replicator call pay A1 ann@example.org").await?.exits(0)?;
+        let [fetches] = samples("fetch.md")?;
+        check_command(&reader, &fetches.command, &fetches.lines()).await
     });
 }
 
