@@ -193,10 +193,11 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Creates objects that `file` lacks, of which only one has rows of its own, and answers the import's question with no.
+/// Creates objects for which `file` has no rows, of which two have rows of their own. Answers the import's question with no.
 async fn decline_loss_of_newer_table(cluster: &Cluster, file: &str) -> Result<()> {
     let newer = "create table [new keys] as select 7; create table unused (id); create view constant as select 1";
-    sql(cluster, &["--write", newer]).await?.exits(0)?;
+    sql(cluster, &["--write", &format!("{newer}; create table emptied as select 1 as id")]).await?.exits(0)?;
+    sqlite3(file, "create table emptied (id)").await?;
     let import = format!("'{}' import '{file}' --replace", replicator().display());
     // `script` gives the command a terminal.
     let mut terminal = Command::new("script");
@@ -228,10 +229,9 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
     ensure!((&*found, fs::metadata(&chosen)?.mode() & 0o777) == ("people|3002\n", 0o640), "{found}");
     let grow = "insert into people (name) select name || hex(zeroblob(200)) from people";
     sqlite3(&file, &format!("pragma page_size = 1024; vacuum; pragma journal_mode = wal; {grow}")).await?;
+    decline_loss_of_newer_table(cluster, &file).await?;
     let original = fs::read(&file)?;
     cluster.replicator(&["import", &file]).await?.exits(1)?.complains_of(&["nothing was imported", "replace"])?;
-
-    decline_loss_of_newer_table(cluster, &file).await?;
 
     // The primary dies after the first of more than a hundred chunks.
     let primary = cluster.wait_primary().await?;
@@ -241,7 +241,7 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
         cluster.wait_status(primary, "has chunks", |status| status.last_log_index > logged + 5).await?;
         cluster[primary].send_kill()
     });
-    killed.and(imported)?.exits(0)?.complains_of(&["rows are deleted: new keys\n"])?;
+    killed.and(imported)?.exits(0)?.complains_of(&["rows are deleted: emptied, new keys\n"])?;
     cluster.kill(&[primary])?;
     cluster.restart(primary).await?;
     cluster.wait_all_serve().await?;

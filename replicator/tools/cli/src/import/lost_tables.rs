@@ -15,14 +15,15 @@ use crate::{
     },
 };
 
-/// Names the cluster's tables that have rows and aren't among `file_tables`. Fails if the operator declines their loss.
-/// A script isn't asked, and goes on.
+/// Names the cluster's tables that have rows, except for `file_tables`, which have rows in the file too. Fails if the
+/// operator declines the loss. A script isn't asked, and goes on.
 pub(super) async fn confirm(writer: &mut TableWriter<'_>, file_tables: &[String]) -> anyhow::Result<()> {
     let lost = find_lost(&mut writer.tables, file_tables).await?;
     if !lost.is_empty() {
-        let remark = format!("the file lacks these tables, so their present rows are deleted: {}", lost.join(", "));
+        let remark =
+            format!("the file has no rows for these tables, so their present rows are deleted: {}", lost.join(", "));
         output::print_remark(writer.cluster.format(), &remark);
-        let advice = "save these tables with `replicator export`, and import them after the file";
+        let advice = "`replicator export --file before.sqlite` saves all tables as they are now";
         ensure!(writer.ask_to_go_on()?.unwrap_or(true), advice);
     }
     Ok(())

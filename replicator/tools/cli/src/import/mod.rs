@@ -117,7 +117,7 @@ impl ImportArgs {
                 let read = dump
                     .map_or_else(|| sqlite::normalise(&file, &folder), |dump| sqlite::normalise_dump(&dump, &folder));
                 let database = read.with_context(|| format!("can't read {name}"))?;
-                Ok((database, sqlite::find_flaws(&folder)?, sqlite::list_tables(&folder)?))
+                Ok((database, sqlite::find_flaws(&folder)?, sqlite::list_filled_tables(&folder)?))
             };
             run_until_signal(in_background(read)).await??
         };
