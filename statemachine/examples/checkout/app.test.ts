@@ -13,8 +13,6 @@ async function ordered() {
 test("the ticket is sent an hour after the payment", async () => {
   const { shop, payment, progress } = await ordered();
   expect(payment.headers.authorization).toBe("Bearer {secret:stripe}");
-  // The library's own key would change after a restore.
-  expect(payment.headers["idempotency-key"]).not.toContain("stripe");
   await payment.answer({ json: { id: "pi_1", status: "succeeded" } });
   await shop.swap();
   await shop.advance({ hours: 1 });
@@ -48,4 +46,13 @@ test("a payment with an unknown result is sent again with its key", async () => 
   expect(again.headers["idempotency-key"]).toBe(payment.headers["idempotency-key"]);
   await again.answer({ json: { id: "pi_1", status: "succeeded" } });
   expect(await progress()).toEqual({ isOver: false, events: ["paid"] });
+});
+
+test("each payment has a key of its own, which isn't the library's", async () => {
+  const { shop, payment } = await ordered();
+  await payment.answer({ json: { id: "pi_1", status: "succeeded" } });
+  await shop.as("ann").buy({ email: "ann@example.org", card: "pm_card_visa" });
+  const [second] = await shop.fetches();
+  expect(second.headers["idempotency-key"]).not.toBe(payment.headers["idempotency-key"]);
+  expect(second.headers["idempotency-key"]).not.toContain("stripe");
 });
