@@ -239,17 +239,13 @@ impl NodeIdentity {
                 let greet = move |address: &'a String| self.send_hello(&self.addresses, name, address, hello);
                 let mut answers: FuturesOrdered<_> = other.addresses.iter().map(greet).collect();
                 async move {
-                    let mut unheard = UnheardPeer {
-                        node: name.clone(),
-                        why: format!("no address of {name} is known"),
-                        is_down: true,
-                    };
+                    let mut unheard = UnheardPeer::silent_at(name, &other.addresses);
                     while let Some(answer) = answers.next().await {
                         match answer {
                             Ok(answer) => return Ok(answer),
                             // If an address answers with an error, that explains more than the silence of another
                             // address.
-                            Err(why) if unheard.is_down => unheard = why,
+                            Err(why) if unheard.is_down && !why.is_down => unheard = why,
                             Err(_) => {}
                         }
                     }
@@ -278,19 +274,19 @@ impl NodeIdentity {
         address: &str,
         hello: &Hello,
     ) -> Result<HelloAnswer, UnheardPeer> {
-        let unheard = |why: String, is_down| UnheardPeer { node: name.to_owned(), why, is_down };
+        let unheard = |why: String| UnheardPeer { node: name.to_owned(), why, is_down: false };
         let silent = |error: TransportError| {
             tracing::debug!(%error, address, "no answer to hello");
             match error {
                 // The error of the connection itself means little to operators, so only the debug log shows it.
-                TransportError::Unreachable(_) => unheard(format!("{name} doesn't answer at {address}"), true),
-                error => unheard(format!("{name} at {address}: {error}"), false),
+                TransportError::Unreachable(_) => UnheardPeer::silent_at(name, &[address.to_owned()]),
+                error => unheard(format!("{name} at {address}: {error}")),
             }
         };
         let channel = addresses.channel(address).map_err(silent)?;
         let answer = match channel.hello(hello, ANSWER_MAX).await {
             Ok(answer) => answer,
-            Err(TransportError::Refused(why)) => return Err(unheard(format!("{address} refuses: {why}"), false)),
+            Err(TransportError::Refused(why)) => return Err(unheard(format!("{address} refuses: {why}"))),
             Err(error) => return Err(silent(error)),
         };
         let another = match answer.cluster {
@@ -305,7 +301,7 @@ impl NodeIdentity {
             None => format!("{name} at {address} is blank: its disk is new"),
         };
         channel.resolve_again();
-        Err(unheard(another, false))
+        Err(unheard(another))
     }
 
     fn is_voter(&self, disk: DiskId) -> bool {

@@ -8,7 +8,7 @@ use replicator_replication::{Placement, transport::Join};
 use replicator_storage::{KnownDisk, NodeDir};
 use replicator_types::{DiskId, Incarnation, LogIndex};
 
-use crate::founding_tests;
+use crate::{addresses::KnownPeer, founding_tests};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_node_refuses_its_replacement_and_forgets_former_members() {
@@ -36,4 +36,23 @@ async fn only_node_refuses_its_replacement_and_forgets_former_members() {
         }
     };
     tokio::time::timeout(Duration::from_secs(10), forgotten).await.expect("disk 9 is no member");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_member_is_named_with_its_present_and_its_former_address() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = founding_tests::alone(folder.path(), Limits::default(), Environment::real()).await;
+    // A socket that is bound, but doesn't listen, refuses all connections.
+    let sockets = [(); 2].map(|()| {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        socket
+    });
+    let [present, former] = sockets.each_ref().map(|socket| socket.local_addr().expect("it is bound").to_string());
+    let mut peer = KnownPeer::default();
+    peer.addresses.extend([present.clone(), former.clone()]);
+    let answers = node.identity.hello_round(std::iter::once((&"n2".to_owned(), &peer))).await;
+    let [Err(unheard)] = &answers[..] else { panic!("{answers:?}") };
+    assert_eq!(unheard.why, format!("n2 doesn't answer at {present} or {former}"));
+    assert!(unheard.is_down);
 }

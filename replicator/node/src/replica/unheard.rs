@@ -11,6 +11,18 @@ pub(crate) struct UnheardPeer {
     pub(crate) is_down: bool,
 }
 
+impl UnheardPeer {
+    /// Describes a member that answers at none of its `addresses`. The text names all of them, because a member that has
+    /// moved or was replaced has several, and silence doesn't tell which is the present one.
+    pub(crate) fn silent_at(node: &str, addresses: &[String]) -> Self {
+        let why = match addresses {
+            [] => format!("no address of {node} is known"),
+            _ => format!("{node} doesn't answer at {}", addresses.join(" or ")),
+        };
+        Self { node: node.to_owned(), why, is_down: true }
+    }
+}
+
 /// Explains why members can't be reached, and what an operator can do about it. Empty if all can be reached.
 ///
 /// `replicator recover` may lose data. So it is suggested only if too few `voters` are left for a majority, because the
