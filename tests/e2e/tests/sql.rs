@@ -54,6 +54,24 @@ fn module_without_tables_gets_no_sql() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
+fn import_names_the_migrations_that_it_runs() {
+    scenario(async |s| {
+        let (cluster, file) = (s.cluster(1, &module("shop-tables")).await?, path(s, "old.db"));
+        let first = source().join("statemachine/examples/shop-tables/migrations/001_shop.sql");
+        sqlite3(&file, &format!(".read '{}'", first.display())).await?;
+        let imported = cluster.replicator(&["import", &file]).await?.exits(0)?;
+        imported.complains_of(&["has run the later migrations: 002_search.sql, 003_orders_by_date.sql\n"])?;
+
+        let export = path(s, "new.db");
+        cluster.replicator(&["export", "--file", &export]).await?.exits(0)?;
+        let imported = cluster.replicator(&["import", &export, "--replace"]).await?.exits(0)?;
+        ensure!(!imported.stderr.contains("later migrations"), "{}", imported.stderr);
+        Ok(())
+    });
+}
+
+#[test]
 fn csv_is_imported_completely_or_not_at_all_and_exported_again() {
     scenario(async |s| {
         // A service in TypeScript has tables, and shares its compiled code with the other tests of `make test`.
@@ -193,11 +211,10 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Creates objects for which `file` has no rows, of which two have rows of their own. Answers the import's question with no.
+/// Creates objects that `file` lacks, of which only one has rows of its own, and answers the import's question with no.
 async fn decline_loss_of_newer_table(cluster: &Cluster, file: &str) -> Result<()> {
     let newer = "create table [new keys] as select 7; create table unused (id); create view constant as select 1";
-    sql(cluster, &["--write", &format!("{newer}; create table emptied as select 1 as id")]).await?.exits(0)?;
-    sqlite3(file, "create table emptied (id)").await?;
+    sql(cluster, &["--write", newer]).await?.exits(0)?;
     let import = format!("'{}' import '{file}' --replace", replicator().display());
     // `script` gives the command a terminal.
     let mut terminal = Command::new("script");
@@ -241,7 +258,7 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
         cluster.wait_status(primary, "has chunks", |status| status.last_log_index > logged + 5).await?;
         cluster[primary].send_kill()
     });
-    killed.and(imported)?.exits(0)?.complains_of(&["rows are deleted: emptied, new keys\n"])?;
+    killed.and(imported)?.exits(0)?.complains_of(&["rows are deleted: account, new keys, notes, people\n"])?;
     cluster.kill(&[primary])?;
     cluster.restart(primary).await?;
     cluster.wait_all_serve().await?;

@@ -109,7 +109,7 @@ fn explain_failure(error: anyhow::Error) -> anyhow::Error {
 impl ImportArgs {
     async fn import_database(&self, input: &Input<'_>, dump: Option<String>) -> Result<(), Failure> {
         let mut writer = TableWriter::connect(&self.cluster, None, &self.writing).await?;
-        let (database, flaws, file_tables) = {
+        let (database, flaws) = {
             // Returning drops the folder, which deletes the copies of the data.
             let scratch = tempfile::tempdir().context("can't create a temporary folder")?;
             let (file, folder, name) = (input.file.to_owned(), scratch.path().to_owned(), input.name.clone());
@@ -117,14 +117,14 @@ impl ImportArgs {
                 let read = dump
                     .map_or_else(|| sqlite::normalise(&file, &folder), |dump| sqlite::normalise_dump(&dump, &folder));
                 let database = read.with_context(|| format!("can't read {name}"))?;
-                Ok((database, sqlite::find_flaws(&folder)?, sqlite::list_filled_tables(&folder)?))
+                Ok((database, sqlite::find_flaws(&folder)?))
             };
             run_until_signal(in_background(read)).await??
         };
         flaws.iter().for_each(|flaw| output::print_remark(self.cluster.format(), flaw));
         let upload = Upload::new(&self.cluster, &database).await?;
         if self.replace {
-            lost_tables::confirm(&mut writer, &file_tables).await.map_err(explain_failure)?;
+            lost_tables::confirm(&mut writer).await.map_err(explain_failure)?;
         }
         let applied = self.applied.as_deref().map(|last| last.parse::<u64>().map_or_else(|_| last.into(), Value::from));
         if !writer.knows_files {
@@ -135,11 +135,17 @@ impl ImportArgs {
         let (bytes, replace) = (database.len(), self.replace);
         let call = Call::ImportFile { id: upload.id(), bytes, applied, replace, refuse_losses: false };
         let (mut json, log_index) = upload.import_at_once(&mut writer, call).await.map_err(explain_failure)?;
-        let history = serde_json::from_value(json.clone()).map(|it: FileHistory| it.describe()).unwrap_or_default();
+        let history: Option<FileHistory> = serde_json::from_value(json.clone()).ok();
         (json["bytes"], json["log_index"]) = (bytes.into(), log_index.into());
         self.cluster.print(json, || {
+            let history = history.as_ref().map(FileHistory::describe).unwrap_or_default();
             format!("imported a database of {} at log index {log_index}{history}", output::bytes(bytes as u64))
         })?;
+        if let Some(history) = history
+            && let Some(later) = history.describe_later(&writer.tables.migrations(false).await?.0)
+        {
+            output::print_remark(self.cluster.format(), &later);
+        }
         if writer.knows_steps {
             let named = writer.named_losses.clone();
             writer.finish_migrations(|risk| named.contains(risk)).await?;

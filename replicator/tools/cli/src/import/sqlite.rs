@@ -92,14 +92,6 @@ pub(super) fn find_flaws(scratch: &Path) -> anyhow::Result<Vec<String>> {
     Ok(flaws)
 }
 
-/// Returns the names of the tables with readable rows in the database that [`normalise`] has left in `scratch`.
-pub(super) fn list_filled_tables(scratch: &Path) -> anyhow::Result<Vec<String>> {
-    let database = Connection::open(scratch.join("result"))?;
-    let tables = text_pairs(&database, "select name, type from sqlite_schema where type = 'table'")?;
-    let has_rows = |name: &str| database.prepare(&format!("select 1 from {}", quoted(name)))?.exists([]);
-    Ok(tables.into_iter().map(|(name, _)| name).filter(|name| has_rows(name).unwrap_or(false)).collect())
-}
-
 fn convert(copy: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
     let (source, result) = (Connection::open(copy)?, scratch.join("result"));
     // Another version of SQLite may have computed the expressions of an index differently.

@@ -130,6 +130,13 @@ impl FileHistory {
         }
         lines.iter().fold(String::new(), |text, line| format!("{text}\n{}", output::escape(line)))
     }
+
+    /// Names the migrations that the import has run, given all `migrations` that the database has had since. None if
+    /// the file lacked none.
+    pub(crate) fn describe_later(&self, migrations: &Migrations) -> Option<String> {
+        let later = migrations.applied.get(self.applied.len()..).filter(|later| !later.is_empty())?;
+        Some(format!("the import has run the later migrations: {}", later.join(", ")))
+    }
 }
 
 /// The answer to [`Call::Migrations`].
