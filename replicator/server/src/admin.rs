@@ -299,6 +299,7 @@ impl AdminService for AdminApi {
             idempotency_key: fetch.key,
             timer_id: fetch.timer_id,
             blocked: fetch.is_blocked,
+            unrepeatable: fetch.is_unrepeatable,
         };
         let fetches = self.fetches.list().await.into_iter().map(fetch).collect();
         Ok(Response::new(pb::ListFetchesResponse { fetches, held: self.node.fetches.is_held() }))

@@ -17,6 +17,8 @@ use super::{
 const HELD_ADVICE: &str = "all requests are held since a restore. A server that honours Idempotency-Key ignores those whose key \
     it knows. End the others that the old cluster has sent with --give-up, then --release the rest\n";
 
+const UNREPEATABLE_NOTE: &str = "at most once: a release gives the application an error, and sends nothing";
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The cluster repeats a request until the server answers, or the request's time is over. If you give a request up, the module gets an \
@@ -49,7 +51,9 @@ pub(super) async fn run(
         let list = admin.list_fetches(pb::ListFetchesRequest {}).await?.into_inner();
         let released = admin.release_fetches(pb::ReleaseFetchesRequest {}).await?.into_inner();
         let text = if released.released { "requests to other servers are sent again" } else { "no requests were held" };
-        return cluster.print(json!(released), || format!("{text}\n{}", describe_blocked(&list.fetches)));
+        return cluster.print(json!(released), || {
+            format!("{text}\n{}{}", describe_unrepeatable(&list.fetches), describe_blocked(&list.fetches))
+        });
     }
     if give_up.is_empty() {
         let list = admin.list_fetches(pb::ListFetchesRequest {}).await?.into_inner();
@@ -92,6 +96,15 @@ fn list_json(list: &pb::ListFetchesResponse, calls: &HashMap<u64, String>) -> Va
     json
 }
 
+/// Lists the requests that a release ends instead of sending them. Empty if there are none.
+fn describe_unrepeatable(fetches: &[pb::Fetch]) -> String {
+    let ended: Vec<_> = fetches.iter().filter(|fetch| fetch.unrepeatable).cloned().collect();
+    if ended.is_empty() {
+        return String::new();
+    }
+    format!("except for these, which the old cluster may have sent:\n{}", table(&ended, &HashMap::new()))
+}
+
 /// Says what to do about the requests that the node can't send. Empty if there are none.
 fn describe_blocked(fetches: &[pb::Fetch]) -> String {
     let mut blocked = fetches.iter().filter(|fetch| fetch.blocked);
@@ -116,6 +129,7 @@ fn table(fetches: &[pb::Fetch], calls: &HashMap<u64, String>) -> String {
         for (name, text) in [("for", call), ("body", &fetch.body), ("key", &fetch.idempotency_key)] {
             lines.extend((!text.is_empty()).then(|| format!("{name}: {}", output::escape(text))));
         }
+        lines.extend(fetch.unrepeatable.then(|| UNREPEATABLE_NOTE.to_owned()));
         table.add_row([
             output::hex(fetch_id),
             log_index.to_string(),

@@ -79,6 +79,9 @@ pub struct ListedFetch {
     pub failure: String,
     /// Whether the request stays held after a release, because this node can't send it.
     pub is_blocked: bool,
+    /// Whether the request is to be sent at most once, and may have been sent before a recovery or restore. The module
+    /// then gets an error instead of another attempt.
+    pub is_unrepeatable: bool,
 }
 
 /// Returns the method and the URL of a pending request, with placeholders instead of secrets.
@@ -240,6 +243,7 @@ impl Fetches {
         {
             (progress.failure, progress.is_blocked) = (error.why, true);
         }
+        let is_at_most_once = request.is_some_and(|request| request.is_at_most_once);
         let body = request.map(|request| &request.body[..request.body.len().min(LISTED_BODY_BYTES)]);
         ListedFetch {
             id,
@@ -253,6 +257,7 @@ impl Fetches {
             failed_attempts: progress.attempts,
             failure: progress.failure,
             is_blocked: progress.is_blocked,
+            is_unrepeatable: is_at_most_once && fetch.mark.is_restored() && fetch.mark.is_sent(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! A restored cluster that holds the module's requests until the operator ends or releases them.
 
-use std::fs;
+use std::{fs, net::TcpListener};
 
 use anyhow::{Context as _, ensure};
 use replicator_tests::{module, scenario, wait_until};
@@ -102,6 +102,43 @@ fn restored_requests_wait_for_their_host_and_secret() {
         wait_until("both requests are answered", async || {
             let sent = cluster.replicator(&["query", "tickets_sent"]).await?.exits(0)?.stdout;
             ensure!(sent.trim() == "2" && server.keys()["1-1"].len() == 1, "{sent} tickets: {:?}", server.keys());
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
+fn list_and_release_name_the_requests_that_are_not_sent_again() {
+    scenario(async |s| {
+        // This server never answers.
+        let (server, secret) = (TcpListener::bind("127.0.0.1:0")?, s.file("secret", "s3cret")?);
+        let host = server.local_addr()?;
+        let settings = format!("[[fetch_host]]\nhost = \"{host}\"\nsecret_files = {{ mail = {secret:?} }}\n");
+        let mut cluster = s.prepare_with(1, 0, &settings).await?;
+        cluster.start_all().await?;
+        cluster.init(&module("mailer"), &[]).await?;
+        let (file, node) = (s.dir().join("saved").display().to_string(), cluster[0].config.display().to_string());
+        // The mailer sends its mail 0 at most once, and may repeat mail 1.
+        let url = format!("http://{host}/send");
+        cluster.replicator(&["call", "send", &url, "2", "before"]).await?.exits(0)?;
+        cluster.replicator(&["snapshot", "save", &file]).await?.exits(0)?;
+        cluster[0].kill()?;
+        cluster.wipe(0)?;
+        cluster.replicator(&["snapshot", "restore", &file, "--config", &node, "--hold-fetches"]).await?.exits(0)?;
+        cluster.restart(0).await?;
+        cluster.replicator(&["call", "send", &url, "1", "after"]).await?.exits(0)?;
+
+        let listed = cluster.replicator(&["fetches", "-o", "json"]).await?.exits(0)?.json()?;
+        ensure!([0, 1, 2].map(|at| listed["fetches"][at]["unrepeatable"] == true) == [true, false, false], "{listed}");
+        let table = cluster.replicator(&["fetches"]).await?.exits(0)?.stdout;
+        ensure!(table.matches("at most once").count() == 1, "{table}");
+        let released = cluster.replicator(&["fetches", "--release"]).await?.exits(0)?.stdout;
+        ensure!(released.matches("POST").count() == 1 && released.contains(r#"{"number":0,"#), "{released}");
+        ensure!(released.contains("before"), "{released}");
+        wait_until("the application has the error", async || {
+            let failed = cluster.replicator(&["query", "failed"]).await?.exits(0)?.json()?;
+            ensure!(failed == json!({ "0": true }), "{failed}");
             Ok(())
         })
         .await
