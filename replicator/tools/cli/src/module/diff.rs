@@ -122,21 +122,17 @@ pub(super) fn text(compared: &ModuleComparison, took: Duration) -> String {
     };
     let state = match states {
         StateComparison::Equal { bytes } => {
-            format!(
-                "the new module's state equals the one that it would restore from the active module's: {}",
-                output::bytes(*bytes)
-            )
+            format!("both modules have the same state after these entries: {}", output::bytes(*bytes))
         }
         StateComparison::Differ { old_bytes, new_bytes, at } => {
-            let place = match compared.state_differences.as_ref().map(|differences| &differences.tables[..]) {
-                None | Some([]) => format!("from byte {at} on"),
-                Some([table]) => format!("in the table {}", output::escape(table)),
-                Some(tables) => format!("in the tables {}", output::escape(&tables.join(", "))),
+            let place = match compared.state_differences.as_ref().map(|found| (&found.tables[..], found.total)) {
+                None => format!("from byte {at} on, of {old_bytes} in the active one and {new_bytes} in the new one"),
+                Some(([], 0)) => "but in none of the application's own values".to_owned(),
+                Some(([], _)) => "in the values below".to_owned(),
+                Some(([table], _)) => format!("in the table {}", output::escape(table)),
+                Some((tables, _)) => format!("in the tables {}", output::escape(&tables.join(", "))),
             };
-            format!(
-                "the new module's state ({new_bytes} bytes) differs from the one that it would restore from the active module's \
-                 ({old_bytes} bytes), {place}"
-            )
+            format!("the modules' states differ after these entries, {place}")
         }
         StateComparison::Refused(refusal) => format!("the state at the end can't be taken over: {refusal}"),
     };
