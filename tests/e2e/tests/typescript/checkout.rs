@@ -133,8 +133,8 @@ fn each_order_is_charged_and_refunded_at_most_once_through_kills_and_swaps() {
 #[test]
 fn code_in_the_guide_is_from_the_example() {
     let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
-    let example =
-        ["app.ts", "app.test.ts"].map(|file| read(&format!("statemachine/examples/checkout/{file}"))).concat();
+    let files = ["examples/checkout/app.ts", "examples/checkout/app.test.ts", "typescript/tests/payment/app.ts"];
+    let example = files.map(|file| read(&format!("statemachine/{file}"))).concat();
     let page = read("docs/guide/workflows.md");
     let blocks = Vec::from_iter(page.split("```").filter_map(|block| block.strip_prefix("ts\n")));
     assert!(!blocks.is_empty());

@@ -1,0 +1,56 @@
+// The service that the guide's page on workflows quotes for a payment without a vendor's library.
+
+import { query, refuse, request, service, sql, t } from "replicator";
+import { type WorkflowContext, signal, workflow } from "replicator/workflows";
+
+/** Returns the provider's answer, or null if there is none. */
+async function post(cx: WorkflowContext, path: string, key: string, body: object): Promise<Response | null> {
+  const headers = { authorization: "Bearer {secret:pay}", "content-type": "application/json", "idempotency-key": key };
+  const options = { method: "POST", headers, body: JSON.stringify(body) };
+  for (;;) {
+    const answer = await fetch(`https://pay.example${path}`, options).catch(() => null);
+    if (answer?.status !== 401) return answer;
+    await cx.sleep(10 * 60_000); // until the operator has corrected the API key
+  }
+}
+
+const shipped = signal("shipped", t.boolean);
+
+const purchase = workflow({ order: t.int, key: t.string }, async (cx, { order, key }) => {
+  const record = (payment: string) => sql`update orders set payment = ${payment} where id = ${order}`.run();
+  const charge = await post(cx, "/charges", `charge-${key}`, { order });
+  if (!charge?.ok) {
+    record(charge?.status === 402 ? "declined" : "charge unknown");
+    return refuse("the order isn't paid");
+  }
+  cx.undo(async () => {
+    const refund = await post(cx, "/refunds", `refund-${key}`, { order });
+    record(refund?.ok ? "refunded" : "refund unknown");
+  });
+  record("paid");
+  await cx.waitFor(shipped);
+});
+
+const buy = request({}, t.int, (cx) => {
+  const order = sql`insert into orders default values returning id`.one(t.int);
+  cx.start(purchase, { order, key: cx.id() }, { id: `order-${order}` });
+  return order;
+});
+
+const ship = request({ order: t.int }, (cx, { order }) => {
+  const close = sql`update orders set state = 'shipped' where id = ${order} and state = 'open' and payment = 'paid'`;
+  if (!close.run()) refuse("this order is unpaid or closed");
+  cx.signal(`order-${order}`, shipped, true);
+});
+
+const cancel = request({ order: t.int }, (cx, { order }) => {
+  const close = sql`update orders set state = 'cancelled' where id = ${order} and state = 'open'`;
+  if (!close.run()) refuse("this order is closed");
+  cx.cancelRun(`order-${order}`);
+});
+
+const payment = query({ order: t.int }, t.string, (cx, { order }) => {
+  return sql`select payment from orders where id = ${order}`.one(t.string);
+});
+
+export default service({ app: "payment", methods: { buy, ship, cancel, payment }, workflows: { purchase } });
