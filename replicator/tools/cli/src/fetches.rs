@@ -17,7 +17,7 @@ use super::{
 const HELD_ADVICE: &str = "all requests are held since a restore. A server that honours Idempotency-Key ignores those whose key \
     it knows. End the others that the old cluster has sent with --give-up, then --release the rest\n";
 
-const UNREPEATABLE_NOTE: &str = "at most once: a release gives the application an error, and sends nothing";
+const UNREPEATABLE_NOTE: &str = "at most once: it isn't sent again, and ends with an error";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -50,10 +50,11 @@ pub(super) async fn run(
     if release {
         let list = admin.list_fetches(pb::ListFetchesRequest {}).await?.into_inner();
         let released = admin.release_fetches(pb::ReleaseFetchesRequest {}).await?.into_inner();
-        let text = if released.released { "requests to other servers are sent again" } else { "no requests were held" };
-        return cluster.print(json!(released), || {
-            format!("{text}\n{}{}", describe_unrepeatable(&list.fetches), describe_blocked(&list.fetches))
-        });
+        let text = match released.released {
+            true => format!("requests to other servers are sent again\n{}", describe_unrepeatable(&list.fetches)),
+            false => "no requests were held\n".to_owned(),
+        };
+        return cluster.print(json!(released), || text + &describe_blocked(&list.fetches));
     }
     if give_up.is_empty() {
         let list = admin.list_fetches(pb::ListFetchesRequest {}).await?.into_inner();

@@ -122,17 +122,20 @@ pub(super) fn text(compared: &ModuleComparison, took: Duration) -> String {
     };
     let state = match states {
         StateComparison::Equal { bytes } => {
-            format!("both modules have the same state after these entries: {}", output::bytes(*bytes))
+            format!(
+                "the new module has the same state, whether it takes over before or after these entries: {}",
+                output::bytes(*bytes)
+            )
         }
         StateComparison::Differ { old_bytes, new_bytes, at } => {
             let place = match compared.state_differences.as_ref().map(|found| (&found.tables[..], found.total)) {
-                None => format!("from byte {at} on, of {old_bytes} in the active one and {new_bytes} in the new one"),
+                None => format!("from byte {at} on: {new_bytes} bytes against {old_bytes}"),
                 Some(([], 0)) => "but in none of the application's own values".to_owned(),
                 Some(([], _)) => "in the values below".to_owned(),
                 Some(([table], _)) => format!("in the table {}", output::escape(table)),
                 Some((tables, _)) => format!("in the tables {}", output::escape(&tables.join(", "))),
             };
-            format!("the modules' states differ after these entries, {place}")
+            format!("the new module has another state if it takes over before these entries than after them, {place}")
         }
         StateComparison::Refused(refusal) => format!("the state at the end can't be taken over: {refusal}"),
     };

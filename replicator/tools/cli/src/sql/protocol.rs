@@ -134,8 +134,9 @@ impl FileHistory {
     /// Names the migrations that the import has run, given all `migrations` that the database has had since. None if
     /// the file lacked none.
     pub(crate) fn describe_later(&self, migrations: &Migrations) -> Option<String> {
-        let later = migrations.applied.get(self.applied.len()..).filter(|later| !later.is_empty())?;
-        Some(format!("the import has run the later migrations: {}", later.join(", ")))
+        let later = migrations.applied.iter().filter(|name| !self.applied.contains(name));
+        let later = Vec::from_iter(later.map(String::as_str));
+        (!later.is_empty()).then(|| format!("the import has run the later migrations: {}", later.join(", ")))
     }
 }
 
