@@ -322,4 +322,12 @@ mod tests {
         assert_eq!(Refusal::of_trap(&TrapKind::OutOfFuel.to_string()), Refusal::OutOfFuel);
         assert_eq!(Refusal::of_trap(&TrapKind::OutputTooLarge.to_string()), Refusal::AnswerTooLarge);
     }
+
+    #[test]
+    fn later_migration_is_named_although_a_repeatable_one_follows_it() {
+        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let file = FileHistory { applied: names(&["V1", "R__views"]), listed_in: None, extra: Vec::new() };
+        let after = Migrations { applied: names(&["V1", "V2", "R__views"]), ..Migrations::default() };
+        assert_eq!(file.describe_later(&after).as_deref(), Some("the import has run the later migrations: V2"));
+    }
 }
