@@ -50,3 +50,24 @@ test("a charge without an answer is recorded, also in a cancelled run", async ()
   await again.fail("lost");
   expect(await ann.payment({ order })).toBe("charge unknown");
 });
+
+test("a charge stays unknown if the run is cancelled between two attempts", async () => {
+  const { shop, ann, order, charge } = await ordered();
+  await charge.fail("lost");
+  await shop.advance({ minutes: 1 });
+  const [again] = await shop.fetches();
+  await again.answer({ status: 401 });
+  await ann.cancel({ order });
+  await shop.advance({ hours: 1 });
+  expect(await shop.fetches()).toEqual([]);
+  expect(await ann.payment({ order })).toBe("charge unknown");
+});
+
+test("a refund that the provider refuses stays unknown", async () => {
+  const { shop, ann, order, charge } = await ordered();
+  await charge.answer({ json: {} });
+  await ann.cancel({ order });
+  const [refund] = await shop.fetches();
+  await refund.answer({ status: 400 });
+  expect(await ann.payment({ order })).toBe("refund unknown");
+});

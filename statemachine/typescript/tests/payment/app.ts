@@ -18,14 +18,14 @@ const shipped = signal("shipped", t.boolean);
 
 const purchase = workflow({ order: t.int, key: t.string }, async (cx, { order, key }) => {
   const record = (payment: string) => sql`update orders set payment = ${payment} where id = ${order}`.run();
+  record("charge unknown");
   const charge = await post(cx, "/charges", `charge-${key}`, { order });
-  if (!charge?.ok) {
-    record(charge?.status === 402 ? "declined" : "charge unknown");
-    return refuse("the order isn't paid");
-  }
+  if (charge?.status === 402) record("declined");
+  if (!charge?.ok) return refuse("the order isn't paid");
   cx.undo(async () => {
+    record("refund unknown");
     const refund = await post(cx, "/refunds", `refund-${key}`, { order });
-    record(refund?.ok ? "refunded" : "refund unknown");
+    if (refund?.ok) record("refunded");
   });
   record("paid");
   await cx.waitFor(shipped);
