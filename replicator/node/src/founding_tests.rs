@@ -14,6 +14,11 @@ use crate::{
 
 /// Starts a node that forms a cluster alone. It listens on no port.
 pub(crate) async fn alone(data_dir: &Path, limits: Limits, environment: Environment) -> Arc<Node> {
+    start(config(data_dir), limits, environment).await
+}
+
+/// Returns the default settings for the node of [`start`].
+pub(crate) fn config(data_dir: &Path) -> NodeConfig {
     let flags = NodeFlags {
         name: "n1".parse().ok(),
         data_dir: Some(data_dir.to_owned()),
@@ -21,7 +26,11 @@ pub(crate) async fn alone(data_dir: &Path, limits: Limits, environment: Environm
         peer_address: "127.0.0.1:2".parse().ok(),
         ..NodeFlags::default()
     };
-    let config = NodeConfig::load(&flags, false).expect("settings");
+    NodeConfig::load(&flags, false).expect("settings")
+}
+
+/// Like [`alone`], but with the given settings.
+pub(crate) async fn start(config: NodeConfig, limits: Limits, environment: Environment) -> Arc<Node> {
     let node = Node::start(config, environment, DamagedLogs::default()).await.expect("it starts");
     let module = wat::parse_str(include_str!("../../machine/tests/machine/guest.wat")).expect("a module");
     let (module, _) = node.modules.store(module.into(), None).await.expect("it loads");

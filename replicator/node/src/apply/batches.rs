@@ -1,8 +1,8 @@
 //! Answers brief queries in batches, between log entries.
 //!
 //! A batch has the groups of queries whose turn is next, such as one query from each of 40 connections. They all read
-//! the same state, on several threads if that pays, and their replies leave together. If the time ends early, a group
-//! gets only its first answers, and a group without any waits for another turn.
+//! the same state, on several threads if that pays, and their replies leave together. A batch ends early if its time is
+//! over, or if it has much output. Then a group gets only its first answers, and one without any waits for another turn.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -22,6 +22,8 @@ use super::{
 
 /// A batch ends once its queries have this much output, which counts as clients' memory only afterwards.
 const OUTPUT_BYTES_MAX: usize = 4 << 20;
+/// A node with little memory for clients ends a batch earlier: when its output is one part in this many of that memory.
+const OUTPUT_SHARE: usize = 16;
 
 /// Queries that arrived together.
 pub(super) struct QueryGroup {
@@ -116,7 +118,8 @@ impl ApplyLoop {
         let reads: Vec<_> = reads.map(|(read, time)| (read, time, self.is_session_expired(read))).collect();
         let only_first = |outcome| Ok(vec![(Attempt::Answered(outcome), Duration::ZERO)]);
         let output_bytes = AtomicUsize::new(0);
-        let goes_on = |now| now <= end && output_bytes.load(Relaxed) < OUTPUT_BYTES_MAX;
+        let output_bytes_max = OUTPUT_BYTES_MAX.min(self.client_memory.max() / OUTPUT_SHARE);
+        let goes_on = |now| now <= end && output_bytes.load(Relaxed) < output_bytes_max;
         let evaluated = catch_panic(|| {
             let threads = self.planner.threads(reads.len());
             let workers = match self.machine.brief_queries(threads)? {

@@ -57,7 +57,7 @@ impl QueryReceiver {
         self.0.lock().as_mut()?.pop()
     }
 
-    /// Returns a group for which its batch had no time to the front of its queue.
+    /// Returns a group that its batch didn't reach to the front of its queue.
     pub(super) fn put_back(&self, group: QueryGroup) {
         match (self.0.lock().as_mut(), group.turn) {
             (Some(waiting), Turn::Awaited(caller)) => waiting.put_back(caller, QueryWork::Answer(group)),

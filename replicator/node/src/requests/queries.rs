@@ -1,5 +1,7 @@
 //! Answers queries, alone or in groups, after making sure that this replica's state is recent enough for them.
 
+#[cfg(test)]
+mod batch_tests;
 mod long;
 mod pool;
 mod time;
