@@ -85,8 +85,12 @@ run() { # run STEP…: keeps each step's output and time, and adds the steps tha
 run_when_idle() { (renice -n 19 -p $BASHPID >/dev/null; run "$@") || printf '%s\n' "$@" >>"$failed"; }
 
 explain() { # explain STEP: prints the first errors of a step, and the end of its output.
-  echo "--- from $output/$1.txt"
-  { grep -aE -m 4 -A 4 '^(thread .* panicked|[Ee]rror|FAIL)' "$output/$1.txt"; echo …; tail -n 12 "$output/$1.txt"; } | cut -c -600
+  local file=$output/$1.txt first
+  # Tests that pass may print errors too. So if a test has failed, the search begins at its report.
+  first=$(grep -an -m 1 '^---- .* stdout ----$' "$file" | cut -d : -f 1)
+  echo "--- from $file"
+  { tail -n "+${first:-1}" "$file" | grep -aE -m 4 -A 4 '^(thread .* panicked|[Ee]rror|FAIL)'; echo …; tail -n 12 "$file"; } |
+    cut -c -600
 }
 
 output=$target/test-output failed=$target/test-output/failed-steps.txt times=$target/test-output/step-times.txt
