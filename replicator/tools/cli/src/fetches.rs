@@ -97,7 +97,7 @@ fn list_json(list: &pb::ListFetchesResponse, calls: &HashMap<u64, String>) -> Va
     json
 }
 
-/// Lists the requests that a release ends instead of sending them. Empty if there are none.
+/// Lists the at-most-once requests, which `fetches --release` ends instead of sending them. Empty if there are none.
 fn describe_unrepeatable(fetches: &[pb::Fetch]) -> String {
     let ended: Vec<_> = fetches.iter().filter(|fetch| fetch.unrepeatable).cloned().collect();
     if ended.is_empty() {

@@ -7,7 +7,7 @@ pub(crate) mod csv;
 mod files;
 mod input;
 pub(crate) mod json_lines;
-mod lost_tables;
+mod replacing;
 mod rows;
 mod sqlite;
 #[path = "../../../../../statemachine/service/src/sql/surrogates.rs"]
@@ -124,7 +124,7 @@ impl ImportArgs {
         flaws.iter().for_each(|flaw| output::print_remark(self.cluster.format(), flaw));
         let upload = Upload::new(&self.cluster, &database).await?;
         if self.replace {
-            lost_tables::confirm(&mut writer).await.map_err(explain_failure)?;
+            replacing::confirm(&mut writer).await.map_err(explain_failure)?;
         }
         let applied = self.applied.as_deref().map(|last| last.parse::<u64>().map_or_else(|_| last.into(), Value::from));
         if !writer.knows_files {

@@ -131,8 +131,8 @@ impl FileHistory {
         lines.iter().fold(String::new(), |text, line| format!("{text}\n{}", output::escape(line)))
     }
 
-    /// Names the migrations that the import has run, given all `migrations` that the database has had since. None if
-    /// the file lacked none.
+    /// Names the migrations that the import has run on the file. `migrations` is the module's list after the import.
+    /// Returns None if the file already had all of them.
     pub(crate) fn describe_later(&self, migrations: &Migrations) -> Option<String> {
         let later = migrations.applied.iter().filter(|name| !self.applied.contains(name));
         let later = Vec::from_iter(later.map(String::as_str));

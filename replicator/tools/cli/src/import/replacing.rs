@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// Names the cluster's tables that have rows, and fails if the operator declines their loss. A script isn't asked, and
-/// goes on.
+/// Names the cluster's tables that have rows, and fails if the operator declines their loss. With `--yes`, with
+/// `-o json` or without a terminal, the function asks nothing and succeeds.
 pub(super) async fn confirm(writer: &mut TableWriter<'_>) -> anyhow::Result<()> {
     let filled = find_filled(&mut writer.tables).await?;
     if !filled.is_empty() {
