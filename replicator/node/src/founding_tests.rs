@@ -17,7 +17,7 @@ pub(crate) async fn alone(data_dir: &Path, limits: Limits, environment: Environm
     start(config(data_dir), limits, environment).await
 }
 
-/// Returns the default settings for the node of [`start`].
+/// Returns the default configuration of a test node that keeps its data in `data_dir`.
 pub(crate) fn config(data_dir: &Path) -> NodeConfig {
     let flags = NodeFlags {
         name: "n1".parse().ok(),
@@ -29,7 +29,7 @@ pub(crate) fn config(data_dir: &Path) -> NodeConfig {
     NodeConfig::load(&flags, false).expect("settings")
 }
 
-/// Like [`alone`], but with the given settings.
+/// Starts a node with `config`, and creates a cluster whose only member is that node.
 pub(crate) async fn start(config: NodeConfig, limits: Limits, environment: Environment) -> Arc<Node> {
     let node = Node::start(config, environment, DamagedLogs::default()).await.expect("it starts");
     let module = wat::parse_str(include_str!("../../machine/tests/machine/guest.wat")).expect("a module");

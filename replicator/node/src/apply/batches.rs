@@ -2,7 +2,8 @@
 //!
 //! A batch has the groups of queries whose turn is next, such as one query from each of 40 connections. They all read
 //! the same state, on several threads if that pays, and their replies leave together. A batch ends early if its time is
-//! over, or if it has much output. Then a group gets only its first answers, and one without any waits for another turn.
+//! over, or if it has much output. Then a group may get answers to only its first queries. A group that gets no answer
+//! waits for another turn.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -22,7 +23,7 @@ use super::{
 
 /// A batch ends once its queries have this much output, which counts as clients' memory only afterwards.
 const OUTPUT_BYTES_MAX: usize = 4 << 20;
-/// A node with little memory for clients ends a batch earlier: when its output is one part in this many of that memory.
+/// A batch of queries also ends once its output reaches `client_memory_bytes / OUTPUT_SHARE`.
 const OUTPUT_SHARE: usize = 16;
 
 /// Queries that arrived together.

@@ -57,7 +57,7 @@ impl QueryReceiver {
         self.0.lock().as_mut()?.pop()
     }
 
-    /// Returns a group that its batch didn't reach to the front of its queue.
+    /// Puts a group of queries back at the front of its queue, because the batch ended before it answered any of them.
     pub(super) fn put_back(&self, group: QueryGroup) {
         match (self.0.lock().as_mut(), group.turn) {
             (Some(waiting), Turn::Awaited(caller)) => waiting.put_back(caller, QueryWork::Answer(group)),

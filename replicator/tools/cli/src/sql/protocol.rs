@@ -132,7 +132,7 @@ impl FileHistory {
     }
 
     /// Names the migrations that the import has run on the file. `migrations` is the module's list after the import.
-    /// Returns None if the file already had all of them.
+    /// Returns None if the import has run no migration.
     pub(crate) fn describe_later(&self, migrations: &Migrations) -> Option<String> {
         let later = migrations.applied.iter().filter(|name| !self.applied.contains(name));
         let later = Vec::from_iter(later.map(String::as_str));
