@@ -28,10 +28,11 @@ done
 [ "$(add --session "$dir/log.session")" = $(($(<"$dir/log.answer") + 1)) ] || fail "the session doesn't continue"
 [[ $("$replicator" fetches -o json) =~ \"held\":\ *false ]] || fail "fetches are held, though the log releases them"
 asks_for_rebuild() { [[ $("$replicator" status -o json) = *"rebuild the module"* ]]; }
-if has_tables; then
+# The TypeScript engines of these releases have known bugs.
+if has_tables && [[ $name = 14767d05-* || $name = 7dceafa0-* ]]; then
   eventually asks_for_rebuild || fail "status doesn't know the bugs of the stored TypeScript engine"
 else
-  ! asks_for_rebuild || fail "status asks to rebuild the counter"
+  ! asks_for_rebuild || fail "status asks to rebuild a module without known bugs"
 fi
 if [ "$kind" = workflows ]; then
   # Reviews 1 and 2 are in the image, and 3 and 4 only in the log.

@@ -69,7 +69,8 @@ record_session() { # record_session NAME: keeps a session file as it was before 
 if [ "$kind" = workflows ]; then
   openssl rand -hex 32 >"$REPLICATOR_BACKUP_KEY_FILE"
   mkdir "$dir/store"
-  "$replicator" backup follow "$dir/store" &>"$dir/backup.log" &
+  # Nodes and labels keep the store's name, which by default is its path on this machine.
+  "$replicator" backup follow "$dir/store" --name notes &>"$dir/backup.log" &
   pid["backup"]=$!
   eventually has_notes 20 "$dir/store" 2>/dev/null || fail "the backup doesn't begin: $(tail -n 3 "$dir/backup.log")"
   start_reviews 1 2

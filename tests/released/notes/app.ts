@@ -1,6 +1,7 @@
 // The service of the stored folders with tables and workflows. Its random amounts show whether the log is replayed as
 // it was executed.
-import { query, request, service, signal, sql, t, workflow } from "replicator";
+import { query, request, service, sql, t } from "replicator";
+import { signal, workflow } from "replicator/workflows";
 
 const add = request({ text: t.string }, t.int, (_cx, { text }) => {
   const picture = new TextEncoder().encode(text);
@@ -25,11 +26,10 @@ const review = workflow({ id: t.int }, async (cx, { id }) => {
   sql`insert into review (id, token) values (${id}, ${token})`.run();
   await cx.sleep(1);
   let outcome = "withdrawn";
-  try {
-    outcome = await cx.run(decision, { id });
-  } finally {
+  cx.atEnd(() => {
     sql`update review set outcome = outcome || ${outcome} where id = ${id} and token = ${token}`.run();
-  }
+  });
+  outcome = await cx.run(decision, { id });
 });
 
 const submit = request({ id: t.int }, (cx, { id }) => {
