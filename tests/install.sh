@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # Installs the tools of `make verify` and `make test-all` on Debian or Ubuntu, as root: packages of the system, and the
 # rest into target/tools. Python 3.11 and Node.js 20 must be there.
+#
+# A new version of a tool must not fail an unrelated commit. So the system's release fixes the versions of its packages,
+# and this script and the lock files in tests/tools pin all others.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=${CARGO_TARGET_DIR:-target}/tools
@@ -40,30 +43,29 @@ if ! command -v promtool >/dev/null; then
     tar -x --strip-components=2 ./usr/bin/promtool && rm prometheus_*.deb)
 fi
 
-# from_conda PACKAGE PROGRAM…: installs a package of conda-forge, and links its programs into the tools' folder `bin`.
+# from_conda PACKAGE=VERSION PROGRAM…: installs a package of conda-forge, and links its programs into $tools/bin. Without
+# micromamba, the system's programs are used, whatever their version.
 from_conda() {
-  local package=$1 folder=$2 program
-  command -v micromamba >/dev/null || { echo "install $2 ($package), or micromamba"; exit 1; }
-  micromamba create --quiet --yes --prefix "$(realpath "$tools")/$folder" --channel conda-forge "$package"
+  local package=$1 folder=${1/=/-} program
+  if ! command -v micromamba >/dev/null; then
+    command -v "$2" >/dev/null || { echo "install $2 ($package), or micromamba"; exit 1; }
+    return
+  fi
+  [ -x "$tools/$folder/bin/$2" ] ||
+    micromamba create --quiet --yes --prefix "$(realpath "$tools")/$folder" --channel conda-forge "$package"
   for program in "${@:2}"; do ln -sf "../$folder/bin/$program" "$tools/bin/"; done
 }
 
-# conda-forge has a build of cargo-deny, which saves some minutes.
-if ! command -v cargo-deny >/dev/null; then
-  if command -v micromamba >/dev/null; then
-    from_conda cargo-deny cargo-deny
-  else
-    cargo install --locked --root "$tools" cargo-deny
-  fi
-fi
-
-# Modules in Go need Go 1.24, which is newer than Debian's.
-go version 2>/dev/null | grep -qE 'go1\.(2[4-9]|[3-9][0-9])' || from_conda 'go-nocgo>=1.24' go gofmt
-command -v actionlint >/dev/null || from_conda actionlint actionlint
+deny=0.19.0
+command -v micromamba cargo-deny >/dev/null || cargo install --locked --root "$tools" cargo-deny@$deny
+from_conda cargo-deny=$deny cargo-deny
+# Modules in Go need at least Go 1.24, which is newer than Debian's.
+from_conda go-nocgo=1.26.3 go gofmt
+from_conda actionlint=1.7.12 actionlint
 # The S3 server for the tests of backups.
-command -v minio >/dev/null || from_conda minio-server minio
-command -v mdbook >/dev/null || from_conda mdbook=0.5 mdbook
-command -v mdbook-mermaid >/dev/null || from_conda mdbook-mermaid=0.17 mdbook-mermaid
+from_conda minio-server=2025.01.20.14.49.07 minio
+from_conda mdbook=0.5.2 mdbook
+from_conda mdbook-mermaid=0.17.0 mdbook-mermaid
 # The judge of TypeScript compares with a current Node.js. All other tests keep the system's, so this one gets no link.
 if ! node tests/typescript/judge/current-node.mjs 2>/dev/null; then
   command -v micromamba >/dev/null || { echo "set JUDGE_NODE to a current Node.js, or install micromamba"; exit 1; }
