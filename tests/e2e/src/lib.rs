@@ -35,7 +35,7 @@ pub use links::Links;
 pub use load::{Load, advance, settle};
 pub use old::OldHistory;
 pub use programs::{cache_dir, chat, find_program, module, python, replicator, source, wrong_replicator};
-pub use progress::{wait_until, wait_until_within, wait_while_growing};
+pub use progress::{wait_until, wait_until_within, wait_while_advancing, wait_while_growing};
 pub use replicator_cluster::{NodeProcess, PATIENCE, Proxy, SmallDisk, free_ports};
 pub use residents::Residents;
 pub use sandbox::without_userfaultfd;

@@ -37,11 +37,21 @@ pub async fn wait_until_within<T>(limit: Duration, what: &str, probe: impl Async
 
 /// Waits for work of many steps that writes to `folder`: calls `probe` until it succeeds. Returns its last error if the
 /// files in `folder` haven't grown for [`PATIENCE`].
-pub async fn wait_while_growing<T>(folder: &Path, what: &str, mut probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+pub async fn wait_while_growing<T>(folder: &Path, what: &str, probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    wait_while_advancing(async || total_bytes(folder), what, probe).await
+}
+
+/// Waits for work of many steps: calls `probe` until it succeeds. Returns its last error if `progress` hasn't increased
+/// for [`PATIENCE`].
+pub async fn wait_while_advancing<T>(
+    progress: impl AsyncFn() -> u64,
+    what: &str,
+    mut probe: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
     loop {
-        let before = total_bytes(folder);
+        let before = progress().await;
         match wait_until(what, &mut probe).await {
-            Err(_) if total_bytes(folder) > before => {}
+            Err(_) if progress().await > before => {}
             ended => return ended,
         }
     }

@@ -3,12 +3,16 @@
 //!
 //! The disks are those of `tests/forgetful`. Mounting them needs root and FUSE, so `make faults` runs these tests.
 //! `RUNS=2` doubles the number of power losses, and `SEED=7` sets the first seed.
+//!
+//! A failure after a power loss says `LOST` if acknowledged requests are missing, and `TIMEOUT` if a time limit ran out.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use replicator_client::Consistency;
 use replicator_tests::{
-    Blackout, Cluster, Load, Mode, PowerLoss, Scenario, advance, module, number, scenario, settle, wait_until,
+    Blackout, Cluster, Load, Mode, PATIENCE, PowerLoss, Scenario, advance, module, number, scenario, settle,
+    wait_until, wait_until_within, wait_while_advancing,
 };
 
 /// Number of power losses of a whole cluster in each test, multiplied by `RUNS`.
@@ -20,6 +24,9 @@ const LOSSES_PER_CLUSTER: u64 = 17;
 const IMAGES: &str = "[images]\nlog_bytes = 65536\n";
 /// How many requests of each load are acknowledged between two power losses.
 const ADVANCE: u64 = 20;
+/// The longest backoff before a chain readmits a replica that it has excluded, for example as too slow
+/// (`ChainTiming::patience_max_ticks`).
+const REJOIN_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 async fn cluster(s: &Scenario, mode: Mode) -> Result<Cluster> {
     let mut cluster = mode.prepare(s, IMAGES).await?;
@@ -51,12 +58,39 @@ async fn lose(cluster: &mut Cluster, loads: &[Load], seed: u64, blackout: &mut B
     for &index in &all {
         cluster[index].start(&[])?;
     }
-    let node = usize::try_from(seed % 3).context("a small number")?;
-    for (name, acknowledged) in before {
-        let found = wait_until("a node answers", async || cluster.counter_at(node, &name).await).await?;
-        ensure!(found >= acknowledged, "LOST: {acknowledged} of {name} were acknowledged, and {found} are there");
+    // Any replica's linearizable read shows a loss, so a replica that is out of its chain can't hide the verdict.
+    for (name, acknowledged) in &before {
+        let found = read_at_any_replica(cluster, name).await.context("TIMEOUT before it is known if data was lost")?;
+        ensure!(found >= *acknowledged, "LOST: {acknowledged} of {name} were acknowledged, and {found} are there");
     }
-    advance(loads, ADVANCE).await
+    let replica = usize::try_from(seed % 3).context("a small number")?;
+    for (name, acknowledged) in &before {
+        let found = read_after_rejoin(cluster, replica, name).await?;
+        ensure!(found >= *acknowledged, "LOST at one replica: {acknowledged} of {name} were acknowledged, not {found}");
+    }
+    advance(loads, ADVANCE).await.context("TIMEOUT or a failed request, but all acknowledged requests are there")
+}
+
+/// Reads a counter as soon as any replica serves. Waits for as long as nodes start or apply entries.
+async fn read_at_any_replica(cluster: &Cluster, name: &str) -> Result<u64> {
+    let progress = async || {
+        let mut steps = 0;
+        for index in everyone(cluster) {
+            steps += cluster.status(index).await.map_or(0, |status| 1 + status.applied_log_index);
+        }
+        steps
+    };
+    let client = cluster.client()?;
+    let read = async || Ok(client.query(format!("get {name}"), Consistency::Linearizable, None).await?);
+    let answer = wait_while_advancing(progress, "a replica answers a read", read).await?;
+    Ok(std::str::from_utf8(&answer.response)?.parse()?)
+}
+
+/// Reads a counter at one replica, which may have to rejoin its chain first.
+async fn read_after_rejoin(cluster: &Cluster, replica: usize, name: &str) -> Result<u64> {
+    let read = async || cluster.counter_at(replica, name).await;
+    let found = wait_until_within(REJOIN_BACKOFF_MAX + PATIENCE, "the replica serves again", read).await;
+    found.context("TIMEOUT, and other replicas have all acknowledged requests")
 }
 
 /// Runs all power losses, on several clusters one after the other.
@@ -76,6 +110,9 @@ fn play(name: &str, mode: Mode) {
                     cluster.keep_disks()?;
                 }
                 lost.with_context(|| format!("seed {seed}, {mode:?}"))?;
+            }
+            for replica in cluster.replicas() {
+                read_after_rejoin(&cluster, replica, loads[0].name()).await?;
             }
             cluster.wait_all_serve().await?;
             acknowledged += loads.iter().map(Load::acknowledged).sum::<u64>();
