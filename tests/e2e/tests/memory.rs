@@ -36,6 +36,8 @@ fn clients_cannot_make_a_node_exceed_its_limits() {
     scenario(async |s| {
         let module = s.file("memory.wasm", wat::parse_str(include_str!("memory.wat"))?)?;
         let mut cluster = s.prepare_with(1, 0, &format!("client_memory_bytes = {LIMIT}\n")).await?;
+        // By default mimalloc keeps freed pages for a second, so the peak would depend on the machine's speed.
+        cluster[0].environment.push(("MIMALLOC_PURGE_DELAY".to_owned(), "0".to_owned()));
         cluster.start_all().await?;
         cluster.init(&module, &["--retained-push-bytes", "1048576"]).await?;
         serves_others(&cluster).await?;
