@@ -1,6 +1,8 @@
 //! Runs a module without a machine around it, with or without stack counting, and exposes the parser of output lists.
 //! Only for `make fuzz` and tests; anything here may change.
 
+mod native_frame;
+
 use bytes::Bytes;
 pub use replicator_module::instrument::without_counting;
 use replicator_module::{
@@ -88,7 +90,7 @@ impl BareModule {
     }
 
     /// Returns three sizes in bytes for each function: the counted size of its stack frame, the native size that this
-    /// covers, and the native size in the compiled code. Empty where the compiled code can't be analysed.
+    /// covers, and the native size in the compiled code. Empty on other processors than x86-64 and AArch64.
     #[must_use]
     pub fn frames(&self) -> Vec<(u64, u64, u64)> {
         let text = self.counted.module.text();
@@ -96,7 +98,7 @@ impl BareModule {
             let index = function.index.as_u32() as usize;
             let code = text.get(function.offset..function.offset + function.len)?;
             let counted = *self.counted_bytes.get(index)?; // wrappers come last and aren't counted
-            Some((counted, counted * u64::from(instrument::NATIVE_BYTES_MAX), native_frame(code)?))
+            Some((counted, counted * u64::from(instrument::NATIVE_BYTES_MAX), native_frame::size_bytes(code)?))
         });
         native.collect()
     }
@@ -168,31 +170,4 @@ fn call(instance: &mut Instance, name: &str, arguments: &[u32]) -> Result<Result
         Ok(()) => Ok(Ok(results.first().map_or(0, bits))),
         Err(error) => instance.trap(&error).map(Err),
     }
-}
-
-/// Reads the size of a function's native frame from its first instructions: a large frame compares the limit with its
-/// size (`add r10`) and touches each page; a small one only moves the stack pointer (`sub rsp`).
-#[cfg(target_arch = "x86_64")]
-fn native_frame(code: &[u8]) -> Option<u64> {
-    const PROLOGUE: [u8; 4] = [0x55, 0x48, 0x89, 0xe5]; // push rbp; mov rbp, rsp
-    const PROLOGUE_BYTES_MAX: usize = 96;
-    let linkage = 16;
-    let code = code.strip_prefix(&PROLOGUE)?;
-    let code = &code[..code.len().min(PROLOGUE_BYTES_MAX)];
-    for (place, window) in code.windows(3).enumerate() {
-        let rest = &code[place + 3..];
-        match *window {
-            [0x48, 0x81, 0xec] | [0x49, 0x81, 0xc2] => {
-                return Some(linkage + u64::from(u32::from_le_bytes(*rest.first_chunk()?)));
-            }
-            [0x48, 0x83, 0xec] | [0x49, 0x83, 0xc2] => return Some(linkage + u64::from(*rest.first()?)),
-            _ => {}
-        }
-    }
-    Some(linkage)
-}
-
-#[cfg(not(target_arch = "x86_64"))]
-fn native_frame(_: &[u8]) -> Option<u64> {
-    None
 }

@@ -162,16 +162,17 @@ fn adversaries() -> Vec<(&'static str, String, String)> {
 #[test]
 #[ignore = "takes long: make test-all"]
 fn no_frame_uses_more_stack_than_calculated_and_the_deepest_recursion_fits() {
-    let (mut worst, mut worst_module) = (0.0f64, None);
+    let (mut worst, mut worst_module, mut largest) = (0.0f64, None, 0);
     for (name, text, call) in adversaries() {
         let text = format!("{text} (func (export \"rsm_panic_buf\") (result i32) {call} (i32.const 0))");
         let trial = BareModule::load(&module(&text)).unwrap_or_else(|error| panic!("{name}: {error}"));
         let frames = trial.frames();
-        assert!(cfg!(not(target_arch = "x86_64")) || !frames.is_empty());
+        assert!(!frames.is_empty(), "{name}: no native frame size can be read on this processor");
         let worst_before = worst;
         for &(counted, most, native) in &frames {
             assert!(native <= most, "{name}: a frame of {native} bytes counts as {counted}, which covers {most}");
             worst = worst.max(native as f64 / most as f64);
+            largest = largest.max(native);
         }
         if let Some((counted, _, native)) = frames.iter().max_by_key(|frame| frame.2) {
             let each = *native as f64 / *counted as f64;
@@ -185,6 +186,7 @@ fn no_frame_uses_more_stack_than_calculated_and_the_deepest_recursion_fits() {
         }
     }
     println!("at most {:.0} % of what is covered", worst * 100.0);
+    assert!(largest >= 5_000 * 8, "5,000 live locals can't fit into {largest} bytes: the frame sizes are misread");
     // The largest budget fills hundreds of MiB of stack, so it is tried only with the largest frames.
     if let Some(mut trial) = worst_module {
         trial.level = crate::harness::LARGE_PROGRAMS_LEVEL;
