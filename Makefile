@@ -44,9 +44,12 @@ COMPILER := --manifest-path statemachine/typescript/compiler/Cargo.toml
 ENGINE := --manifest-path statemachine/typescript/Cargo.toml
 # tests/install.sh puts tools here that the system lacks, or has in a version that is too old.
 export PATH := $(abspath $(TARGET_DIR))/tools/bin:$(PATH)
-# For `make test-all`: selects browsers, proxies, replication modes and seeds, where not all combinations fit. RELEASED
-# is an optional folder with released programs and more of their data.
-test-all: export CHOICE ?= $(shell echo $$((0x$$(git rev-parse --short=6 HEAD 2>/dev/null || echo 0) % 1009)))
+# Selects the share of `make test-share`, and browsers, proxies, replication modes and seeds where not all combinations
+# fit. RELEASED is an optional folder with released programs and more of their data.
+test-share test-release test-all: export CHOICE ?= $(shell echo $$((0x$$(git rev-parse --short=6 HEAD 2>/dev/null || echo 0) % 1009)))
+# The number of shares. It has no factor in common with the numbers of modes, browsers and proxies, so that a test gets
+# each of them with some CHOICE.
+CI_SHARES := 5
 ROUNDS ?= 50
 # For `make faults`: how often to run each test, the first seed, a pattern for the names of the tests, and the kinds of
 # faults.
@@ -69,7 +72,7 @@ GIVEN_SEED := $(if $(filter file,$(origin SEED)),,$(SEED))
 # $(call timed,NAME,COMMAND) runs a command, and prints how long it took.
 timed = @began=$$SECONDS; $(2); echo "$(1): $$((SECONDS - began)) s"
 
-.PHONY: all help target chat-module chat-modules small-modules test-modules modules page screenshots generate embed-chat sqlite engine licenses reference pgo-profile build simulation demo test end-to-end-tests other-tests test-all test-proxies package test-upgrade torture faults sim fuzz judge api-docs manual check check-format-and-layers verify fix bench clean
+.PHONY: all help target chat-module chat-modules small-modules table-modules test-modules modules page screenshots generate embed-chat sqlite engine licenses reference pgo-profile build simulation demo test end-to-end-tests other-tests test-share test-release test-all test-arm test-proxies package test-upgrade torture faults sim fuzz judge api-docs manual check check-format-and-layers verify advisories fix bench clean
 
 all: modules build ## Build the wasm modules, and the programs `replicator` and `chat`, into target/release
 	@echo "built target/release/replicator and target/release/chat; next: make demo, or target/release/replicator --help"
@@ -98,12 +101,14 @@ chat-modules: chat-module ## Also build its first version, target/modules/chat-v
 small-modules: target
 	$(call timed,small modules,$(call build_modules,$(PLAIN_MODULES),build); $(call build_modules,$(SESSIONLESS_MODULES),build))
 
+table-modules: target
+	$(call timed,modules with tables,$(call build_modules,$(TABLE_MODULES),build))
+
 # The modules of `make test`. The chat takes longest to build, so its committed modules serve while they are up to date.
 test-modules: small-modules
 	@if tests/prebuilt.sh check chat; then cp $(EMBEDDED_DIR)/*.wasm $(MODULES_DIR); else $(MAKE) --no-print-directory chat-modules; fi
 
-modules: chat-modules small-modules ## Build the wasm modules into target/modules
-	$(call timed,modules with tables,$(call build_modules,$(TABLE_MODULES),build))
+modules: chat-modules small-modules table-modules ## Build the wasm modules into target/modules
 	@! grep -lF -e "$(CURDIR)/" -e "$${CARGO_HOME:-$$HOME/.cargo}/" $(MODULES_DIR)/*.wasm || { echo "these modules hold paths of this machine"; exit 1; }
 
 # Each of these targets uses the results of those before it.
@@ -138,7 +143,7 @@ reference: small-modules ## Write the manual's lists of commands, metrics and er
 	UPDATE_GOLDEN=1 $(CARGO) test --locked --workspace --quiet --lib --test end_to_end reference_lists_every_
 
 # No two recordings are equal, so this is no part of `make generate`.
-pgo-profile: modules ## Record the profile by which `make` optimises the nodes, after a change of dependencies, versions or the compiler
+pgo-profile: modules ## Record the profile by which `make` optimises the nodes: for a release, or if a benchmark shows that it is stale
 	rustup component add llvm-tools
 	$(call timed,counting program,$(PLAIN_RELEASE) --bin replicator --target-dir $(TARGET_DIR)/pgo \
 	  --config "build.rustflags=[\"-Cprofile-generate=$(abspath $(TARGET_DIR))/pgo/counts\"]")
@@ -148,10 +153,9 @@ pgo-profile: modules ## Record the profile by which `make` optimises the nodes, 
 build:
 	$(call timed,programs,$(RELEASE))
 
-# With BUGS, this is the only program with planted faults. Cargo then compiles the kernel's crates a second time, and keeps
-# these copies apart from those of `make`.
+# Only the debug build has the planted bugs.
 simulation:
-	$(call timed,simulation,$(RELEASE) -p simulation $(if $(BUGS),--features simulation/planted-bugs) --bin simulation)
+	$(call timed,simulation,$(if $(BUGS),$(DEV),$(RELEASE) -p simulation) --bin simulation)
 
 demo: ## Run a replicated chat, kill its primary and swap its module
 	$(call timed,programs,$(DEV) --bin replicator --bin chat)
@@ -170,9 +174,19 @@ end-to-end-tests:
 other-tests:
 	@$(CARGO) test --locked --workspace --exclude replicator-tests --no-fail-fast
 
-test-all: test all ## Run all kinds of tests, as root: also browsers, proxies, other languages, faults, torture and the package. CHOICE=N selects among the long ones; three consecutive values run them all. tests/install.sh installs their tools
+test-share: test table-modules ## Run `make test`, and a share of each long suite on the same programs, as CI does. As root, after tests/install.sh. CHOICE=N selects the share
+	@CARGO="$(CARGO)" PROGRAMS=debug SHARES=$(CI_SHARES) tests/all.sh --long
+
+test-release: all ## Test the optimised programs, as root: tests that depend on speed, torture, the package, and the data of releases
+	@CARGO="$(CARGO)" tests/all.sh --release
+
+test-all: test all simulation ## Run everything, as root: all shares on the optimised programs, `make test-release`, new seeds, and rebuilds of the committed binaries
 	@$(RELEASE) -p replicator-wrong --bin wrong-replicator
 	@CARGO="$(CARGO)" tests/all.sh
+
+test-arm: test-modules ## Check that Arm computes the same results as x86-64, under qemu-user: the tests of `machine`, and replays of stored logs
+	@$(DEV) --bin replicator --bin chat
+	@CARGO="$(CARGO)" tests/arm.sh
 
 test-proxies: modules build ## Test pages, logins and clients behind each proxy and on each line that people have, and print what they see: WAYS="nginx slow" for some
 	@CARGO="$(CARGO)" PROGRAMS=release MEASURE="$(MEASURE)" tests/street.sh $(WAYS)
@@ -195,8 +209,8 @@ torture: modules build ## Kill, stop and wipe nodes under load, and check every 
 faults: modules build ## Test failures of links, power, disks and transfers, as root: RUNS=20 times each, FAULTS=power or TEST=primary for some
 	@CARGO="$(CARGO)" PROGRAMS=release RUNS=$(RUNS) SEED=$(SEED) TEST="$(TEST)" tests/faults.sh $(FAULTS)
 
-sim: simulation $(if $(NODES),modules) ## Simulate clusters with random seeds for a minute, or for SECONDS=N or HOURS=N. SEED=N repeats one. NODES=real: real nodes. BUGS=all: look for planted faults
-	@$(TARGET_DIR)/release/simulation $(if $(NODES),--nodes $(NODES)) \
+sim: simulation $(if $(NODES),modules) ## Simulate clusters with random seeds for a minute, or for SECONDS=N or HOURS=N. SEED=N repeats one. NODES=real: real nodes. BUGS=all: look for planted bugs
+	@$(TARGET_DIR)/$(if $(BUGS),debug,release)/simulation $(if $(NODES),--nodes $(NODES)) \
 	  $(if $(BUGS),--bugs,$(if $(GIVEN_SEED),--seeds $(GIVEN_SEED),--seconds $(if $(HOURS),$$((3600 * $(HOURS))),$(SECONDS_EACH))))
 
 fuzz: ## Test random and damaged modules and output lists: SECONDS=60 for each. SEED=, TARGET=loader and CASE= repeat a case
@@ -245,6 +259,9 @@ verify: check target api-docs ## Also check the lints of tests, other languages,
 	    $(CARGO) fetch --locked --quiet $$crate && $(CARGO) deny $$crate --offline check --allow license-not-encountered licenses sources; \
 	  done; \
 	else tests/missing.sh cargo-deny; fi
+
+advisories: ## Check the dependencies against RustSec's security advisories, with cargo-deny and network access
+	for crate in "" "$(ENGINE)" "$(COMPILER)"; do $(CARGO) deny $$crate check --allow advisory-not-detected advisories; done
 
 fix: ## Format the code, and apply automatic fixes of clippy
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of `make faults`, which need root and kernel tools, or take minutes. Reports which ones can't run here,
-# and why; with STRICT set, that is a failure. Expects that the programs are built.
+# and why; with STRICT set, that is a failure. Expects that the programs are built. With SHARES, runs one share of each
+# kind (tests/share.sh).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -43,7 +44,7 @@ run() {
   # Build with --workspace, like `make test`. With --package, dependencies would be compiled again with other features.
   local names test=("${CARGO:-cargo}" test --locked --workspace --test "$1" -- --ignored)
   names=$("${test[@]}" --list | sed -nE "/^$2.*${TEST:-}/s/: test$//p") || return
-  [ -z "$names" ] || "${test[@]}" --show-output --test-threads "${3:-1}" --exact $names
+  [ -z "$names" ] || tests/share.sh <<<"$names" | xargs "${test[@]}" --show-output --test-threads "${3:-1}" --exact
 }
 
 failed=()

@@ -140,8 +140,8 @@ for crate in module runtime machine; do
     failed=1
   fi
 done
-if cargo tree --locked -q -e features -p replicator -p chat | grep planted-bugs; then
-  echo "layers: the programs would have deliberate faults, which only the simulation may have"
+if grep -rnw --include='*.rs' 'planted::plant' replicator; then
+  echo "layers: only the simulation may plant a bug"
   failed=1
 fi
 # If the tests need a dependency with other features, it is compiled twice, and so are all crates that use it.

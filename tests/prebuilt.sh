@@ -3,7 +3,8 @@
 #
 # Usage: prebuilt.sh record|check chat|sqlite|engine
 # The make target that builds a binary records one hash of its sources and of the result, in tests/prebuilt. `check`
-# fails if either has changed since. The caller then builds the binary.
+# fails if either has changed since. The caller then builds the binary. The hash catches only a forgotten build, as the
+# committer writes it: `make test-all` ignores it, and always builds and compares.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export LC_ALL=C

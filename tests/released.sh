@@ -5,7 +5,7 @@ set -euo pipefail
 folder=${1:+$(realpath -e "$1")}
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-replicator=$target/release/replicator
+replicator=$target/${PROGRAMS:-release}/replicator
 here=tests/released
 last=$(<$here/last/commit)
 [ -x "$replicator" ] || { echo "released: there is no $replicator; run make"; exit 1; }
@@ -16,13 +16,24 @@ trap 'wait; rm "$failed"' EXIT
 # With much less than a core for each cluster, the TLS handshakes of `init` time out.
 jobs_max=$(nproc)
 
-check() { # check COMMAND…: runs the command beside others, and prints its output and time when it has ended
+run() { # run COMMAND…: runs a check of one release, and prints its output and time when it has ended
+  local began=$SECONDS output status=0
+  output=$(timeout 600 "$@" 2>&1) || status=$?
+  case $status in
+    0) ;;
+    124) echo "TIMEOUT, without a verdict on the data: $*" >>"$failed" ;;
+    *) echo "FAILED: $*" >>"$failed" ;;
+  esac
+  echo "${output:+$output$'\n'}  $((SECONDS - began)) s: $*"
+}
+start() { # start COMMAND…: starts the command in the background, as soon as a core is free
   while [ "$(jobs -pr | wc -l)" -ge "$jobs_max" ]; do wait -n || true; done
-  {
-    local began=$SECONDS output
-    output=$(timeout 600 "$@" 2>&1) || echo "FAILED: $*" >>"$failed"
-    echo "${output:+$output$'\n'}  $((SECONDS - began)) s: $*"
-  } &
+  "$@" &
+}
+check() { start run "$@"; }
+for_each_release() { # for_each_release SCRIPT: runs a script of the folder for one release after the other
+  local release
+  for release in "$folder"/*/; do run "$folder/$1" "$replicator" "$(basename "$release")"; done
 }
 
 if [ -z "$folder" ]; then
@@ -31,14 +42,15 @@ if [ -z "$folder" ]; then
 else
   # The folder's scripts have fixed ports. Under this condition, each of them runs in a network of its own.
   is_apart() { command -v ip && unshare -n true; } &>/dev/null
-  # check.sh also has fixed paths, so it can't be divided. It takes longest.
-  check "$folder/check.sh" "$replicator"
+  # check.sh also has fixed paths, so its runs can't overlap. It takes longest.
+  start for_each_release check.sh
   is_apart || wait
-  check "$folder/rolling.sh" "$replicator"
+  start for_each_release rolling.sh
   check $here/upgrade.sh majority "$folder/dc0fdca"
   check $here/upgrade.sh chain "$folder/3ba8a200"
   check $here/upgrade.sh majority "$folder/8d513a82"
   check $here/upgrade.sh chain "$folder/14767d05"
+  check $here/upgrade.sh majority "$folder/7dceafa0"
   check $here/interface.sh $here/last "$folder"/*/
 fi
 for mode in chain majority; do check $here/upgrade.sh $mode ${folder:+"$folder/$last"}; done

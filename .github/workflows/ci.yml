@@ -4,18 +4,22 @@ on:
   push:
     branches: [main]
   pull_request:
+  # Once a week: all shares of the long suites, the optimised build, and the security advisories.
+  schedule:
+    - cron: '17 3 * * 1'
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   all:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 90 || 360 }}
     container:
       # Debian 12 has Python 3.11, and the clang that reproduces the committed SQLite and TypeScript engine.
       image: rust:1.95.0-bookworm
@@ -46,9 +50,24 @@ jobs:
           rustup component add clippy rustfmt
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       # Firefox refuses to run as root in another user's home.
-      - run: HOME=/root CI_CACHE='' .ci/run
+      - run: HOME=/root CI_CACHE='' .ci/run "$SUITE"
+        env:
+          SUITE: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 'test-share' || 'test-all' }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
           name: test-output
           path: target/test-output
+
+  # A new advisory is no fault of a commit, so pushes and pull requests don't run this.
+  advisories:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container: rust:1.95.0-bookworm
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: cargo install --locked cargo-deny@0.19.0
+      - run: make advisories

@@ -3,7 +3,7 @@
 # messages as the argument.
 title=$1
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-replicator=$target/release/replicator
+replicator=$target/${PROGRAMS:-release}/replicator
 dir=$(mktemp -d -t released.XXXXXX)
 declare -A pid=() address=()
 unset "${!REPLICATOR_@}"

@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 failed=0
 for program in replicator chat; do
-  flags=$(tests/released/flags.sh "${CARGO_TARGET_DIR:-target}/release/$program")
+  flags=$(tests/released/flags.sh "${CARGO_TARGET_DIR:-target}/${PROGRAMS:-release}/$program")
   for release; do
     gone=$(LC_ALL=C comm -23 "$release/$program.flags" - <<<"$flags")
     [ -z "$gone" ] || { echo "FAIL $release: $program no longer has:"; echo "$gone"; failed=1; }

@@ -432,7 +432,7 @@ fn witness_reports_its_role_and_redirects_clients() {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn member_behind_slow_link_stays_while_a_large_entry_arrives() {
     scenario(async |s| {
         s.turn()?;

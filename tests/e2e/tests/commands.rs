@@ -367,7 +367,7 @@ async fn wait_closed(mut stream: TcpStream, limit: Duration) -> Result<()> {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn silent_and_slow_connections_are_closed_without_blocking_others() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("counter")).await?;

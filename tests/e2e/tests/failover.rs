@@ -38,7 +38,7 @@ fn killing_the_primary_under_load_loses_and_duplicates_no_write() {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn killed_follower_causes_no_election_and_catches_up() {
     scenario(async |s| {
         s.turn()?;

@@ -20,7 +20,7 @@ async fn change_under_load(cluster: &Cluster, staying: &[usize], [change, name]:
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn primary_transfer_refuses_no_call() {
     scenario(async |s| {
         s.turn()?;
@@ -40,7 +40,7 @@ fn primary_transfer_refuses_no_call() {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn member_removal_refuses_no_call_at_remaining_nodes() {
     scenario(async |s| {
         s.turn()?;

@@ -334,7 +334,7 @@ fn image_follows_a_costly_swap() {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn long_queries_do_not_block_writes() {
     scenario(async |s| {
         let module = s.file("hostile.wasm", wat::parse_str(HOSTILE)?)?;

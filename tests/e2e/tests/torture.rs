@@ -97,7 +97,7 @@ fn torture_of_five_nodes_injects_the_chosen_faults() {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn torture_with_local_reads_reports_stale_reads_and_keeps_the_logs() {
     scenario(async |s| {
         let args = ["torture", "--rounds", "2", "--seed", "130", "--consistency", "local", "-o", "json"];
@@ -227,7 +227,7 @@ fn bench_compares_both_banks_with_postgres() {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn bench_measures_its_own_cluster() {
     scenario(async |s| {
         for (flags, transport) in [
@@ -260,7 +260,7 @@ fn bench_measures_its_own_cluster() {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn bench_runs_several_loads_on_an_existing_cluster() {
     scenario(async |s| {
         let cluster = s.cluster(3, &module("journal")).await?;
@@ -307,7 +307,7 @@ fn loads_and_figures(value: &Value) -> Result<(Vec<&Value>, Vec<&Value>)> {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn bench_experiments_compare_loads_and_report_results() {
     scenario(async |s| {
         let small = ["--state-mib", "8", "--clients", "4", "--seconds", "1", "--rounds", "1", "-o", "json"];
@@ -382,7 +382,7 @@ fn bench_mixed_load_refuses_no_call_of_the_quiet_caller() {
 }
 
 #[test]
-#[ignore = "depends on speed: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn bench_replay_applies_the_whole_log_and_soak_limits_disk_usage() {
     scenario(async |s| {
         let replay = ["bench", "replay", "--entries", "20000", "--rounds", "1", "-o", "json"];

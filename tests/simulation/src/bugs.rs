@@ -21,7 +21,7 @@ const OWN: [&str; 7] = [
 ];
 
 /// Faults in the replication strategies. Like those below, they exist only where `is_planted` can be true.
-const IN_STRATEGIES: [&str; 22] = [
+const IN_STRATEGIES: [&str; 23] = [
     // In both strategies.
     // A primary answers reads without asking the others.
     "stale-read",
@@ -38,6 +38,8 @@ const IN_STRATEGIES: [&str; 22] = [
     "endless-transfer",
     // A primary answers reads for as long as its own clock says that no other one is elected.
     "lease-read",
+    // A new primary serves a read from its commit index, before the first entry of its term is committed.
+    "early-read",
     // Openraft's own timer starts the elections, however slow the disks are.
     "hasty-elections",
     // A primary that is asked to transfer its role to itself votes for itself.
@@ -113,7 +115,7 @@ static PLANTED: OnceLock<String> = OnceLock::new();
 
 /// Returns the names of the faults that this program can plant.
 pub(crate) fn names() -> Vec<&'static str> {
-    match cfg!(feature = "planted-bugs") {
+    match replicator_types::planted::IS_AVAILABLE {
         true => [&OWN[..], &IN_STRATEGIES, &IN_NODES].concat(),
         false => OWN.to_vec(),
     }
@@ -151,7 +153,7 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
         "repeated-activation" => 2,
-        "early-answer" => 3,
+        "early-answer" | "early-read" => 3,
         "old-copy" => 4,
         "resumed-member" | "seal-before-log" | "skipped-image" | "unflushed-image" => 5,
         "lost-proposal" | "unequal-member" => 6,

@@ -32,21 +32,30 @@ use std::{
 
 use crate::{run::Run, seeds::Search};
 
-const USAGE: &str = "usage: simulation [--seeds N | --seeds FROM..TO | --seconds N] [--bug NAME | --bugs] [--nodes real]
+const USAGE: &str = "usage: simulation [--seeds N | --seeds FROM..TO | --seconds N] [--bug NAME] [--nodes real]
        simulation --seed N [--faults N,N,…] [--clients N] [--bug NAME] [--nodes real]
+       simulation [--nodes real] --list-bugs | --bugs [NAME…]
 Without a choice, it runs new seeds for a minute. --seed runs a single cluster in this process, with all faults of the seed or
-some of them. --bugs looks for each planted fault, with 1,000 seeds, or 30 of real nodes.
+some of them. --bugs looks for the named planted bugs, or for all, with 1,000 seeds each, or 30 of real nodes.
 LOG=info or LOG=replicator_replication=debug shows the nodes' logs.
 With real nodes, --mode majority|chain|witnesses chooses the cluster, and --script Crash,Image,… the kinds of faults and their order.
 --claim NAME checks one of the claims in whole/timing.rs instead.
 --story NAME plays a file of tests/simulation/stories.";
 
 fn main() {
-    let (mut run, mut is_single, mut search, mut all_bugs) = (Run::default(), false, Search::default(), false);
+    let (mut run, mut is_single, mut search) = (Run::default(), false, Search::default());
+    let (mut searches_bugs, mut named_bugs) = (false, Vec::new());
     let mut arguments = env::args().skip(1);
     while let Some(name) = arguments.next() {
+        if name == "--list-bugs" {
+            return println!("{}", bugs::names_for(run.are_real).join("\n"));
+        }
         if name == "--bugs" {
-            all_bugs = true;
+            searches_bugs = true;
+            continue;
+        }
+        if let Some(bug) = bugs::names().into_iter().find(|bug| searches_bugs && *bug == name) {
+            named_bugs.push(bug);
             continue;
         }
         let value = arguments.next().unwrap_or_else(|| usage());
@@ -72,24 +81,27 @@ fn main() {
     if is_single {
         run::simulate(&run);
     }
-    if all_bugs {
-        if !cfg!(feature = "planted-bugs") {
-            eprintln!("this build lacks the faults that are planted in the nodes; run `make sim BUGS=all`");
+    if searches_bugs {
+        if !replicator_types::planted::IS_AVAILABLE {
+            eprintln!("a release build lacks the bugs that are planted in the nodes; run `make sim BUGS=all`");
             process::exit(2);
         }
         // A fault that can't be found any more must be reported within minutes.
         search.seeds.get_or_insert(if run.are_real { 1..31 } else { 1..1_001 });
+        if named_bugs.is_empty() {
+            named_bugs = bugs::names_for(run.are_real);
+        }
     }
     if search.seeds.is_none() {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         search.first = now.as_secs() % 1_000_000 * 1_000;
     }
-    let is_found = if all_bugs { !search.find_all_bugs(&run) } else { search.find(&run) };
+    let is_found = if searches_bugs { !search.find_bugs(&run, &named_bugs) } else { search.find(&run) };
     process::exit(i32::from(is_found));
 }
 
 fn usage() -> ! {
     eprintln!("{USAGE}");
-    eprintln!("Planted faults: {}", bugs::names().join(", "));
+    eprintln!("Planted bugs: {}", bugs::names().join(", "));
     process::exit(2)
 }

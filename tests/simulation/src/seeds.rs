@@ -153,17 +153,18 @@ impl Search {
         println!("{what}\n{timeline}\n");
         let nodes = if run.are_real { " NODES=real" } else { "" };
         println!("found with {count} seeds; repeat it: make sim SEED={}{nodes}", run.seed);
-        println!("repeat only this timeline: target/release/simulation {}", short.arguments().join(" "));
+        let program = env::args().next().unwrap_or_default();
+        println!("repeat only this timeline: {program} {}", short.arguments().join(" "));
         true
     }
 
-    /// Looks for each planted fault, first with the seed that has found it before, and prints how many seeds that takes.
-    /// Returns whether all were found.
-    pub(crate) fn find_all_bugs(&self, kind: &Run) -> bool {
+    /// Looks for each of these planted bugs, first with the seed that has found it before, and prints how many seeds that
+    /// takes. Returns whether all were found.
+    pub(crate) fn find_bugs(&self, kind: &Run, names: &[&str]) -> bool {
         let mut are_all_found = true;
         // Many faults are found by the same run, which then needs to pass only once without them.
         let mut controls = BTreeMap::new();
-        for bug in bugs::names_for(kind.are_real) {
+        for &bug in names {
             let mut planted = Run { bug: Some(bug.to_owned()), ..kind.clone() };
             for (name, value) in bugs::options_for(bug) {
                 planted.choose(name, value);

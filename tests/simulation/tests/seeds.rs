@@ -32,52 +32,36 @@ fn stories_of_majority_mode_match_their_recorded_results() {
     }
 }
 
-/// In seed 92 the primary is removed while it is cut off, and goes on as if it were one. In seed 13832023 a removal is
-/// interrupted. In seed 100018 an attempt to add a learner to a chain is given up after the learner's promise. In
-/// seed 265 a disk joins after the replacement of another one was interrupted. In seed 312195236 a primary resumes
-/// replicating entries that it has purged. In seed 490011078 a coordinator is cut off from all members of its chain.
-/// In seed 539999921 the beats of the last member all come late. In seed 612655062 the last two members are cut apart.
-/// In seed 617175729 only a slow learner can replace a member whose disk hangs. In seed 396364162 a transfer meets a
-/// coordinator that has just restarted. In seed 342743726 a chain stalls before a member reports its cut link.
-/// In seed 716046014 a chain's primary reaches only the coordinator. In seed 619496657 a primary with a fast clock sends
-/// a large entry to a follower with a slow one. In seed 626725511 a fast clock lengthens the wait for a dead member.
-/// In seed 640661416 a coordinator with a fast clock and a witness that is cut off pass the leadership back and forth.
-/// In seed 672767409 only a slow learner can replace one of two members that are cut apart.
-/// In seed 673267019 a learner needs an image in an attempt. In seed 673521323 a successor loses contact during a transfer.
-/// In seed 700850479 a chain that is too short needs a learner whose link was cut before.
-/// In seed 714565097 a far successor has only just started. In seed 714876182 the disk of a primary hangs, and
-/// only its follower reaches the third node. In seed 859426268 a coordinator is removed while the others are cut apart.
-/// In seed 872344213 a stuck coordinator with a fast clock can hand over only to a node with a slow disk.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn seeds_that_once_found_a_fault_find_none() {
-    for seed in [
-        "92",
-        "13832023",
-        "100018",
-        "265",
-        "312195236",
-        "490011078",
-        "539999921",
-        "612655062",
-        "617175729",
-        "396364162",
-        "342743726",
-        "716046014",
-        "619496657",
-        "626725511",
-        "640661416",
-        "672767409",
-        "673267019",
-        "673521323",
-        "700850479",
-        "714565097",
-        "714876182",
-        "859426268",
-        "872344213",
+    for (seed, situation) in [
+        ("92", "the primary is removed while it is cut off, and goes on as primary"),
+        ("13832023", "a removal is interrupted"),
+        ("100018", "an attempt to add a learner to a chain is aborted after the learner's promise"),
+        ("265", "a replica joins after the replacement of another replica was interrupted"),
+        ("312195236", "a primary resumes replicating entries that it has purged"),
+        ("490011078", "a coordinator is cut off from all members of its chain"),
+        ("539999921", "all heartbeats of the last member arrive late"),
+        ("612655062", "the last two members are cut apart"),
+        ("617175729", "only a slow learner can replace a member whose disk hangs"),
+        ("396364162", "a transfer meets a coordinator that has just restarted"),
+        ("342743726", "a chain stalls before a member reports its cut link"),
+        ("716046014", "a chain's primary reaches only the coordinator"),
+        ("619496657", "a primary with a fast clock sends a large entry to a follower with a slow clock"),
+        ("626725511", "a fast clock lengthens the wait for a dead member"),
+        ("640661416", "a coordinator with a fast clock and a cut-off witness pass the leadership back and forth"),
+        ("672767409", "only a slow learner can replace one of two members that are cut apart"),
+        ("673267019", "a learner needs an image during an attempt"),
+        ("673521323", "a successor loses contact during a transfer"),
+        ("700850479", "a chain that is too short needs a learner whose link was cut before"),
+        ("714565097", "a distant successor has only just started"),
+        ("714876182", "a primary's disk hangs, and only its follower reaches the third node"),
+        ("859426268", "a coordinator is removed while the others are cut apart"),
+        ("872344213", "a stuck coordinator with a fast clock can hand over only to a node with a slow disk"),
     ] {
         let output = simulate(&["--seed", seed]);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+        assert!(output.status.success(), "{situation}: {}", String::from_utf8_lossy(&output.stdout));
     }
 }
 
