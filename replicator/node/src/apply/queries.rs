@@ -1,5 +1,8 @@
-//! The way of a query through the apply loop. It is first tried in a [batch](super::batches). A long one is given up
-//! there, and later detached for another thread. Its outcome comes back here, and is delivered like any other.
+//! The apply loop's side of a query.
+//!
+//! Each query first runs in a [batch](super::batches), with a small fuel budget. A query that exceeds the budget is
+//! *long*: it is aborted, and later *detached* to restart on another thread. Its outcome returns to the apply loop for
+//! delivery.
 
 use std::{sync::Weak, time::Duration};
 
@@ -15,39 +18,40 @@ use tokio::sync::oneshot;
 use super::{ApplyHandle, ApplyLoop, Turn, batches::QueryGroup};
 use crate::error::NodeError;
 
-/// A query for the module.
+/// A read-only call of the module.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct QueryRequest {
     /// The session that the query belongs to, if any.
     pub session: Option<SessionId>,
-    /// The user who asks. None for an anonymous caller.
+    /// The calling user, or `None` for an anonymous caller.
     pub user: Option<User>,
-    /// The request, as the module gets it.
+    /// The payload that is passed to the module.
     pub request: Bytes,
 }
 
-/// The time at which queries are evaluated, in microseconds since 1970.
+/// The time that queries observe, in microseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueryTime {
-    /// The earliest time at which queries run. It applies if the log's time is earlier.
+    /// A query runs at `max(earliest_us, the log's time)`.
     pub(crate) earliest_us: i64,
-    /// The present time, if the queries' time is old. A query whose outcome differs at the two times isn't answered.
+    /// The current time, set only if the query time is stale. A query that may depend on the time then runs at both
+    /// times, and gets no result if the outcomes differ.
     pub(crate) compare_at_us: Option<i64>,
 }
 
-/// The module's reply, and the log index whose state it reflects.
+/// The module's reply, and the log index of the state that the query read.
 pub type QueryAnswer = Result<(Bytes, LogIndex), NodeError>;
 
-/// The result of a query, with details that live queries need.
+/// A query's result, with the metadata that live queries need.
 pub(crate) struct EvaluatedQuery {
     pub(crate) result: QueryAnswer,
-    /// Whether the result is equal for all users.
+    /// True if the result is known to be the same for all users.
     pub(crate) is_for_all: bool,
-    /// Whether the result is known to be equal at all times.
+    /// True if the result is known not to depend on the time.
     pub(crate) is_timeless: bool,
-    /// The parts of the state that the query has named.
+    /// The parts of the state that the query declared as its read set.
     pub(crate) parts: Vec<StatePart>,
-    /// How long the machine took for the query.
+    /// Execution time of the query, without queueing.
     pub(crate) took: Duration,
 }
 
@@ -57,16 +61,17 @@ impl EvaluatedQuery {
     }
 }
 
-/// The state that a detached query reads.
+/// Identifies the state that a detached query reads.
 pub(crate) struct QueryOrigin {
     index: LogIndex,
-    /// Invalid once the machine was replaced.
+    /// Dangles once the state machine is dropped. Its state may have been wrong, so the query's outcome is then
+    /// discarded.
     machine: Weak<()>,
 }
 
 type Detached = Result<(DetachedQuery, QueryOrigin), NodeError>;
 
-/// What the apply loop does for queries in one step, with the channel for the reply.
+/// An item of the apply loop's query queue, with its reply channel.
 pub(super) enum QueryWork {
     Answer(QueryGroup),
     Long(LongQueryWork),
@@ -75,12 +80,15 @@ pub(super) enum QueryWork {
 pub(super) enum LongQueryWork {
     /// Prepares a long query for another thread, with its [`QueryTime::earliest_us`].
     Detach(QueryRequest, i64, oneshot::Sender<Detached>),
-    /// Delivers the outcome of a detached query, which took so long.
+    /// Delivers the outcome of a detached query. The `Duration` is the query's CPU time.
     Finish(QueryOrigin, Result<QueryOutcome, Panicked>, Duration, oneshot::Sender<EvaluatedQuery>),
 }
 
-/// Each of these returns None if the machine has halted, if its state isn't trusted, or if too many queries wait.
+/// These methods return `None` if the state machine has halted, was dropped or is quarantined, or if the query queue is
+/// full.
 impl ApplyHandle {
+    /// Evaluates a prefix of `reads`. An inner `None` marks a long query. The prefix ends with the batch, or before a
+    /// query that needs a fresher `time`, so it may be empty.
     pub(crate) async fn answer_brief_queries(
         &self,
         turn: Turn,
@@ -123,7 +131,8 @@ impl ApplyHandle {
 }
 
 impl ApplyLoop {
-    /// Begins or ends a long query. A reply can only fail if its caller no longer waits.
+    /// Detaches a long query, or delivers its outcome. Send errors are ignored: they mean that the caller stopped
+    /// waiting.
     pub(super) fn serve_long_query(&mut self, work: LongQueryWork) -> Result<(), Halt> {
         match work {
             LongQueryWork::Detach(.., reply) if reply.is_closed() => {}
@@ -134,7 +143,8 @@ impl ApplyLoop {
             }
             LongQueryWork::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
             LongQueryWork::Finish(origin, outcome, took, reply) => {
-                // The time of other threads isn't added to `self.times`, which tells how busy the machine is.
+                // Don't add `took` to `self.times`, which measures the apply loop's load: the query ran on another
+                // thread.
                 let _ = reply.send(EvaluatedQuery { took, ..self.deliver(outcome, origin.index) });
             }
         }
@@ -160,13 +170,13 @@ impl ApplyLoop {
         self.machine.applied().unwrap_or_default().index
     }
 
-    /// Whether the query names a session that isn't open.
+    /// True if `query` names a session that isn't open in the applied state: closed, expired or not yet opened.
     pub(super) fn is_session_expired(&self, query: &QueryRequest) -> bool {
         query.session.is_some_and(|session| !self.machine.has_session(&session))
     }
 
-    /// Passes on the log lines and pushes of a query that has read the state at `index`, and returns its answer. The
-    /// caller adds how long it took.
+    /// Emits a query's log lines and pushes (messages to subscribers), and returns its result. `index` is the log index
+    /// that the query read. The caller must fill in `took`.
     pub(super) fn deliver(&mut self, outcome: Result<QueryOutcome, Panicked>, index: LogIndex) -> EvaluatedQuery {
         let took = Duration::ZERO;
         let (result, is_for_all, is_timeless, mut pushes, logs) = match outcome {
@@ -180,12 +190,12 @@ impl ApplyLoop {
             tracing::info!(target: "module", index = index.0, "query: {line}");
         }
         let parts = StatePart::take_from(&mut pushes);
-        // Pushes that don't fit into the memory for clients are lost.
+        // Drop pushes that exceed the memory budget for clients.
         let count = |push: Push| Some(Push { to: push.to, payload: self.client_memory.count(push.payload).ok()? });
         let pushes: Vec<Push> = pushes.into_iter().filter_map(count).collect();
         if !pushes.is_empty() {
             self.hub.publish_ephemeral(&pushes);
-            // If the queue is full, these pushes are lost, which ephemeral pushes may be.
+            // Forward the pushes to the other nodes. A query's pushes are best-effort, so a full queue drops them.
             let _ = self.ephemeral.try_send(pushes);
         }
         let result = match result {

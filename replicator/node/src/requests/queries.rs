@@ -1,4 +1,7 @@
-//! Answers queries, alone or in groups, after making sure that this replica's state is recent enough for them.
+//! Serves queries: read-only calls of the module, which one replica evaluates without a log entry.
+//!
+//! Each query first runs on the apply loop with a small fuel budget. A *brief* query finishes there. A *long* query is
+//! aborted, and restarts on a thread pool ([`long`]).
 
 #[cfg(test)]
 mod batch_tests;
@@ -26,12 +29,13 @@ use crate::{
     error::NodeError,
 };
 
-/// Live queries may take one part in this many of the memory for clients.
+/// Live queries may use `1 / LIVE_SHARE` of the memory budget for clients.
 const LIVE_SHARE: usize = 4;
-/// How much later than its own deadline a read may be answered, because a group of reads shares the latest deadline.
-const GRACE: Duration = Duration::from_millis(50);
+/// How long [`Reads::query_one`] waits past a read's deadline. Each read needs its own timeout, because a batch runs
+/// until the latest deadline of its reads.
+const DEADLINE_GRACE: Duration = Duration::from_millis(50);
 
-/// A read that arrived alone, and the channel for its answer.
+/// A read submitted through [`Reads::query_one`], with its response channel.
 struct SingleRead {
     caller: CallerId,
     read: QueryRequest,
@@ -42,7 +46,7 @@ struct SingleRead {
 /// Answers the queries and live queries of this node's clients.
 pub struct Reads {
     pub(super) requests: Arc<Requests>,
-    /// Reads that arrived one by one, and wait a moment to be answered together.
+    /// Linearizable reads queued for the next batch. Whoever queues the first read spawns [`Self::ask_singles`].
     singles: Mutex<Vec<SingleRead>>,
     query_pool: Arc<QueryPool>,
     query_clock: QueryClock,
@@ -61,11 +65,11 @@ impl Reads {
         })
     }
 
-    /// Answers one linearizable read. Reads that arrive at the same time share one request to the primary, since
-    /// otherwise each read would wake every thread on the way.
+    /// Serves one linearizable read. Concurrent reads are batched and share one read index request, because otherwise
+    /// each read would wake every thread on its path.
     ///
     /// # Errors
-    /// If this replica can't answer in time, or the module fails.
+    /// If this replica can't respond in time, or the module fails.
     pub async fn query_one(self: &Arc<Self>, caller: CallerId, read: QueryRequest, deadline: Instant) -> QueryAnswer {
         let (answer, answered) = oneshot::channel();
         let is_first = {
@@ -76,13 +80,15 @@ impl Reads {
         if is_first {
             tokio::spawn(contain_panics(self.clone().ask_singles()));
         }
-        let answered = tokio::time::timeout_at((deadline + GRACE).into(), answered).await;
+        let answered = tokio::time::timeout_at((deadline + DEADLINE_GRACE).into(), answered).await;
         let late = || NodeError::NotReady("no answer came in time; try again, or another node".into());
         answered.ok().and_then(Result::ok).unwrap_or_else(|| Err(late()))
     }
 
+    /// Drains `singles`, waits until this replica has applied a read index, and evaluates the reads per connection.
     async fn ask_singles(self: Arc<Self>) {
-        tokio::task::yield_now().await; // Other reads may be about to arrive.
+        tokio::task::yield_now().await; // Let concurrent reads join the batch.
+        // Close the batch first: the read index must be requested after its reads arrived (safety rule 11).
         let singles = mem::take(&mut *self.singles.lock().unwrap_or_else(PoisonError::into_inner));
         let deadline = singles.iter().map(|single| single.deadline).max().unwrap_or_else(Instant::now);
         if let Err(error) = self.requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
@@ -95,8 +101,8 @@ impl Reads {
         join_all(groups.into_iter().map(|(caller, group)| self.answer_singles(caller, group, deadline))).await;
     }
 
-    /// Answers the reads of one connection. They go to the machine as one group. The long reads, and the reads for
-    /// which the group's turn was too short, are then answered separately.
+    /// Evaluates one connection's reads as a group. Long queries, and reads that didn't fit into the group's time
+    /// slice, are then evaluated individually.
     async fn answer_singles(&self, caller: CallerId, singles: Vec<SingleRead>, deadline: Instant) {
         let reads = || singles.iter().map(|single| single.read.clone()).collect();
         let answers = if singles.len() > 1 { self.answer_first(caller, reads(), deadline).await } else { Vec::new() };
@@ -104,14 +110,14 @@ impl Reads {
         let mut rest = Vec::new();
         for single in singles {
             match answers.next() {
-                Some(Some(answered)) => drop(single.answer.send(answered)), // Fails only if the client has left.
+                Some(Some(answered)) => drop(single.answer.send(answered)), // Fails only if the client is gone.
                 attempt => rest.push((single, attempt.is_some())),
             }
         }
         join_all(rest.into_iter().map(|(single, is_long)| self.answer_single(single, is_long))).await;
     }
 
-    /// Answers a read, unless its client gives up first.
+    /// Evaluates one read, and cancels it if the client stops waiting. `is_long` skips the attempt on the apply loop.
     async fn answer_single(&self, SingleRead { caller, read, deadline, mut answer }: SingleRead, is_long: bool) {
         let answered = async {
             if !is_long
@@ -128,14 +134,14 @@ impl Reads {
         }
     }
 
-    /// Answers each of the reads from this replica's current state. [`Requests::wait_for_consistency`] makes sure in
-    /// advance that the state is recent enough. Reads that can't be answered in time get an error.
+    /// Evaluates `reads` on this replica's applied state, which may be stale: call [`Requests::wait_for_consistency`]
+    /// first. Returns one result per read, in order. Reads that miss `deadline` get an error.
     pub async fn query(&self, caller: CallerId, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
         if let Err(error) = self.requests.wait_for_replay(deadline).await {
             return vec![Err(error); reads.len()];
         }
         let mut answers = self.answer(caller, reads, deadline).await;
-        // Maybe this replica just doesn't know a new session yet. So repeat these reads after it has caught up.
+        // A lagging replica can't distinguish a new session from an expired session. Catch up, and retry those reads.
         let is_unknown =
             |answer: &QueryAnswer| matches!(answer, Err(NodeError::Refused(RequestRefusal::SessionExpired)));
         let unknown: Vec<usize> = (0..answers.len()).filter(|&read| is_unknown(&answers[read])).collect();
@@ -160,7 +166,7 @@ impl Reads {
         answers.into_iter().filter_map(|answer| answer.or_else(|| long.next())).collect()
     }
 
-    /// Answers each of the reads, except for the long ones.
+    /// Evaluates all `reads` on the apply loop. Returns one element per read, with `None` for a long query.
     async fn answer_brief(
         &self,
         caller: CallerId,
@@ -169,7 +175,7 @@ impl Reads {
     ) -> Vec<Option<QueryAnswer>> {
         let mut answers = self.answer_first(caller, reads.to_vec(), deadline).await;
         if answers.len() < reads.len() {
-            // The remaining reads are sent to the machine in groups as large as the one that it has just answered.
+            // Split the remaining reads into groups of the size that just fit into one time slice.
             let groups = reads[answers.len()..].chunks(answers.len());
             let answered = join_all(groups.map(|group| Box::pin(self.answer_brief(caller, group, deadline)))).await;
             answers.extend(answered.into_iter().flatten());
@@ -177,8 +183,8 @@ impl Reads {
         answers
     }
 
-    /// Answers the first of these reads: at least one, and as many as the machine manages in one turn of their caller.
-    /// None stands for a long one. An error applies to all of them.
+    /// Evaluates the prefix of `reads` that fits into one time slice of `caller`, and at least one read. `None` marks a
+    /// long query. If the whole group fails, every read gets the error.
     async fn answer_first(
         &self,
         caller: CallerId,
@@ -192,7 +198,7 @@ impl Reads {
         }
     }
 
-    /// Like [`Self::answer_first`], but returns details, such as how long each query took.
+    /// Like [`Self::answer_first`], but returns each query's metadata too, such as its duration.
     pub(super) async fn send_to_machine(
         &self,
         turn: Turn,
@@ -217,6 +223,7 @@ impl Reads {
             if !answers.is_empty() || reads.is_empty() {
                 return Ok(answers);
             }
+            // The first query's result depends on the log's time, which is stale. Advance the time, and retry.
             time = Box::pin(self.advance_query_time(deadline)).await;
         }
         send(reads, time).await
