@@ -1,6 +1,7 @@
-//! Asks the primary, which may be this node, for the log index that a linearizable read must see.
+//! Gets read indexes from the primary, which may be this node. A replica must apply its log up to the read index before
+//! it serves a linearizable read.
 //!
-//! [`rounds`] decides when to ask, and when this node has lost its primary. This file makes the calls.
+//! [`rounds`] schedules the requests and detects the loss of the primary. This file sends the RPCs.
 
 mod gathering;
 mod rounds;
@@ -26,25 +27,26 @@ use crate::{
     replica::{Exclusion, Replica, RunningReplica},
 };
 
-/// How long the primary may work on a round. This only clears away lost rounds: later ones don't wait for them.
-const ROUND_MAX: Duration = Duration::from_secs(30);
+/// Timeout of one read index request. It only cleans up lost requests: later rounds don't wait for earlier rounds.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The channel for a read's log index.
+/// Delivers the read index to a waiting read. Dropping the sender fails the read.
 pub(super) type ReadWaiter = oneshot::Sender<LogIndex>;
 
+/// The task that gets this node's read indexes.
 pub(super) struct ReadIndexes {
     pub(super) replica: Replica,
     pub(super) running: Arc<RunningReplica>,
     pub(super) addresses: Addresses,
     pub(super) waiters: Arc<Waiters>,
     pub(super) applied: watch::Receiver<AppliedState>,
-    /// The round trip that `heartbeat_ms` implies.
+    /// The round-trip time that `heartbeat_ms` implies.
     pub(super) configured_round_trip: Duration,
 }
 
 impl ReadIndexes {
-    /// Requests log indexes for reads while the node runs. Health checks are reads too. They never stop, so this
-    /// task always notices when there is no primary.
+    /// Serves `incoming` until the channel closes. Periodic health checks request read indexes too, so even an idle
+    /// node detects the loss of the primary.
     pub(super) async fn run(self, incoming: mpsc::Receiver<ReadWaiter>) {
         rounds::run(&self, incoming).await;
     }
@@ -55,7 +57,7 @@ impl Cluster for ReadIndexes {
         async move {
             let (began, applied) = (Instant::now(), self.applied.borrow().index());
             let index = round(&self.running, &self.addresses).await?;
-            // What is applied here was committed before the round began.
+            // `applied` was committed before the round began, so the read index must cover it (invariant 9).
             assert!(Some(index) >= applied, "reads from {index}, below the applied entry {applied:?} (9)");
             self.running.meter.record_read(began);
             Ok(index)
@@ -64,7 +66,7 @@ impl Cluster for ReadIndexes {
     }
 
     fn ask_members(&self) -> BoxFuture<'_, Option<Exclusion>> {
-        excluded_by_members(&self.running, &self.addresses, self.limits().stall).boxed()
+        excluded_by_members(&self.running, &self.addresses, self.limits().stall_timeout).boxed()
     }
 
     fn limits(&self) -> Limits {
@@ -79,58 +81,58 @@ impl Cluster for ReadIndexes {
     }
 }
 
-/// Why this node got no log index from the primary for its reads.
+/// Why a read index request failed.
 enum NoReadIndex {
-    /// The primary refuses this node.
+    /// The peer rejects this node, for example because this node was removed from the cluster.
     Excluded(Exclusion),
-    /// No node confirms that it is the primary.
-    Silent,
+    /// No primary is known, the RPC failed, or the target didn't confirm its leadership.
+    Unconfirmed,
 }
 
-/// Asks the primary for the log index that a read must see now. Ends early if another primary appears.
+/// Requests one read index from the current primary. Fails early if this node's view of the primary changes.
 async fn round(running: &RunningReplica, addresses: &Addresses) -> Result<LogIndex, NoReadIndex> {
-    let primary = running.primary().ok_or(NoReadIndex::Silent)?;
+    let primary = running.primary().ok_or(NoReadIndex::Unconfirmed)?;
     let asked = async {
         if primary.disk == running.envelope.from {
-            let confirmed = timeout(ROUND_MAX, running.strategy.read_index()).await;
-            return confirmed.ok().flatten().ok_or(NoReadIndex::Silent);
+            let confirmed = timeout(ROUND_TIMEOUT, running.strategy.read_index()).await;
+            return confirmed.ok().flatten().ok_or(NoReadIndex::Unconfirmed);
         }
-        ask(running, addresses, &primary).await?.ok_or(NoReadIndex::Silent)
+        request_read_index(running, addresses, &primary).await?.ok_or(NoReadIndex::Unconfirmed)
     };
     let mut view = running.strategy.view();
     let deposed = async { drop(view.wait_for(|view| view.primary != Some(primary.disk)).await) };
     tokio::select! {
         index = asked => index,
-        () = deposed => Err(NoReadIndex::Silent),
+        () = deposed => Err(NoReadIndex::Unconfirmed),
     }
 }
 
-/// Asks another member for the log index that a read must see now. None if that member isn't the primary.
-async fn ask(
+/// Sends a read index RPC to `member`. Returns `Ok(None)` if `member` isn't confirmed as the primary.
+async fn request_read_index(
     running: &RunningReplica,
     addresses: &Addresses,
     member: &Member,
 ) -> Result<Option<LogIndex>, NoReadIndex> {
-    let channel = addresses.member(member).map_err(|_| NoReadIndex::Silent)?;
-    channel.read_index(running.envelope_to(member.disk), ROUND_MAX).await.map_err(|error| match error {
+    let channel = addresses.member(member).map_err(|_| NoReadIndex::Unconfirmed)?;
+    channel.read_index(running.envelope_to(member.disk), ROUND_TIMEOUT).await.map_err(|error| match error {
         TransportError::Refused(why) => NoReadIndex::Excluded(Exclusion { by: member.clone(), why }),
-        _ => NoReadIndex::Silent,
+        _ => NoReadIndex::Unconfirmed,
     })
 }
 
-/// Asks all members whether the cluster refuses this node. A node that was removed during an election never hears of
-/// the new primary.
+/// Polls the other members, with timeout `bound`, to learn whether this node was removed. A node that was removed
+/// during an election never hears of the new primary, so it can't ask there.
 ///
-/// If a single member still accepts this node, it isn't removed: the others may not have heard yet that it was added.
+/// One accepting member outweighs all rejections: the other members may not know yet that this node was added.
 async fn excluded_by_members(running: &RunningReplica, addresses: &Addresses, bound: Duration) -> Option<Exclusion> {
     let members = running.members();
     let others = members.iter().filter(|member| member.disk != running.envelope.from);
-    let answers = join_all(others.map(|member| timeout(bound, ask(running, addresses, member)))).await;
+    let answers = join_all(others.map(|member| timeout(bound, request_read_index(running, addresses, member)))).await;
     find_exclusion(answers.into_iter().flatten().collect())
 }
 
-/// Returns the reason if all members that answer refuse this node. Names a replica if possible, because clients are
-/// redirected there.
+/// Returns a rejection, unless some member accepts this node. Prefers a replica's rejection to a witness's, because
+/// clients are redirected to the rejecting member.
 fn find_exclusion(answers: Vec<Result<Option<LogIndex>, NoReadIndex>>) -> Option<Exclusion> {
     if answers.iter().any(Result::is_ok) {
         return None;
@@ -165,19 +167,19 @@ mod tests {
         };
         let by = |answers| find_exclusion(answers).map(|excluded| excluded.by.node);
         assert_eq!(
-            by(vec![Err(NoReadIndex::Silent), refused("w1", true), refused("n2", false)]).as_deref(),
+            by(vec![Err(NoReadIndex::Unconfirmed), refused("w1", true), refused("n2", false)]).as_deref(),
             Some("n2")
         );
         assert_eq!(by(vec![refused("n2", false), Ok(None)]), None);
-        assert_eq!(by(vec![Err(NoReadIndex::Silent)]), None);
+        assert_eq!(by(vec![Err(NoReadIndex::Unconfirmed)]), None);
     }
 
     #[test]
     fn read_timeouts_grow_with_the_heartbeat() {
         let bounds_ms = |heartbeat_ms| {
             let configured = RaftTiming { heartbeat_ms, ..RaftTiming::default() }.round_trip_max();
-            let Limits { stall, patience } = Limits::new(configured, Default::default());
-            (stall.as_millis(), patience.as_millis())
+            let Limits { stall_timeout, primary_timeout } = Limits::new(configured, Default::default());
+            (stall_timeout.as_millis(), primary_timeout.as_millis())
         };
         assert_eq!(bounds_ms(50), (500, 2_000));
         assert_eq!(bounds_ms(300), (2_700, 5_400));
