@@ -1,13 +1,15 @@
-//! Handles modules on this node: stores, checks, distributes and activates them.
+//! Manages the application's wasm modules: upload, validation, distribution and activation.
 //!
-//! A module arrives from an operator ([`Modules::store`]) or from a peer ([`crate::shelf`]). It is stored durably under
-//! its hash first, and then a low-priority thread checks and compiles it. The replica to which it was uploaded tells
-//! the others to fetch it ([`spreading`]). An activation is a log entry, which is proposed only when enough replicas
-//! are ready ([`activation`], safety rule 21), and after a [`rehearsal`]. A replica without the module stops at this
-//! entry until it has fetched the module.
+//! 1. An operator uploads a module to one node ([`Modules::store`]), which validates and compiles it, and then persists
+//!    it under its hash.
+//! 2. That node notifies the other replicas ([`spreading`]), which fetch, persist and validate the module
+//!    ([`crate::shelf`]).
+//! 3. A log entry activates the module ([`activation`]). The entry is proposed only after a quorum has the module ready
+//!    (safety rule 21), and after a dry run ([`rehearsal`]). A replica without the module stalls at the entry until it
+//!    has fetched the module.
 //!
-//! Log entries also change the limits for modules ([`limits`]) and the cluster's feature level ([`level`]), and erase
-//! deleted data ([`erasure`]).
+//! Other log entries change the module's resource limits ([`limits`]), raise the cluster's feature level ([`level`]),
+//! and erase traces of deleted data ([`erasure`]).
 
 mod activation;
 mod erasure;
@@ -52,9 +54,10 @@ pub struct Modules {
     pub(crate) shelf: Arc<ModuleCache>,
     pub(crate) applier: ApplyHandle,
     pub(crate) requests: Arc<Requests>,
-    /// Modules that were uploaded to this node, and that the other replicas should fetch.
+    /// Queues modules uploaded to this node for [`Self::spread_uploads`], which notifies the other replicas.
     pub(crate) uploads: mpsc::UnboundedSender<ModuleHash>,
-    /// Whether this node holds the cluster's feature level. The folder has the same.
+    /// True if an operator's hold on this node keeps the cluster's feature level from rising. Mirrors a flag in the
+    /// data directory.
     pub(crate) holds_upgrade: AtomicBool,
     pub(crate) rehearsal: rehearsal::CurrentRehearsal,
 }
@@ -62,7 +65,7 @@ pub struct Modules {
 /// Why a module wasn't stored, or a stored one can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreModuleError {
-    /// This program can't run the module.
+    /// The module failed validation: this binary can't run it.
     #[error("the module is refused: {0}")]
     Refused(replicator_machine::LoadError),
     #[error(
@@ -73,16 +76,17 @@ pub enum StoreModuleError {
     #[error(
         "the bytes that came have the SHA-256 {found}, and {said} was said: they were damaged on the way; send the module again"
     )]
+    /// The uploaded bytes don't match the hash that the client declared.
     Corrupt {
-        /// The announced hash.
+        /// The hash that the client declared.
         said: ModuleHash,
         /// The hash of the received bytes.
         found: ModuleHash,
     },
-    /// This host can't check the module now.
+    /// Validation couldn't finish, for example for lack of memory or after a panic. The module may be valid.
     #[error("can't check the module: {0}")]
     Unchecked(String),
-    /// The disk has failed or is full.
+    /// The disk failed or is full, or the module's file is corrupt.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
@@ -97,11 +101,11 @@ impl From<Halt> for StoreModuleError {
 }
 
 impl Modules {
-    /// Checks a module, stores it durably, and tells the other replicas to fetch it. Doesn't activate it. If `said` is
-    /// given, the module must have this hash.
+    /// Validates and persists a module, without activating it. The other replicas are notified in the background.
+    /// Returns the module's hash and description.
     ///
     /// # Errors
-    /// If the module can't be loaded or stored.
+    /// If the module is too large or invalid, its hash differs from `said`, or it can't be validated or persisted.
     pub async fn store(
         &self,
         bytes: Bytes,
@@ -121,32 +125,32 @@ impl Modules {
         blocking(move || shelf.store.put(&bytes)).await.map_err(|error| self.folder.stop_on_failed_fsync(error))?;
         tracing::info!(%hash, module = description, "stored a module");
         self.shelf.found_ready(compiled);
-        let _ = self.uploads.send(hash); // Fails only when the node ends.
+        let _ = self.uploads.send(hash); // Fails only during shutdown.
         Ok((hash, description))
     }
 
-    /// Returns the module's bytes, or None if this node doesn't have the module.
+    /// Returns the module's bytes, or `None` if this node doesn't have the module.
     ///
     /// # Errors
-    /// If the file can't be read, or is damaged.
+    /// If the file is unreadable or corrupt.
     pub async fn bytes(&self, hash: ModuleHash) -> Result<Option<Bytes>, StorageError> {
         let shelf = self.shelf.clone();
         blocking(move || shelf.store.get(hash)).await
     }
 
-    /// Returns the module's description of its methods, as JSON. The text is empty if the module has none. Returns None
+    /// Returns the JSON description of the module's methods, which is empty if the module declares none. Returns `None`
     /// if this node doesn't have the module.
     ///
     /// # Errors
-    /// If the module can't be read, or can't run here.
+    /// If the module can't be read, or can't run on this node.
     pub async fn interface(&self, hash: ModuleHash) -> Result<Option<String>, StoreModuleError> {
         let Some(bytes) = self.bytes(hash).await? else { return Ok(None) };
         let asked = blocking(move || catch_panic(|| replicator_machine::precompile(&bytes)?.interface())).await;
         Ok(Some(asked.map_err(|panicked| StoreModuleError::Unchecked(panicked.to_string()))??))
     }
 
-    /// Returns the state of the `wanted` modules on this node, and with `all` also that of all other modules here.
-    /// Starts to fetch and check the wanted ones.
+    /// Returns this node's status of each `wanted` module and, if `all` is set, of every other stored module. Starts to
+    /// fetch missing `wanted` modules, and to validate unvalidated modules.
     pub async fn module_statuses(&self, wanted: Vec<ModuleHash>, all: bool) -> Vec<ModuleStatus> {
         self.shelf.module_statuses(wanted, all).await
     }

@@ -1,10 +1,11 @@
-//! Rehearses a swap before its entry is proposed, so that a refusal pauses nobody and a swap halts nobody.
+//! Rehearsal: a dry run of a *swap*, in which a new module instance takes over the state, before its entry is proposed.
 //!
-//! The node that an operator has called runs the swap on a copy of its state, while its machine goes on. That shows
-//! whether the module is refused, and how much memory the swap takes. The other replicas are then asked whether they
-//! have that much. The entry still decides: the state may change between the rehearsal and the entry.
+//! A real swap pauses every replica's state machine even if it is rejected, and halts a replica that runs out of
+//! memory. So the node that the operator called first runs the swap on a copy of its state, while its state machine
+//! keeps running. It then checks that the other replicas have the memory that the swap needed. The log entry still
+//! decides the outcome, because the state may change after the rehearsal.
 //!
-//! A node runs one rehearsal at a time. A call that is repeated after its deadline waits for the same one.
+//! A node runs one rehearsal at a time. A call that is retried after a timeout joins the running rehearsal.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -26,16 +27,16 @@ use replicator_types::ModuleHash;
 use super::Modules;
 use crate::{error::NodeError, folder::blocking, requests::Requests, shelf::ModuleCache};
 
-/// How long a replica may work on reporting its free memory.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long a node that has just started may take to learn the cluster's time, for which it first waits for silent
-/// voters. The measured time of a write is added.
-const TIME_MAX: Duration = Duration::from_secs(5);
-/// How long the result of a rehearsal is kept if its caller has stopped waiting.
-const RESULT_KEPT: Duration = Duration::from_secs(60);
+/// Timeout of the RPC for a replica's free memory. The transport adds the network delay.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a rehearsal waits for the cluster time, plus the measured write latency. After startup, a node learns that
+/// time only after waiting for unresponsive voters.
+const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the uncollected result of a finished rehearsal stays valid for a retry.
+const RESULT_TTL: Duration = Duration::from_secs(60);
 const MEMORY_REMEDY: &str = "Nothing was done; restart each such node with more memory, and repeat the command";
 
-/// A change for which a new instance must take over the state.
+/// A change that may require a swap to a new module instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
     Module(ModuleHash),
@@ -43,12 +44,12 @@ pub(super) enum Change {
     Erasure,
 }
 
-/// Why a change isn't proposed.
+/// Why a rehearsal failed. The change is then not proposed.
 #[derive(Debug, Clone)]
 pub(super) enum RehearsalError {
     Node(NodeError),
     Refused(ActivationRefusal),
-    /// A replica couldn't apply the change, for example for lack of memory. The text is for operators.
+    /// A host problem, such as insufficient memory on a replica. Holds the message for the operator.
     Unable(String),
 }
 
@@ -58,21 +59,22 @@ impl From<NodeError> for RehearsalError {
     }
 }
 
-/// How many bytes of free memory the swap needs on each replica.
+/// On success, the free memory that the swap needs on each replica, in bytes. 0 if no swap is needed.
 type RehearsalResult = Result<u64, RehearsalError>;
 
-/// The change of a rehearsal, and the module and limits that it starts from.
+/// Identifies a rehearsal: the change, the active module, and the genesis entry with the current limits. Calls with
+/// equal subjects share a rehearsal.
 type Subject = (Change, Option<ModuleSpan>, Option<Arc<Genesis>>);
 
-/// The result of a rehearsal, and when it has ended.
-type Ending = Shared<BoxFuture<'static, (RehearsalResult, Instant)>>;
+/// Resolves to a rehearsal's result and completion time.
+type SharedRehearsal = Shared<BoxFuture<'static, (RehearsalResult, Instant)>>;
 
-/// The rehearsal that is running, or whose result no caller has got yet.
+/// The rehearsal that is running, or whose result no caller has collected yet.
 #[derive(Default)]
-pub(crate) struct CurrentRehearsal(Mutex<Option<(Subject, Ending)>>);
+pub(crate) struct CurrentRehearsal(Mutex<Option<(Subject, SharedRehearsal)>>);
 
 impl Modules {
-    /// Checks that every replica that answers could apply `change` to the present state.
+    /// Dry-runs `change` on this node, then checks that every reachable replica has enough free memory for the swap.
     pub(super) async fn rehearse(&self, change: Change, deadline: Instant) -> Result<(), RehearsalError> {
         let running = self.replica.running()?;
         let (own, peers): (Vec<Member>, Vec<Member>) =
@@ -84,23 +86,24 @@ impl Modules {
             return Err(NodeError::NotReady(why.into()).into());
         };
         let needed = rehearsed?;
-        // Programs before this level don't know the question.
+        // Below the feature level of `has_pipes`, peers may not support the free memory RPC.
         if needed == 0 || !Rules::at(self.applier.state.borrow().level).has_pipes {
             return Ok(());
         }
         let answers = join_all(peers.into_iter().filter(|member| !member.witness).map(async |member| {
             let channel = self.addresses.member(&member).ok()?;
-            let free = channel.free_memory(running.envelope_to(member.disk), ANSWER_MAX).await.ok()?;
+            let free = channel.free_memory(running.envelope_to(member.disk), RPC_TIMEOUT).await.ok()?;
             Some((member.node, free))
         }));
         check_free_memory(needed, &Vec::from_iter(answers.await.into_iter().flatten()))
     }
 
+    /// Rehearses `change` locally, after any running rehearsal of another subject. `node` names this node in errors.
     async fn rehearse_here(&self, node: &str, change: Change) -> RehearsalResult {
         loop {
-            let (is_own, ending) = self.join_or_start(node, &change);
+            let (is_same_subject, ending) = self.join_or_start(node, &change);
             let (result, _) = ending.clone().await;
-            if is_own {
+            if is_same_subject {
                 let mut current = self.rehearsal.0.lock().unwrap_or_else(PoisonError::into_inner);
                 current.take_if(|(_, current)| current.ptr_eq(&ending));
                 return result;
@@ -108,8 +111,9 @@ impl Modules {
         }
     }
 
-    /// Returns the rehearsal to wait for, and whether it is one of `change`. Starts one unless another is running.
-    fn join_or_start(&self, node: &str, change: &Change) -> (bool, Ending) {
+    /// Returns `(is_same_subject, rehearsal)`. Starts a rehearsal of `change`, unless any rehearsal is running or a
+    /// valid result is cached. If `is_same_subject` is false, await the rehearsal and call again.
+    fn join_or_start(&self, node: &str, change: &Change) -> (bool, SharedRehearsal) {
         let subject = {
             let applied = self.applier.state.borrow();
             (change.clone(), applied.modules.last().copied(), applied.genesis.clone())
@@ -118,7 +122,7 @@ impl Modules {
         if let Some((other, ending)) = &*current {
             match ending.peek() {
                 None => return (*other == subject, ending.clone()),
-                Some((_, ended)) if *other == subject && ended.elapsed() < RESULT_KEPT => {
+                Some((_, ended)) if *other == subject && ended.elapsed() < RESULT_TTL => {
                     return (true, ending.clone());
                 }
                 Some(_) => {}
@@ -126,20 +130,20 @@ impl Modules {
         }
         let rehearsal = run(node.to_owned(), self.shelf.clone(), self.requests.clone(), change.clone());
         let ending = rehearsal.map(|result| (result, Instant::now())).boxed().shared();
-        self.shelf.runtime.spawn(ending.clone()); // It goes on if the caller stops waiting.
+        self.shelf.runtime.spawn(ending.clone()); // Keeps running if the caller times out.
         *current = Some((subject, ending.clone()));
         (true, ending)
     }
 
     /// Returns how many bytes of memory this node has free for a swap.
     pub async fn free_memory(&self) -> u64 {
-        // This is called on the replication thread, which mustn't wait for files.
+        // The caller runs on the replication thread, which must not block on file I/O.
         self.shelf.runtime.spawn_blocking(free_host_memory).await.unwrap_or_default()
     }
 }
 
-/// Rehearses `change` on this node. The thread has the usual priority: an operator waits for it, and under load a low
-/// priority would make it take ten times as long.
+/// Rehearses `change` on this node, at normal thread priority: an operator is waiting, and under load a low priority
+/// would take ten times as long.
 async fn run(node: String, shelf: Arc<ModuleCache>, requests: Arc<Requests>, change: Change) -> RehearsalResult {
     let failed = |error| match error {
         SwapError::Refused(refusal) => RehearsalError::Refused(refusal),
@@ -153,8 +157,9 @@ async fn run(node: String, shelf: Arc<ModuleCache>, requests: Arc<Requests>, cha
             RehearsalError::Unable(format!("{node} can't rehearse the swap: {halt}. Nothing was done"))
         }
     };
-    // Waiting also lets a node that has just started date the swap's entry. Otherwise both have the log's time.
-    let now_us = requests.cluster_time(requests.deadline(TIME_MAX)).await.unwrap_or_default();
+    // After startup, this wait also lets the node timestamp the real entry. On timeout, `now_us` is 0, and the
+    // rehearsal runs at the log's time.
+    let now_us = requests.cluster_time(requests.deadline(CLUSTER_TIME_TIMEOUT)).await.unwrap_or_default();
     let prepared = match change {
         Change::Module(hash) => {
             let compile = move || prepare(hash, &shelf.module(&hash).ok_or(Halt::ModuleMissing(hash))?);
@@ -174,7 +179,7 @@ async fn run(node: String, shelf: Arc<ModuleCache>, requests: Arc<Requests>, cha
     blocking(move || contain_panic(run)).await.map_err(failed)
 }
 
-/// Runs `work`, whose panic fails only the rehearsal: an uploaded module may have caused it.
+/// Runs `work`, and converts a panic to an error: an uploaded module may cause the panic, and must not crash the node.
 fn contain_panic<T, E: Into<SwapError>>(work: impl FnOnce() -> Result<T, E>) -> Result<T, SwapError> {
     catch_panic(work).map_err(|panicked| Halt::Engine(panicked.to_string()))?.map_err(Into::into)
 }

@@ -1,4 +1,6 @@
 //! Distributes modules to the other replicas, and lists which replica has which module.
+//!
+//! Distribution is pull-based: a status request that names a module makes the receiver fetch that module.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,42 +20,42 @@ use tokio::sync::mpsc;
 use super::{Modules, activation::active_module};
 use crate::{apply::AppliedState, error::NodeError, replica::RunningReplica};
 
-/// How long a replica may work on reporting its modules.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long a listing waits for module checks that it has triggered, which are local work.
-const CHECKS_MAX: Duration = Duration::from_secs(3);
-/// The pause between two notifications of the replicas.
-const RETRY: Duration = Duration::from_millis(300);
-/// The longest delay between attempts to fetch a module that possibly no replica has. If the module is uploaded to
-/// another node, that node notifies this one.
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
-/// How long this node keeps trying to notify a replica of an upload. After that, the replica learns of the module when
-/// it is activated.
-const SPREAD_MAX: Duration = Duration::from_secs(120);
+/// Timeout of a module status RPC. The transport adds the network delay.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long [`Modules::list`] waits for this node's pending module validations.
+const VALIDATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// Delay between notification rounds, and the initial backoff for fetching a missing module.
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// Maximum backoff for fetching a missing module, which possibly no replica has. It can be long, because a node that
+/// receives the module as an upload notifies this node.
+const FETCH_BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Notifications of an upload stop after `NOTIFY_TIMEOUT / RETRY_INTERVAL` rounds. A replica that missed them fetches
+/// the module when it is activated.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A module, and which replicas have it.
 #[derive(Debug, Clone)]
 pub struct ListedModule {
     pub hash: ModuleHash,
-    /// The module's size, or 0 if no replica has it.
+    /// The module's size, or 0 if no reachable replica has it.
     pub bytes: u64,
-    /// The module's own description. Empty if no replica is ready to run it.
+    /// The description that the module declares. Empty if no reachable replica has the module ready.
     pub description: String,
-    /// Whether the module is active.
     pub active: bool,
-    /// Whether the module was active before the current one.
+    /// True if the active module replaced this module, so a rollback would reactivate it.
     pub previous: bool,
     /// The log indexes at which the module was activated.
     pub since: Vec<LogIndex>,
-    /// The module's state at each replica, sorted by name.
+    /// The module's status on each replica, sorted by node name.
     pub nodes: Vec<NodeModuleStatus>,
 }
 
-/// A replica and its modules, or None if it doesn't answer.
+/// A replica and its module statuses, which are `None` if the replica is unreachable.
 pub(super) type MemberModules = (Member, Option<Vec<ModuleStatus>>);
 
 impl Modules {
-    /// Asks every replica for its modules, including this one. Doesn't wait for a silent replica without a vote.
+    /// Calls [`Self::module_statuses`] concurrently on every replica, including this node. Omits witnesses, which store
+    /// no modules. A permanent non-voter that fails its link probes is reported as unreachable without an RPC.
     pub(super) async fn ask_replicas(
         &self,
         running: &RunningReplica,
@@ -70,7 +72,7 @@ impl Modules {
             }
             let asked = async {
                 let channel = self.addresses.member(member)?;
-                channel.modules(running.envelope_to(member.disk), wanted, all, ANSWER_MAX).await
+                channel.modules(running.envelope_to(member.disk), wanted, all, RPC_TIMEOUT).await
             };
             let held =
                 asked.await.inspect_err(|error| tracing::debug!(%error, peer = member.node, "got no list of modules"));
@@ -79,45 +81,46 @@ impl Modules {
         join_all(asked).await
     }
 
-    /// Lists the modules of all replicas.
+    /// Lists the modules that were ever active, or that a reachable replica stores.
     ///
     /// # Errors
-    /// If this node isn't a running member, is a witness, or doesn't know the active module yet.
+    /// If this node isn't a running member, is a witness, is halted or quarantined, or doesn't know the active module
+    /// yet.
     pub async fn list(&self) -> Result<Vec<ListedModule>, NodeError> {
         let running = self.requests.running_replica()?;
         let mut holders = self.ask_replicas(&running, &[], true).await;
         if all_held(&holders).any(|held| held.readiness == ModuleReadiness::Checking) {
-            self.shelf.wait_for_checks(CHECKS_MAX).await;
+            self.shelf.wait_for_checks(VALIDATION_TIMEOUT).await;
             holders = self.ask_replicas(&running, &[], true).await;
         }
         holders.sort_by(|a, b| a.0.node.cmp(&b.0.node));
         let applied = self.applier.state.borrow().clone();
         active_module(&applied)?;
-        Ok(sort_modules(&applied, &holders))
+        Ok(build_listing(&applied, &holders))
     }
 
-    /// Notifies the other replicas of modules uploaded here, and fetches the modules that this replica may need: the
-    /// active and the previous one.
+    /// Background task that notifies the other replicas of `uploads`, and fetches the active and the previous module if
+    /// this replica lacks them. Also spawns [`Self::keep_level`].
     pub(crate) async fn spread_uploads(self: Arc<Self>, mut uploads: mpsc::UnboundedReceiver<ModuleHash>) {
         tokio::spawn(self.clone().keep_level());
         let mut slow_state = self.applier.slow_state.clone();
         let mut known: Arc<[ModuleSpan]> = Arc::default();
-        // For each uploaded module, how often the other replicas were notified.
+        // Uploads that some replica may still lack, each with its number of notification rounds so far.
         let mut spreading: BTreeMap<ModuleHash, u32> = BTreeMap::new();
-        let (mut lacking, mut patience) = (false, RETRY);
+        let (mut lacking, mut backoff) = (false, RETRY_INTERVAL);
         loop {
-            let wait = if spreading.is_empty() { patience } else { RETRY };
+            let wait = if spreading.is_empty() { backoff } else { RETRY_INTERVAL };
             tokio::select! {
                 uploaded = uploads.recv() => match uploaded {
                     Some(hash) => drop(spreading.insert(hash, 0)),
                     None => return,
                 },
                 changed = async { slow_state.wait_for(|now| now.modules != known).await.map(|now| now.modules.clone()) } => match changed {
-                    Ok(modules) => (known, patience) = (modules, RETRY),
+                    Ok(modules) => (known, backoff) = (modules, RETRY_INTERVAL),
                     Err(_) => return,
                 },
                 () = tokio::time::sleep(wait), if lacking || !spreading.is_empty() => {
-                    patience = (patience * 2).min(PATIENCE_MAX);
+                    backoff = (backoff * 2).min(FETCH_BACKOFF_MAX);
                 }
             }
             let needed = self.applier.state.borrow().runnable();
@@ -129,7 +132,8 @@ impl Modules {
         }
     }
 
-    /// Notifies the other replicas of these modules, and removes those from `spreading` that all replicas have.
+    /// Runs one notification round. Removes a module from `spreading` once every replica has it, or after
+    /// [`NOTIFY_TIMEOUT`].
     async fn notify_replicas(&self, running: &RunningReplica, spreading: &mut BTreeMap<ModuleHash, u32>) {
         let wanted: Vec<ModuleHash> = spreading.keys().copied().collect();
         if wanted.is_empty() {
@@ -141,18 +145,18 @@ impl Modules {
             let has_it =
                 |held: &ModuleStatus| held.hash == *hash && !matches!(held.readiness, ModuleReadiness::Missing(_));
             let everywhere = holders.iter().all(|(_, held)| held.iter().flatten().any(has_it));
-            !everywhere && RETRY * *rounds < SPREAD_MAX
+            !everywhere && RETRY_INTERVAL * *rounds < NOTIFY_TIMEOUT
         });
     }
 }
 
-/// Iterates over the modules of all replicas. A module occurs once for each replica that has it.
+/// Iterates over the statuses from all reachable replicas, so a module may occur once per replica.
 fn all_held(holders: &[MemberModules]) -> impl Iterator<Item = &ModuleStatus> {
     holders.iter().flat_map(|(_, held)| held.iter().flatten())
 }
 
-/// Sorts the modules: the active one first, then earlier ones, the latest first, then the others by hash.
-fn sort_modules(applied: &AppliedState, holders: &[MemberModules]) -> Vec<ListedModule> {
+/// Returns one entry per module: the active module, then formerly active modules (latest first), then the rest by hash.
+fn build_listing(applied: &AppliedState, holders: &[MemberModules]) -> Vec<ListedModule> {
     let history = &applied.modules;
     let mut hashes: Vec<ModuleHash> = Vec::new();
     let others: BTreeSet<ModuleHash> = all_held(holders).map(|held| held.hash).collect();
@@ -164,7 +168,7 @@ fn sort_modules(applied: &AppliedState, holders: &[MemberModules]) -> Vec<Listed
     let one = |hash: ModuleHash| {
         let nodes: Vec<NodeModuleStatus> = holders
             .iter()
-            .map(|(member, held)| at_replica(hash, member, held.as_deref(), !member.never_votes()))
+            .map(|(member, held)| status_at_replica(hash, member, held.as_deref(), !member.never_votes()))
             .collect();
         let held = || nodes.iter().filter_map(|node| node.held.as_ref());
         let bytes = held().map(|held| held.bytes).max().unwrap_or_default();
@@ -192,8 +196,9 @@ pub(super) fn description_of(nodes: &[NodeModuleStatus]) -> String {
     ready.max().unwrap_or_default()
 }
 
-/// Returns the module's state at one replica. `held` is None if the replica didn't answer.
-pub(super) fn at_replica(
+/// Extracts the status of module `hash` from `member`'s response `held`, which is `None` if `member` is unreachable.
+/// `required` says whether `member` counts towards the activation quorum.
+pub(super) fn status_at_replica(
     hash: ModuleHash,
     member: &Member,
     held: Option<&[ModuleStatus]>,
