@@ -1,9 +1,10 @@
 //! The chain replication protocol as pure state machines: events go in, effects come out.
 //!
-//! `docs/internals/chain.md` is the specification, and the names here are the same. The crate has no clock, files, network or
-//! randomness: ticks are events, and the log is read through [`LogView`] and changed by effects. There are two state
-//! machines. Every disk that holds the log has a [`Replica`]. Every node has a [`Coordinator`], which acts while the
-//! node leads the configuration group. The state of that group is the [`ConfigurationRecord`].
+//! `docs/internals/chain.md` is the specification, and uses the same names. The crate has no clock, I/O or randomness:
+//! heartbeat ticks are events, and the log is read through [`LogView`] and changed by effects.
+//!
+//! Every node that stores the log runs a [`Replica`]. Every node runs a [`Coordinator`], which reconfigures the chain
+//! while that node leads the *configuration group*: a Raft group that replicates the [`ConfigurationRecord`].
 //!
 //! Sources: van Renesse and Schneider, "Chain Replication for Supporting High Throughput and Availability" (OSDI 2004);
 //! "PacificA" (2008) and "Vertical Paxos" (2009) for a configuration kept outside the chain.

@@ -1,5 +1,4 @@
-//! An active member of an epoch, which hasn't promised to end it: it orders, appends, forwards, acknowledges and
-//! commits entries.
+//! Normal operation of an active (unsealed) chain member: orders, appends, forwards, acknowledges and commits entries.
 
 use std::collections::VecDeque;
 
@@ -14,11 +13,10 @@ use super::{
 };
 use crate::{ChainTiming, Configuration, LogEntry, MemberId, Message};
 
-/// How many entries may be uncommitted, as a multiple of `window_entries_max`. A primary refuses proposals beyond this
-/// limit.
+/// Limit on uncommitted entries, as a multiple of `window_entries_max`. At this limit the primary rejects proposals.
 const UNCOMMITTED_WINDOWS: u64 = 8;
-/// How many payload bytes may be uncommitted, as a multiple of the successor's window. Entries that wait for a slow
-/// disk take up memory in some member.
+/// Limit on uncommitted payload bytes, as a multiple of the send window. Bounds the memory that entries occupy on a
+/// member while they wait for a slow disk.
 const UNCOMMITTED_BYTES_WINDOWS: usize = 2;
 
 /// The content of the last `Acknowledged` that was sent to the predecessor, and what has happened since.
@@ -29,12 +27,12 @@ struct ReportedProgress {
     barrier: u64,
     /// Payload bytes received since the last `Acknowledged`.
     bytes: usize,
-    /// Whether missing entries were reported since the last tick. Every append in flight shows the same gap, so one
-    /// report per tick is enough.
+    /// True if a gap was reported since the last tick and the last new entry. Every `Append` in flight reveals the same
+    /// gap, so one report per tick is enough.
     gap: bool,
 }
 
-/// An active member of an epoch: one that hasn't promised to end it.
+/// The state of a chain member that hasn't been sealed in its epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Active {
     epoch: Epoch,
@@ -42,24 +40,26 @@ pub(super) struct Active {
     timing: ChainTiming,
     predecessor: Option<DiskId>,
     pub(super) successor: Option<Successor>,
-    /// Entries that aren't in this member's log yet. Between two steps, only a primary with
-    /// [`PersistOrder::BackupsFirst`] has any. Invariant: they are contiguous, and follow the log's end.
+    /// Entries not yet appended to the local log. Between steps, only a primary with [`PersistOrder::BackupsFirst`] has
+    /// any. Invariant: the entries are contiguous, and directly follow the log's end.
     pub(super) held: VecDeque<LogEntry>,
-    /// The last index and the payload bytes of each proposal that wasn't committed when the newest one was accepted.
+    /// `(last index, payload bytes)` of each uncommitted proposal. Committed proposals are removed lazily, by
+    /// `propose`.
     uncommitted: VecDeque<(LogIndex, usize)>,
     uncommitted_bytes: usize,
-    /// Whether the last proposal was refused, as too much was uncommitted. Later proposals mustn't overtake it, so none
-    /// is accepted until the uncommitted entries are below half of the limit.
-    full: bool,
-    /// Number of the newest barrier in this epoch. Reads are confirmed when a barrier has passed all members.
+    /// True if the last proposal was rejected because too much was uncommitted. So that later proposals don't overtake
+    /// it, all are rejected until uncommitted entries and bytes are both below half of their limits.
+    is_full: bool,
+    /// Sequence number of the newest read barrier in this epoch. A read is confirmed when all members have acknowledged
+    /// its barrier.
     barrier: u64,
     reads: Reads,
     reported: ReportedProgress,
-    /// Whether the predecessor has sent an append since the last tick, so that an answer is due.
-    owes_answer: bool,
+    /// True if the predecessor has sent an `Append` since the last tick, so that the next tick must acknowledge.
+    owes_acknowledgement: bool,
 }
 
-/// The parts of a replica that the methods of [`Active`] read and change too.
+/// The parts of the replica that the methods of [`Active`] borrow for one step.
 pub(super) struct StepContext<'a> {
     pub(super) log_progress: &'a mut LogProgress,
     pub(super) log: &'a dyn LogView,
@@ -67,8 +67,8 @@ pub(super) struct StepContext<'a> {
 }
 
 impl Active {
-    /// Enters the epoch of `configuration`, whose chain has `member`, and sends a first message to each neighbour.
-    /// The log ends at the configuration's start.
+    /// Enters the epoch of `configuration`, and sends a first message to each neighbour. `member` must be in the chain,
+    /// and the log must end at `configuration.start`.
     pub(super) fn enter(
         configuration: &Configuration,
         member: MemberId,
@@ -89,8 +89,8 @@ impl Active {
             ..Self::default()
         };
         active.update_successor(true, context);
-        // The predecessor may have entered the epoch earlier. This replica dropped what it sent before now, and reports
-        // a gap to get it again.
+        // If the predecessor entered the epoch earlier, this replica has dropped its messages. Report a gap to have
+        // them retransmitted.
         active.acknowledge(true, context);
         active
     }
@@ -108,7 +108,7 @@ impl Active {
         self.held.back().map(|entry| entry.position).or(log_progress.last)
     }
 
-    /// The last entry that this member and all replicas behind it hold durably.
+    /// The last entry that is durable on this member and on all members downstream.
     fn durable(&self, log_progress: &LogProgress) -> Option<Position> {
         if is_planted("early-acknowledgement") && !self.is_primary() {
             return log_progress.last;
@@ -116,13 +116,13 @@ impl Active {
         self.successor.as_ref().map_or(log_progress.durable, |link| link.durable.min(log_progress.durable))
     }
 
-    /// Number of the last read barrier that this member and all replicas behind it have passed.
+    /// The newest read barrier known to have reached this member and all members downstream.
     fn barrier_passed(&self) -> u64 {
         self.successor.as_ref().map_or(self.barrier, |link| link.barrier_passed)
     }
 
-    /// Takes a client's entries, as the primary. Returns the position of the last one, or None if too much is
-    /// uncommitted.
+    /// On the primary, assigns log positions to `payloads` and starts replicating them. Returns the last entry's
+    /// position, or `None` if too much is uncommitted.
     pub(super) fn propose(&mut self, payloads: Vec<Bytes>, context: &mut StepContext<'_>) -> Option<Position> {
         let end = self.end(context.log_progress);
         let committed = LogIndex::after(context.log_progress.commit);
@@ -132,9 +132,9 @@ impl Active {
         let uncommitted = LogIndex::after(end).0 - committed.0;
         let entries_max = UNCOMMITTED_WINDOWS * self.timing.window_entries_max as u64;
         let bytes_max = UNCOMMITTED_BYTES_WINDOWS * WINDOW_MESSAGES * self.timing.message_bytes_max;
-        let part = if self.full { 2 } else { 1 };
-        self.full = uncommitted >= entries_max / part || self.uncommitted_bytes >= bytes_max / part as usize;
-        if self.full {
+        let divisor = if self.is_full { 2 } else { 1 };
+        self.is_full = uncommitted >= entries_max / divisor || self.uncommitted_bytes >= bytes_max / divisor as usize;
+        if self.is_full {
             return None;
         }
         let mut index = LogIndex::after(end);
@@ -152,7 +152,8 @@ impl Active {
         Some(last)
     }
 
-    /// Handles `Append` from the predecessor.
+    /// Handles `Append` from the predecessor: appends and forwards the new entries, or reports a gap if `previous` is
+    /// beyond the log's end. Drops a message that is malformed or from another sender.
     pub(super) fn append(
         &mut self,
         from: DiskId,
@@ -164,15 +165,15 @@ impl Active {
         if self.predecessor != Some(from) || !continues(previous, &entries, self.epoch) {
             return;
         }
-        self.owes_answer = true;
+        self.owes_acknowledgement = true;
         self.barrier = self.barrier.max(announcement.barrier);
         let (follows, end) = (LogIndex::after(previous), LogIndex::after(context.log_progress.last));
         let mut gap = false;
         if follows > end {
             gap = !self.reported.gap;
         } else {
-            // Skip the entries that this log already has. Within an epoch, one of two members' logs is a prefix of the
-            // other.
+            // Skip the entries that the log already has. Within an epoch, one member's log is a prefix of the other's,
+            // so the message must agree with the local log on the last local entry.
             let known = usize::try_from(end.0 - follows.0).unwrap_or(usize::MAX);
             let met =
                 if known == 0 { Some(previous) } else { entries.get(known - 1).map(|entry| Some(entry.position)) };
@@ -185,13 +186,15 @@ impl Active {
                 self.add_entries(fresh, context);
             }
         }
+        // The local commit index must not pass the local durable position (invariant 7).
         let commit = announcement.commit.min(context.log_progress.durable);
         context.commit_to(commit);
         self.update_successor(false, context);
         self.acknowledge(gap, context);
     }
 
-    /// Forwards and appends new entries, which follow the last one that this member has.
+    /// Forwards `entries` and appends them to the log, as far as the send window and the persist order allow. They must
+    /// directly follow this member's last entry.
     fn add_entries(&mut self, entries: Vec<LogEntry>, context: &mut StepContext<'_>) {
         self.held.extend(entries);
         self.send_entries(context);
@@ -201,12 +204,12 @@ impl Active {
     fn send_entries(&mut self, context: &mut StepContext<'_>) {
         let announcement = self.announcement(context.log_progress);
         if let Some(link) = &mut self.successor {
-            link.pump(context.log_progress.last, &self.held, announcement, context.log, context.effects);
+            link.fill_window(context.log_progress.last, &self.held, announcement, context.log, context.effects);
         }
     }
 
-    /// Sends new entries to the successor, and announces a new commit index or read barrier. With `force` it sends a
-    /// heartbeat if there is neither.
+    /// Sends unsent entries to the successor, and announces a new commit index or read barrier. With `force`, sends a
+    /// heartbeat in any case.
     fn update_successor(&mut self, force: bool, context: &mut StepContext<'_>) {
         self.send_entries(context);
         let announcement = self.announcement(context.log_progress);
@@ -215,8 +218,8 @@ impl Active {
         }
     }
 
-    /// Handles `Acknowledged` from the successor. Drops a message that claims more than this member has: a correct
-    /// replica never sends it.
+    /// Handles `Acknowledged` from the successor. Drops a message that claims entries or barriers that this member
+    /// doesn't have, or `durable > received`: no correct replica sends that.
     pub(super) fn on_acknowledged(
         &mut self,
         from: DiskId,
@@ -237,8 +240,8 @@ impl Active {
         self.advance(context);
     }
 
-    /// Appends held entries to the log. With [`PersistOrder::BackupsFirst`], a primary appends only those that all
-    /// backups hold durably.
+    /// Moves entries from `held` to the log. With [`PersistOrder::BackupsFirst`], the primary moves only entries that
+    /// are durable on all backups.
     fn append_held(&mut self, context: &mut StepContext<'_>) {
         let waits = self.is_primary() && self.order == PersistOrder::BackupsFirst;
         let to = match &self.successor {
@@ -255,12 +258,11 @@ impl Active {
         context.effects.push(ReplicaEffect::AppendLog(entries));
     }
 
-    /// Commits entries, answers reads and informs the neighbours, as far as newly durable entries and passed read
-    /// barriers allow.
+    /// Acts on newly durable entries and acknowledged read barriers: the primary commits and confirms reads, and every
+    /// member updates its neighbours.
     pub(super) fn advance(&mut self, context: &mut StepContext<'_>) {
         if self.is_primary() {
-            // Every member, this one included, holds these entries durably: the definition of committed (safety rule
-            // 5).
+            // An entry is committed once it is durable on every member, including the primary (safety rule 5).
             let commit = self.durable(context.log_progress);
             context.commit_to(commit);
             if self.reads.confirm_passed(self.barrier_passed(), context.effects) {
@@ -271,11 +273,12 @@ impl Active {
         self.acknowledge(false, context);
     }
 
-    /// Begins a linearizable read, as the primary. Returns false if nothing is committed yet, or too many reads wait.
+    /// Starts a linearizable read on the primary. Returns false if nothing is committed yet, or too many reads are
+    /// unconfirmed.
     pub(super) fn begin_read(&mut self, number: u64, context: &mut StepContext<'_>) -> bool {
         let Some(commit) = context.log_progress.commit else { return false };
         if self.successor.is_none() || is_planted("stale-read") {
-            // No barrier is needed: this replica hasn't promised to end the epoch, and is its only member.
+            // The only member of a chain needs no barrier: no later epoch can begin until it is sealed.
             context.effects.push(ReplicaEffect::ReadConfirmed { number, index: commit.index });
             return true;
         }
@@ -289,8 +292,7 @@ impl Active {
         true
     }
 
-    /// Begins a barrier, which confirms all reads that wait now when it has passed every member. Later reads need
-    /// another one.
+    /// Starts a new barrier for the queued reads, if there are any. The next `Append` carries it downstream.
     fn begin_barrier(&mut self, context: &mut StepContext<'_>) {
         if let Some(commit) = context.log_progress.commit
             && self.reads.begin_barrier(self.barrier + 1, commit.index)
@@ -299,20 +301,21 @@ impl Active {
         }
     }
 
-    /// Ends the epoch for this member, and refuses all waiting reads.
+    /// Ends the epoch for this member, and rejects all unconfirmed reads.
     pub(super) fn end_epoch(self, effects: &mut Vec<ReplicaEffect>) {
         self.reads.refuse(effects);
     }
 
-    /// Acknowledges newly durable entries and passed read barriers to the predecessor. Entries that were only received
-    /// are acknowledged after a quarter of the window, as they are acknowledged anyway when they are durable.
+    /// Sends `Acknowledged` to the predecessor if `gap` is set, or the durable position or read barrier has advanced.
+    /// Mere receipt is acknowledged here only after a quarter of the send window, as an acknowledgement follows anyway
+    /// when the entries are durable.
     fn acknowledge(&mut self, gap: bool, context: &mut StepContext<'_>) {
         let (durable, barrier, last) =
             (self.durable(context.log_progress), self.barrier_passed(), context.log_progress.last);
         let entries = LogIndex::after(last).0 - LogIndex::after(self.reported.received).0;
-        let much = entries > 0 && entries >= self.timing.window_entries_max as u64 / 4
+        let is_window_filling = entries > 0 && entries >= self.timing.window_entries_max as u64 / 4
             || self.reported.bytes >= WINDOW_MESSAGES * self.timing.message_bytes_max / 4;
-        if gap || much || durable > self.reported.durable || barrier > self.reported.barrier {
+        if gap || is_window_filling || durable > self.reported.durable || barrier > self.reported.barrier {
             self.send_acknowledgement(gap, context);
         }
     }
@@ -326,8 +329,8 @@ impl Active {
         context.effects.push(ReplicaEffect::Send { to: predecessor, message });
     }
 
-    /// Sends a heartbeat to the successor, and an answer to the predecessor if that has sent anything since the last
-    /// tick.
+    /// Starts a barrier for queued reads, sends a heartbeat to the successor, and acknowledges to the predecessor if it
+    /// has sent an `Append` since the last tick.
     pub(super) fn tick(&mut self, context: &mut StepContext<'_>) {
         if let Some(link) = &mut self.successor {
             link.tick();
@@ -336,12 +339,13 @@ impl Active {
         self.begin_barrier(context);
         self.update_successor(true, context);
         self.reported.gap = false;
-        if std::mem::take(&mut self.owes_answer) {
+        if std::mem::take(&mut self.owes_acknowledgement) {
             self.send_acknowledgement(false, context);
         }
     }
 
-    /// Handles a new connection to a neighbour. Whatever was in flight on the old one is sent again.
+    /// Handles a reconnection to `disk`. If that is a neighbour, retransmits what may have been lost on the old
+    /// connection.
     pub(super) fn on_connected(&mut self, disk: DiskId, context: &mut StepContext<'_>) {
         if self.predecessor == Some(disk) {
             self.send_acknowledgement(false, context);

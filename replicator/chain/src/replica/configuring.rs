@@ -1,4 +1,4 @@
-//! Changes of epoch: drops messages of other epochs, and takes new configurations.
+//! Epoch changes on a replica: filters messages by epoch, and adopts new configurations.
 
 use std::cmp::Ordering;
 
@@ -13,13 +13,13 @@ use super::{
 };
 use crate::{Configuration, Message};
 
-/// How many disks are told a newer configuration, or asked for one, in one tick. No cluster has as many disks.
+/// Maximum number of peers per tick that are sent the configuration or asked for theirs. Larger than any cluster.
 const INFORMED_MAX: usize = 256;
 
 impl Replica {
-    /// Whether a message belongs to the current epoch. All others are dropped (safety rule 5). A sender that is behind
-    /// is told the newest configuration, and one that is ahead is asked for it.
-    pub(super) fn is_of_this_epoch(&mut self, from: DiskId, message: &Message) -> bool {
+    /// Returns false if `message` must be dropped because it is from another epoch (safety rule 5). A sender in an
+    /// older epoch is then sent this replica's configuration, and a sender in a newer epoch is asked for its own.
+    pub(super) fn check_message_epoch(&mut self, from: DiskId, message: &Message) -> bool {
         let epoch = match message {
             Message::Append { epoch, .. }
             | Message::Acknowledged { epoch, .. }
@@ -36,8 +36,8 @@ impl Replica {
         match epoch.cmp(&self.epoch()) {
             Ordering::Equal => return true,
             Ordering::Less => self.send_configuration(from),
-            // Ask for the sender's newer configuration by a beat: replicas and coordinators answer beats of older
-            // epochs with it.
+            // Request the newer configuration with a `Beat`: replicas and coordinators reply to a `Beat` of an older
+            // epoch with `Configured`.
             Ordering::Greater if self.may_inform(from) => {
                 self.effects.push(ReplicaEffect::Send { to: from, message: self.beat_message() });
             }
@@ -55,9 +55,8 @@ impl Replica {
         }
     }
 
-    /// The epoch of the log's last entry. After a restart the configuration isn't known yet, but the disk may have
-    /// acknowledged entries of this epoch. Without this check, a late `Seal` and `Equalise` of an earlier epoch would
-    /// cut them off.
+    /// The epoch of the last log entry, or 0. Configurations of earlier epochs must be ignored: a restarted replica
+    /// knows no configuration yet, so a delayed `Seal` and `Equalise` could truncate entries that it has acknowledged.
     pub(super) fn logged_epoch(&self) -> Epoch {
         self.log_progress.last.map_or(Epoch(0), |last| last.epoch)
     }
@@ -66,7 +65,8 @@ impl Replica {
         disk != self.member.disk && self.informed.len() < INFORMED_MAX && self.informed.insert(disk)
     }
 
-    /// Takes a configuration that the configuration group has committed, if it is newer than the known one.
+    /// Adopts a committed configuration if it is newer than the current one. The replica becomes a learner if the chain
+    /// doesn't name this incarnation, sealed if it has already promised to end the new epoch, and otherwise active.
     pub(super) fn adopt_configuration(&mut self, configuration: Configuration, log: &dyn LogView) {
         let past = configuration.epoch <= self.epoch() || configuration.epoch < self.logged_epoch();
         if past || !Configuration::is_chain(&configuration.chain) {
@@ -84,8 +84,7 @@ impl Replica {
         self.configuration = Some(configuration.clone());
         let mut context = StepContext { log_progress: &mut self.log_progress, log, effects: &mut self.effects };
         if start <= context.log_progress.durable && holds(log, start) {
-            // The configuration group has committed the start (safety rule 7), and equal positions mean equal logs up
-            // to there (invariant 5).
+            // `start` is committed (safety rule 7), and equal positions imply equal log prefixes (invariant 5).
             context.commit_to(start);
         }
         if !is_member {
@@ -104,7 +103,7 @@ impl Replica {
         self.state = State::Active(Box::new(active));
     }
 
-    /// Leaves the current state, and stops fetching.
+    /// Switches to the state `next`, rejects unconfirmed reads, and abandons any fetch in progress.
     pub(super) fn leave_epoch(&mut self, next: State) {
         if let State::Active(active) = std::mem::replace(&mut self.state, next) {
             active.end_epoch(&mut self.effects);
@@ -112,7 +111,8 @@ impl Replica {
         self.fetching = Fetching::default();
     }
 
-    /// Why this disk is damaged, if it doesn't hold what it must have confirmed for `configuration`.
+    /// Returns an error message if `configuration` shows that this replica runs on an old copy of its data directory,
+    /// or has lost entries that it confirmed.
     fn find_damage(&self, configuration: &Configuration, log: &dyn LogView) -> Option<String> {
         let named = configuration.member_id(self.member.disk)?;
         let Configuration { epoch, start, .. } = configuration;
@@ -125,8 +125,8 @@ impl Replica {
         }
         let found = start.and_then(|start| log.position(start.index));
         let other = found.is_some() && found != *start;
-        // The log still ends at the epoch's start, unless the disk has restarted in this epoch. Then entries of the
-        // epoch may follow.
+        // The named incarnation confirmed `start` and hasn't entered the epoch yet, so its log must end exactly there.
+        // After a restart, entries of this epoch may follow `start`.
         let moved = if named == member { last != *start } else { !configuration.matches_log_end(last) };
         let (start, last) = (show(*start), show(last));
         match (moved || other, *epoch == Epoch(1) && named == member) {

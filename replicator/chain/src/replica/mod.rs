@@ -1,12 +1,15 @@
-//! A replica: one disk's part in the chain, as docs/internals/chain.md specifies it.
+//! The protocol state machine of one chain replica, as specified in docs/internals/chain.md.
 //!
-//! Only [`Replica::step`] changes a replica. It takes an event and returns effects. The driver carries out all effects
-//! of a step, in order, before the next step, so the log is always as the replica expects it. Messages may be lost:
-//! whoever waits for an answer asks again at a later tick.
+//! [`Replica::step`] takes an event and returns effects. The driver must execute all effects of a step, in order,
+//! before the next step, so that the log matches the replica's view of it. Messages may be lost: a sender that awaits a
+//! response retries at a later tick.
 //!
-//! The replica guarantees: all entries of an epoch come from its primary, in order; an entry is acknowledged only when
-//! it is durable on this replica and on all replicas behind it; and after a promise nothing more is acknowledged in
-//! that epoch. Numbers in asserts are those of the invariants in docs/internals/safety.md.
+//! Guarantees:
+//! - All entries of an epoch come from that epoch's primary, in order.
+//! - An entry is acknowledged as durable only when it is durable on this replica and on all replicas downstream.
+//! - Once *sealed* by a promise to a coordinator, the replica acknowledges nothing more in that epoch.
+//!
+//! Numbers in assert messages refer to the invariants in docs/internals/safety.md.
 
 mod active;
 mod configuring;
@@ -36,27 +39,30 @@ use self::{
 };
 use crate::{ChainTiming, Configuration, LinkStatus, Measurements, MemberId, Message, Promise};
 
-/// One disk's part in the chain. See docs/internals/chain.md, "A replica".
+/// The protocol state machine of one chain replica. See docs/internals/chain.md, "A replica".
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replica {
     member: MemberId,
     order: PersistOrder,
     timing: ChainTiming,
     promise: Promise,
+    /// The highest durable promise. `promise` binds the replica immediately, but is reported to a coordinator only once
+    /// it is durable (safety rule 4).
     promise_stored: Promise,
     measurements: Measurements,
     configuration: Option<Configuration>,
-    /// The least length of a chain that takes writes. None until the configuration record is known. A primary takes no
-    /// writes before that.
+    /// Minimum chain length for accepting writes. `None` until the configuration record is known; until then a primary
+    /// rejects writes.
     least_chain: Option<u32>,
     log_progress: LogProgress,
     state: State,
     fetching: Fetching,
-    /// Number of the last `Fetch`. Earlier incarnations of this disk have only used lower numbers.
+    /// Request number of the last `Fetch`. Starts at `incarnation << 32`, so that no number is reused after a restart.
     question_number: u64,
     coordinator: Option<DiskId>,
-    /// Disks that were told a newer configuration, or asked for one, since the last tick. Once per tick is enough.
+    /// Peers that were sent the configuration, or asked for theirs, since the last tick. Limits both to once per tick.
     informed: BTreeSet<DiskId>,
+    /// True once the replica has found that it lost entries or runs on an old copy. It then ignores all events.
     damaged: bool,
     /// The effects of the current step.
     effects: Vec<ReplicaEffect>,
@@ -72,7 +78,7 @@ enum State {
 }
 
 impl Replica {
-    /// Creates a replica whose log ends at `last`, durably, and whose disk has made `promise`.
+    /// Creates a replica from its durable state: the stored `promise`, and a log that ends at `last`.
     #[must_use]
     pub fn new(
         member: MemberId,
@@ -93,8 +99,8 @@ impl Replica {
         }
     }
 
-    /// Sets the commit index to `position`, that of the image from which the machine continues. The log must hold this
-    /// position.
+    /// Sets the commit index to `position`, the position of the image (snapshot) from which the state machine resumes.
+    /// The log must contain `position`.
     ///
     /// # Panics
     /// If the log ends before `position`.
@@ -104,12 +110,10 @@ impl Replica {
         self
     }
 
-    /// Handles an event, and returns the effects to carry out, in order. `log` is the log as all earlier effects have
-    /// left it.
+    /// Handles an event, and returns the effects to execute, in order. `log` must reflect all effects of earlier steps.
     ///
     /// # Panics
-    /// If an invariant is broken by a bug here, in the driver or in another member. The message has the values, and the
-    /// node must stop.
+    /// If a bug here, in the driver or in another member breaks an invariant. The node must then stop.
     pub fn step(&mut self, event: ReplicaEvent, log: &dyn LogView) -> Vec<ReplicaEffect> {
         if self.damaged {
             return Vec::new();
@@ -167,8 +171,10 @@ impl Replica {
         }
     }
 
-    /// Whether a message of the last step must queue behind the entries that were sent before it. A heartbeat needn't
-    /// if the successor has them all. It could otherwise wait for long, behind copies or those of an earlier epoch.
+    /// True if `message`, sent by the last step, must be delivered in order with the entries sent before it.
+    ///
+    /// A heartbeat is exempt if the successor has acknowledged receiving all those entries. Otherwise it could queue
+    /// for a long time behind retransmissions or entries of an earlier epoch.
     #[must_use]
     pub fn must_follow_entries(&self, message: &Message) -> bool {
         match (message, &self.state) {
@@ -195,18 +201,18 @@ impl Replica {
         self.configuration.as_ref().map_or(Epoch(0), |configuration| configuration.epoch)
     }
 
-    /// Calls `what` if this replica is an active member.
+    /// Calls `action` if this replica is an active (unsealed) member of the chain. Returns `None` otherwise.
     fn if_active<T>(
         &mut self,
         log: &dyn LogView,
-        what: impl FnOnce(&mut Active, &mut StepContext<'_>) -> T,
+        action: impl FnOnce(&mut Active, &mut StepContext<'_>) -> T,
     ) -> Option<T> {
         let State::Active(active) = &mut self.state else { return None };
-        Some(what(active, &mut StepContext { log_progress: &mut self.log_progress, log, effects: &mut self.effects }))
+        Some(action(active, &mut StepContext { log_progress: &mut self.log_progress, log, effects: &mut self.effects }))
     }
 
     fn on_message(&mut self, from: DiskId, message: Message, log: &dyn LogView) {
-        if !self.is_of_this_epoch(from, &message) {
+        if !self.check_message_epoch(from, &message) {
             return;
         }
         match message {
@@ -248,7 +254,7 @@ impl Replica {
         let answer = taken
             .unwrap_or(Err(ProposalRefusal::NotPrimary))
             .map_or_else(ReplicaEffect::Refused, ReplicaEffect::Accepted);
-        self.effects.insert(0, answer); // The answer comes before the proposal's other effects.
+        self.effects.insert(0, answer); // `Accepted` or `Refused` precedes the proposal's other effects.
     }
 
     fn on_read_requested(&mut self, number: u64, log: &dyn LogView) {

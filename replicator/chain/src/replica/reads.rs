@@ -1,4 +1,7 @@
-//! Linearizable reads: each waits until a *barrier*, a number that travels down the chain, has passed all members
+//! Linearizable reads on the primary of a chain.
+//!
+//! Before confirming a read, the primary checks that it is still the primary: it sends a *barrier*, a sequence number,
+//! down the chain and waits until every member has acknowledged it. The barrier must start after the read arrived
 //! (safety rule 11).
 
 use std::collections::VecDeque;
@@ -7,71 +10,76 @@ use replicator_types::LogIndex;
 
 use super::ReplicaEffect;
 
-/// How many linearizable reads may wait for their barrier.
+/// Maximum number of unconfirmed reads, queued or in flight.
 const READS_MAX: usize = 1 << 16;
 
-/// The linearizable reads that wait at a primary. Reads that arrive while a barrier is in flight share the next one. It
-/// begins when a barrier returns or at the next tick. On a long way, each read gets its own barrier at once.
+/// The primary's unconfirmed linearizable reads.
+///
+/// Reads that arrive while a barrier is in flight are batched into the next barrier, which starts when a barrier is
+/// acknowledged or at the next heartbeat tick. If latency is high, each read starts its own barrier immediately.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Reads {
-    waiting: Vec<u64>,
-    /// The reads whose barriers are in flight, oldest first.
-    in_barrier: VecDeque<Read>,
-    /// How many reads of `in_barrier` were in flight at the last tick.
-    ticked: usize,
-    /// Whether the last barrier that returned was in flight at a tick, which is rare in one room.
-    is_way_long: bool,
+    /// Request numbers of the reads that have no barrier yet.
+    queued: Vec<u64>,
+    /// Reads whose barrier awaits acknowledgement, in ascending barrier order.
+    in_flight: VecDeque<Read>,
+    /// Length of the prefix of `in_flight` that was already in flight at the last heartbeat tick.
+    in_flight_at_tick: usize,
+    /// True if the last acknowledged barrier was in flight across a heartbeat tick, which is rare on a LAN.
+    has_high_latency: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Read {
     number: u64,
     barrier: u64,
-    /// The commit index when the barrier began, so at least the one at which the read arrived.
+    /// The read index: the commit index when the barrier started, which is >= the commit index when the read arrived.
     index: LogIndex,
 }
 
 impl Reads {
-    /// Adds a read. Returns false if too many wait.
+    /// Queues a read for the next barrier. Returns false, without queuing it, if `READS_MAX` reads are unconfirmed.
     pub(super) fn add(&mut self, number: u64) -> bool {
-        let room = self.waiting.len() + self.in_barrier.len() < READS_MAX;
-        if room {
-            self.waiting.push(number);
+        let has_capacity = self.queued.len() + self.in_flight.len() < READS_MAX;
+        if has_capacity {
+            self.queued.push(number);
         }
-        room
+        has_capacity
     }
 
-    /// Whether a new read needn't wait for the barriers in flight.
+    /// True if a new read should start a barrier immediately instead of being batched.
     pub(super) fn may_begin_barrier(&self) -> bool {
-        self.in_barrier.is_empty() || self.is_way_long
+        self.in_flight.is_empty() || self.has_high_latency
     }
 
     pub(super) fn tick(&mut self) {
-        self.ticked = self.in_barrier.len();
+        self.in_flight_at_tick = self.in_flight.len();
     }
 
-    /// Assigns all waiting reads to a new barrier, which begins at the commit index `index`. Returns false if no read
-    /// waits.
+    /// Assigns all queued reads to `barrier`, with the commit index `index` as their read index. Returns false if no
+    /// read was queued.
     pub(super) fn begin_barrier(&mut self, barrier: u64, index: LogIndex) -> bool {
-        let is_needed = !self.waiting.is_empty();
-        self.in_barrier.extend(self.waiting.drain(..).map(|number| Read { number, barrier, index }));
+        let is_needed = !self.queued.is_empty();
+        self.in_flight.extend(self.queued.drain(..).map(|number| Read { number, barrier, index }));
         is_needed
     }
 
-    /// Confirms the reads of the barriers up to `passed`, which all members have passed. Returns false if none wait.
+    /// Confirms the reads of all barriers up to `passed`, which every member has acknowledged. Returns true if any read
+    /// was confirmed.
     pub(super) fn confirm_passed(&mut self, passed: u64, effects: &mut Vec<ReplicaEffect>) -> bool {
-        let count = self.in_barrier.partition_point(|read| read.barrier <= passed);
+        let count = self.in_flight.partition_point(|read| read.barrier <= passed);
         if count > 0 {
-            (self.is_way_long, self.ticked) = (count <= self.ticked, self.ticked.saturating_sub(count));
+            (self.has_high_latency, self.in_flight_at_tick) =
+                (count <= self.in_flight_at_tick, self.in_flight_at_tick.saturating_sub(count));
         }
-        let confirmed = self.in_barrier.drain(..count);
+        let confirmed = self.in_flight.drain(..count);
         effects.extend(confirmed.map(|Read { number, index, .. }| ReplicaEffect::ReadConfirmed { number, index }));
         count > 0
     }
 
-    /// Refuses all waiting reads, as the epoch is over.
+    /// Rejects all queued and in-flight reads. Called when the epoch ends.
     pub(super) fn refuse(self, effects: &mut Vec<ReplicaEffect>) {
-        let all = self.in_barrier.into_iter().map(|read| read.number).chain(self.waiting);
+        let all = self.in_flight.into_iter().map(|read| read.number).chain(self.queued);
         effects.extend(all.map(|number| ReplicaEffect::ReadRefused { number }));
     }
 }

@@ -1,5 +1,5 @@
-//! The end of an epoch for a replica: it promises to acknowledge nothing more, and makes its log end where the
-//! coordinator demands (safety rules 6 to 8).
+//! The replica's side of a reconfiguration (safety rules 6 to 8). On `Seal` it promises to acknowledge nothing more in
+//! the epoch. On `Equalise` it truncates or extends its log to the position that the coordinator chose.
 
 use replicator_types::{DiskId, Position, is_planted};
 
@@ -9,13 +9,14 @@ use crate::{Configuration, Message, Promise};
 /// The state of a replica that has promised to acknowledge nothing more in the current epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Sealed {
-    /// The coordinator to answer: with `Sealed`, or with `Equal` if it has sent `Equalise`. None if it has its answer.
-    asker: Option<DiskId>,
+    /// The coordinator that awaits a response: `Equal` if `equalise` is set, otherwise `Sealed`. `None` once the
+    /// response is sent.
+    reply_to: Option<DiskId>,
     pub(super) equalise: Option<EqualiseTarget>,
 }
 
-/// The position at which the log must end, and a disk that has the entries up to there. An attempt to change the chain
-/// has only one target.
+/// The position at which the log must end, and a replica that has the entries up to there. Within one reconfiguration
+/// attempt, `source` may change but `target` may not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct EqualiseTarget {
     pub(super) target: Option<Position>,
@@ -41,12 +42,12 @@ impl Replica {
         if new {
             self.effects.push(ReplicaEffect::StorePromise(promise));
         }
-        // A replica that made this promise before a restart isn't sealed any more, and is sealed again.
+        // A restarted replica keeps its promise but not the `Sealed` state, so a repeated `Seal` must seal it again.
         if new || !matches!(self.state, State::Sealed(_)) {
             self.leave_epoch(State::Sealed(Sealed::default()));
         }
-        if let State::Sealed(Sealed { asker, equalise: None }) = &mut self.state {
-            *asker = Some(from);
+        if let State::Sealed(Sealed { reply_to, equalise: None }) = &mut self.state {
+            *reply_to = Some(from);
         }
         self.answer_attempt();
     }
@@ -69,26 +70,27 @@ impl Replica {
             Some(equalise) => equalise.source = source,
             none => {
                 *none = Some(EqualiseTarget { target, source });
-                // Drops a question that was asked as a learner: the answer may have entries that don't belong before
-                // the target.
+                // Abandon any `Fetch` sent as a learner: its response may contain entries that don't lead to the
+                // target.
                 self.fetching = Fetching::default();
             }
         }
-        sealed.asker = Some(from);
+        sealed.reply_to = Some(from);
         self.fetch(false, log);
         self.answer_attempt();
     }
 
-    /// Tells the coordinator that this replica can't catch up in the current reconfiguration: its source has purged the
-    /// entries up to `through`. Writes would otherwise wait until the coordinator gives up on this replica.
+    /// Tells the coordinator that this replica can't reach the target, because its source has purged the log up to
+    /// `through`. Otherwise writes would stay blocked until the coordinator times out on this replica.
     pub(super) fn decline_attempt(&mut self, through: Position) {
-        if let State::Sealed(Sealed { asker: Some(to), equalise: Some(_) }) = self.state {
+        if let State::Sealed(Sealed { reply_to: Some(to), equalise: Some(_) }) = self.state {
             let message = Message::Purged { epoch: self.promise.epoch, number: self.promise.attempt, through };
             self.effects.push(ReplicaEffect::Send { to, message });
         }
     }
 
-    /// Answers the attempt's coordinator if the promise and the log are durable.
+    /// Sends the pending response once the promise and the whole log are durable: `Sealed`, or, after `Equalise`,
+    /// `Equal` when the log ends at the target.
     pub(super) fn answer_attempt(&mut self) {
         let State::Sealed(sealed) = &mut self.state else { return };
         let is_settled = self.log_progress.is_settled() || is_planted("seal-before-log");
@@ -101,6 +103,6 @@ impl Replica {
             Some(equalise) if equalise.target == last => Message::Equal { promise, member, last },
             Some(_) => return,
         };
-        self.effects.extend(sealed.asker.take().map(|to| ReplicaEffect::Send { to, message }));
+        self.effects.extend(sealed.reply_to.take().map(|to| ReplicaEffect::Send { to, message }));
     }
 }

@@ -1,4 +1,4 @@
-//! The link to the successor: which entries it was sent, which it has, and how many may be in flight.
+//! Replication to the successor in the chain: progress tracking, flow control and retransmission.
 
 use std::collections::VecDeque;
 
@@ -7,10 +7,10 @@ use replicator_types::{DiskId, Epoch, LogIndex, Position, is_planted};
 use super::{LogView, ReplicaEffect};
 use crate::{ChainTiming, LinkStatus, LogEntry, Message};
 
-/// How many payload bytes may be in flight to the successor, as a multiple of the largest message.
+/// Size of the send window in payload bytes, as a multiple of `message_bytes_max`.
 pub(super) const WINDOW_MESSAGES: usize = 16;
-/// How many payload bytes are sent again without proof that they were lost.
-const GUESS_BYTES_MAX: usize = 64 << 10;
+/// Maximum payload bytes to retransmit on the successor's first gap report, which doesn't prove a loss.
+const SPECULATIVE_RESEND_BYTES_MAX: usize = 64 << 10;
 
 /// What an `Append` carries besides entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,7 +19,7 @@ pub(super) struct Announcement {
     pub(super) barrier: u64,
 }
 
-/// The successor in one epoch.
+/// The successor's replication progress in one epoch, as known to this member.
 ///
 /// Invariant: `durable <= received <= sent`, and this member has all entries up to `sent`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -32,13 +32,14 @@ pub(super) struct Successor {
     pub(super) barrier_passed: u64,
     /// The commit index and the read barrier in the last `Append`.
     announced: Announcement,
-    /// The last index and the payload bytes of each message that the successor hasn't received yet.
-    under_way: VecDeque<(LogIndex, usize)>,
-    under_way_bytes: usize,
+    /// `(last index, payload bytes)` of each `Append` with entries whose receipt isn't acknowledged yet.
+    in_flight: VecDeque<(LogIndex, usize)>,
+    in_flight_bytes: usize,
+    /// Ticks since the successor's last acknowledgement.
     silent_ticks: u32,
-    /// For how many more ticks reports of the same gap are ignored.
+    /// Remaining ticks during which gap reports are ignored. Reset when `received` advances.
     gap_pause_ticks: u64,
-    /// The least pause after the next report of the same gap. Doubles each time.
+    /// Minimum `gap_pause_ticks` after the next retransmission. Grows exponentially until `received` advances.
     gap_backoff_ticks: u64,
     has_reported_gap: bool,
     entries_max: usize,
@@ -46,7 +47,7 @@ pub(super) struct Successor {
 }
 
 impl Successor {
-    /// Begins an epoch in which both logs end at `start`, durably.
+    /// Creates the state for a new epoch, in which both members' logs durably end at `start`.
     pub(super) fn new(disk: DiskId, epoch: Epoch, start: Option<Position>, timing: &ChainTiming) -> Self {
         Self {
             disk,
@@ -60,9 +61,9 @@ impl Successor {
         }
     }
 
-    /// How many more entries may be sent now.
-    fn room(&self) -> usize {
-        if self.under_way_bytes >= WINDOW_MESSAGES * self.message_bytes_max {
+    /// How many more entries the send window admits. 0 if its byte limit is reached.
+    fn capacity(&self) -> usize {
+        if self.in_flight_bytes >= WINDOW_MESSAGES * self.message_bytes_max {
             return 0;
         }
         let entries = LogIndex::after(self.sent).0 - LogIndex::after(self.received).0;
@@ -83,7 +84,7 @@ impl Successor {
         effects.push(ReplicaEffect::Send { to: self.disk, message });
     }
 
-    /// Sends entries that follow the last sent one.
+    /// Sends `entries`, which follow `sent`, and records them as in flight.
     fn send_entries(
         &mut self,
         entries: Vec<LogEntry>,
@@ -94,15 +95,15 @@ impl Successor {
         let previous = self.sent;
         if let Some(end) = entries.last() {
             self.sent = Some(end.position);
-            self.under_way.push_back((end.position.index, bytes));
-            self.under_way_bytes += bytes;
+            self.in_flight.push_back((end.position.index, bytes));
+            self.in_flight_bytes += bytes;
         }
         self.send(previous, entries, announcement, effects);
     }
 
-    /// Sends the next entries, as many as the window allows: first from the log, which ends at `last`, then from
-    /// `held`, which follows the log.
-    pub(super) fn pump(
+    /// Sends unsent entries until the send window is full: first from the log, which ends at `last`, then from `held`,
+    /// which continues the log.
+    pub(super) fn fill_window(
         &mut self,
         last: Option<Position>,
         held: &VecDeque<LogEntry>,
@@ -111,29 +112,30 @@ impl Successor {
         effects: &mut Vec<ReplicaEffect>,
     ) {
         loop {
-            let (next, room) = (LogIndex::after(self.sent), self.room());
-            if room == 0 {
+            let (next, capacity) = (LogIndex::after(self.sent), self.capacity());
+            if capacity == 0 {
                 return;
             }
             let logged = LogIndex::after(last);
             let (entries, bytes) = if next < logged {
-                let to = LogIndex(logged.0.min(next.0.saturating_add(room as u64)));
+                let to = LogIndex(logged.0.min(next.0.saturating_add(capacity as u64)));
                 let entries = log.read(next, to, self.message_bytes_max);
                 let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
                 (entries, bytes)
             } else {
                 let skip = usize::try_from(next.0 - logged.0).unwrap_or(usize::MAX).min(held.len());
-                let (count, bytes) = message_of(held.range(skip..).take(room), self.message_bytes_max);
+                let (count, bytes) = fit_into_message(held.range(skip..).take(capacity), self.message_bytes_max);
                 (held.range(skip..skip + count).cloned().collect(), bytes)
             };
             if entries.is_empty() {
-                return; // Everything is sent, or the rest gets into the log only with this step's effects.
+                return; // All is sent, or the rest is readable only after this step's `AppendLog` is executed.
             }
             self.send_entries(entries, bytes, announcement, effects);
         }
     }
 
-    /// Handles the content of an `Acknowledged`. No value ever decreases, so a late message has no effect.
+    /// Records an `Acknowledged`, and frees its part of the send window. Progress never decreases, so a delayed message
+    /// can't undo it.
     pub(super) fn on_acknowledged(&mut self, received: Option<Position>, durable: Option<Position>, barrier: u64) {
         self.silent_ticks = 0;
         if received > self.received {
@@ -143,45 +145,46 @@ impl Successor {
         self.sent = self.sent.max(self.received); // After a rewind, the successor may have more than `sent`.
         self.durable = self.durable.max(if is_planted("received-is-durable") { received } else { durable });
         self.barrier_passed = self.barrier_passed.max(barrier);
-        while let Some(&(index, bytes)) = self.under_way.front()
+        while let Some(&(index, bytes)) = self.in_flight.front()
             && index < LogIndex::after(self.received)
         {
-            self.under_way.pop_front();
-            self.under_way_bytes -= bytes;
+            self.in_flight.pop_front();
+            self.in_flight_bytes -= bytes;
         }
     }
 
-    /// Handles the report of a gap. The successor repeats it until the missing entries arrive, which takes a round
-    /// trip, or longer on a thin link. To send them again for each report would fill the link with copies.
+    /// Handles a gap report by rewinding, with exponential backoff. The successor repeats the report until the missing
+    /// entries arrive, which takes a round trip, or longer on a low-bandwidth link. Retransmitting on every report
+    /// would saturate the link with duplicates.
     pub(super) fn on_gap(&mut self, round_trip_ticks: u64, timing: &ChainTiming) {
-        // The successor reports a gap whenever it enters an epoch. If there is one, the next heartbeat shows it again.
-        let is_guess = !std::mem::replace(&mut self.has_reported_gap, true);
-        if is_guess && self.under_way_bytes > GUESS_BYTES_MAX {
+        // The successor always reports a gap on entering an epoch, so the first report doesn't justify a large
+        // retransmission. The next heartbeat reveals a real gap again.
+        let is_first_report = !std::mem::replace(&mut self.has_reported_gap, true);
+        if is_first_report && self.in_flight_bytes > SPECULATIVE_RESEND_BYTES_MAX {
             return;
         }
-        if self.gap_pause_ticks == 0 && !self.under_way.is_empty() {
+        if self.gap_pause_ticks == 0 && !self.in_flight.is_empty() {
             self.gap_pause_ticks = self.gap_backoff_ticks.max(2 * round_trip_ticks);
             self.gap_backoff_ticks = (2 * self.gap_pause_ticks + 1).min(timing.patience_max_ticks);
             self.rewind();
         }
     }
 
-    /// Goes back to the last entry that the successor has received. All later ones may be lost, and are sent again.
+    /// Treats all in-flight entries as lost, so that `fill_window` retransmits everything after `received`.
     pub(super) fn rewind(&mut self) {
         self.sent = self.received;
-        self.under_way.clear();
-        self.under_way_bytes = 0;
+        self.in_flight.clear();
+        self.in_flight_bytes = 0;
     }
 
-    /// Announces a new commit index or read barrier at once, as clients of the backups and reads wait for them. With
-    /// `force` it sends a heartbeat even if nothing is new. That shows the successor whether entries before it were
-    /// lost.
+    /// Sends a changed commit index or read barrier immediately, as reads and the backups' clients wait for them. With
+    /// `force`, sends a heartbeat even without a change; its `previous` lets the successor detect lost entries.
     ///
-    /// A large entry may take seconds to cross a slow link. So while entries are under way, an append without
-    /// `previous` overtakes them: the successor answers it, and reads don't wait for the entries.
+    /// A large entry may take seconds to cross a slow link. So while entries are in flight, the announcement goes in an
+    /// `Append` without `previous`, which may overtake them: the successor still responds, and reads aren't delayed.
     pub(super) fn announce(&mut self, announcement: Announcement, force: bool, effects: &mut Vec<ReplicaEffect>) {
         let is_new = self.announced != announcement;
-        let overtakes = !self.under_way.is_empty();
+        let overtakes = !self.in_flight.is_empty();
         if force || is_new && !overtakes {
             self.send(self.sent, Vec::new(), announcement, effects);
         }
@@ -190,7 +193,6 @@ impl Successor {
         }
     }
 
-    /// Counts a tick towards the successor's silence, which its next answer ends.
     pub(super) fn tick(&mut self) {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         self.gap_pause_ticks = self.gap_pause_ticks.saturating_sub(1);
@@ -208,9 +210,9 @@ impl Successor {
     }
 }
 
-/// How many of the entries fit into one message, and their payload bytes. A message has at least one entry, however
-/// large that is.
-fn message_of<'a>(entries: impl Iterator<Item = &'a LogEntry>, bytes_max: usize) -> (usize, usize) {
+/// Returns `(count, payload bytes)` of the longest prefix of `entries` that fits into `bytes_max`. The first entry is
+/// always included, however large.
+fn fit_into_message<'a>(entries: impl Iterator<Item = &'a LogEntry>, bytes_max: usize) -> (usize, usize) {
     let (mut count, mut bytes) = (0, 0);
     for entry in entries {
         if count > 0 && bytes + entry.payload.len() > bytes_max {
