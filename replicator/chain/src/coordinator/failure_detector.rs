@@ -1,4 +1,8 @@
-//! The last known state of each disk, and the reasons for a new configuration that follow from it.
+//! The coordinator's failure detector: tracks each replica's heartbeats (`Beat`), and derives reasons to reconfigure
+//! the chain.
+//!
+//! A link is *stuck* if the predecessor gets no acknowledgements over it, *cut* if the nodes' periodic probes fail on
+//! it, and *bad* while the coordinator avoids it in ordering the chain.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,10 +11,10 @@ use replicator_types::{DiskId, Epoch, LogIndex, Position};
 use super::{Coordinator, CoordinatorEffect, Reason};
 use crate::{ChainTiming, Configuration, LinkStatus, MemberId, Message, Promise};
 
-/// For how many ticks the commit index is remembered, to tell how far a learner is behind in time.
+/// Ticks of commit index history to keep, for measuring a learner's lag.
 const COMMITS_MAX: usize = 1_024;
 
-/// The content of the last `Beat` that a disk has sent.
+/// A replica's last `Beat`, with timing derived from earlier ones.
 #[derive(Debug)]
 pub(super) struct LastBeat {
     pub(super) epoch: Epoch,
@@ -20,45 +24,46 @@ pub(super) struct LastBeat {
     pub(super) link: Option<LinkStatus>,
     /// Tick at which the beat arrived.
     pub(super) arrived: u64,
-    /// The ticks between the last beats, newest first.
+    /// The last three intervals between beats, in ticks, newest first.
     pub(super) gaps: [u64; 3],
-    /// Tick at which `last`, the end of the disk's log, was last changed.
+    /// Tick at which `last`, the end of the replica's log, last changed.
     pub(super) last_changed: u64,
-    /// Last tick at which the disk's commit index had risen, or nothing was left to commit.
+    /// Last tick at which the replica's commit index advanced, or it had nothing to commit.
     pub(super) last_progress: u64,
-    /// Tick at which the disk's commit index last rose in this epoch. None if it hasn't.
+    /// Tick at which the replica's commit index last advanced in this epoch. `None` if it hasn't.
     pub(super) commit_rose: Option<u64>,
 }
 
-/// A disk that has sent a message since this coordinator began to lead.
+/// A replica that this coordinator has heard from since it became leader.
 #[derive(Debug)]
 pub(super) struct Disk {
-    /// The newest incarnation of the disk that has sent a message.
+    /// The replica's newest known incarnation.
     pub(super) member: MemberId,
-    /// Tick of the disk's last message.
+    /// Tick of the replica's last message.
     last_heard: u64,
     pub(super) beat: Option<LastBeat>,
-    /// Whether the disk has lost entries: its log ends where no member's log can ([`Configuration::matches_log_end`]).
+    /// True if the replica has lost entries: its log ends where no member's log can
+    /// ([`Configuration::matches_log_end`]).
     pub(super) regressed: bool,
 }
 
-/// All disks that have sent a message since this coordinator began to lead.
+/// What this coordinator has observed of the replicas since it became leader.
 #[derive(Debug, Default)]
 pub(super) struct FailureDetector {
-    /// Tick at which this coordinator began to lead.
+    /// Tick at which this coordinator became leader.
     pub(super) since: u64,
     pub(super) disks: BTreeMap<DiskId, Disk>,
-    /// The next entry to commit and the tick at which all members had received it, if they have. From then on only a
-    /// slow disk can delay its commit.
+    /// The first uncommitted index, and the tick since which all members have had that entry. From then on, only a slow
+    /// disk can delay its commit. `None` if a member lacks the entry.
     pub(super) all_received: Option<(LogIndex, u64)>,
-    /// The next entry to commit at each of the last ticks, newest first.
+    /// The first uncommitted index at each recent tick, newest first.
     pub(super) commits: VecDeque<LogIndex>,
-    /// Last tick at which entries were arriving at the first member that lacks the next entry to commit.
+    /// Last tick at which entries were arriving at the first member that lacks the first uncommitted entry.
     pub(super) last_transfer: u64,
 }
 
 impl FailureDetector {
-    /// Notes a message of `member`. Returns false if a later incarnation of the disk is known.
+    /// Records a message from `member`. Returns false, recording nothing, if a later incarnation is known.
     pub(super) fn record_message(&mut self, member: MemberId, now: u64) -> bool {
         match self.disks.get_mut(&member.disk) {
             Some(disk) if disk.member == member => disk.last_heard = now,
@@ -106,8 +111,8 @@ impl Coordinator {
         }
     }
 
-    /// Reports a member whose log has lost entries. A correct log ends at the epoch's start or with an entry of this
-    /// epoch, because it is never truncated below the start.
+    /// Marks and reports a member whose log, ending at `last`, has lost entries. A correct log ends at the epoch's
+    /// start or with an entry of this epoch, because it is never truncated below the start.
     pub(super) fn check_regression(&mut self, disk: DiskId, last: Option<Position>) {
         let (Some(configuration), Some(known)) = (&self.record.configuration, self.detector.disks.get_mut(&disk))
         else {
@@ -119,23 +124,25 @@ impl Coordinator {
         }
     }
 
-    /// For how many ticks `disk` has sent nothing. Counts from when this coordinator began to lead if the disk has
-    /// never sent anything.
+    /// Ticks since the last message from `disk`, or, if there was none, since this coordinator became leader.
     pub(super) fn silence(&self, disk: DiskId) -> u64 {
         self.now - self.detector.disks.get(&disk).map_or(self.detector.since, |disk| disk.last_heard)
     }
 
+    /// True if `disk` has timed out: it has sent nothing for `suspect_ticks`, plus an allowance for latency.
     pub(super) fn is_silent(&self, disk: DiskId) -> bool {
         self.silence(disk) >= self.timing.suspect_ticks + self.silence_allowance_ticks(disk)
     }
 
-    /// Whether `disk` was heard within half the time after which it counts as silent. A link may be blamed for silence
-    /// only then: a disk that dies stops answering its predecessor just before it counts as silent here.
+    /// True if `disk` was heard from within half of its failure timeout. Only then may a link be blamed for missing
+    /// acknowledgements: a crashed replica stops acknowledging shortly before it times out here.
     pub(super) fn is_certainly_alive(&self, disk: DiskId) -> bool {
         let limit = self.timing.suspect_ticks + self.silence_allowance_ticks(disk);
         self.detector.disks.contains_key(&disk) && self.silence(disk) <= limit / 2
     }
 
+    /// True if `disk` has been heard from and hasn't timed out. A replica not yet heard from is at first neither alive
+    /// nor silent.
     pub(super) fn is_alive(&self, disk: DiskId) -> bool {
         self.detector.disks.contains_key(&disk) && !self.is_silent(disk)
     }
@@ -144,18 +151,20 @@ impl Coordinator {
         self.detector.disks.get(&disk).is_some_and(|disk| disk.regressed)
     }
 
-    /// The disks of all members, except those whose logs have lost entries.
+    /// The chain's members, in any incarnation, except those known to have lost entries.
     pub(super) fn eligible(&self) -> impl Iterator<Item = DiskId> {
         let members = self.configuration().into_iter().flat_map(|c| &c.chain).map(|member| member.disk);
         members.filter(|disk| !self.is_regressed(*disk))
     }
 
-    /// The last beat of `member` if it is a member of the current epoch and hasn't promised to end it.
+    /// The last beat of the incarnation `member`, if that beat shows it unsealed in the current epoch.
     fn active_member_beat(&self, member: MemberId) -> Option<&LastBeat> {
         let disk = self.detector.disks.get(&member.disk).filter(|disk| disk.member == member)?;
         disk.beat.as_ref().filter(|beat| beat.epoch == self.epoch() && beat.promise.epoch < beat.epoch)
     }
 
+    /// Returns the most urgent reason to reconfigure: failures before planned changes. `None` if no eligible member is
+    /// alive, as no other replica is certain to hold all committed entries.
     pub(super) fn find_reason(&self) -> Option<Reason> {
         let configuration = self.configuration()?;
         if !self.eligible().any(|disk| self.is_alive(disk)) {
@@ -169,7 +178,7 @@ impl Coordinator {
         let trouble =
             stuck.map(|(from, to)| Reason::Stuck(from, to)).or_else(|| self.find_stalled_member(configuration));
         if trouble.is_some() || configuration.chain.iter().any(|member| self.is_silent(member.disk)) {
-            return trouble; // An attempt would leave out a member that only this coordinator doesn't hear.
+            return trouble; // A planned change would drop a member that only this coordinator can't hear.
         }
         let is_possible = self.candidate_obstacle().is_none() && self.blocked_primary().is_none();
         let requested = self.request.filter(|_| is_possible).map(|_| Reason::Requested);
@@ -179,7 +188,8 @@ impl Coordinator {
             .or_else(|| self.find_blocked_learner().map(Reason::HeldBack))
     }
 
-    /// Finds a member that no longer acknowledges entries.
+    /// Finds the first member that has restarted, is sealed, or has timed out. A backup's timeout is ignored while its
+    /// neighbours still reach it.
     fn find_unresponsive_member(&self, configuration: &Configuration) -> Option<Reason> {
         let chain = &configuration.chain;
         chain.iter().enumerate().find_map(|(i, member)| {
@@ -190,7 +200,7 @@ impl Coordinator {
             if disk.and_then(|disk| disk.beat.as_ref()).is_some_and(|beat| beat.promise.epoch >= configuration.epoch) {
                 return Some(Reason::Sealed(member.disk));
             }
-            // A member whose beats don't arrive can't report a stuck link, so its successor must reach it too.
+            // A member whose beats are lost can't report a stuck link, so check its successor's probes too.
             let is_missed = chain.get(i + 1).is_some_and(|next| self.distances.misses(next.disk, member.disk));
             let silent = self.is_silent(member.disk)
                 && (i == 0 || is_missed || !self.is_heard_by_predecessor(chain[i - 1], member.disk));
@@ -198,8 +208,8 @@ impl Coordinator {
         })
     }
 
-    /// Whether the predecessor of `disk` still gets answers from it, so that only the link from `disk` to this
-    /// coordinator is bad.
+    /// True if `predecessor` has recently had an acknowledgement from `disk`, which shows that `disk` is alive even if
+    /// this coordinator can't hear it.
     fn is_heard_by_predecessor(&self, predecessor: MemberId, disk: DiskId) -> bool {
         let link = self.active_member_beat(predecessor).and_then(|beat| beat.link).filter(|link| link.to == disk);
         link.is_some_and(|link| {
@@ -207,8 +217,8 @@ impl Coordinator {
         })
     }
 
-    /// Whether the coordinator still waits for the disks of all members, after every member has stopped. Disks that
-    /// return after the next epoch has begun have to join as learners. A disk that was replaced never returns.
+    /// True while, after all members have stopped, the coordinator still waits for some to return. A member that misses
+    /// the next epoch must rejoin as a learner. Non-voters aren't awaited, as a replaced replica never returns.
     pub(super) fn waits_for_all(&self) -> bool {
         self.cold_since.is_some_and(|since| self.now - since < self.return_ticks())
             && self.eligible().any(|disk| !self.is_alive(disk) && self.voters.contains(&disk))
@@ -223,7 +233,7 @@ impl Coordinator {
         self.cold_since = cold.then_some(self.cold_since.unwrap_or(self.now));
     }
 
-    /// Finds two neighbours in the chain that are both alive, although the successor doesn't answer the predecessor.
+    /// Finds `(predecessor, successor)` that are both alive, although the successor's acknowledgement is overdue.
     pub(super) fn find_stuck_link(&self, configuration: &Configuration) -> Option<(DiskId, DiskId)> {
         configuration.chain.windows(2).find_map(|pair| {
             let (from, to) = (pair[0], pair[1].disk);
@@ -233,15 +243,15 @@ impl Coordinator {
         })
     }
 
-    /// Returns the living members that `disk` doesn't reach, according to the probes of either end. Probes still fail
-    /// for a while after a cut or a restart is over.
+    /// Returns the live members whose link to `disk` fails the probes of either end, or none unless `disk` is certainly
+    /// alive. Probe results lag: they still fail for a while after a partition or restart.
     pub(super) fn members_cut_from(&self, disk: DiskId) -> Vec<DiskId> {
         let others = self.eligible().filter(|other| *other != disk && self.is_certainly_alive(*other));
         others.filter(|other| self.is_certainly_alive(disk) && self.distances.is_cut(disk, *other)).collect()
     }
 
-    /// Finds the cut link that most probably stalls the chain: the first that the next entry to commit hasn't crossed,
-    /// or else the first of all.
+    /// Among the chain's links whose probes fail, finds the likeliest cause of a stall: the first link that the first
+    /// uncommitted entry hasn't crossed, or else the first link.
     pub(super) fn find_stalling_cut(&self) -> Option<(DiskId, DiskId)> {
         let (neighbours, next) = (self.configuration()?.chain.windows(2), self.next_commit());
         let received = |from| Some(self.active_member_beat(from)?.link?.received);
@@ -249,8 +259,9 @@ impl Coordinator {
         cut.min_by_key(|pair| received(pair[0]) >= next).map(|pair| (pair[0].disk, pair[1].disk))
     }
 
-    /// Marks all cut links of a member as bad once two of them have held up the chain. Otherwise an isolated member
-    /// would be tried with each neighbour in turn. `ends` are the members of the link that has just failed.
+    /// For each of `ends`, the members of a link that has just failed: if two of its links with failing probes are
+    /// already marked bad, marks all such links. Otherwise an isolated member would be tried beside each other member
+    /// in turn.
     pub(super) fn record_further_cuts(&mut self, ends: [DiskId; 2]) {
         for disk in ends {
             let cut = self.members_cut_from(disk);
@@ -262,13 +273,13 @@ impl Coordinator {
         }
     }
 
-    /// Whether a link has held up the chain lately, and its probes still fail.
+    /// True if the link between `a` and `b` is marked bad, and its probes still fail.
     pub(super) fn is_stuck_and_cut(&self, a: DiskId, b: DiskId) -> bool {
         self.bad_links.is_bad_link(a, b) && self.distances.is_cut(a, b)
     }
 
-    /// Marks the link of a learner as bad if it reaches only one of two members that are cut apart. Otherwise it would
-    /// be put between them. A learner that reaches neither may only have restarted.
+    /// Given that `a` and `b` can't reach each other, marks a learner's link as bad if the learner reaches only one of
+    /// them. Otherwise it would be placed between them. A learner that reaches neither may merely have restarted.
     pub(super) fn record_cuts_of_learners(&mut self, a: DiskId, b: DiskId) {
         let is_learner =
             |disk: &DiskId| self.eligible().all(|member| member != *disk) && self.is_certainly_alive(*disk);
@@ -279,7 +290,7 @@ impl Coordinator {
         }
     }
 
-    /// Notes whether all members have received the next entry to commit, or whether it is moving towards them.
+    /// Updates `all_received` and `last_transfer`, by which `find_stall` tells a hung disk from a slow transfer.
     pub(super) fn update_all_received(&mut self) {
         let Some(configuration) = self.configuration() else { return };
         let next = self.active_member_beat(configuration.primary()).map(|beat| LogIndex::after(beat.commit));
@@ -295,16 +306,17 @@ impl Coordinator {
             waits.map(|next| before.filter(|(same, _)| *same == next).unwrap_or((next, self.now)));
     }
 
-    /// Finds a reason to change the chain if it has stalled. The attempt finds out whose disk hangs, as it can't answer.
+    /// Returns `Reason::Stalled` if commits have stalled and a reconfiguration can help. The attempt reveals the member
+    /// with the hung disk, which can't respond to `Seal`.
     fn find_stalled_member(&self, configuration: &Configuration) -> Option<Reason> {
         let stall = self.find_stall(configuration)?;
-        // Otherwise the chain would take no writes without that member either.
+        // Dropping a member helps only if the chain stays long enough for writes, or a learner can join.
         (configuration.chain.len() > self.record.least_chain as usize || !self.joiners().is_empty()).then_some(stall)
     }
 
-    /// Finds out whether entries wait and nothing is committed. If all members have received the next entry, a disk
-    /// hangs behind a process that is alive. Otherwise the entry is still on its way: a large one may take long to cross
-    /// a slow link.
+    /// Detects that entries are pending but none commit. If all members have received the first uncommitted entry, a
+    /// live member's disk hangs, and `stall_ticks` applies. Otherwise a large entry may be crossing a slow link, so the
+    /// timeout is `patience_max_ticks` without any transfer.
     fn find_stall(&self, configuration: &Configuration) -> Option<Reason> {
         let primary = *configuration.chain.first().filter(|_| configuration.chain.len() > 1)?;
         let last_progress = self.active_member_beat(primary).filter(|_| self.is_alive(primary.disk))?.last_progress;
@@ -318,7 +330,7 @@ impl Coordinator {
         is_stalled.then_some(Reason::Stalled(primary.disk))
     }
 
-    /// The next entry to commit. None if no member of this epoch has sent a beat yet.
+    /// The first uncommitted index, according to the members' beats. `None` if no member has sent a beat in this epoch.
     fn next_commit(&self) -> Option<LogIndex> {
         let configuration = self.configuration()?;
         let disks = configuration.chain.iter().filter_map(|member| self.detector.disks.get(&member.disk));
@@ -333,19 +345,19 @@ impl Coordinator {
         }
     }
 
-    /// How many entries after `position` were committed `age_ticks` ago.
+    /// How many entries after `position` were already committed `age_ticks` ago.
     fn lag(&self, position: Option<Position>, age_ticks: u64) -> Option<u64> {
         let earlier = self.detector.commits.iter().take(usize::try_from(age_ticks).unwrap_or(usize::MAX)).next_back();
         let next = self.next_commit().map(|now| earlier.copied().unwrap_or(now))?;
         Some(next.0.saturating_sub(LogIndex::after(position).0))
     }
 
-    /// Whether the chain has one copy left or is too short for writes, without the members that are silent, leave or
-    /// hang. Then a slow replica is better than none.
+    /// True if the chain has one copy left or is too short for writes, not counting members that have timed out or are
+    /// leaving. A stall or stuck link counts as one more lost member. A short chain accepts even a slow learner.
     pub(super) fn is_short(&self, configuration: &Configuration) -> bool {
         let members = configuration.chain.iter().map(|member| member.disk);
         let copies = members.filter(|disk| !self.is_silent(*disk) && !self.is_unwanted(*disk)).count();
-        // Sealed members report no links, so a link that was stuck before counts while its probes fail.
+        // Sealed members don't report their links, so a bad link counts as stuck while its probes fail.
         let is_cut = |pair: &[MemberId]| self.is_stuck_and_cut(pair[0].disk, pair[1].disk);
         let stands_still = || {
             self.find_stall(configuration).is_some()
@@ -355,18 +367,18 @@ impl Coordinator {
         copies < self.copies_min() || copies == self.copies_min() && stands_still()
     }
 
-    /// Whether a learner lacks so few entries that it can get them while writes are interrupted.
+    /// True if a learner lacks so few entries that it can fetch them while writes are paused.
     ///
-    /// A learner that copies an image may lack few entries too. But they are purged, so no attempt can give them to it,
-    /// and its commit index stands still meanwhile. That of a learner that has promised this epoch may stand still for
-    /// another reason: its log differs from the chain's, and only an attempt may truncate it.
+    /// A lagging learner's commit index must also be advancing. It stands still while the learner downloads an image
+    /// (snapshot), and no attempt can supply the purged entries. A learner with a promise for this epoch is exempt: its
+    /// log may have diverged, and only an attempt may truncate it.
     ///
-    /// A far learner always lacks the entries of the last round trips, so these don't count. On a thin link even a few
-    /// entries take long, so a learner that is still receiving old ones isn't near.
-    fn is_near(&self, configuration: &Configuration, disk: DiskId, beat: &LastBeat) -> bool {
+    /// Entries of the last three round trips don't count as lag, since a distant learner always lacks them. On a
+    /// low-bandwidth link even a few entries take long, so a learner still receiving older entries doesn't qualify.
+    fn is_nearly_caught_up(&self, configuration: &Configuration, disk: DiskId, beat: &LastBeat) -> bool {
         let ChainTiming { join_lag_max, window_entries_max, alone_ticks, .. } = self.timing;
-        let way = 3 * self.reach_ticks(disk);
-        let lacks_old_entries = self.lag(beat.last, way + alone_ticks + self.storing_ticks(disk)) != Some(0);
+        let delay_ticks = 3 * self.reach_ticks(disk);
+        let lacks_old_entries = self.lag(beat.last, delay_ticks + alone_ticks + self.storing_ticks(disk)) != Some(0);
         if lacks_old_entries && self.distances.is_receiving(disk) {
             return false;
         }
@@ -374,10 +386,10 @@ impl Coordinator {
             if self.is_short(configuration) { join_lag_max.max(window_entries_max as u64) } else { join_lag_max };
         let fetches = beat.commit_rose.is_some_and(|tick| self.now - tick < self.cold_ticks());
         let has_promised = beat.promise.epoch >= configuration.epoch;
-        self.lag(beat.commit, way).is_some_and(|lag| lag == 0 || lag <= lag_max && (fetches || has_promised))
+        self.lag(beat.commit, delay_ticks).is_some_and(|lag| lag == 0 || lag <= lag_max && (fetches || has_promised))
     }
 
-    /// The last beat of disk `id` if it isn't in the chain, may join, and knows the current epoch.
+    /// The last beat of replica `id` if it is alive, outside the chain, allowed to join, and knows the current epoch.
     fn joining_disk_beat(&self, configuration: &Configuration, id: DiskId) -> Option<&LastBeat> {
         let disk = self.detector.disks.get(&id).filter(|disk| !disk.regressed && self.is_alive(id))?;
         let is_urgent = self.is_short(configuration);
@@ -386,31 +398,35 @@ impl Coordinator {
         disk.beat.as_ref().filter(|beat| wanted && outside && beat.epoch == configuration.epoch)
     }
 
-    /// Finds a learner that can't catch up: it has promised to end this epoch, for an attempt that failed, and so may
-    /// not truncate its log where it differs from the chain's. The next epoch ends this restriction.
+    /// Finds a learner that can't catch up: its promise for a failed attempt forbids it to truncate a divergent log
+    /// suffix in this epoch. A new epoch lifts that restriction.
     fn find_blocked_learner(&self) -> Option<DiskId> {
         let configuration = self.configuration()?;
         self.detector.disks.keys().copied().find(|id| {
             self.joining_disk_beat(configuration, *id).is_some_and(|beat| {
                 beat.promise.epoch >= configuration.epoch
-                    && !self.is_near(configuration, *id, beat)
+                    && !self.is_nearly_caught_up(configuration, *id, beat)
                     && !self.distances.is_receiving(*id)
                     && self.now - beat.last_changed >= self.timing.suspect_ticks + 2 * self.reach_ticks(*id)
             })
         })
     }
 
-    /// The learners that can join now, by disk id. They lack so few entries that writes are interrupted only briefly.
+    /// The learners that can join now, sorted by id: they are nearly caught up, so writes pause only briefly, and bad
+    /// links don't keep them out.
     pub(super) fn joiners(&self) -> Vec<DiskId> {
         let Some(configuration) = self.configuration() else { return Vec::new() };
         let mut chain: Vec<DiskId> = configuration.chain.iter().map(|member| member.disk).collect();
         let is_bad = |a, b| self.bad_links.is_bad_link(a, b);
         let mut joiners = Vec::new();
         for &id in self.detector.disks.keys() {
-            if !self.joining_disk_beat(configuration, id).is_some_and(|beat| self.is_near(configuration, id, beat)) {
+            if !self
+                .joining_disk_beat(configuration, id)
+                .is_some_and(|beat| self.is_nearly_caught_up(configuration, id, beat))
+            {
                 continue;
             }
-            // Two members that are cut apart can also use a learner that reaches only one of them.
+            // If the only two members share a bad link, a learner that reaches one of them can replace the other.
             let is_replacement = matches!(chain[..], [a, b] if is_bad(a, b) && !(is_bad(a, id) && is_bad(b, id)));
             chain.push(id);
             if is_replacement || self.bad_links.has_good_order(&chain) {

@@ -1,10 +1,11 @@
-//! Changes the chain: finds a reason for a new configuration, gets an attempt granted, lets the members promise to end
-//! their epoch, makes their logs equal, and proposes the next epoch.
+//! Reconfigures the chain. The coordinator detects a reason for a change, has the configuration group (Raft) grant it a
+//! numbered *attempt*, *seals* the members so that they acknowledge nothing more, *equalises* their logs, and proposes
+//! the next epoch.
 //!
-//! Every node has a coordinator, and the one on the leader of the configuration group acts. Safety doesn't depend on
-//! there being only one: grants and the compare-and-set (safety rules 6 and 7) stop all attempts but the last. So a
-//! coordinator may be wrong about which members are alive. docs/internals/chain.md, "The coordinator", describes the phases, the
-//! reasons for a change, the order of the chain and the time limits.
+//! Every node has a coordinator, but only the group leader's coordinator acts. Safety doesn't depend on there being
+//! only one: grants and the compare-and-set (safety rules 6 and 7) fence off all attempts but the latest. So failure
+//! detection may be wrong. See docs/internals/chain.md, "The coordinator", for the phases, reasons, chain order and
+//! timeouts.
 
 use std::collections::BTreeSet;
 
@@ -40,10 +41,13 @@ enum Reason {
     Silent(DiskId),
     Restarted(DiskId),
     Sealed(DiskId),
+    /// Both neighbours are alive, but the first gets no acknowledgements from its successor, the second.
     Stuck(DiskId, DiskId),
+    /// This primary has pending entries, but commits none. Any member or link may be at fault.
     Stalled(DiskId),
     Slow(DiskId),
     Learner(DiskId),
+    /// This learner can't catch up, because its promise forbids truncating its log in this epoch.
     HeldBack(DiskId),
     Requested,
 }
@@ -52,20 +56,19 @@ enum Reason {
 enum Stage {
     #[default]
     Watching,
-    /// Proposes this command, a request for an attempt or the next configuration, until the configuration record shows
-    /// it.
+    /// Waits for this proposed command, `Attempt` or `Configure`, to show in the configuration record.
     Proposing(ConfigurationCommand),
     Sealing(Round),
     /// Makes all logs end at the same position, the attempt's target.
     Equalising(Round),
 }
 
-/// The coordinator of one node.
+/// Detects failures and reconfigures the chain while its node leads the configuration group.
 #[derive(Debug, Default)]
 pub struct Coordinator {
     own: DiskId,
-    /// Number of this coordinator's last request for an attempt to change the chain. Invariant: no request of this
-    /// disk, in any incarnation, has had a greater number.
+    /// Nonce of this coordinator's last `Attempt` command. Invariant: no incarnation of this node has used a greater
+    /// nonce.
     nonce: u64,
     timing: ChainTiming,
     /// The current time, in ticks since construction.
@@ -73,6 +76,7 @@ pub struct Coordinator {
     leading: bool,
     record: ConfigurationRecord,
     voters: BTreeSet<DiskId>,
+    /// Replicas whose state machine can't serve clients. They are avoided as primary.
     unable: BTreeSet<DiskId>,
     detector: FailureDetector,
     distances: Distances,
@@ -83,32 +87,35 @@ pub struct Coordinator {
     /// Tick at which the stage began.
     stage_since: u64,
     reason: Option<Reason>,
-    /// Whether the configuration group has refused the command that this coordinator proposes.
+    /// True if the configuration group has rejected or lost the pending command, so that the next tick proposes it
+    /// again.
     is_proposal_refused: bool,
-    /// Tick until which this coordinator makes no attempt to change the chain, as another coordinator was granted one.
+    /// Tick before which no attempt is requested: a backoff after another coordinator's grant, or after a failed
+    /// attempt.
     yields_until: u64,
-    /// Tick since which no member has been alive in the incarnation that the configuration names.
+    /// Tick since which all members have been down or restarted. `None` while a member is alive in its configured
+    /// incarnation.
     cold_since: Option<u64>,
-    /// The change request in progress, and the tick of its arrival or of the last new epoch.
+    /// The pending change request, and the tick from which its timeout counts: its arrival, or a later epoch change.
     request: Option<(ChangeRequest, u64)>,
-    /// Last tick at which a request for another primary was held back.
+    /// Last tick at which a primary transfer had to wait for its candidate or for a link.
     last_blocked: u64,
-    /// The last epoch in which an attempt was given up, because a member that writes need couldn't fetch the target.
-    failed_fetch: Option<Epoch>,
+    /// The last epoch in which an attempt was abandoned because a member needed for writes couldn't fetch the target.
+    /// Later attempts in that epoch choose the lowest safe target instead of the greatest.
+    failed_fetch_epoch: Option<Epoch>,
     /// The effects of the current step.
     effects: Vec<CoordinatorEffect>,
 }
 
 impl Coordinator {
-    /// Creates the coordinator of the node with disk `own`. Its requests for attempts to change the chain have numbers
-    /// above `nonce`. Earlier incarnations of this disk must have used only lower ones; the incarnation times 2^32
-    /// ensures that.
+    /// Creates the coordinator of the node `own`. Its `Attempt` commands get nonces above `nonce`, which earlier
+    /// incarnations of the node must not have exceeded. `incarnation << 32` ensures that.
     #[must_use]
     pub fn new(own: DiskId, nonce: u64, timing: ChainTiming) -> Self {
         Self { own, nonce, timing, ..Self::default() }
     }
 
-    /// Handles an event, and returns the effects to carry out, in order.
+    /// Handles an event, and returns the effects to execute, in order.
     pub fn step(&mut self, event: CoordinatorEvent) -> Vec<CoordinatorEffect> {
         match event {
             CoordinatorEvent::Leading(leading) => self.set_leading(leading),
@@ -186,24 +193,25 @@ impl Coordinator {
         }
     }
 
-    /// Handles the grant of another attempt to change the chain, in the same epoch.
+    /// Handles a newly granted attempt in the current epoch, whichever coordinator requested it.
     fn on_new_attempt(&mut self) {
         let ours = self.record.attempt.by == (self.own, self.nonce);
         match &self.stage {
-            // The member was only late, and nobody is sealed yet.
+            // The suspected member or link was only slow. No replica is sealed yet, so the attempt can be dropped.
             Stage::Proposing(ConfigurationCommand::Attempt { .. }) if ours && self.was_false_alarm() => {
                 self.return_to_watching();
             }
-            // This may be the second attempt granted for a repeated request. Only the later one counts, so begin anew.
+            // A command that was proposed twice may be granted twice. Only the latest grant is valid, so start over.
             Stage::Proposing(_) | Stage::Sealing(_) | Stage::Equalising(_) if ours => {
                 let round = self.begin_round();
                 self.set_stage(Stage::Sealing(round));
                 self.send_seals();
             }
-            // An earlier request of this coordinator was granted. Ignore that: the last one will still be granted, or
-            // is repeated.
+            // The grant is for an earlier nonce of this node. Ignore it: the pending command will be granted or
+            // retried.
             Stage::Proposing(ConfigurationCommand::Attempt { .. }) if self.record.attempt.by.0 == self.own => {}
             _ => {
+                // Give the other coordinator time for both sealing and equalising, so that the two don't duel.
                 if self.record.attempt.by.0 != self.own {
                     let phase = self.timing.answer_ticks + self.distance_ticks(self.record.attempt.by.0);
                     self.yields_until = self.now + 2 * phase;
@@ -213,14 +221,15 @@ impl Coordinator {
         }
     }
 
-    /// Whether the silence for which an attempt was requested has ended, and nothing else calls for one.
+    /// True if the attempt was requested for a silent member or stuck link, but now all eligible members are alive and
+    /// no reason for a reconfiguration remains.
     fn was_false_alarm(&self) -> bool {
         matches!(self.reason, Some(Reason::Silent(_) | Reason::Stuck(..)))
             && self.eligible().all(|disk| self.is_alive(disk))
             && self.find_reason().is_none()
     }
 
-    /// How long the coordinator waits for nodes that are starting, and for the configuration group.
+    /// Timeout for starting nodes and for the configuration group, extended by measured network and disk latency.
     fn cold_ticks(&self) -> u64 {
         self.timing.cold_ticks + self.allowance_ticks()
     }
@@ -230,21 +239,22 @@ impl Coordinator {
         self.distances.remove_expired(self.now);
         self.rejoins.remove_expired(self.now, &self.timing); // On every node, as each may become the leader.
         if self.request.is_none() {
-            self.rejoins.age_removals(2 * self.cold_ticks()); // During a request, repetitions are ignored.
+            self.rejoins.age_removals(2 * self.cold_ticks()); // Retries are ignored while a request is pending.
         }
         if !self.leading {
             return;
         }
         let chain = self.record.configuration.as_ref().map_or(&[][..], |now| &now.chain);
         match &mut self.stage {
-            // Sealed members report no links, so the bad ones are kept until the next order is chosen.
+            // Sealed members don't report their links, so bad links must not expire before the next order is chosen.
             Stage::Equalising(round) => round.record_progress(&self.distances, self.now),
             _ => self.bad_links.remove_expired(self.now, chain, |a, b| self.distances.is_cut(a, b)),
         }
         self.record_commit();
         self.update_all_received();
         self.refuse_stalled_change();
-        // A command that is only slow mustn't be proposed again: each grant would ask the replicas for another promise.
+        // Retry only after a rejection or every `cold_ticks`, because each duplicate grant costs the replicas another
+        // durable promise.
         let again = std::mem::take(&mut self.is_proposal_refused)
             || (self.now - self.stage_since).is_multiple_of(self.cold_ticks());
         match &self.stage {
@@ -297,8 +307,8 @@ impl Coordinator {
         }
     }
 
-    /// Continues the attempt to change the chain if enough replicas have answered. Without an attempt, requests one if
-    /// there is a reason.
+    /// Moves the current attempt to its next phase if enough replicas have responded. If there is no attempt, requests
+    /// one when the chain needs a reconfiguration.
     fn advance(&mut self) {
         if self.configuration().is_none() {
             return;
@@ -341,7 +351,7 @@ impl Coordinator {
         self.configuration().map_or(Epoch(0), |c| c.epoch)
     }
 
-    /// Drops the state of disks that have left the cluster, so that memory stays bounded.
+    /// Drops the state of replicas that are neither voters nor chain members, so that memory stays bounded.
     fn forget_departed_disks(&mut self) {
         let mut keep = self.voters.clone();
         keep.extend(self.configuration().iter().flat_map(|c| &c.chain).map(|member| member.disk));

@@ -1,5 +1,5 @@
-//! One attempt to change the chain: which replicas have promised to end the epoch, whose logs are equal, and when that
-//! is enough for the next epoch.
+//! One reconfiguration attempt: seals the replicas, chooses the *target* at which all logs must end, waits for the
+//! replicas to confirm it, and proposes the next chain (safety rules 6 to 10).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,43 +8,40 @@ use replicator_types::{DiskId, Position, is_planted};
 use super::{ChangeRequest, Coordinator, CoordinatorEffect, Distances, Reason, Stage};
 use crate::{ChainTiming, ConfigurationCommand, MemberId, Message, Promise};
 
-/// How many times as long as the first answer to `Seal` the other answers may take, and how many times as long as its
-/// own answer a replica may take to make its log equal. Both are mostly the time of a few writes to a disk.
+/// Factor by which timeouts exceed an observed latency: the first response to `Seal` (for the other responses), a
+/// replica's own response (for equalising), or the fastest member's disk. All mostly measure a few disk writes.
 const SLOWDOWN_MAX: u64 = 3;
 
-/// A replica's answer to `Seal`.
+/// A replica's response to `Seal`, and its progress since.
 #[derive(Debug)]
 struct Answer {
     member: MemberId,
-    /// How many ticks the replica took to answer.
+    /// Response latency, in ticks.
     took: u64,
-    /// The last entry of the replica's log when it answered.
+    /// The end of the replica's log when it responded.
     last: Option<Position>,
-    /// Whether the replica has confirmed since then that its log ends at the attempt's target.
+    /// True once the replica has confirmed that its log ends at the attempt's target.
     equal: bool,
-    /// Whether the replica can't reach the target, because its source has purged the entries that it lacks.
+    /// True if this learner can't reach the target, because its source has purged the missing entries.
     needs_image: bool,
     /// Last tick at which the replica was receiving entries for this attempt. 0 if there is none.
     last_transfer: u64,
 }
 
-/// A granted attempt to change the chain. Invariant: it has at most one target, so every `Equal` message for it
-/// confirms `target`.
+/// A granted reconfiguration attempt. Invariant: it has at most one target, so every `Equal` for it confirms `target`.
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) promise: Promise,
     /// Tick at which the attempt was granted.
     granted: u64,
-    /// Tick at which the members were asked to promise.
+    /// Tick at which `Seal` was first sent to the members. Equals `granted` while `learners_first` is set.
     begun: u64,
-    /// Whether only learners are asked so far. Writes go on meanwhile, so the learners' disks may take long.
+    /// True while only learners are sent `Seal`. Writes continue meanwhile, so a learner's slow disk delays no client.
     learners_first: bool,
-    /// Learners that join the chain with this attempt if they answer.
+    /// Learners that may join the chain in this attempt.
     learners: BTreeSet<DiskId>,
-    /// The answers to `Seal`, by disk.
     answers: BTreeMap<DiskId, Answer>,
-    /// The position at which all logs must end. None until enough replicas have answered `Seal`, and if all logs are
-    /// empty.
+    /// The position at which all logs must end. `None` during sealing, and if the target is the empty log.
     target: Option<Position>,
 }
 
@@ -64,7 +61,8 @@ impl Round {
         }
     }
 
-    /// Notes which replicas are receiving entries from a sealed one. That has no new entries, so the transfer ends.
+    /// Updates `last_transfer` of the replicas that are receiving entries from a sealed replica. A sealed sender
+    /// accepts no new writes, so the transfer can't extend a timeout forever.
     pub(super) fn record_progress(&mut self, distances: &Distances, now: u64) {
         let sealed: BTreeSet<DiskId> = self.answers.keys().copied().collect();
         for (disk, answer) in &mut self.answers {
@@ -74,13 +72,13 @@ impl Round {
         }
     }
 
-    /// The replicas that have answered `Seal`, but haven't confirmed yet that their logs end at the target.
+    /// The replicas that have responded to `Seal`, but not yet confirmed the target.
     fn unequal(&self) -> impl Iterator<Item = DiskId> {
         self.answers.iter().filter(|(_, answer)| !answer.equal).map(|(disk, _)| *disk)
     }
 
-    /// The disk from which others can fetch the entries up to the target: of those that have them, the first one in the
-    /// chain with the least `drawbacks`.
+    /// Picks a member of `chain` that has the entries up to the target: the member with the least `drawbacks`, and on a
+    /// tie the first.
     fn source(&self, chain: &[MemberId], drawbacks: impl Fn(DiskId) -> (bool, bool)) -> Option<DiskId> {
         let holds =
             |disk: &DiskId| self.answers.get(disk).is_some_and(|answer| answer.equal || answer.last == self.target);
@@ -89,7 +87,8 @@ impl Round {
 }
 
 impl Coordinator {
-    /// Delays further attempts for the current reason, if it may remain after this one.
+    /// Records the bad links behind the attempt's reason, so that the next order avoids them. For a stuck link or slow
+    /// disk, also backs off further attempts, as the problem may persist.
     fn record_reason(&mut self) {
         match self.reason {
             Some(Reason::Stuck(a, b)) => {
@@ -97,12 +96,13 @@ impl Coordinator {
                     self.record_cuts_of_learners(a, b);
                 }
                 self.record_further_cuts([a, b]);
-                // This attempt, finding the next stuck link and the grant for it take about twelve round trips.
+                // Remember bad links until the next order has been tried: this attempt, detecting the next stuck link
+                // and another grant take about twelve round trips.
                 let until = self.now + 4 * self.allowance_ticks();
                 self.bad_links.keep_for_first_attempt(a, b, until, &self.timing);
                 self.bad_links.record_attempt(a, b, self.now, &self.timing);
             }
-            // A cut may be the cause, although no member has reported its link yet. The same order would stall again.
+            // A partition that no member has reported yet may be the cause, and the same order would stall again.
             Some(Reason::Stalled(_)) => {
                 if let Some((a, b)) = self.find_stalling_cut() {
                     self.bad_links.report_failed_probe(a, b, self.now, &self.timing);
@@ -115,7 +115,7 @@ impl Coordinator {
         }
     }
 
-    /// Begins the attempt to change the chain that this coordinator was granted.
+    /// Creates the state of the attempt that this coordinator was just granted.
     pub(super) fn begin_round(&mut self) -> Round {
         self.record_reason();
         Round {
@@ -136,7 +136,7 @@ impl Coordinator {
         }
     }
 
-    /// Members and joining learners that were asked to promise and haven't answered yet.
+    /// Members and joining learners whose response to `Seal` is outstanding.
     fn unsealed<'a>(&'a self, round: &'a Round) -> impl Iterator<Item = DiskId> + 'a {
         let members = self.eligible().filter(|_| !round.learners_first);
         let all = members.chain(round.learners.iter().copied());
@@ -151,10 +151,10 @@ impl Coordinator {
         self.effects.extend(seals);
     }
 
-    /// The disk from which `to` shall fetch the entries up to the target.
+    /// The member from which `to` should fetch the entries up to the target. Prefers a live member with a working link.
     fn source_for(&self, round: &Round, to: DiskId) -> Option<DiskId> {
         let is_bad = |disk| disk == to || !self.is_certainly_alive(disk) || self.bad_links.is_bad_link(disk, to);
-        // Only the probes know of a learner's links. They lag behind a restart, so they count less.
+        // Only probes cover a learner's links. Their results lag after a restart, so they only break ties.
         let is_cut = |disk| disk != to && self.distances.is_cut(disk, to);
         round.source(&self.configuration()?.chain, |disk| (is_bad(disk), is_cut(disk)))
     }
@@ -168,7 +168,7 @@ impl Coordinator {
         };
         let equalises: Vec<_> = round.unequal().filter_map(equalise).collect();
         self.effects.extend(equalises);
-        self.send_seals(); // A replica that was late can still get into the next chain.
+        self.send_seals(); // A replica that missed the sealing phase can still enter the next chain.
     }
 
     pub(super) fn on_sealed(&mut self, promise: Promise, member: MemberId, last: Option<Position>) {
@@ -182,7 +182,7 @@ impl Coordinator {
             return;
         }
         if round.answers.get(&member.disk).is_some_and(|answer| answer.member == member) {
-            return; // A repeated answer. The replica may have confirmed the target since the first one.
+            return; // A duplicate, which must not reset `equal`.
         }
         let took = self.now - if is_member { round.begun } else { round.granted };
         round
@@ -194,8 +194,8 @@ impl Coordinator {
         }
     }
 
-    /// Drops the answers to `Seal` of replicas that have restarted since then, and of disks that have lost entries.
-    fn drop_void_answers(&mut self) {
+    /// Drops the `Seal` responses of replicas that have since restarted, or are known to have lost entries.
+    fn drop_stale_answers(&mut self) {
         let detector = &self.detector;
         if let Stage::Sealing(round) | Stage::Equalising(round) = &mut self.stage {
             round.answers.retain(|disk, answer| {
@@ -204,14 +204,17 @@ impl Coordinator {
         }
     }
 
-    /// Whether there is no attempt, or one that has asked only learners so far.
+    /// True if no attempt is requested or running, or the running attempt has sent `Seal` only to learners.
     pub(super) const fn leaves_members_alone(&self) -> bool {
         matches!(self.stage, Stage::Watching | Stage::Sealing(Round { learners_first: true, .. }))
     }
 
-    /// Asks the members to promise too, when learners that can join have done so, as their beats show. Their answers
-    /// come later if they are writing new entries to their logs all the time. An attempt that has become necessary for
-    /// another reason doesn't wait for learners.
+    /// Ends the learners-first part of sealing: once the joining learners have promised, sends `Seal` to the members
+    /// too.
+    ///
+    /// A promise shown in a `Beat` suffices, because a learner that keeps appending sends `Sealed` late. On timeout,
+    /// the attempt continues if any learner has promised, and is abandoned otherwise. Any other reason to reconfigure
+    /// ends the wait immediately.
     fn conclude_learner_sealing(&mut self) {
         let urgent = self.find_reason().filter(|reason| !matches!(reason, Reason::Learner(_)));
         let (joiners, is_short) = (self.joiners(), self.configuration().is_some_and(|now| self.is_short(now)));
@@ -225,13 +228,13 @@ impl Coordinator {
             round.answers.contains_key(disk) || beat.is_some_and(|beat| beat.promise == round.promise)
         };
         let (promised, waited) = (joiners.iter().filter(has_promised).count(), self.now - round.granted);
-        let patience = match promised {
+        let timeout = match promised {
             0 if is_short => patience_max_ticks,
             0 => 3 * cold_ticks, // A promise takes three flushes, and may wait for three others.
             promised if promised < joiners.len() => answer_ticks + farthest,
             _ => 0,
         };
-        if urgent.is_none() && waited < patience {
+        if urgent.is_none() && waited < timeout {
             return;
         }
         if urgent.is_none() && promised == 0 {
@@ -249,7 +252,7 @@ impl Coordinator {
         self.send_seals();
     }
 
-    /// Makes these learners wait before they may join again.
+    /// Records a failed join for each of `learners`, which starts its rejoin delay.
     fn record_failures(&mut self, learners: impl Iterator<Item = DiskId>) {
         let members = learners.filter_map(|disk| Some(self.detector.disks.get(&disk)?.member));
         for member in members.collect::<Vec<_>>() {
@@ -257,29 +260,30 @@ impl Coordinator {
         }
     }
 
-    /// How long the attempt waits for replicas that send beats and haven't answered `Seal`. If the first answer took
-    /// long, the others' disks may be slow too.
-    fn answer_patience(&self, round: &Round) -> u64 {
+    /// Timeout for live replicas to respond to `Seal`, before `latency_allowance_ticks` is added. It grows if too few
+    /// replicas have responded, or if the first response was slow, as the other disks may be slow too.
+    fn seal_timeout_ticks(&self, round: &Round) -> u64 {
         let ChainTiming { answer_ticks, alone_ticks, cold_ticks, .. } = self.timing;
         let chain = self.next_chain(round, |_| true);
-        // A link whose probes are answered may work again already, and is worth no long wait for a learner.
+        // A stuck link whose probes succeed may have recovered, and doesn't justify a long wait for a learner.
         let may_be_brief = matches!(self.reason, Some(Reason::Stuck(a, b)) if !self.distances.is_cut(a, b));
         let usable = self.bad_links.usable_copies(chain.iter().map(|member| member.disk));
         let copies = if may_be_brief { chain.len() } else { usable };
         let needed = match copies {
-            // Writes need the late replicas, and a new attempt would cost these another promise.
+            // Writes need the late replicas, and a new attempt would cost them another durable promise.
             copies if copies < self.record.least_chain as usize => 3 * cold_ticks,
-            // Learners that were asked first have promised, and must still make their logs durable.
+            // Avoid a chain of one. Learners that were sealed first still have to flush their logs, so allow them as
+            // long again as their promise took.
             1 => (round.begun - round.granted).clamp(alone_ticks, cold_ticks),
             _ => answer_ticks,
         };
-        needed.max(SLOWDOWN_MAX * self.first_answer(round))
+        needed.max(SLOWDOWN_MAX * self.first_response_ticks(round))
     }
 
-    /// How much longer than in one room the attempt waits for an answer of `disk`, which may need a new connection. If
-    /// nothing has failed, a member also gets the time that its disk is known to need. After a failure, writes come
-    /// first, so that time is limited by the fastest member's disk.
-    fn answer_allowance(&self, round: &Round, disk: DiskId) -> u64 {
+    /// Extra ticks, beyond the LAN timeout, to wait for `disk`: three round trips, as it may need to reconnect, plus a
+    /// member's measured disk latency. Unless the change is requested or adds a learner, resuming writes comes first,
+    /// and the disk latency is capped at `SLOWDOWN_MAX` times the fastest member's.
+    fn latency_allowance_ticks(&self, round: &Round, disk: DiskId) -> u64 {
         let is_planned = matches!(self.reason, Some(Reason::Requested | Reason::Learner(_)));
         let fastest = self.eligible().filter(|disk| self.is_alive(*disk)).map(|disk| self.storing_ticks(disk)).min();
         let storing_max = if is_planned { u64::MAX } else { SLOWDOWN_MAX * fastest.unwrap_or_default() };
@@ -287,13 +291,14 @@ impl Coordinator {
         3 * self.distance_ticks(disk) + storing
     }
 
-    /// How many ticks the first answer of a member to `Seal` took. 0 if there is none.
-    fn first_answer(&self, round: &Round) -> u64 {
+    /// Latency of the fastest member's response to `Seal`. 0 if no member has responded.
+    fn first_response_ticks(&self, round: &Round) -> u64 {
         self.eligible().filter_map(|disk| Some(round.answers.get(&disk)?.took)).min().unwrap_or_default()
     }
 
+    /// Once the awaited replicas have responded to `Seal` or timed out, chooses the target and starts equalising.
     pub(super) fn conclude_sealing(&mut self) {
-        self.drop_void_answers();
+        self.drop_stale_answers();
         if matches!(&self.stage, Stage::Sealing(round) if round.learners_first) {
             self.conclude_learner_sealing();
         }
@@ -301,6 +306,7 @@ impl Coordinator {
         if round.learners_first {
             return;
         }
+        // Only an eligible member is certain to hold all committed entries, so at least one must respond.
         let answers = self.eligible().filter_map(|disk| round.answers.get(&disk));
         let Some(greatest) = answers.map(|answer| answer.last).max() else {
             if !self.eligible().any(|disk| self.is_alive(disk)) {
@@ -308,29 +314,33 @@ impl Coordinator {
             }
             return;
         };
-        let patience = self.answer_patience(round);
-        let has_time = |disk| self.now - round.begun < patience + self.answer_allowance(round, disk);
+        let timeout = self.seal_timeout_ticks(round);
+        let has_time = |disk| self.now - round.begun < timeout + self.latency_allowance_ticks(round, disk);
         let spares_slow = self.can_spare_slow(round.answers.keys().copied());
         let is_awaited = |disk| !(self.is_silent(disk) || spares_slow && self.is_too_slow(disk));
         if self.unsealed(round).any(|disk| is_awaited(disk) && has_time(disk)) {
             return;
         }
         let chain = self.next_chain(round, |_| true);
-        if !self.is_enough(round, &chain) {
+        if !self.is_acceptable_chain(round, &chain) {
             return;
         }
+        // The target is the greatest log end (safety rule 6). After a failed fetch it is the lowest safe log end
+        // instead, which longer logs reach by truncation.
         let least = self.complete_answers(round).map(|answer| answer.last).min();
-        let target = least.filter(|_| self.failed_fetch == Some(self.epoch())).unwrap_or(greatest);
+        let target = least.filter(|_| self.failed_fetch_epoch == Some(self.epoch())).unwrap_or(greatest);
         let Stage::Sealing(mut round) = std::mem::take(&mut self.stage) else { return };
         round.target = target;
         self.set_stage(Stage::Equalising(round));
         self.send_equalises();
     }
 
+    /// Once the awaited replicas have confirmed the target or timed out, proposes the next configuration from those
+    /// that confirmed (safety rule 7), or abandons the attempt.
     pub(super) fn conclude_equalising(&mut self) {
         let Stage::Equalising(round) = &self.stage else { return };
-        // A replica that has fallen silent after it confirmed the target may be dead. A chain of dead replicas would
-        // keep out the living ones.
+        // Ignore the confirmation of a replica that has since timed out. It may be dead, and a chain of dead replicas
+        // would lock out the live ones.
         let confirms =
             |answer: &Answer| (answer.equal || is_planted("unequal-member")) && !self.is_silent(answer.member.disk);
         let equal = |disk: &DiskId| round.answers.get(disk).is_some_and(confirms);
@@ -345,26 +355,28 @@ impl Coordinator {
             return;
         }
         if !held {
-            // No living, eligible replica has confirmed the target. The next attempt, at most one per tick, chooses the
-            // greatest log end of the replicas that are left.
+            // No live, eligible member has confirmed the target. Retry at the next tick, with a target chosen from the
+            // remaining members.
             self.yields_until = self.now + 1;
             return self.return_to_watching();
         }
         let chain = self.next_chain(round, confirms);
-        if !self.is_enough(round, &chain) {
+        if !self.is_acceptable_chain(round, &chain) {
             return;
         }
         if chain.len() < self.record.least_chain as usize
-            && self.failed_fetch != Some(self.epoch())
+            && self.failed_fetch_epoch != Some(self.epoch())
             && self.complete_answers(round).any(|answer| self.has_failed_to_fetch(answer, round.target))
         {
-            // So short a chain would take no writes. If its members are cut off, no replica could join it, and those left
-            // out couldn't form another chain either. So give up: the next attempt has a target that needs no fetching.
-            self.failed_fetch = Some(self.epoch());
+            // This chain would be too short for writes. If its members are partitioned, no replica could join it, and
+            // the excluded replicas couldn't form a chain either. Abandon the attempt: the next one picks a target that
+            // needs no fetching.
+            self.failed_fetch_epoch = Some(self.epoch());
             return self.return_to_watching();
         }
         let Stage::Equalising(round) = std::mem::take(&mut self.stage) else { return };
-        // A learner that hasn't answered may only be slow. The next attempt asks it before the members.
+        // A learner that hasn't responded may only be slow, so it gets no rejoin delay. The next attempt seals it
+        // before the members.
         let failed =
             |disk: &DiskId| round.answers.contains_key(disk) && !chain.iter().any(|member| member.disk == *disk);
         self.record_failures(round.learners.iter().copied().filter(failed));
@@ -377,8 +389,8 @@ impl Coordinator {
         self.propose(ConfigurationCommand::Configure { epoch, attempt, chain, start: round.target });
     }
 
-    /// The answers of the members that certainly hold all committed entries, so that each is a safe target. A member that
-    /// has restarted may run on an old copy of its folder.
+    /// The responses of members that certainly hold all committed entries, so that each log end is a safe target.
+    /// Excludes restarted members, which may run on an old copy of their data directory.
     fn complete_answers<'a>(&'a self, round: &'a Round) -> impl Iterator<Item = &'a Answer> {
         let committed = self.detector.disks.values().filter_map(|disk| disk.beat.as_ref()?.commit).max();
         round.answers.values().filter(move |answer| {
@@ -386,7 +398,7 @@ impl Coordinator {
         })
     }
 
-    /// Whether a replica is alive and shall stay, but hasn't received the entries up to `target`.
+    /// True if the replica of `answer` is alive and not leaving, but hasn't received the entries up to `target`.
     fn has_failed_to_fetch(&self, answer: &Answer, target: Option<Position>) -> bool {
         let disk = answer.member.disk;
         let beat = self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref());
@@ -396,36 +408,38 @@ impl Coordinator {
             && !self.is_unwanted(disk)
     }
 
-    /// Whether the attempt still waits for `disk` to confirm the target, as the disk is alive and has got entries
-    /// lately. So far `copies` replicas have confirmed it. If they are enough, a learner may take only as long as its
-    /// distance and the members' disks suggest.
+    /// True if the attempt should keep waiting for `disk` to confirm the target, given that `copies` replicas have.
+    ///
+    /// The replica must be alive, need no image (snapshot), and be within two timeouts: `bound` overall, and
+    /// `idle_timeout` since its log last changed. Arriving entries restart both, except `bound` for a learner that the
+    /// chain can do without (safety rule 10).
     fn is_waited_for(&self, round: &Round, disk: DiskId, copies: usize) -> bool {
         let ChainTiming { answer_ticks, alone_ticks, cold_ticks, patience_max_ticks, .. } = self.timing;
         let is_spare = copies >= self.copies_min() && round.learners.contains(&disk);
         let bound = match copies {
             copies if copies < self.record.least_chain as usize => patience_max_ticks,
-            _ if is_spare => alone_ticks.max(SLOWDOWN_MAX * self.first_answer(round)),
+            _ if is_spare => alone_ticks.max(SLOWDOWN_MAX * self.first_response_ticks(round)),
             _ => cold_ticks,
         };
         let (took, last_transfer) =
             round.answers.get(&disk).map_or((0, 0), |answer| (answer.took, answer.last_transfer));
         let progressed = self.stage_since.max(last_transfer);
         let began = if is_spare { self.stage_since } else { progressed };
-        // The replica looks for a common position before it fetches.
-        let allowance = self.answer_allowance(round, disk) + 3 * self.reach_ticks(disk);
+        // Allow extra round trips for the replica to find the last position it shares with its source.
+        let allowance = self.latency_allowance_ticks(round, disk) + 3 * self.reach_ticks(disk);
         let is_cut_off = round.answers.get(&disk).is_some_and(|answer| answer.last != round.target)
             && self.source_for(round, disk).is_some_and(|source| self.distances.is_cut(source, disk));
-        let patience = (SLOWDOWN_MAX * took).clamp(answer_ticks, if is_cut_off { cold_ticks } else { bound });
+        let idle_timeout = (SLOWDOWN_MAX * took).clamp(answer_ticks, if is_cut_off { cold_ticks } else { bound });
         let last_changed =
             self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref()).map_or(0, |beat| beat.last_changed);
         !self.is_silent(disk)
             && !round.answers.get(&disk).is_some_and(|answer| answer.needs_image)
             && self.now - began < bound + allowance
-            && self.now - last_changed.max(progressed) < patience + allowance
+            && self.now - last_changed.max(progressed) < idle_timeout + allowance
     }
 
-    /// Whether `disk` is to leave the chain. It takes part in the attempt like the others, as its log may be the
-    /// newest, but it is in the next chain only if no other disk can be.
+    /// True if `disk` is being removed or is shutting down. It still takes part in the attempt, as its log may be the
+    /// newest, but enters the next chain only if no other replica can.
     pub(super) fn is_unwanted(&self, disk: DiskId) -> bool {
         let leaves = |request| match request {
             ChangeRequest::Primary(_) => false,
@@ -435,9 +449,12 @@ impl Coordinator {
         self.rejoins.removed.contains_key(&disk) || self.request.is_some_and(|(request, _)| leaves(request))
     }
 
-    /// The next chain, made of the replicas whose answer `takes` accepts. Survivors come first, in their old order,
-    /// then members that have restarted, as they must first apply their logs, and then learners. The first replica
-    /// whose machine can answer clients becomes the primary.
+    /// Builds the next chain from the replicas whose response `takes` accepts, without leaving or slow replicas if they
+    /// can be spared.
+    ///
+    /// Surviving members come first, in their old order, then restarted members, which must replay their logs, then
+    /// learners. A requested primary, or else the first replica that can serve clients, moves to the head. Avoiding bad
+    /// links may override this order, or drop replicas.
     fn next_chain(&self, round: &Round, takes: impl Fn(&Answer) -> bool) -> Vec<MemberId> {
         let Some(configuration) = self.configuration() else { return Vec::new() };
         let taken = round.answers.iter().filter(|(_, answer)| takes(answer));
@@ -460,8 +477,9 @@ impl Coordinator {
             _ => None,
         };
         let mut order = self.bad_links.choose_order(&disks, head);
-        // Two replicas stay together until their probes show that the cut lasts. Then one copy is better than no writes.
-        // A stall of a longer chain says nothing about their link, as the member that is left out may have caused it.
+        // Keep two replicas together until probes confirm that their link is down; then one copy is better than no
+        // writes. A stall of a longer chain is no evidence against their link, as the excluded member may have caused
+        // it.
         if let [first, second] = order[..]
             && self.record.least_chain <= 1
             && (configuration.chain.len() <= 2 || !matches!(self.reason, Some(Reason::Stalled(_))))
@@ -473,21 +491,22 @@ impl Coordinator {
         order.iter().map(|disk| candidates[disk]).collect()
     }
 
-    /// Whether the next chain may consist of these members. One member is enough only if all others have been silent,
-    /// or haven't answered this attempt, for longer than usual, or are left out for their links. That one member must be
-    /// certainly alive: its death could be the reason why the others don't get the target.
-    fn is_enough(&self, round: &Round, chain: &[MemberId]) -> bool {
+    /// True if `chain` may be the next chain. A chain of one (safety rule 9) requires that every other eligible member
+    /// is leaving, has been silent or left this attempt unconfirmed for `alone_ticks`, or has confirmed but was
+    /// excluded for its links. The remaining member must be certainly alive: its crash could be why the others can't
+    /// fetch the target.
+    fn is_acceptable_chain(&self, round: &Round, chain: &[MemberId]) -> bool {
         let bound = self.timing.alone_ticks;
         let [one] = chain else { return !chain.is_empty() };
         let mut others = self.eligible().filter(|disk| *disk != one.disk && !self.is_unwanted(*disk));
         let owes = |disk| !round.answers.get(&disk).is_some_and(|answer| answer.equal);
-        let is_late = |disk| self.now - round.begun >= bound + self.answer_allowance(round, disk);
+        let is_late = |disk| self.now - round.begun >= bound + self.latency_allowance_ticks(round, disk);
         let is_gone = |disk| self.silence(disk) >= bound + self.silence_allowance_ticks(disk);
         self.is_certainly_alive(one.disk)
             && others.all(|disk| is_gone(disk) || if owes(disk) { is_late(disk) } else { self.is_alive(disk) })
     }
 
-    /// The disks whose answers the current phase of the attempt waits for.
+    /// The replicas whose response to the attempt's current phase is outstanding.
     pub(super) fn unanswered(&self) -> Vec<DiskId> {
         match &self.stage {
             Stage::Sealing(round) => self.unsealed(round).collect(),
