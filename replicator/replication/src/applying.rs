@@ -1,8 +1,8 @@
-//! Passes committed entries to the machine in order, or an image where it replaces entries.
+//! Feeds committed entries to the state machine in log order, or an image (a snapshot) in place of purged entries.
 //!
-//! A strategy only reports how far the log is committed. The machine reads its entries from the log when it is ready
-//! for them. So a machine that is slow, has halted or is loading an image delays no vote, heartbeat or append, and
-//! entries that wait for it take no memory.
+//! A strategy only publishes its commit position, as an [`ApplyTarget`]. The [`ApplyFeeder`] pulls entries from the log
+//! at the state machine's pace. So a state machine that is slow, halted or loading an image never delays votes,
+//! heartbeats or appends, and its backlog stays on disk.
 
 use std::{
     error::Error,
@@ -17,15 +17,16 @@ use tokio::sync::watch;
 
 use crate::{ApplySink, CommittedEntry, Images, ProposalOutcome, UnreadableEntry};
 
-/// How many entries, and about how many bytes of them, the machine gets in one batch.
+/// Maximum number of entries in a batch read from the log.
 const ENTRIES_MAX: u64 = 1_024;
+/// Soft limit on the payload bytes of a batch read from the log.
 const BYTES_MAX: usize = 4 << 20;
 
-/// Up to where the machine may apply the log.
+/// The position that the state machine should reach, as published by the strategy.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ApplyTarget {
-    /// If the machine hasn't reached this position, it must continue from this image, because the log before it is
-    /// purged.
+    /// The position of an image that replaces the log up to there. A state machine that is behind it must load the
+    /// image.
     pub(crate) image: Option<Position>,
     /// The last committed entry.
     pub(crate) to: Option<Position>,
@@ -37,19 +38,20 @@ impl ApplyTarget {
         self.image.max(self.to)
     }
 
-    /// Returns the target for a machine that has nothing to apply after the image at this position.
+    /// Returns a target with the image at `at` and no committed entries after it.
     pub(crate) const fn of_image(at: Option<Position>) -> Self {
         Self { image: at, to: at }
     }
 }
 
-/// Entries that the strategy has just read. A machine that keeps up takes them from here instead of reading them again.
+/// A one-batch cache of committed entries that the strategy has just read. It saves the [`ApplyFeeder`] a second log
+/// read while the state machine is caught up.
 #[derive(Clone, Default)]
 pub(crate) struct ReadAhead(Arc<Mutex<Vec<CommittedEntry>>>);
 
 impl ReadAhead {
-    /// Offers consecutive committed entries to the machine. Ignored if it hasn't taken earlier ones yet, because then
-    /// it is behind and will read these from the log.
+    /// Caches consecutive committed `entries`. Drops them if the previous batch hasn't been taken: the state machine is
+    /// then lagging, and will read them from the log.
     pub(crate) fn offer(&self, entries: Vec<CommittedEntry>) {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.is_empty() {
@@ -57,40 +59,41 @@ impl ReadAhead {
         }
     }
 
-    /// Takes the offered entries if they begin at `next`, and drops them otherwise.
+    /// Empties the cache, and returns the batch if it starts at `next`.
     fn take(&self, next: LogIndex) -> Option<Vec<CommittedEntry>> {
         let waiting = mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         waiting.first().is_some_and(|(first, _)| first.index == next).then_some(waiting)
     }
 }
 
-/// Passes committed entries and images to the machine, in a task of its own.
+/// The task that feeds committed entries and images to the state machine.
 pub(crate) struct ApplyFeeder {
     pub(crate) log: Arc<dyn Log>,
     pub(crate) sink: Arc<dyn ApplySink>,
-    /// The images of this node. None if the log is never purged.
+    /// This node's images. `None` if the log is never purged.
     pub(crate) images: Option<Arc<dyn Images>>,
     pub(crate) ahead: ReadAhead,
-    /// Decodes a log record into what the machine gets.
+    /// Decodes a log record into an entry for the state machine.
     pub(crate) decode: fn(LogRecord) -> Result<CommittedEntry, UnreadableEntry>,
 }
 
-/// How far the machine has applied. The task of the [`ApplyFeeder`] ends when all copies of this are dropped.
+/// A handle that observes the [`ApplyFeeder`]. Dropping the last clone stops the feeder's task.
 #[derive(Clone)]
 pub(crate) struct AppliedProgress {
-    /// The next entry that the machine will apply.
+    /// The index of the next entry to apply.
     next: watch::Receiver<LogIndex>,
-    /// Why no more entries can be passed to the machine.
+    /// The feeder's fatal error, if any.
     failed: watch::Receiver<Option<String>>,
 }
 
 impl AppliedProgress {
-    /// Returns the outcome of a proposal, given the index of its last entry, which is committed.
+    /// Waits until the committed entry `last`, a proposal's last entry, is applied. Returns `Unknown` if the feeder
+    /// stops first.
     pub(crate) async fn proposal_outcome(mut self, last: LogIndex) -> ProposalOutcome {
         self.next.wait_for(|next| last < *next).await.map_or(ProposalOutcome::Unknown, |_| ProposalOutcome::Applied)
     }
 
-    /// Completes with an error if committed entries can't be passed to the machine. The process must then end.
+    /// Completes with the error if the feeder fails. The process must then exit.
     pub(crate) async fn failed(mut self) -> String {
         let why = self.failed.wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
         match why {
@@ -101,8 +104,8 @@ impl AppliedProgress {
 }
 
 impl ApplyFeeder {
-    /// Starts passing entries to the machine, on the machine's own thread. The machine has already loaded the image
-    /// that `committable` names now.
+    /// Spawns the feeder with [`ApplySink::spawn_feeder`]. The state machine must already have loaded the image that
+    /// `committable` currently names.
     pub(crate) fn start(self, committable: watch::Receiver<ApplyTarget>) -> AppliedProgress {
         let next = LogIndex::after(committable.borrow().image);
         let ((next_index, next), (fail, failed)) = (watch::channel(next), watch::channel(None));
@@ -119,8 +122,7 @@ impl ApplyFeeder {
         AppliedProgress { next, failed }
     }
 
-    /// Passes entries to the machine for as long as `committable` has a sender. Publishes through `next_index` which
-    /// entry is next.
+    /// Drives the state machine towards `committable` until that channel closes. Publishes progress in `next_index`.
     async fn run(
         self,
         mut committable: watch::Receiver<ApplyTarget>,
@@ -138,7 +140,7 @@ impl ApplyFeeder {
                 };
                 match entered {
                     Ok(()) => drop(next_index.send_replace(image.index.next())),
-                    // A later image must be loaded by now, so this one may have been deleted.
+                    // A newer image has superseded this image, which may have been deleted. Load the newer image next.
                     Err(_) if committable.borrow().image > Some(image) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -154,7 +156,7 @@ impl ApplyFeeder {
                     next_index.send_replace(last.index.next());
                     continue;
                 }
-                // The entries were purged, so the machine can only continue from an image that isn't named yet.
+                // The entries were purged. Wait for the strategy to publish the image that replaces them.
                 if committable.changed().await.is_err() {
                     return Ok(());
                 }
@@ -164,12 +166,12 @@ impl ApplyFeeder {
         }
     }
 
-    /// Reads entries from `next` on. Returns an empty list if they have been purged.
+    /// Reads one batch from the start of `next..end`. Returns an empty batch if `next` has been purged.
     fn read(&self, next: LogIndex, end: LogIndex) -> Result<Vec<CommittedEntry>, Box<dyn Error + Send + Sync>> {
         let to = LogIndex(end.0.min(next.0 + ENTRIES_MAX));
         let records = self.log.read(next, to, BYTES_MAX)?;
         if records.first().is_none_or(|first| first.position.index != next) {
-            // The log may have started over after an image in the meantime.
+            // Installing an image may have purged the log concurrently. Any other gap is fatal.
             if self.log.ends().purged.is_none_or(|purged| purged.index < next) {
                 return Err(format!("the committed entry {next} is not in the log").into());
             }

@@ -1,8 +1,11 @@
-//! Replication strategies: how log entries are committed on several machines.
+//! Log replication: the [`Strategy`] trait and its two implementations, [`majority`] (Raft) and [`chain`].
 //!
-//! A strategy takes encoded entries, puts them in order, and makes them durable according to its rules. It passes the
-//! committed entries in order to an [`ApplySink`], each exactly once during the life of a process. It never interprets
+//! A strategy orders opaque entries and commits them by making them durable on enough replicas. It delivers the
+//! committed entries to an [`ApplySink`] in log order, each once per process, unless an [`Image`] (a snapshot) replaces
 //! them.
+//!
+//! The *primary* is Raft's leader or the head of the chain, and an *epoch* is a Raft term or a chain configuration's
+//! number. A replica is identified by a [`DiskId`], the random id of its data directory.
 
 mod applying;
 pub mod chain;
@@ -26,8 +29,7 @@ use crate::{
     transport::{Arrivals, Frame, TransportError},
 };
 
-/// A committed entry. The payload is None for the strategy's own entries (a membership change or a blank), which the
-/// machine ignores.
+/// A committed entry. The payload is `None` for Raft's membership and no-op entries, which the state machine ignores.
 pub type CommittedEntry = (Position, Option<Bytes>);
 
 /// A committed log entry that this program can't decode.
@@ -38,72 +40,70 @@ pub struct UnreadableEntry {
     pub source: CodecError,
 }
 
-/// Receives committed entries.
+/// The state machine, as the consumer of committed entries.
 pub trait ApplySink: Send + Sync + 'static {
-    /// Takes the next entries in order. The future completes when they are applied. It never completes if the machine
-    /// has halted, but replication continues (safety rule 18).
+    /// Applies the next `batch` of entries. The future completes once they are applied. If the state machine has
+    /// halted, the future never completes, but replication continues (safety rule 18).
     fn apply(&self, batch: Vec<CommittedEntry>) -> BoxFuture<'static, ()>;
 
-    /// Runs the task that calls [`apply`](Self::apply). The machine's own thread is the best place, since no other
-    /// thread then wakes up for each batch.
+    /// Spawns `applying`, the task that calls [`apply`](Self::apply). Override this to run the task on the state
+    /// machine's thread, which saves a cross-thread wakeup per batch.
     fn spawn_feeder(&self, applying: BoxFuture<'static, ()>) {
         tokio::spawn(applying);
     }
 }
 
-/// An image in this node's folder: a machine's whole state at one log position.
+/// Metadata of an image: a snapshot of the whole state machine, stored in this node's data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
     /// The last log entry that the image includes.
     pub position: Position,
-    /// The group's members at this position, in the strategy's own encoding. Empty in chain mode.
+    /// The Raft membership at `position`, encoded by [`Strategy::group_state_at`]. Empty in chain mode.
     pub group: Vec<u8>,
 }
 
-/// The images of this node. An image is durable before it is reported (safety rule 22).
+/// This node's store of state machine snapshots. It reports an image only once the image is durable (safety rule 22).
 pub trait Images: Send + Sync + 'static {
-    /// Returns the newest image that the machine has taken or loaded. At a start, the machine continues from it.
+    /// Returns the newest image that the state machine has taken or loaded. At startup, it resumes from this image.
     fn newest(&self) -> Option<Image>;
 
-    /// Fetches an image of at least position `at_least` from a peer and stores it, or continues an interrupted
-    /// transfer. Doesn't change the log. `members` are the nodes to ask, as reported by the primary, because a new disk
-    /// doesn't know them yet.
+    /// Downloads and stores a peer's image at or after `at_least`, resuming an interrupted transfer. Leaves the log
+    /// unchanged. `members` is the primary's list of peers to ask, which a new replica doesn't know yet.
     fn get(self: Arc<Self>, at_least: Position, members: Vec<Member>)
     -> BoxFuture<'static, Result<Image, ImagesError>>;
 
-    /// Loads the image at position `at` into the machine, replacing its state. Completes when the machine continues
-    /// from there.
+    /// Replaces the state machine's state with the stored image at position `at`. Completes once the image is loaded.
     fn enter(self: Arc<Self>, at: Position) -> BoxFuture<'static, Result<(), ImagesError>>;
 }
 
-/// Why [`Images`] can't fetch an image, or load it into the machine.
+/// Why [`Images`] failed to download or load an image.
 #[derive(Debug, thiserror::Error)]
 pub enum ImagesError {
-    /// An image can't be read from this node's disk, or written to it.
+    /// Reading or writing the image on the local disk failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// A peer doesn't send its image.
+    /// Downloading the image from a peer failed.
     #[error(transparent)]
     Peer(#[from] TransportError),
-    /// The task that was doing the work has ended, because the node is stopping or because of a bug.
+    /// The background task was cancelled by shutdown, or panicked.
     #[error(transparent)]
     Task(#[from] JoinError),
-    /// No image is suitable, for this reason.
+    /// No usable image is available, for the given reason.
     #[error("{0}")]
     Unsuitable(String),
 }
 
-/// Stores a disk's votes and promises, durably before they are answered (safety rule 4). After an error the process
-/// must end. The futures that store something don't block the thread while the disk is busy.
+/// Durable storage for a replica's Raft vote and chain promise, which must be persisted before the replica responds
+/// (safety rule 4). Saving doesn't block the calling thread. After an error, the process must exit.
 pub trait PromiseStore: Send + Sync + 'static {
-    /// Returns the last stored vote in a Raft group, in the strategy's own encoding.
+    /// Returns the last persisted Raft vote, as encoded by the strategy.
     fn vote(&self) -> Option<Vec<u8>>;
 
-    /// Stores a vote with a single flush of the disk. `ceiling` is a vote in a later term. If the last vote is lost by
-    /// damage, the disk continues with the ceiling instead, so that it never votes twice in a term.
+    /// Persists `vote`, with a single fsync unless `ceiling` has changed. `ceiling` is a fallback vote in a later term:
+    /// if `vote` is lost to corruption, the replica restarts from `ceiling`, so it never votes twice in a term.
     fn save_vote(&self, vote: Vec<u8>, ceiling: Vec<u8>) -> BoxFuture<'static, Result<(), StorageError>>;
 
-    /// Returns the disk's last stored promise to end an epoch of the chain.
+    /// Returns the last persisted chain promise: the epoch in which this replica acknowledges nothing more.
     fn promise(&self) -> Promise;
 
     fn save_promise(&self, promise: Promise) -> BoxFuture<'static, Result<(), StorageError>>;
@@ -112,24 +112,24 @@ pub trait PromiseStore: Send + Sync + 'static {
 /// A replica's role in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// Still catching up, without a vote.
+    /// Still catching up. Doesn't vote.
     Learner,
-    /// Receives entries from the primary, as a voter or as a replica that never votes.
+    /// Replicates the primary's log, as a voter or as a permanent non-voter.
     Follower,
-    /// Has started an election to become the primary.
+    /// In Raft, is running an election. In a chain, is a sealed member that awaits the next configuration.
     Candidate,
-    /// Puts the entries in order.
+    /// Orders the entries: Raft's leader, or the head of the chain.
     Primary,
     /// Votes on the chain's configuration, and has no application log.
     Witness,
 }
 
-/// The parts of a group's state that rarely change, as seen by one replica.
+/// One replica's view of its group's leadership and membership, which rarely change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupView {
     pub role: ReplicaRole,
     pub epoch: Epoch,
-    /// The primary's disk, if known.
+    /// The primary's replica id, if known.
     pub primary: Option<DiskId>,
     /// All members: voters first, then sorted by name.
     pub members: Arc<[Member]>,
@@ -141,7 +141,7 @@ impl GroupView {
         self.members.iter().find(|member| Some(member.disk) == self.primary)
     }
 
-    /// Publishes this view. Watchers are only notified if it has changed.
+    /// Stores this view in `watched`, and wakes the receivers only if the view has changed.
     fn publish(self, watched: &watch::Sender<Self>) {
         watched.send_if_modified(|old| {
             let changed = *old != self;
@@ -151,17 +151,19 @@ impl GroupView {
     }
 }
 
-/// The state of a group's log, as seen by one replica.
+/// One replica's view of how far the log is replicated and committed.
 #[derive(Debug, Clone, Default)]
 pub struct ReplicationProgress {
-    /// The last index known to be committed.
+    /// The highest index known to be committed in the group.
     pub committed: Option<LogIndex>,
-    /// Up to where this replica's own entries are the committed ones. A deposed primary learns `committed` while it
-    /// still has other entries at these indexes.
+    /// The index up to which the local log holds committed entries. May trail `committed`: a deposed primary can learn
+    /// the commit index while its log still has conflicting entries.
     pub committed_here: Option<LogIndex>,
-    /// On the primary, how long a quorum has owed an answer.
+    /// On a Raft leader, how long a quorum's heartbeat response has been outstanding. In a chain, the time since the
+    /// successor's last response.
     pub quorum_silent_for: Option<Duration>,
-    /// On the primary, the last index known to be durable on each member.
+    /// The highest index known to be durable on each replica. Known to a Raft leader for all members, and to a chain
+    /// member for the members after it.
     pub matched: Vec<(DiskId, LogIndex)>,
 }
 
@@ -171,22 +173,22 @@ pub struct ChainView {
     pub epoch: Epoch,
     /// The members, from primary to tail.
     pub members: Vec<MemberId>,
-    /// The last epoch in which this disk has promised to acknowledge nothing more.
+    /// The last epoch that this replica has sealed, by promising to acknowledge nothing more in it.
     pub sealed: Epoch,
     /// The last index known to be committed.
     pub committed: Option<LogIndex>,
     /// The state of the link to the successor.
     pub link: Option<LinkStatus>,
-    /// The length of the ticks in which `link` measures time.
+    /// The duration of a heartbeat tick, the unit of time in `link`.
     pub tick: Duration,
-    /// The change of the chain that this node's coordinator is making, or the reason why the chain can't be changed.
-    /// Empty if there is neither.
+    /// For operators: the reconfiguration that this node is coordinating, or why the chain can't be reconfigured.
+    /// Otherwise empty.
     pub detail: String,
-    /// What makes a working chain slow, such as a far member that every write waits for. Only the coordinator knows it.
+    /// For operators: what slows down a working chain, such as a distant member. Empty except on the coordinator.
     pub advice: Vec<String>,
-    /// Disk of the node that coordinates changes of the chain.
+    /// The leader of the configuration group, which coordinates reconfigurations of the chain.
     pub coordinator: Option<DiskId>,
-    /// Why the chain takes no writes now, as far as this node knows. None if it takes them.
+    /// Why the chain currently rejects writes, as far as this node knows. `None` if it accepts writes.
     pub write_refusal: Option<String>,
 }
 
@@ -207,75 +209,78 @@ impl From<CodecError> for PeerMessageError {
     }
 }
 
-/// Why a group didn't change its primary or its members as requested.
+/// Why a leadership transfer or a membership change failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// Only the primary can make the change, and this replica isn't it.
     #[error("this node isn't the primary")]
     NotPrimary,
-    /// Another change has come first. This one may be asked for again.
+    /// A concurrent membership change came first. The caller may retry.
     #[error("another change of the members is in progress")]
     Interrupted,
-    /// The chain didn't make the change in time. It may still make it.
+    /// The chain wasn't reconfigured before the timeout. The change may still take effect.
     #[error("it did not happen in time, and may still happen; `replicator status` shows what the chain waits for")]
     TimedOut,
-    /// This replica is stopping. The group may still make the change.
+    /// This replica is shutting down. The change may still take effect.
     #[error("this node is stopping; ask another one, or start it again")]
     Stopping,
-    /// The group refuses the change, for this reason.
+    /// The group rejected the change, for the given reason.
     #[error("{0}")]
     Refused(String),
 }
 
-/// A replica's membership in a group.
+/// A node's handle to its replication protocol: [`Majority`] or [`Chain`](chain::Chain).
 pub trait Strategy: Send + Sync + 'static {
-    /// Returns the Raft group that decides on members: this group itself, or the chain's configuration group.
+    /// Returns the Raft group that decides membership: this group itself, or the chain's configuration group.
     fn group(&self) -> &Majority;
 
-    /// Watches the members and their roles.
+    /// Subscribes to this replica's role, the primary and the membership.
     fn view(&self) -> watch::Receiver<GroupView>;
 
-    /// Returns the state of the log.
+    /// Returns how far the log is replicated and committed.
     fn progress(&self) -> ReplicationProgress;
 
-    /// Completes with the reason when the group can't continue, for example after a failed fsync. The process must then
-    /// end.
+    /// Completes with the reason when replication fails fatally, for example on an fsync error. The process must then
+    /// exit.
     fn stopped(&self) -> BoxFuture<'static, String>;
 
-    /// Proposes entries in order. The first future completes when the group has accepted them, and returns a second one
-    /// for their outcome.
+    /// Proposes `entries`, in order. The outer future completes once they are queued or rejected, so that the caller
+    /// can pipeline proposals. The inner future yields the outcome.
     fn propose(&self, entries: Vec<Bytes>) -> BoxFuture<'_, BoxFuture<'static, ProposalOutcome>>;
 
-    /// Returns the log index that a linearizable read must see, confirmed by the group after this call. None if this
-    /// replica isn't the primary.
+    /// Returns the index that must be applied before serving a linearizable read. The group confirms this replica's
+    /// leadership after the call begins (safety rule 11). `None` if the leadership isn't confirmed.
     fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>>;
 
-    /// Like [`Self::read_index`], for a read at another node, which must also learn soon that the index is committed.
+    /// Like [`Self::read_index`], for a read served by another replica, which must also learn promptly that the index
+    /// is committed.
     fn read_index_for_peer(&self) -> BoxFuture<'_, Option<LogIndex>> {
         self.read_index()
     }
 
-    /// Announces the next commit to the other replicas immediately, because a client of another node is waiting.
+    /// Sends followers the next commit index without the usual batching delay, because a follower's client is waiting.
+    /// Does nothing in chain mode.
     fn announce_commits_soon(&self) {}
 
-    /// Transfers the primary role to another voter, as the [`steward`] has decided. By majority, this replica must be the
-    /// primary. Returns when the voter was asked to take over, and in a chain when it has.
+    /// Transfers leadership to the voter `to`, as decided by the [`steward`]. In majority mode, this replica must be
+    /// the primary, and the future completes once `to` has been asked to take over. In chain mode, it completes once
+    /// `to` is the primary.
     fn transfer(&self, to: DiskId) -> BoxFuture<'_, Result<(), ChangeError>>;
 
-    /// Takes this replica out of the chain before its process ends, so that writes don't wait for it. Does nothing in
-    /// majority mode.
+    /// Removes this replica from the chain before shutdown, so that writes don't stall until its failure is detected.
+    /// Does nothing in majority mode.
     fn leave_chain(&self) -> BoxFuture<'_, Result<(), ChangeError>> {
         std::future::ready(Ok(())).boxed()
     }
 
-    /// Takes a replica out of the chain, and keeps it out while it loses its vote. Does nothing in majority mode. A
-    /// coordinator of release 0.6 takes the vote away too.
+    /// Removes a replica from the chain, and keeps it from rejoining until it is no longer a voter of the configuration
+    /// group. A coordinator running release 0.6 also removes the voter. Does nothing in majority mode.
     fn remove_from_chain(&self, _disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
         std::future::ready(Ok(())).boxed()
     }
 
-    /// Handles the strategy's messages from a peer's disk until the stream ends. In majority mode there are no such
-    /// messages, and they are refused. `arrivals` records when the bytes of the stream arrive.
+    /// Handles a stream of chain messages from the replica `from`, until the stream ends. `arrivals` tracks when the
+    /// stream last received bytes. Fails in majority mode.
     fn on_messages(
         &self,
         from: DiskId,
@@ -283,20 +288,20 @@ pub trait Strategy: Send + Sync + 'static {
         messages: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<(), PeerMessageError>>;
 
-    /// Returns the group's members at the applied position `at`, for an image of it ([`Image::group`]).
+    /// Encodes the membership as of the applied position `at`, for [`Image::group`].
     fn group_state_at(&self, at: Position) -> Vec<u8>;
 
-    /// Tells the group that this node has a new image, so that the log may be purged up to the index `purge`.
+    /// Reports that this node has a new durable image, so the log may be purged up to and including `purge`.
     fn imaged(&self, purge: LogIndex) -> BoxFuture<'_, ()>;
 
-    /// Decodes a committed record of the log into what the machine gets.
+    /// Decodes a committed log record into an entry for the state machine.
     fn decode_committed(&self, record: LogRecord) -> Result<CommittedEntry, UnreadableEntry>;
 
-    /// Sets the disks whose machines can't answer clients. They shouldn't become the primary if another member can
-    /// answer.
+    /// Sets the replicas whose state machine can't serve clients. Other replicas are preferred as primary.
     fn set_unfit_primaries(&self, disks: BTreeSet<DiskId>);
 
-    /// Answers a request from a peer's strategy or steward ([`PeerChannel::strategy`](transport::PeerChannel::strategy)).
+    /// Handles an RPC that a peer's strategy or steward sent with
+    /// [`PeerChannel::strategy`](transport::PeerChannel::strategy).
     fn on_question(&self, question: Bytes) -> BoxFuture<'_, Result<Frame, PeerMessageError>> {
         self.group().on_question(question)
     }
@@ -312,15 +317,15 @@ pub trait Strategy: Send + Sync + 'static {
 pub enum ProposalOutcome {
     /// All entries were applied on this replica.
     Applied,
-    /// No entry was accepted, and this proposal won't commit any.
+    /// No entry was appended, so this proposal will never commit.
     Refused,
-    /// No entry was accepted, because the primary's disk is full.
+    /// No entry was appended, because the primary's disk is full.
     NoRoom,
-    /// Some entries may be lost, or may still be committed by another primary.
+    /// Each entry may be lost, or may still be committed, possibly by a later primary.
     Unknown,
 }
 
-/// Returns the outcome of a proposal that was never passed to the group.
+/// Logs `why` a proposal was rejected before it reached the protocol, and returns [`ProposalOutcome::Refused`].
 fn refused(why: impl fmt::Display) -> BoxFuture<'static, ProposalOutcome> {
     tracing::debug!(%why, "refused a proposal");
     std::future::ready(ProposalOutcome::Refused).boxed()
