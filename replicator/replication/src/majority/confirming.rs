@@ -1,8 +1,9 @@
-//! Tracks which reads the group has confirmed (safety rule 11).
+//! Tracks which linearizable reads a quorum has confirmed (safety rule 11).
 //!
-//! openraft confirms a read by the answers to its next heartbeats. But it gets those answers at once, and not from the
-//! followers ([`heartbeats`](super::heartbeats)), so its confirmation proves nothing. Therefore the real answers are
-//! counted here, each for exactly the request that it belongs to.
+//! openraft confirms leadership from heartbeat responses, but [`heartbeats`](super::heartbeats) synthesizes those
+//! locally, so they prove nothing. This module counts the followers' real acknowledgements instead. Reads are numbered,
+//! and each request is tagged with the latest read number when it is sent. An acknowledgement confirms only the reads
+//! up to its request's tag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,17 +11,17 @@ use replicator_types::DiskId;
 use tokio::sync::{mpsc, watch};
 
 #[derive(Default)]
-struct Answers {
-    /// How many linearizable reads this replica has received so far.
+struct ReadAcks {
+    /// The number of linearizable reads registered so far, which is also the latest read's number.
     reads: u64,
-    /// For each disk, the newest request that it has answered as a follower: the term, and the number of reads when the
-    /// request was sent.
+    /// For each follower, the highest `(term, reads)` of any request that it has acknowledged, where `reads` is sampled
+    /// when the request is sent.
     newest: BTreeMap<DiskId, (u64, u64)>,
 }
 
-/// The reads at this replica, and which disks have confirmed them.
+/// Numbers this leader's reads, and tracks which followers have confirmed them. Clones share the state.
 #[derive(Clone, Default)]
-pub(super) struct Confirmations(watch::Sender<Answers>);
+pub(super) struct Confirmations(watch::Sender<ReadAcks>);
 
 impl Confirmations {
     /// Registers a read, and returns its number.
@@ -32,12 +33,13 @@ impl Confirmations {
         self.reads()
     }
 
-    /// Returns how many reads have arrived so far. A follower that answers a request sent now confirms all of them.
+    /// Returns the latest read number. Acknowledging a request sent now confirms all reads up to this number.
     pub(super) fn reads(&self) -> u64 {
         self.0.borrow().reads
     }
 
-    /// Records that `disk` follows the leader of `term`, and has answered a request that confirms this many reads.
+    /// Records that the follower `disk` has acknowledged a request of `term`, which confirms read numbers up to
+    /// `reads`.
     pub(super) fn answered(&self, disk: DiskId, term: u64, reads: u64) {
         self.0.send_if_modified(|answers| {
             let newest = answers.newest.entry(disk).or_default();
@@ -47,13 +49,13 @@ impl Confirmations {
         });
     }
 
-    /// For an ordered stream of requests to `disk`, returns two functions: call the first one when a request is sent,
-    /// and the second when one is answered.
+    /// Returns the callbacks `(on_send, on_ack)` for a FIFO stream of requests to `disk`. They match each
+    /// acknowledgement to its request, so that a late acknowledgement can't confirm a newer read.
     pub(super) fn in_order(&self, disk: DiskId, term: u64) -> (impl FnMut() + use<>, impl FnMut() + use<>) {
         let (sent, mut unanswered) = mpsc::unbounded_channel();
         let (asking, answering) = (self.clone(), self.clone());
         let send = move || {
-            let _ = sent.send(asking.reads()); // Fails only if nothing waits for answers any more.
+            let _ = sent.send(asking.reads()); // Fails only if `answer` was dropped.
         };
         let answer = move || {
             if let Ok(reads) = unanswered.try_recv() {
@@ -63,7 +65,8 @@ impl Confirmations {
         (send, answer)
     }
 
-    /// Waits until a majority of each of these groups of voters has confirmed the read to `own`, the leader of `term`.
+    /// Waits until a quorum has confirmed read number `read` in `term`. The leader `own` counts if it is a voter.
+    /// `voters` returns the current voter sets, two during joint consensus, and each set needs a majority.
     pub(super) async fn confirmed(
         &self,
         read: u64,
@@ -71,10 +74,10 @@ impl Confirmations {
         term: u64,
         voters: impl Fn() -> Vec<BTreeSet<DiskId>>,
     ) {
-        let confirms = |answers: &Answers, disk: &DiskId| {
+        let confirms = |answers: &ReadAcks, disk: &DiskId| {
             *disk == own || answers.newest.get(disk).is_some_and(|(of, reads)| *of == term && *reads >= read)
         };
-        let is_confirmed = |answers: &Answers| {
+        let is_confirmed = |answers: &ReadAcks| {
             voters().iter().all(|group| 2 * group.iter().filter(|disk| confirms(answers, disk)).count() > group.len())
         };
         let _ = self.0.subscribe().wait_for(|answers| is_confirmed(answers)).await; // Fails only without a sender.

@@ -1,9 +1,12 @@
-//! The leader's heartbeats, and what their answers say about each follower.
+//! The leader's heartbeats, and the failure detector that is based on their responses.
 //!
-//! openraft sends a follower one heartbeat at a time, and accepts writes only while a majority has answered heartbeats
-//! that were *sent* within a fixed lease. Neither works at a distance. So heartbeats go out here without waiting for
-//! earlier answers, and openraft gets its answer at once: yes, if the follower is *in contact*. That answer only lets
-//! the leader propose. Commits rest on the answers to entries, and reads on [`confirming`](super::confirming).
+//! openraft keeps one heartbeat in flight per follower, and accepts writes only while a quorum has acknowledged
+//! heartbeats *sent* within a fixed lease. Both fail on high-latency links. So this module pipelines heartbeats, and
+//! gives openraft an immediate, synthetic response: success if the follower is *in contact*, meaning that its stream
+//! works and no response is overdue.
+//!
+//! A synthetic response only lets the leader accept proposals. Commits depend on real AppendEntries responses, and
+//! reads on [`confirming`](super::confirming).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -37,43 +40,45 @@ use super::{
 };
 use crate::transport::{self, Lane, TransportError};
 
-/// A peer is logged as reachable again after answering for this long, so that an unstable one is logged only once.
-const STEADY: Duration = Duration::from_secs(5);
-/// How long after its first heartbeat a follower isn't logged as silent.
-const UNLOGGED_START: Duration = Duration::from_secs(1);
-/// Each read asks for a heartbeat. So that these can't fill a far follower's link, the gap between two heartbeats grows
-/// by a millisecond for each this many that are unanswered.
-const UNANSWERED_PER_MS: usize = 8;
+/// How long a follower must stay in contact before its recovery is logged, so that a flapping follower is logged once.
+const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(5);
+/// How long after a [`HeartbeatSender`] starts its follower isn't logged as unreachable.
+const STARTUP_LOG_GRACE: Duration = Duration::from_secs(1);
+/// Throttles heartbeats, which reads trigger, so that they can't saturate a distant follower's link. The minimum gap
+/// between two heartbeats is `in_flight.len() / IN_FLIGHT_PER_GAP_MS` milliseconds.
+const IN_FLIGHT_PER_GAP_MS: usize = 8;
 
-/// The followers of this replica while it is the leader.
+/// The leader's heartbeat state for all followers. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Followers {
     limits: Limits,
     all: Arc<Mutex<BTreeMap<DiskId, Weak<Follower>>>>,
-    /// Whether heartbeats are paused, so that the others can elect a leader.
-    is_quiet: Arc<AtomicBool>,
+    /// True while heartbeats are paused, so that the followers can elect another leader.
+    is_paused: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
 struct Follower {
-    /// The heartbeat to send. Each change sends it once.
+    /// The latest heartbeat. Notifying the channel sends it again, and pending notifications coalesce.
     heartbeat: watch::Sender<Option<Append>>,
     contact: Mutex<Contact>,
 }
 
-/// What the leader knows from the heartbeats to one follower.
+/// The failure detector's state for one follower.
 #[derive(Default)]
 struct Contact {
-    /// When the heartbeats were sent that the open stream hasn't answered, and how many reads each one confirms.
-    unanswered: VecDeque<(Instant, u64)>,
-    /// Since when an answer is due and none has arrived.
+    /// The unacknowledged heartbeats of the open stream, oldest first: the send time, and the latest read number at
+    /// that time.
+    in_flight: VecDeque<(Instant, u64)>,
+    /// Since when the leader has been waiting for the next response. `None` if no response is outstanding.
     silent_since: Option<Instant>,
-    /// When the newest answered heartbeat was sent, and when its answer arrived.
+    /// The send time and the response time of the latest acknowledged heartbeat.
     answered: Option<(Instant, Instant)>,
-    /// Why the last stream ended, unless the follower has answered since.
+    /// Why the last stream ended. Cleared by the next acknowledgement.
     failure: Option<TransportError>,
-    /// The follower's refusal of a heartbeat, until openraft is told of it.
-    refusal: Option<StreamAppendError<TypeConfig>>,
+    /// The follower's rejection of a heartbeat (a higher vote or a log conflict), kept for the next response to
+    /// openraft.
+    rejection: Option<StreamAppendError<TypeConfig>>,
 }
 
 impl Contact {
@@ -81,13 +86,15 @@ impl Contact {
         self.silent_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Returns how long the follower is expected to take for an answer. None if it has no working stream.
+    /// Estimates the follower's response time: the last round trip, or the current wait if that is longer. `None` if
+    /// the stream has failed or nothing was acknowledged yet.
     fn expected_delay(&self) -> Option<Duration> {
         let (sent, arrived) = self.answered.filter(|_| self.failure.is_none())?;
         Some(self.silence().max(arrived - sent))
     }
 
-    /// Fails if the follower is out of contact.
+    /// Fails if the follower is out of contact: its stream has failed, or a response is outstanding beyond
+    /// `silence_max`.
     fn check(&self, silence_max: Duration) -> Result<(), TransportError> {
         match (&self.failure, self.silence()) {
             (Some(failure), _) => Err(failure.clone()),
@@ -98,21 +105,21 @@ impl Contact {
         }
     }
 
-    /// Records the answer to the oldest heartbeat, and returns how many reads it confirms.
+    /// Records the acknowledgement of the oldest heartbeat in flight. Returns the highest read number that it confirms.
     fn record_answer(&mut self) -> Option<u64> {
-        let ((sent, reads), now) = (self.unanswered.pop_front()?, Instant::now());
+        let ((sent, reads), now) = (self.in_flight.pop_front()?, Instant::now());
         if is_planted("late-answer-dropped") && now - sent > Duration::from_millis(90) {
             return None;
         }
         (self.answered, self.failure) = (Some((sent, now)), None);
-        self.silent_since = (!self.unanswered.is_empty()).then_some(now);
+        self.silent_since = (!self.in_flight.is_empty()).then_some(now);
         Some(reads)
     }
 }
 
 impl Followers {
     pub(super) fn new(limits: Limits) -> Self {
-        Self { limits, all: Arc::default(), is_quiet: Arc::default() }
+        Self { limits, all: Arc::default(), is_paused: Arc::default() }
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<DiskId, Weak<Follower>>> {
@@ -124,80 +131,84 @@ impl Followers {
         Some(read(&follower.contact()))
     }
 
-    /// Whether the follower's stream works, and no answer is overdue.
+    /// Returns true if the follower's heartbeat stream hasn't failed and no response is overdue.
     pub(super) fn is_in_contact(&self, disk: DiskId) -> bool {
         let silence_max = self.limits.contact(self.limits.round_trip(disk));
         self.read(disk, |contact| contact.check(silence_max).is_ok()) == Some(true)
     }
 
-    /// Returns how long the follower has owed an answer on a stream that is still open.
+    /// Returns how long the follower's heartbeat response has been outstanding. Zero if its stream has failed.
     pub(super) fn hesitation(&self, disk: DiskId) -> Duration {
         self.read(disk, |contact| contact.failure.is_none().then(|| contact.silence())).flatten().unwrap_or_default()
     }
 
-    /// Whether the follower has answered a heartbeat that was sent at `since` or later.
+    /// Returns true if the follower has acknowledged a heartbeat sent at or after `since`.
     pub(super) fn has_answered(&self, disk: DiskId, since: Instant) -> bool {
         self.read(disk, |contact| contact.answered.is_some_and(|(sent, _)| sent >= since)) == Some(true)
     }
 
-    /// Whether the follower is in contact, or its last answer arrived less than `time` ago.
+    /// Returns true if the follower is in contact, or its last acknowledgement arrived less than `time` ago.
     pub(super) fn may_be_alive(&self, disk: DiskId, time: Duration) -> bool {
         let is_recent = |contact: &Contact| contact.answered.is_some_and(|(_, arrived)| arrived.elapsed() < time);
         self.is_in_contact(disk) || self.read(disk, is_recent) == Some(true)
     }
 
-    /// Returns how long a majority has owed an answer. None if this replica isn't the leader.
+    /// Returns how long the most responsive quorum has had a response outstanding. `None` if this replica isn't the
+    /// leader.
     pub(super) fn quorum_silence(&self, raft: &MajorityRaft) -> Option<Duration> {
         let members = raft.server_metrics().borrow_watched().membership_config.clone();
-        let silence = |disk| self.read(disk, Contact::silence).unwrap_or_default(); // The leader owes nothing.
+        let silence = |disk| self.read(disk, Contact::silence).unwrap_or_default(); // Zero for the leader.
         raft.is_leader().then(|| majority_silence(members.membership().get_joint_config(), silence))
     }
 
-    /// Whether this replica is the leader, and a majority is in contact with it.
+    /// Returns true if this replica is the leader and a quorum's responses aren't overdue. Unlike `is_in_contact`, this
+    /// waits for the timeout even if streams have failed.
     pub(super) fn has_quorum(&self, raft: &MajorityRaft) -> bool {
         self.quorum_silence(raft).is_some_and(|silence| silence <= self.limits.contact(self.limits.farthest_voter()))
     }
 
-    /// Sends the last heartbeats again. openraft sends none during a transfer.
+    /// Resends the last heartbeat to every follower. Needed during a leadership transfer, when openraft sends none.
     pub(super) fn repeat_heartbeats(&self) {
         self.all().values().filter_map(Weak::upgrade).for_each(|follower| follower.send(|_| {}));
     }
 
-    /// Whether the last heartbeat to each follower says that this position is `committed`.
-    pub(super) fn have_heard_of(&self, committed: Option<Position>) -> bool {
+    /// Returns true if the latest heartbeat for every follower carries a commit position of at least `committed`.
+    pub(super) fn have_been_sent_commit(&self, committed: Option<Position>) -> bool {
         let told = |follower: Arc<Follower>| Some(position(&follower.heartbeat.borrow().as_ref()?.leader_commit?));
         self.all().values().filter_map(Weak::upgrade).all(|follower| told(follower) >= committed)
     }
 
-    /// Whether heartbeats are paused, so that no read is confirmed.
-    pub(super) fn is_quiet(&self) -> bool {
-        self.is_quiet.load(Relaxed)
+    /// Returns true while heartbeats are paused to let the followers elect another leader.
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused.load(Relaxed)
     }
 
-    /// Repeats the last heartbeat to the quickest followers that give the leader `own` a majority of each group of voters.
-    pub(super) fn ask_quickest(&self, groups: &[BTreeSet<DiskId>], own: DiskId) {
+    /// Resends the last heartbeat to the fastest followers that, with the leader `own`, form a majority of each voter
+    /// set in `groups`.
+    pub(super) fn resend_to_fastest(&self, groups: &[BTreeSet<DiskId>], own: DiskId) {
         for voters in groups {
-            self.ask(quickest(voters, own, |disk| self.read(disk, Contact::expected_delay).flatten()));
+            self.resend_to(quickest(voters, own, |disk| self.read(disk, Contact::expected_delay).flatten()));
         }
     }
 
-    /// Repeats the last heartbeat to the voters that owe no answer which would confirm the `read` with this number.
-    pub(super) fn ask_unasked(&self, groups: &[BTreeSet<DiskId>], read: u64) {
-        let is_unasked = |contact: &Contact| contact.unanswered.back().is_none_or(|(_, reads)| *reads < read);
-        self.ask(groups.iter().flatten().copied().filter(|disk| self.read(*disk, is_unasked) == Some(true)));
+    /// Resends the last heartbeat to each voter that has no heartbeat in flight that would confirm read number `read`.
+    pub(super) fn resend_to_remaining(&self, groups: &[BTreeSet<DiskId>], read: u64) {
+        let needs_heartbeat = |contact: &Contact| contact.in_flight.back().is_none_or(|(_, reads)| *reads < read);
+        self.resend_to(groups.iter().flatten().copied().filter(|disk| self.read(*disk, needs_heartbeat) == Some(true)));
     }
 
-    fn ask(&self, disks: impl Iterator<Item = DiskId>) {
-        if !self.is_quiet() {
+    fn resend_to(&self, disks: impl Iterator<Item = DiskId>) {
+        if !self.is_paused() {
             disks.filter_map(|disk| self.all().get(&disk)?.upgrade()).for_each(|follower| follower.send(|_| {}));
         }
     }
 
-    /// Makes openraft send heartbeats while this replica is the leader, the first ones immediately. Without a majority
-    /// that stores entries, times with and without heartbeats take turns: a follower that hears the leader elects no
-    /// other one.
+    /// Triggers openraft's heartbeats while this replica is the leader: on election, and then periodically.
+    ///
+    /// A follower that hears heartbeats won't elect another leader. So a leader that has lost its quorum, or whose
+    /// commits are stalled, alternates between pausing heartbeats, to allow an election, and sending them, to recover.
     pub(super) async fn beat(self, raft: MajorityRaft, mut role_changes: watch::Receiver<()>) {
-        let mut turn_began = None::<Instant>;
+        let mut phase_began = None::<Instant>;
         let mut commits = CommitWatch::default();
         let mut clock = tokio::time::interval(self.limits.heartbeat());
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -208,20 +219,21 @@ impl Followers {
             }
             let has_quorum = self.has_quorum(&raft);
             let blocks = commits.blocks_others(&raft, self.limits.farthest_voter(), |disk| self.is_in_contact(disk));
-            // With a majority in contact, new entries renew the followers' leases for a part of the pause. And reads
-            // work between the pauses, so these are rarer.
-            let turn = match (has_quorum, self.is_quiet.load(Relaxed)) {
+            // With a quorum in contact, pauses are longer, because new entries renew the followers' leases early in a
+            // pause. They are also rarer, because reads succeed between pauses.
+            let phase_length = match (has_quorum, self.is_paused.load(Relaxed)) {
                 (false, _) => self.limits.quiet(),
                 (true, true) => 2 * self.limits.quiet(),
                 (true, false) => 16 * self.limits.quiet(),
             };
             if !raft.is_leader() || has_quorum && !blocks {
-                self.is_quiet.store(false, Relaxed);
-                turn_began = None;
-            } else if turn_began.is_none_or(|began| began.elapsed() >= turn) {
-                self.is_quiet.fetch_not(Relaxed);
-                turn_began = Some(Instant::now());
+                self.is_paused.store(false, Relaxed);
+                phase_began = None;
+            } else if phase_began.is_none_or(|began| began.elapsed() >= phase_length) {
+                self.is_paused.fetch_not(Relaxed);
+                phase_began = Some(Instant::now());
             }
+            // Trigger even while paused: `HeartbeatSender::send` then reports the follower as unreachable.
             if raft.is_leader() && raft.trigger().heartbeat().await.is_err() {
                 return; // The group has stopped.
             }
@@ -229,8 +241,8 @@ impl Followers {
     }
 }
 
-/// Returns the `voters` with the shortest `delay` that are a majority together with the leader `own`. Those whose delay
-/// is unknown come last.
+/// Returns the fewest `voters` that form a majority with the leader `own`, lowest `delay` first and unknown delays
+/// last. `own` counts only if it is a voter.
 fn quickest(
     voters: &BTreeSet<DiskId>,
     own: DiskId,
@@ -241,7 +253,7 @@ fn quickest(
     others.into_iter().take(voters.len() / 2 + usize::from(!voters.contains(&own)))
 }
 
-/// Returns the shortest silence that a majority of each group of voters doesn't exceed.
+/// Returns the smallest duration `d` such that a majority of each voter set in `groups` has `silence <= d`.
 fn majority_silence(groups: &[BTreeSet<DiskId>], silence: impl Fn(DiskId) -> Duration) -> Duration {
     let of_group = |voters: &BTreeSet<DiskId>| {
         let mut silences: Vec<Duration> = voters.iter().copied().map(&silence).collect();
@@ -251,11 +263,11 @@ fn majority_silence(groups: &[BTreeSet<DiskId>], silence: impl Fn(DiskId) -> Dur
     groups.iter().filter_map(of_group).max().unwrap_or_default()
 }
 
-/// Sends the heartbeats of one term to one follower, until it is dropped.
+/// Sends one term's heartbeats to one follower. Dropping it aborts the stream's task.
 pub(super) struct HeartbeatSender {
     follower: Arc<Follower>,
     task: AbortHandle,
-    /// When the follower was last out of contact, if it was logged as silent.
+    /// When the follower was last out of contact. `Some` from the warning until the recovery is logged.
     logged_silent: Option<Instant>,
     started_at: Instant,
 }
@@ -275,23 +287,24 @@ impl HeartbeatSender {
         Self { follower, task, logged_silent: None, started_at: Instant::now() }
     }
 
-    /// Sends a heartbeat, and returns the answer for openraft.
+    /// Queues `heartbeat`, unless heartbeats are paused, and immediately returns a synthetic response for openraft. If
+    /// the follower has rejected an earlier heartbeat, returns that rejection instead.
     pub(super) fn send(
         &mut self,
         to: &Destination,
         heartbeat: Append,
     ) -> Result<StreamAppendResult<TypeConfig>, TransportError> {
-        let (Followers { limits, is_quiet, .. }, previous) = (&to.links.followers, heartbeat.prev_log_id);
-        let refusal = self.follower.contact().refusal.take();
-        match refusal {
-            // openraft would apply the conflict to the entry that the current heartbeat names.
+        let (Followers { limits, is_paused, .. }, previous) = (&to.links.followers, heartbeat.prev_log_id);
+        let rejection = self.follower.contact().rejection.take();
+        match rejection {
+            // Drop a stale conflict, which openraft would attribute to the current heartbeat's `prev_log_id`.
             Some(StreamAppendError::Conflict(at)) if Some(at) != previous => {}
-            Some(refusal) => return Ok(Err(refusal)),
+            Some(rejection) => return Ok(Err(rejection)),
             None => {}
         }
         let contact = self.follower.contact().check(limits.contact(limits.round_trip(to.disk())));
         self.log(&to.address.node, contact.as_ref().err());
-        if is_quiet.load(Relaxed) {
+        if is_paused.load(Relaxed) {
             return Err(TransportError::Unreachable("no majority answers".into()));
         }
         self.follower.send(|last| *last = Some(heartbeat));
@@ -299,12 +312,12 @@ impl HeartbeatSender {
     }
 
     fn log(&mut self, node: &str, error: Option<&TransportError>) {
-        // A new member refuses heartbeats until the answer to its join has reached it.
-        if let Some(error) = error.filter(|_| self.started_at.elapsed() > UNLOGGED_START) {
+        // A new member rejects heartbeats until it has received the response to its join request.
+        if let Some(error) = error.filter(|_| self.started_at.elapsed() > STARTUP_LOG_GRACE) {
             if self.logged_silent.replace(Instant::now()).is_none() {
                 tracing::warn!(node, %error, "doesn't answer");
             }
-        } else if self.logged_silent.take_if(|last| last.elapsed() > STEADY).is_some() {
+        } else if self.logged_silent.take_if(|last| last.elapsed() > RECOVERY_LOG_DELAY).is_some() {
             tracing::info!(node, "answers again");
         }
     }
@@ -320,7 +333,7 @@ impl Follower {
         self.heartbeat.send_modify(change);
     }
 
-    /// Opens a stream whenever a heartbeat is to be sent and none is open.
+    /// Opens a stream when there is a heartbeat to send. After the stream ends, records why and backs off for `RETRY`.
     async fn keep_stream(self: Arc<Self>, to: Destination) {
         let mut wanted = self.heartbeat.subscribe();
         wanted.mark_changed();
@@ -330,9 +343,9 @@ impl Follower {
             wanted.mark_unchanged();
             {
                 let mut contact = self.contact();
-                contact.unanswered.clear();
-                (contact.refusal, contact.failure) = match ended {
-                    Ok(refusal) => (Some(refusal.clone()), Some(TransportError::Refused(refusal.to_string()))),
+                contact.in_flight.clear();
+                (contact.rejection, contact.failure) = match ended {
+                    Ok(rejection) => (Some(rejection.clone()), Some(TransportError::Refused(rejection.to_string()))),
                     Err(failure) => (None, Some(failure)),
                 };
             }
@@ -340,7 +353,8 @@ impl Follower {
         }
     }
 
-    /// Sends heartbeats and records their answers, until the follower refuses one or the stream fails.
+    /// Sends heartbeats and records their acknowledgements. Returns `Ok` with the rejection if the follower rejects a
+    /// heartbeat, and `Err` if the stream fails.
     async fn run_stream(
         self: Arc<Self>,
         to: &Destination,
@@ -355,14 +369,14 @@ impl Follower {
                 sleep_until(at).await;
             }
             let heartbeat = wanted.borrow_and_update().clone()?;
-            follower.contact().unanswered.push_back((Instant::now(), confirmations.reads()));
+            follower.contact().in_flight.push_back((Instant::now(), confirmations.reads()));
             Some((encoding::frame(heartbeat), (follower, wanted, confirmations)))
         });
         let lane = if is_planted("heartbeat-behind-entries") { Lane::Bulk } else { Lane::Control };
         let mut answers = to.channel()?.append(to.links.envelope, lane, requests).await?;
         while let Some(answer) = answers.next().await {
-            if let Err(refusal) = transport::decode::<StreamAppendResult<TypeConfig>>(&answer?)? {
-                return Ok(refusal);
+            if let Err(rejection) = transport::decode::<StreamAppendResult<TypeConfig>>(&answer?)? {
+                return Ok(rejection);
             }
             if let Some(reads) = self.contact().record_answer() {
                 to.links.confirmations.answered(to.disk(), term, reads);
@@ -371,11 +385,11 @@ impl Follower {
         Err(TransportError::Unreachable("the peer closed the stream".into()))
     }
 
-    /// Returns when the next heartbeat may be sent, unless that is now.
+    /// Returns the earliest time at which the throttle allows another heartbeat, or `None` if it allows one now.
     fn next_send(&self) -> Option<Instant> {
-        let unanswered = &self.contact().unanswered;
-        let gap = Duration::from_millis((unanswered.len() / UNANSWERED_PER_MS) as u64);
-        Some(unanswered.back()?.0 + gap).filter(|at| *at > Instant::now())
+        let in_flight = &self.contact().in_flight;
+        let gap = Duration::from_millis((in_flight.len() / IN_FLIGHT_PER_GAP_MS) as u64);
+        Some(in_flight.back()?.0 + gap).filter(|at| *at > Instant::now())
     }
 }
 
@@ -388,7 +402,7 @@ mod tests {
         let (follower, limit) = (Follower::default(), Duration::from_millis(600));
         for reads in [3, 4] {
             follower.send(|_| {});
-            follower.contact().unanswered.push_back((Instant::now(), reads));
+            follower.contact().in_flight.push_back((Instant::now(), reads));
         }
         sleep(10 * limit).await;
         assert_eq!(follower.contact().check(limit).unwrap_err().to_string(), "no answer for 6000 ms");

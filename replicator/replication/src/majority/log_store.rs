@@ -1,4 +1,4 @@
-//! Connects openraft to our log and to the stored vote.
+//! Implements openraft's log storage on top of the node's [`Log`] and [`PromiseStore`].
 
 use std::{
     fmt, io,
@@ -24,27 +24,28 @@ use super::{
 };
 use crate::{PromiseStore, applying::ApplyTarget};
 
-/// The approximate size of the entries in one replication message. Small enough that a slow network can deliver them
-/// before the time-out.
+/// Soft limit on the payload bytes of one AppendEntries request, and of one chunk of `entries_stream`.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// How many terms have the same ceiling ([`PromiseStore::save_vote`]). Each new ceiling costs further flushes.
+/// A vote's ceiling ([`PromiseStore::save_vote`]) is the next multiple of this many terms. The step is large because
+/// changing the ceiling costs extra fsyncs.
 const CEILING_TERMS: u64 = 1_000;
 
-/// openraft's access to the log and the vote. The Raft core and each replication task have a copy.
+/// openraft's handle to the log and the persisted vote. The Raft core and each replication task hold a clone.
 #[derive(Clone)]
 pub(super) struct LogStore {
-    /// This replica's disk.
+    /// This replica's id.
     pub(super) own: DiskId,
     pub(super) log: Arc<dyn Log>,
     pub(super) promises: Arc<dyn PromiseStore>,
     pub(super) elections: Elections,
-    /// Up to where openraft has committed the log.
+    /// The commit position, used to assert that no committed entry is truncated.
     pub(super) committable: watch::Receiver<ApplyTarget>,
 }
 
 impl LogStore {
-    /// Reads entries. Those that are no longer in memory are read on another thread, since this one sends heartbeats.
+    /// Reads `from..to`, up to about `bytes_max` bytes. A cache miss is read on the blocking pool, because this thread
+    /// also sends heartbeats.
     async fn entries(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (from, to) = (LogIndex(from), LogIndex(to));
         let records = match self.log.read_cached(from, to, bytes_max) {
@@ -62,7 +63,7 @@ impl LogStore {
     async fn flush_log(&self) -> io::Result<()> {
         let ends = self.log.ends();
         if ends.durable == ends.last {
-            return Ok(()); // A slow disk may be busy even so: it is measured while nothing is written.
+            return Ok(()); // Even an empty flush could queue behind an idle disk's latency probe.
         }
         let (done, flushed) = oneshot::channel();
         self.log.flush(Box::new(move |result| drop(done.send(result)))).map_err(io::Error::other)?;
@@ -74,8 +75,8 @@ impl LogStore {
         Ok(vote.map(|SavedVote(vote)| vote))
     }
 
-    /// Stores the last vote once more if its ceiling isn't stored yet, so that the next vote needs only one flush.
-    /// After a clean stop, or an older program, the ceiling is missing.
+    /// Rewrites the last vote at startup to persist its ceiling, so that the next vote needs only one fsync. The
+    /// ceiling is missing after a clean shutdown, or if an older release wrote the vote.
     pub(super) async fn prepare_ceiling(&self) -> io::Result<()> {
         match self.last_vote()? {
             Some(vote) => self.write_vote(vote).await,
@@ -84,27 +85,29 @@ impl LogStore {
     }
 
     async fn write_vote(&self, vote: Vote) -> io::Result<()> {
-        // No disk has this id. So the ceiling differs from every real vote, also from those of an older program.
+        // The ceiling names a replica id that doesn't exist, so it can't equal a real vote, even an older release's.
         let nobody = DiskId(!self.own.0);
         let ceiling = Vote::new((vote.leader_id.term / CEILING_TERMS + 1) * CEILING_TERMS, nobody);
         let (own, ceiling) = (codec::encode(&SavedVote(vote)), codec::encode(&SavedVote(ceiling)));
         self.promises.save_vote(own, ceiling).await.map_err(io::Error::other)
     }
 
-    /// Stores a vote unless it is stored already.
+    /// Persists `vote`, unless the stored vote has the same term and candidate.
     async fn store_vote(&self, vote: Vote) -> io::Result<()> {
-        // A vote for a candidate also covers the candidate's victory, which makes no other vote possible.
+        // If only `committed` differs, skip the fsync: the stored vote already excludes other candidates in this term.
         if let Some(last) = self.last_vote()? {
             if last.leader_id == vote.leader_id {
                 return Ok(());
             }
-            // A vote for the leader of a term says that it was elected, perhaps by others.
+            // Within a term, only a committed vote may replace another vote: it records that the other voters elected a
+            // different candidate.
             let is_next = last.leader_id.term < vote.leader_id.term
                 || last.leader_id.term == vote.leader_id.term && vote.committed;
             assert!(is_next, "a vote for {vote} after one for {last} (10)");
         }
         let began = Instant::now();
         self.write_vote(vote).await?;
+        // Election pacing depends on how long this replica takes to persist a vote for a candidate.
         if !vote.committed {
             self.elections.record_vote(&vote, began.elapsed());
         }
@@ -116,6 +119,7 @@ pub(super) fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> 
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
+/// Converts `range` to half-open bounds `(from, to)`.
 fn range_of(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(&from) => from,
@@ -143,8 +147,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.entries(start, end, READ_BYTES_MAX).await
     }
 
-    /// Returns the committed entries that are to be applied. They are usually few, and in memory. But when a node
-    /// starts, openraft asks for the whole log, which is read in pieces.
+    /// Streams committed entries for openraft to apply. Usually they are few and cached. After a restart, the range may
+    /// span the whole log, so it is read in chunks.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + fmt::Debug + OptionalSend,
@@ -181,8 +185,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    /// Also waits for all earlier log writes, since openraft then takes them for durable too (safety rule 4).
+    /// Also flushes earlier log writes, because openraft treats them as durable once the vote is saved (safety rule 4).
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        // Raise the term first, so that `Repeats` stops acknowledging an older leader's heartbeats (safety rule 11).
         self.elections.voted.raise(vote);
         future::try_join(self.flush_log(), self.store_vote(*vote)).await?;
         Ok(())

@@ -1,32 +1,36 @@
 //! Majority replication: Raft (Ongaro and Ousterhout 2014), implemented by openraft.
 //!
-//! An entry is committed when a majority of the voters has it durably. 3 voters survive one failure, and 5 survive two.
-//! The group runs on its own single-threaded runtime, shared only with the server for peers, so heartbeats never wait
-//! for clients or for the module.
+//! An entry is committed once it is durable on a majority of the voters. Raft runs on a single-threaded runtime that it
+//! shares with peer RPCs and the proposer, so clients and wasm execution can't delay heartbeats.
 //!
-//! What this adapter adds to openraft: a voter is identified by its disk, and the [steward](crate::steward) decides who
-//! is one ([`membership`]); votes are stored by the node, and entries in our log ([`log_store`]); pre-votes are enabled and
-//! answered by the peers ([`network`]); the machine applies entries independently, so that the group never waits for it
-//! ([`state_machine`]); reads are confirmed only by answers to later requests ([`confirming`]); elections wait for slow
-//! disks ([`elections`]), and heartbeats don't ([`answering`]); leadership is only transferred to a node that can take
-//! it ([`handover`]); an operator's recovery reads and extends a log without running the group ([`offline`]).
+//! This adapter adds the following to openraft:
+//!
+//! - A voter is identified by its data directory's id, and the [steward](crate::steward) plans [`membership`] changes.
+//! - Votes and entries are persisted in the node's own storage ([`log_store`]).
+//! - Pre-votes are enabled, and sent to the peers ([`network`]).
+//! - Entries are applied asynchronously, so Raft never waits for the state machine ([`state_machine`]).
+//! - A read is confirmed only by acknowledgements of requests sent after it arrived ([`confirming`]).
+//! - Elections wait for slow disks ([`elections`]), but heartbeat responses don't ([`answering`]).
+//! - Leadership is transferred only to a reachable voter that is caught up ([`handover`]).
+//! - Disaster recovery can read and extend a log without running Raft ([`offline`]).
 //!
 //! # Timing
 //!
-//! No timer affects safety, and no answer is too late to count. Timers only decide when a node stops waiting for
-//! another. Below, E is `election_max_ms` (300), and R is the round trip that each replica measures to each member
-//! ([`timing`]).
+//! Timers affect only liveness, never safety. Below, E is `election_max_ms`, and R is the measured round-trip time
+//! between two members ([`timing`]). The numbers are defaults, with E = 300 ms.
 //!
-//! 1. The leader sends [`heartbeats`] every 50 ms, without waiting for answers. They share their connection with votes,
-//!    and never with entries. So neither distance, large entries nor slow disks widen the gaps between them.
-//! 2. Each byte from the leader renews a follower's *lease* of E + R/2, during which it grants no pre-vote. After the
-//!    lease and a random 150 to 300 ms, it asks for pre-votes. So the leader is replaced only if a majority misses it.
+//! 1. The leader sends [`heartbeats`] every 50 ms, without waiting for responses. They share a connection with votes,
+//!    but not with entries, so latency, large entries and slow disks don't widen the gaps between them.
+//! 2. Every byte from the leader renews a follower's *lease* of E + R/2, during which the follower rejects pre-votes. A
+//!    random 150 to 300 ms after the lease expires, it requests pre-votes. So a leader is replaced only if a majority
+//!    has stopped hearing it.
 //! 3. The pre-vote, the vote and the new leader's first commit take one round trip each ([`probing`]). A candidate
-//!    waits for its voters' disks. Each further attempt comes 2 R and a growing pause later ([`elections`]).
-//! 4. A follower is *in contact* until it has owed an answer for 2 (E + R). A leader without a majority in contact
-//!    refuses reads and, E later, writes. It also pauses its heartbeats, so that the leases of 2 end. The next answer
-//!    undoes this. A leader whose commits wait for a hung disk pauses them too ([`blocking`]).
-//! 5. Streams of entries and a [`handover`] have no deadline. They end when the follower stops making progress.
+//!    waits for voters to persist their votes. It retries after 2R plus an exponential backoff ([`elections`]).
+//! 4. A follower is *in contact* until its stream fails or a response is outstanding for 2(E + R). A leader without a
+//!    quorum in contact rejects reads and, E later, writes. It also pauses heartbeats, so that the followers' leases
+//!    expire. It recovers when a quorum responds again. A leader whose commits are stalled by a hung disk also pauses
+//!    heartbeats ([`blocking`]).
+//! 5. Replication streams and a [`handover`] have no fixed deadline. They fail when the follower stops making progress.
 
 mod answering;
 mod batching;
@@ -99,24 +103,24 @@ use crate::{
     transport::{Arrivals, Envelope, Peers},
 };
 
-/// The default `tracing` filter for openraft. It hides the details of each start, election and failed heartbeat. It also
-/// hides refused membership changes, which openraft logs as errors: their callers explain or retry them.
+/// The default `tracing` filter for openraft. It hides the details of startup, elections and failed heartbeats. It also
+/// hides rejected membership changes, which openraft logs as errors, although the callers report or retry them.
 pub const RAFT_LOG_FILTER: &str = "openraft=error,openraft::raft::api::management=off";
 
-/// How many times openraft is told of the newest image, which it must know before a purge, and how long it may take
-/// each time. After that, the purge is postponed.
+/// How many times `imaged` tries to register the newest image as openraft's snapshot, before it skips the purge.
 const IMAGE_KNOWN_TRIES: usize = 10;
-const IMAGE_KNOWN_PERIOD: Duration = Duration::from_secs(1);
+/// How long each of the `IMAGE_KNOWN_TRIES` waits for openraft to report the snapshot.
+const IMAGE_KNOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many entries an append has at most.
+/// Maximum number of entries in one AppendEntries request.
 const APPEND_ENTRIES_MAX: u64 = 1_024;
 
-/// How long another node may take to confirm that it has reserved log entries.
-const RESERVE_MAX: Duration = Duration::from_secs(2);
+/// Timeout of the `ReserveLog` RPC.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a replica needs to take part in a Raft group.
+/// The arguments of [`Majority::start`].
 pub struct MajoritySetup {
-    /// Names the cluster, its history, and this replica's disk as the sender of messages.
+    /// The header of outgoing messages, which identifies the cluster, its lineage and this replica.
     pub envelope: Envelope,
     pub log: Arc<dyn Log>,
     pub peers: Peers,
@@ -124,21 +128,22 @@ pub struct MajoritySetup {
     pub promises: Arc<dyn PromiseStore>,
     /// The receiver of committed entries.
     pub sink: Arc<dyn ApplySink>,
-    /// The images of this node. None if the log is never purged.
+    /// This node's images (snapshots). `None` if the log is never purged.
     pub images: Option<Arc<dyn Images>>,
     pub timing: RaftTiming,
 }
 
 type MajorityRaft = Raft<TypeConfig, StateMachine>;
 
-/// This replica's membership in a Raft group.
+/// A running replica of a Raft group.
 pub struct Majority {
     disk: DiskId,
     log: Arc<dyn Log>,
     raft: MajorityRaft,
     view: watch::Receiver<GroupView>,
     applied: AppliedProgress,
-    /// Shared by proposals. A transfer takes it exclusively to hold them back.
+    /// Read-locked while a proposal is submitted. A leadership transfer write-locks it, so that new proposals are
+    /// rejected.
     proposing: RwLock<()>,
     memberships: Memberships,
     snapshots: Snapshots,
@@ -146,36 +151,36 @@ pub struct Majority {
     links: Links,
     runtime: Handle,
     reserved_log: ReservedLog,
-    /// The members as the leader has reported them. A new disk needs them, because its log doesn't contain the
+    /// The membership from the leader's last request to install an image. Used by a new replica whose log has no
     /// membership yet.
     introduced: Mutex<Vec<Member>>,
     steward: StewardHandle,
 }
 
 impl Majority {
-    /// Joins the group that is described by the log and the vote. Runs all of its tasks on `group`.
+    /// Starts the replica from its persisted log and vote, and runs all Raft tasks on the runtime `group`.
     ///
-    /// Boxed, like [`Chain::start`](crate::chain::Chain::start), because a future is compiled in the crate where it is
-    /// first polled or boxed, with everything that it spawns. So openraft is compiled only once, with this crate's
-    /// optimisation.
+    /// The future is boxed, as in [`Chain::start`](crate::chain::Chain::start), because a future and everything it
+    /// spawns is compiled in the crate that first polls or boxes it. Boxing here compiles openraft only once, at this
+    /// crate's optimisation level.
     pub fn start(parts: MajoritySetup, group: &Handle) -> BoxFuture<'static, io::Result<Self>> {
         group.spawn(build(parts)).map(|built| built.map_err(io::Error::other)?).boxed()
     }
 
-    /// Returns the round trip for which time limits should allow now: the longest one to a voter that answers, and at
-    /// least the one that `heartbeat_ms` implies.
+    /// Returns the round-trip time that timeouts should allow for: the longest measured to a responsive voter, but at
+    /// least [`RaftTiming::round_trip_max`].
     #[must_use]
     pub fn round_trip_max(&self) -> Duration {
         self.links.limits.farthest_voter().max(self.links.limits.timing.round_trip_max())
     }
 
-    /// Returns the measured round trips to the other members that answer.
+    /// Returns the measured round-trip time to each responsive peer.
     #[must_use]
     pub fn round_trips(&self) -> BTreeMap<DiskId, Duration> {
         self.links.limits.round_trips(|_| true)
     }
 
-    /// Founds the group with these voters. Only for a replica with an empty log.
+    /// Bootstraps a new group with `members` as its voters. This replica's log must be empty.
     pub fn found(&self, members: Vec<Member>) -> BoxFuture<'_, Result<(), ChangeError>> {
         async move {
             let voters: BTreeMap<DiskId, Address> = members.iter().map(|member| (member.disk, member.into())).collect();
@@ -184,13 +189,13 @@ impl Majority {
         .boxed()
     }
 
-    /// Returns the log entries that other nodes have reserved on this node.
+    /// Returns the reservations by which peers keep this node from purging log entries.
     pub fn reserved_log(&self) -> &ReservedLog {
         &self.reserved_log
     }
 
-    /// Asks all other nodes not to purge their log entries after this index. Returns the highest index of their newest
-    /// images.
+    /// Asks all other members, except witnesses, not to purge the entries after index `after`. Returns the index of the
+    /// newest image that any of them reports.
     pub async fn reserve_log(&self, after: LogIndex) -> Option<LogIndex> {
         let mut members = self.view.borrow().members.to_vec();
         if members.is_empty() {
@@ -204,22 +209,22 @@ impl Majority {
                 let channel = links.peers.member(member.disk, &member.peer_address).ok()?;
                 let envelope = Envelope { to: member.disk, ..links.envelope };
                 let question = codec::encode(&RaftRequest::ReserveLog(own, after)).into();
-                channel.strategy::<Option<LogIndex>>(envelope, question, RESERVE_MAX).await.ok()?
+                channel.strategy::<Option<LogIndex>>(envelope, question, RESERVE_TIMEOUT).await.ok()?
             }
         }));
-        // Run this on the group's runtime, to which the connections belong.
+        // The connections belong to Raft's runtime, so the RPCs must run there.
         self.runtime.spawn(asked).await.ok()?.into_iter().max().flatten()
     }
 
-    /// Returns this node's steward, which decides about planned changes in both modes.
+    /// Returns this node's steward, which plans membership changes and leadership transfers, also in chain mode.
     pub const fn steward(&self) -> &StewardHandle {
         &self.steward
     }
 }
 
-/// Runs `read` in openraft's task, after all requests that openraft has got so far.
+/// Runs `read` on openraft's core task, after all requests queued so far.
 ///
-/// openraft's own `with_raft_state` logs an error if its future is dropped, as when a peer stops waiting for a vote.
+/// Replaces `Raft::with_raft_state`, which logs an error if its future is dropped, as when a peer cancels a vote RPC.
 async fn read_state<T: Send + 'static>(
     raft: &MajorityRaft,
     read: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
@@ -233,24 +238,24 @@ async fn read_state<T: Send + 'static>(
 fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
     Config {
         cluster_name: cluster.to_string(),
-        // `Followers::beat` triggers heartbeats, and pauses them without a majority.
+        // openraft's heartbeat timer is off: `Followers::beat` triggers heartbeats, and pauses them without a quorum.
         heartbeat_interval: 2 * timing.heartbeat_ms,
         enable_heartbeat: false,
-        // Elections are started by `elections`.
         enable_tick: false,
+        // openraft's election timer is off: `Elections::run` starts elections.
         enable_elect: is_planted("hasty-elections"),
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: None,
-        // With this option, `confirm_read` learns the commit index without a message to openraft's task. It still asks
-        // a majority for each read, so no read relies on the lease.
+        // Lets `confirm_read` get the read index without a message to openraft's core task. A quorum still confirms
+        // every read, so no read relies on the lease.
         enable_local_lease_read: Some(true),
-        // A voter is its disk, so an empty log under a known id must never be accepted (safety rule 1).
+        // A wiped replica gets a new id, so a known follower's log must never regress (safety rule 1).
         allow_log_reversion: Some(false),
-        // A restarted leader would start an election without a pre-vote, and depose its successor.
+        // Otherwise a restarted leader would start an election without a pre-vote, and depose its successor.
         enable_leader_restore: Some(false),
-        // The node takes images and decides how much of the log to purge.
+        // The node, not openraft, decides when to take snapshots (images) and how far to purge the log.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: APPEND_ENTRIES_MAX,
@@ -259,7 +264,7 @@ fn config(cluster: ClusterId, timing: RaftTiming) -> Config {
     }
 }
 
-/// Builds the group on its own runtime, where all of its tasks then run.
+/// Starts openraft and the adapter's background tasks. Must run on Raft's runtime, which the tasks inherit.
 async fn build(parts: MajoritySetup) -> io::Result<Majority> {
     let MajoritySetup { envelope, log, peers, promises, sink, images, timing } = parts;
     let disk = envelope.from;
@@ -303,10 +308,11 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
     // Only the configuration group of a chain has no images.
     let is_chain = images.is_none();
     let watched = raft.clone();
+    // Publish a `GroupView` and wake the heartbeat task whenever openraft's server metrics change.
     tokio::spawn(async move {
         let (mut metrics, mut known, mut logged) = (watched.server_metrics(), None, None);
         while metrics.changed().await.is_ok() {
-            // At a follower, the time of the last contact changes with each message.
+            // Ignore `last_leader_contact`, which changes with every message that a follower receives.
             let mut now = metrics.borrow_watched().clone();
             now.last_leader_contact = None;
             if known.as_ref() == Some(&now) {
@@ -314,7 +320,7 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
             }
             role_changed.send_replace(());
             let (view, vote) = (view_of(&watched), known.insert(now).vote);
-            // Until the new leader's term is durable, the view has the one before it.
+            // Log only once the new leader's vote is durable. Until then, the view has the previous term.
             if view.primary == Some(vote.leader_id.voted_for) {
                 log_new_leader(&view, &mut logged, is_chain);
             }
@@ -340,7 +346,7 @@ async fn build(parts: MajoritySetup) -> io::Result<Majority> {
     })
 }
 
-/// Decodes a record of the group's log into what the machine gets.
+/// Decodes a Raft log record into an entry for the state machine.
 fn decode_record(record: LogRecord) -> Result<CommittedEntry, UnreadableEntry> {
     let position = record.position;
     let command = types::command_of(&record).map_err(|source| UnreadableEntry { position, source })?;
@@ -365,7 +371,7 @@ fn view_of(raft: &MajorityRaft) -> GroupView {
     }
 }
 
-/// Logs each new leader once. `logged` is the last one, with its term.
+/// Logs each new leader once. `logged` holds the term and the leader that were logged last.
 fn log_new_leader(view: &GroupView, logged: &mut Option<(Epoch, DiskId)>, is_chain: bool) {
     let Some(leader) = view.primary.filter(|leader| *logged != Some((view.epoch, *leader))) else { return };
     *logged = Some((view.epoch, leader));
@@ -396,13 +402,13 @@ impl Strategy for Majority {
         }
     }
 
-    /// Waits until the channel of views is closed, which follows the end of openraft. Its own channels change with
-    /// every message, which would wake the caller's thread each time.
+    /// Detects openraft's exit by the closing of the view channel. Watching openraft's metrics instead would wake the
+    /// caller's thread for every message.
     fn stopped(&self) -> BoxFuture<'static, String> {
         let (mut view, metrics, applied) = (self.view(), self.raft.metrics(), self.applied.clone());
         let group = async move {
             while view.changed().await.is_ok() {}
-            // If the group's task panics, the last state still says that it runs.
+            // After a panic in openraft's task, `running_state` is still `Ok`.
             let fatal = metrics.borrow_watched().running_state.clone().err();
             fatal.map_or_else(|| "its task has ended".to_owned(), |fatal| fatal.to_string())
         };
@@ -427,7 +433,7 @@ impl Strategy for Majority {
                 Ok(results) => results,
                 Err(fatal) => return refused(fatal),
             };
-            // Refusals arrive immediately, and the results of accepted entries once these are committed.
+            // There is one result per entry. A rejection arrives immediately, and a success once the entry commits.
             let applied = self.applied.clone();
             let outcome = async move {
                 if is_planted("early-answer") {
@@ -459,8 +465,8 @@ impl Strategy for Majority {
     fn read_index_for_peer(&self) -> BoxFuture<'_, Option<LogIndex>> {
         async move {
             self.announce_commits_soon();
-            // A commit notice may wait behind large entries, but a heartbeat doesn't.
-            if !self.links.followers.have_heard_of(self.snapshots.committed()) {
+            // Send the commit index in a heartbeat: on the replication stream, it may queue behind large entries.
+            if !self.links.followers.have_been_sent_commit(self.snapshots.committed()) {
                 self.raft.trigger().heartbeat().await.ok()?;
             }
             self.confirm_read().await
@@ -475,8 +481,8 @@ impl Strategy for Majority {
     fn transfer(&self, to: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
         async move {
             if to == self.disk && !is_planted("transfer-to-itself") {
-                // openraft would pause the leader, and `end_leadership` would let it vote for itself without an
-                // election.
+                // A transfer to itself is a no-op. Otherwise openraft would pause the leader, and `end_leadership`
+                // would make it vote for itself outside an election.
                 return if self.raft.is_leader() { Ok(()) } else { Err(ChangeError::NotPrimary) };
             }
             self.hand_over(to, Duration::ZERO).await
@@ -498,11 +504,11 @@ impl Strategy for Majority {
         self.memberships.at(at)
     }
 
-    /// Tells openraft of the new image first, since it purges nothing after the last snapshot that it knows. That may
-    /// take several tries: it builds only one snapshot at a time, and drops requests for another one in the meantime.
+    /// Registers the new image as openraft's snapshot before purging, because openraft never purges beyond its
+    /// snapshot. This may need retries: openraft drops a snapshot trigger while another build is in progress.
     fn imaged(&self, purge: LogIndex) -> BoxFuture<'_, ()> {
         async move {
-            // If the read fails, later reads report the error.
+            // A read error only skips this purge. Later reads will report the error.
             let through = self.log.read(purge, purge.next(), 0).unwrap_or_default();
             let Some(through) = through.first().map(|record| record.position) else { return };
             let is_known =
@@ -516,7 +522,7 @@ impl Strategy for Majority {
                 if self.raft.trigger().snapshot().await.is_err() {
                     return;
                 }
-                let _ = self.raft.wait(Some(IMAGE_KNOWN_PERIOD)).metrics(is_known, "the image is known").await;
+                let _ = self.raft.wait(Some(IMAGE_KNOWN_TIMEOUT)).metrics(is_known, "the image is known").await;
             }
         }
         .boxed()

@@ -1,11 +1,12 @@
-//! Finds the log index that a linearizable read must see, at the leader (safety rule 11).
+//! Raft's ReadIndex on the leader: finds the log index that a linearizable read must see (safety rule 11).
 //!
-//! The index is the commit index when the read arrives, but at least that of the leader's first entry: until that entry
-//! is committed, a new leader may not know all that its predecessor has committed.
+//! The read index is the commit index when the read arrives, but at least the index of the leader's first entry in its
+//! term. Until that entry commits, a new leader may not know everything that its predecessor committed.
 //!
-//! The index counts once a majority has answered a later message ([`confirming`](super::confirming)). That takes one
-//! round trip to as many followers as a majority needs. So the leader repeats its last heartbeat to the quickest ones:
-//! with three voters, to one follower. The others are asked only if that answer is late.
+//! The index is valid once a quorum has acknowledged a request sent after the read arrived
+//! ([`confirming`](super::confirming)). To save messages, the leader resends its last heartbeat only to the fastest
+//! followers that complete a quorum: one follower, with three voters. It contacts the other voters only after a
+//! timeout.
 
 use std::{mem, pin::pin, time::Duration};
 
@@ -15,11 +16,11 @@ use replicator_types::{LogIndex, Position, is_planted};
 use super::{Majority, network::Links, types::position};
 use crate::Strategy as _;
 
-/// How long a read waits for the quickest followers before all are asked.
-const QUICK_ANSWER_MAX: Duration = Duration::from_millis(2);
+/// How long a read waits for the fastest quorum before the leader sends heartbeats to the remaining voters.
+const FASTEST_QUORUM_TIMEOUT: Duration = Duration::from_millis(2);
 
 impl Majority {
-    /// Returns the index for a read that arrives now. None if this replica isn't confirmed as the leader.
+    /// Returns the read index for a read that arrives now, or `None` if this replica can't confirm its leadership.
     pub(super) async fn confirm_read(&self) -> Option<LogIndex> {
         if is_planted("stale-read") {
             return self.progress().committed;
@@ -30,7 +31,8 @@ impl Majority {
         }
         let Links { confirmations, followers, limits, .. } = &self.links;
         let (read, committed) = (confirmations.add(), self.snapshots.committed());
-        // Within its lease, openraft names the index without a round of heartbeats. Only `confirmations` make it count.
+        // Within its lease, openraft returns the index without a heartbeat round. The lease isn't trusted: only
+        // `confirmations` validates the index.
         let unconfirmed = self.raft.get_local_read_linearizer(LinearizerOption::new(None, true)).await.ok()?;
         let read_from @ Position { epoch, index } = position(unconfirmed.read_log_id().log_id());
         assert!(committed <= Some(read_from), "a read from {read_from}, below the commit {committed:?} (9)");
@@ -38,14 +40,16 @@ impl Majority {
         let metrics = self.raft.server_metrics();
         let voters = || metrics.borrow_watched().membership_config.membership().get_joint_config().clone();
         let mut confirmed = pin!(confirmations.confirmed(read, self.disk, epoch.0, voters));
-        followers.ask_quickest(&voters(), self.disk);
-        let (mut wait, mut has_asked_all) = (QUICK_ANSWER_MAX, false);
+        followers.resend_to_fastest(&voters(), self.disk);
+        // After the first timeout, contact the remaining voters. Then check once per heartbeat interval whether to give
+        // up.
+        let (mut wait, mut has_asked_all) = (FASTEST_QUORUM_TIMEOUT, false);
         while tokio::time::timeout(wait, &mut confirmed).await.is_err() {
             let term = metrics.borrow_watched().vote.leader_id.term;
             if !mem::replace(&mut has_asked_all, true) {
-                followers.ask_unasked(&voters(), read);
+                followers.resend_to_remaining(&voters(), read);
                 wait = limits.heartbeat();
-            } else if term != epoch.0 || followers.is_quiet() || !followers.has_quorum(&self.raft) {
+            } else if term != epoch.0 || followers.is_paused() || !followers.has_quorum(&self.raft) {
                 return None;
             }
         }

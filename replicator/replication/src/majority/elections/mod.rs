@@ -1,8 +1,8 @@
-//! Starts elections.
+//! The election timer, and this adapter's extra conditions for granting pre-votes.
 //!
-//! openraft's own election timer is switched off, because it ignores how long disks take to store votes: it would start
-//! the next election before the votes of the last one could arrive, and a late vote doesn't count. [`pacing`] decides
-//! when to start one instead.
+//! openraft's own timer is disabled because it ignores how long voters take to persist a vote. With slow disks, it
+//! would start a new term before the previous term's votes arrive, and so discard them every time. [`pacing`] decides
+//! when to campaign instead.
 
 mod pacing;
 
@@ -30,17 +30,17 @@ use super::{
 };
 use crate::transport::{AppendSender, Arrivals, TransportError};
 
-/// Failed elections are logged after this many in a row, and then each time that their number has doubled.
+/// Consecutive failed elections before the first warning. The warning repeats whenever the count doubles.
 const LOGGED_FAILURES_MIN: u32 = 4;
 
-/// This replica's part in elections, shared by the tasks that take part in them.
+/// This replica's election state, shared by the election timer, the vote RPCs and the log store.
 #[derive(Clone)]
 pub(super) struct Elections {
     pacer: Arc<Mutex<ElectionPacer>>,
     pub(super) voted: VotedTerm,
-    /// The arrivals of appends, by their sender.
+    /// When bytes last arrived on any AppendEntries stream, by sender.
     heard: Arc<Mutex<BTreeMap<DiskId, Arrivals>>>,
-    /// What each voter has answered since the last leader, by name.
+    /// For logging: each voter's latest vote or pre-vote response since the group last had a live leader, by node name.
     answers: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
@@ -48,7 +48,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps the candidate waiting for one peer's vote until this is dropped.
+/// A guard for a vote RPC in flight. While it lives, the candidate neither starts another election nor grants
+/// pre-votes.
 pub(super) struct AwaitedVote {
     elections: Elections,
     term: u64,
@@ -75,7 +76,8 @@ impl Elections {
         lock(&self.pacer)
     }
 
-    /// Sets whether another replica should become the leader, if one can.
+    /// Sets whether this replica's state machine can't serve clients. An unfit replica delays its elections, so that
+    /// other replicas win.
     pub(super) fn set_unfit(&self, is_unfit: bool) {
         self.pacer().set_unfit(is_unfit);
     }
@@ -84,34 +86,36 @@ impl Elections {
         self.pacer().is_unfit()
     }
 
-    /// Records that this replica has stored its vote, which took this long.
+    /// Records that this replica has voted in an election, and that persisting `vote` took the time `took`.
     pub(super) fn record_vote(&self, vote: &Vote, took: Duration) {
         self.pacer().record_vote(vote.leader_id.voted_for, took, Instant::now());
     }
 
-    /// Counts each byte of the stream as a sign of its sender's life.
+    /// Counts every byte on `sender`'s AppendEntries stream as a sign of life, even before a large message is complete.
     pub(super) fn listen_to(&self, sender: &AppendSender) {
         if !is_planted("heartbeat-behind-entries") {
             sender.arrivals.add_to(lock(&self.heard).entry(sender.disk).or_default());
         }
     }
 
+    /// Returns the time since the last AppendEntries byte from `leader`, or `Duration::MAX` if none has arrived.
     fn silence_of(&self, leader: DiskId) -> Duration {
         lock(&self.heard).get(&leader).map_or(Duration::MAX, Arrivals::silence)
     }
 
-    /// Records that this replica asks the node for its pre-vote.
+    /// Records that this replica is sending a pre-vote request to `node`.
     pub(super) fn begin_pre_vote(&self, node: &str) {
         self.pacer().begin_pre_vote();
         lock(&self.answers).entry(node.to_owned()).or_insert_with(|| "doesn't answer".to_owned());
     }
 
-    /// Records that a peer has answered this replica's pre-vote. Returns false if this replica has withdrawn.
+    /// Records that `peer` has responded to the pre-vote `request`. Returns false if this replica has since withdrawn
+    /// its candidacy, so that a grant must be ignored.
     pub(super) fn count_pre_vote(&self, request: &Vote, peer: DiskId) -> bool {
         self.pacer().record_pre_vote_answer(request.leader_id.term, peer)
     }
 
-    /// Keeps a node's answer to a vote or a pre-vote for the log.
+    /// Remembers `node`'s response to a vote or pre-vote request, for the warning about failing elections.
     pub(super) fn record_answer(
         &self,
         node: &str,
@@ -129,20 +133,21 @@ impl Elections {
         lock(&self.answers).insert(node.to_owned(), text);
     }
 
-    /// How long a voter may take to answer.
+    /// Returns the timeout for vote and pre-vote RPCs.
     pub(super) fn vote_max(&self) -> Duration {
         self.pacer().vote_max()
     }
 
-    /// Makes this candidate wait for the peer's vote, if the peer is known to be alive.
+    /// Returns a guard that postpones the next election while the vote RPC to `peer` is in flight. `None` if `peer` may
+    /// be dead: it hasn't responded to the pre-vote, and the election isn't a leadership transfer.
     pub(super) fn await_vote(&self, request: &VoteRequest<TypeConfig>, peer: DiskId) -> Option<AwaitedVote> {
         let term = request.vote.leader_id.term;
         let awaited = self.pacer().await_vote(term, peer, request.leadership_transfer_from.is_some());
         awaited.then(|| AwaitedVote { elections: self.clone(), term, peer, began: Instant::now() })
     }
 
-    /// Decides about a pre-vote that openraft would grant with `answer`. Refuses it while the leader is heard, or
-    /// another candidate may still win.
+    /// Decides whether to grant a pre-vote that openraft has granted in `answer`. Rejects it while another leader's
+    /// lease is valid, or another candidate may still win. Granting may withdraw this replica's own candidacy.
     pub(super) fn grant_pre_vote(
         &self,
         request: &VoteRequest<TypeConfig>,
@@ -173,7 +178,7 @@ impl Elections {
         }
     }
 
-    /// Starts elections while the group has no leader.
+    /// Runs the election timer until Raft stops. Every election starts with a pre-vote.
     pub(super) async fn run(self, own: DiskId, raft: MajorityRaft, limits: Limits) {
         let mut failures = 0_u32;
         loop {
@@ -186,7 +191,7 @@ impl Elections {
             }
             let next = self.pacer().next_step(leader, Instant::now());
             if let Some(wait) = next {
-                // The wait gets shorter if a leader appears, or a far node dies.
+                // Cap the sleep, because the deadline moves earlier if a leader appears or a distant voter dies.
                 tokio::time::sleep(wait.min(limits.election_max())).await;
                 continue;
             }
@@ -202,7 +207,7 @@ impl Elections {
 
     fn log_failures(&self, elections: u32) {
         let answers: Vec<_> = lock(&self.answers).iter().map(|(node, answer)| format!("{node} {answer}")).collect();
-        // A replica without a vote asks nobody.
+        // A non-voter sends no vote requests, and has nothing to report.
         if !answers.is_empty() {
             tracing::warn!(elections, "this node's elections keep failing: {}", answers.join("; "));
         }
