@@ -1,5 +1,8 @@
-//! Runs the two state machines of the chain protocol on a node, the replica and the coordinator. A single task passes
-//! events to them, and carries out all effects of an event before it handles the next one.
+//! The I/O shell around the chain protocol's two pure state machines: the [`Replica`], which replicates the log, and
+//! the [`Coordinator`], which reconfigures the chain while this node leads the configuration group (a Raft group).
+//!
+//! A single task feeds them events, and issues all effects of one event before it handles the next. Asynchronous
+//! effects report their completion as a new [`Input`].
 
 mod effects;
 mod leadership;
@@ -44,41 +47,40 @@ use crate::{
     applying::ApplyTarget, majority::Majority, transport::Frame,
 };
 
-/// How many inputs are handled before the clock is checked again.
+/// Maximum number of inputs handled before the tick timer is polled again.
 const INPUTS_MAX: usize = 256;
-/// After how many ticks without a byte the connection for entries counts as dead, while the other one works. Measured
-/// round trips and flushes are added.
+/// Heartbeat ticks without incoming bytes after which the entries connection to a responsive successor counts as dead.
+/// An allowance for measured network and fsync latency is added.
 const STUCK_ENTRIES_TICKS: u64 = 100;
 
-/// What the driver reacts to, besides its clock and changes of the configuration group.
+/// An event in the driver's queue. Ticks and changes of the configuration group arrive separately.
 pub(super) enum Input {
-    /// A message from the driver of another node or of this one, with the sender's disk. Messages from other nodes hold
-    /// a permit, of which there is a limited number, so that peers can't fill this node's memory.
+    /// A message from the driver of the given replica, which may be this replica. A remote message holds a permit,
+    /// which bounds the queue so that peers can't exhaust this node's memory.
     Wire(DiskId, DriverMessage, Option<OwnedSemaphorePermit>),
     /// A peer has opened a stream of messages.
     Opened(Weak<IncomingStream>),
     /// An event for the replica, from the log, the promise store, a connection or an image transfer.
     Replica(ReplicaEvent),
-    /// Entries that clients of this or another node propose.
+    /// Entries to append, and the channel for the proposal's result.
     Propose(Vec<Bytes>, Proposer),
-    /// A linearizable read, and the channel for the log index that it must see.
+    /// A linearizable read, and the channel for its read index.
     Read(oneshot::Sender<Option<LogIndex>>),
-    /// The steward's request to change the chain, and the channel for its result.
+    /// The local steward's request to reconfigure the chain, and the channel for its result.
     ChangeRequest(ChangeRequest, oneshot::Sender<Result<(), ChangeError>>),
-    /// A message for the driver of another node.
+    /// A message that a background task wants sent to another node's driver.
     Reply(DiskId, DriverMessage),
     /// A command that the configuration group has committed.
     Decided(ConfigurationCommand),
-    /// A command of this node's coordinator that the configuration group hasn't accepted, or has lost.
+    /// A command that this node proposed to the configuration group, and that was rejected or has an unknown outcome.
     ProposalRefused(ConfigurationCommand),
-    /// An image covers all entries up to here, so the log may be purged.
+    /// A durable image covers the log through this index, so those entries may be purged.
     Purge(LogIndex),
-    /// The disks whose machines can't answer clients.
+    /// The replicas whose state machine can't serve clients.
     Unable(BTreeSet<DiskId>),
-    /// How long each replica's disk takes to make a write durable.
+    /// The fsync latency of each replica.
     DiskLatencies(BTreeMap<DiskId, Duration>),
-    /// The disk or the configuration group has failed, for this reason. The driver stops, and acknowledges nothing
-    /// more.
+    /// A fatal error in storage or in applying entries. The driver stops, and acknowledges nothing more.
     Failed(String),
 }
 
@@ -87,19 +89,19 @@ pub(super) enum Input {
 pub(super) enum DriverMessage {
     /// A message of the chain protocol.
     Message(Message),
-    /// Asks the coordinator to change the chain. Repeated until the change is made.
+    /// Asks the coordinator to reconfigure the chain. Resent every tick until it is fulfilled, rejected or timed out.
     ChangeRequest(ChangeRequest),
-    /// The coordinator refuses a change, for this reason.
+    /// The coordinator's rejection of a change request, with the reason.
     Refused(ChangeRequest, String),
-    /// The measurements of the sender. Since protocol version 6.
+    /// The sender's latency measurements. Requires protocol version 6.
     Measured(Measurements),
 }
 
-/// The parts of a node that its driver connects.
+/// The components and channels that a [`Driver`] connects.
 pub(super) struct DriverParts {
-    /// This node's disk and incarnation.
+    /// This node's replica id and incarnation (its count of starts).
     pub(super) own: MemberId,
-    /// The replica's state machine. None on a witness.
+    /// The replica side of the chain protocol. `None` on a witness, which stores no application log.
     pub(super) replica: Option<Replica>,
     pub(super) coordinator: Coordinator,
     pub(super) log: Arc<dyn Log>,
@@ -107,7 +109,7 @@ pub(super) struct DriverParts {
     pub(super) images: Arc<dyn Images>,
     pub(super) group: Arc<Majority>,
     pub(super) mesh: Mesh,
-    /// The shortest chain that accepts writes. Used if this node founds the chain.
+    /// The minimum chain length for accepting writes. Used only if this node proposes the first configuration.
     pub(super) least_chain: u32,
     pub(super) inputs: UnboundedSender<Input>,
     pub(super) commit: watch::Sender<ApplyTarget>,
@@ -120,42 +122,42 @@ pub(super) struct DriverParts {
 pub(super) struct Driver {
     parts: DriverParts,
     proposals: Proposals,
-    /// The reads that wait for their log index, by number.
+    /// The linearizable reads that await their read index, by request number.
     reads: BTreeMap<u64, oneshot::Sender<Option<LogIndex>>>,
     next_read: u64,
-    /// The change requests that this node's steward has made.
+    /// The local steward's pending change requests.
     change_requests: ChangeRequests,
-    /// The change requests that this node has received as coordinator, with the disks that sent them. They are told if
-    /// a request is refused.
+    /// The senders of the change requests that this node is handling as coordinator. They are notified of a rejection.
     requesters: Requesters,
     meter: Meter,
-    /// The advice of the coordinator at the last tick.
+    /// The coordinator's hints on what slows down the chain, as of the last tick.
     advice: Vec<String>,
     /// The task that transfers the leadership of the configuration group.
     transfer: Option<JoinHandle<()>>,
     members: Arc<[Member]>,
     /// The chain's configuration, as decided by the configuration group.
     record: ConfigurationRecord,
-    /// The replicas that have sent beats before the chain was founded.
+    /// The replicas that sent a `Beat` (a heartbeat to the coordinator) before the chain had its first configuration.
     alive: KnownReplicas,
     ticks: u64,
     /// The leader of the configuration group, which coordinates the chain.
     leader: Option<DiskId>,
-    /// The tick of the next attempt to transfer the group's leadership to a witness, and the wait after it.
+    /// The earliest tick for the next attempt to transfer the configuration group's leadership, and the backoff in
+    /// ticks after that attempt.
     next_transfer: (u64, u64),
-    /// For how many ticks this node has led the group while another voter reached more replicas.
+    /// Consecutive ticks in which this node led the configuration group while another voter could form a longer chain.
     worse_connected_ticks: u64,
-    /// For how many ticks this node has had no connection to a majority of the configuration group.
+    /// Consecutive ticks in which this node wasn't connected to a quorum of the configuration group.
     cut_off_ticks: u64,
-    /// For how many ticks this replica has been sealed, or has had no answer from its successor.
+    /// Consecutive ticks in which this chain member was sealed, or its successor's response was overdue.
     interrupted_ticks: u64,
-    /// The last index that the successor has received, and the tick since which later entries are stuck on their way.
+    /// While entries aren't reaching the successor: the last index that it received, and the tick when the stall began.
     stuck_entries: Option<(LogIndex, u64)>,
-    /// The task that proposes the first chain to the configuration group.
+    /// The task that proposes the chain's first configuration.
     founding: Option<JoinHandle<()>>,
-    /// The task that waits for the steward to make a removal for a node of release 0.6.
+    /// The task that forwards a removal request from a node of release 0.6 to the steward.
     removal: Option<JoinHandle<()>>,
-    /// Why the driver must end. None while it runs.
+    /// The first fatal error, which stops the driver.
     failed: Option<String>,
 }
 
@@ -187,7 +189,7 @@ impl Driver {
         }
     }
 
-    /// Runs until the log or the configuration group fails, and returns the reason.
+    /// Runs the event loop until a fatal error, and returns the error's description.
     pub(super) async fn run(mut self, mut inputs: UnboundedReceiver<Input>) -> String {
         let mut clock = tokio::time::interval(self.parts.tick);
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -223,7 +225,7 @@ impl Driver {
 
     fn handle_input(&mut self, input: Input) {
         if self.failed.is_some() {
-            return; // The log may differ from what the replica expects.
+            return; // After a failure, the log may no longer match the replica's state.
         }
         match input {
             Input::Wire(from, DriverMessage::Message(message), _permit) => self.receive(from, message),
@@ -243,7 +245,7 @@ impl Driver {
                 self.proposals.ask(proposer);
                 self.step_replica(ReplicaEvent::Proposed(entries));
             }
-            // A witness can't answer. Dropping the sender gives the caller None.
+            // A witness can't serve reads. Dropping the sender makes the caller return `None`.
             Input::Read(_) if self.parts.replica.is_none() => {}
             Input::Read(index) => {
                 let number = self.next_read;
@@ -265,6 +267,7 @@ impl Driver {
         }
     }
 
+    /// Applies a committed `command` to the configuration record and, unless it is stale, notifies both state machines.
     fn apply_configuration_command(&mut self, command: ConfigurationCommand) {
         self.change_requests.record_progress(self.record.configuration.as_ref());
         if self.record.apply(command) == CommandResult::Stale {
@@ -275,13 +278,13 @@ impl Driver {
         }
         self.step_coordinator(CoordinatorEvent::Recorded(self.record.clone()));
         if self.change_requests.wanted().next().is_some() {
-            self.publish_state(); // A caller that has its answer must find the change in this node's view.
+            self.publish_state(); // Publish first, so that a requester sees its change in this node's view.
             self.answer_fulfilled_requests();
         }
     }
 
-    /// Passes a message to the coordinator or the replica. Both get a `Beat`: the coordinator needs its content, and
-    /// the replica tells the sender if it knows a newer configuration. `Purged` may be meant for either.
+    /// Routes `message` to the coordinator, the replica or both. A `Beat` is for the coordinator, but the replica also
+    /// sends a newer configuration to a stale sender. `Purged` may be meant for either.
     fn receive(&mut self, from: DiskId, message: Message) {
         match message {
             Message::Beat { member, last, .. } => {
@@ -308,6 +311,7 @@ impl Driver {
         let voters = self.members.iter().filter(|member| member.voter).count();
         let cut_off = voters > 0 && 2 * self.voters_away().count() >= voters;
         self.cut_off_ticks = if cut_off { self.cut_off_ticks + 1 } else { 0 };
+        // In a new cluster, the leader proposes the first chain once every replica has reported an empty log.
         let is_founding = self.founding.as_ref().is_some_and(|proposal| !proposal.is_finished());
         if self.leads()
             && self.record.configuration.is_none()
@@ -326,6 +330,7 @@ impl Driver {
         self.step_coordinator(CoordinatorEvent::Tick);
         let coordinator = &self.parts.coordinator;
         self.advice = coordinator.advice().into_iter().map(|advice| self.replace_disk_ids(advice)).collect();
+        // A reconfiguration that is still transferring entries is making progress, so its requests must not time out.
         if self.record.attempt.number > 0 && !cut_off && coordinator.are_entries_moving() {
             self.change_requests.record_progress(self.record.configuration.as_ref());
         }
@@ -335,7 +340,8 @@ impl Driver {
         self.reconnect_if_entries_are_stuck();
     }
 
-    /// Replaces a connection for entries that has died in silence. Its pings would show that only after a minute.
+    /// Reconnects if the entries connection to the successor has died silently, which keepalive pings would take a
+    /// minute to detect.
     fn reconnect_if_entries_are_stuck(&mut self) {
         let (coordinator, before) = (&self.parts.coordinator, self.stuck_entries.take());
         let link = self.parts.replica.as_ref().and_then(|replica| replica.status().link);
@@ -350,7 +356,8 @@ impl Driver {
         }
     }
 
-    /// Passes this node's measurements to its state machines and to all other nodes, if they are new or due.
+    /// Measures latencies. If they changed significantly or a periodic report is due, passes them to both state
+    /// machines and to the connected peers that support them.
     fn measure(&mut self) {
         let is_news =
             self.meter.measure(self.parts.group.round_trips(), self.parts.log.flush_time(), self.parts.tick / 2);
@@ -365,7 +372,7 @@ impl Driver {
         self.step_coordinator(CoordinatorEvent::Measured { by: self.parts.own.disk, measurements });
     }
 
-    /// Handles a new leader or new members of the configuration group.
+    /// Handles a change of the configuration group's leader or membership.
     fn on_group_change(&mut self, view: &GroupView) {
         self.members = view.members.clone();
         self.parts.mesh.connect_members(&self.members);
@@ -394,13 +401,14 @@ impl Driver {
         }
     }
 
-    /// Returns the nodes that wait for a request that the coordinator has answered.
+    /// Marks `request` as answered, and returns the nodes that sent it. Their retransmissions are ignored for a while,
+    /// because those could undo a later change.
     fn take_requesters(&mut self, request: ChangeRequest) -> Vec<DiskId> {
-        // Even without any distance, the repetition of this tick or the next can cross the answer.
+        // Even with zero latency, a retransmission from this tick or the next can cross the response.
         self.requesters.answer(request, |disk| self.ticks + 2 * (1 + self.parts.coordinator.distance_ticks(disk)))
     }
 
-    /// Sends the change requests of this node's steward to the coordinator again, except for those that are done.
+    /// Completes the local steward's fulfilled change requests, and resends the rest to the coordinator.
     fn repeat_change_requests(&mut self) {
         self.answer_fulfilled_requests();
         if let Some(leader) = self.leader {
@@ -414,7 +422,7 @@ impl Driver {
 
     fn send(&self, to: DiskId, wire: DriverMessage) {
         if to == self.parts.own.disk {
-            // Queue the message, because the effects of the current event must be carried out first.
+            // Queue a message to this node, because the current event's remaining effects must be issued first.
             let _ = self.parts.inputs.send(Input::Wire(to, wire, None));
         } else {
             let with_entries = match (&wire, &self.parts.replica) {
@@ -449,8 +457,8 @@ impl Driver {
         }
     }
 
-    /// Passes the removal of `disk` to the steward. The node `from` runs release 0.6, which asks the coordinator instead,
-    /// and repeats its request until it sees the result.
+    /// Forwards the removal of `disk` to the steward, one removal at a time. The sender `from` runs release 0.6, which
+    /// sends removals to the coordinator and retransmits them until it sees the result.
     fn pass_on_removal(&mut self, from: DiskId, disk: DiskId) {
         if self.removal.as_ref().is_some_and(|removal| !removal.is_finished()) {
             return;
@@ -458,25 +466,27 @@ impl Driver {
         let (group, inputs, crossing) = (self.parts.group.clone(), self.parts.inputs.clone(), 2 * self.parts.tick);
         self.removal = Some(tokio::spawn(async move {
             if let Answer::Refused(why) = group.steward().ask_here(Change::Remove(disk)).await {
-                // Sending fails only when the node ends.
+                // Sending fails only during shutdown.
                 let _ = inputs.send(Input::Reply(from, DriverMessage::Refused(ChangeRequest::Remove(disk), why)));
-                tokio::time::sleep(crossing + group.round_trip_max()).await; // Repetitions may cross the refusal.
+                tokio::time::sleep(crossing + group.round_trip_max()).await; // Ignore retransmissions in flight.
             }
         }));
     }
 
-    /// Proposes a command to the configuration group, without waiting for the outcome. A committed command arrives as
-    /// [`Input::Decided`]. The coordinator is told of a lost one, and proposes it again.
+    /// Proposes `command` to the configuration group in a background task. A committed command comes back as
+    /// [`Input::Decided`]. A rejection or an unknown outcome comes back as [`Input::ProposalRefused`], so that the
+    /// coordinator can retry.
     fn propose_to_group(&self, command: ConfigurationCommand) -> JoinHandle<()> {
         let (group, inputs) = (self.parts.group.clone(), self.parts.inputs.clone());
         tokio::spawn(async move {
             let outcome = group.propose(vec![codec::encode(&command).into()]).await.await;
             if outcome != ProposalOutcome::Applied {
-                let _ = inputs.send(Input::ProposalRefused(command)); // Fails only when the node ends.
+                let _ = inputs.send(Input::ProposalRefused(command)); // Fails only during shutdown.
             }
         })
     }
 
+    /// Steps the replica and issues its effects in order. If the step couldn't read the log, fails the driver instead.
     fn step_replica(&mut self, event: ReplicaEvent) {
         let Some(replica) = &mut self.parts.replica else { return };
         let unreadable = RefCell::new(None);
