@@ -1,10 +1,10 @@
-//! Ids of clusters, disks, sessions and modules, and digests.
+//! Ids and hashes. All are displayed and parsed as hexadecimal.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// The text isn't the hexadecimal form of an id.
+/// The error from parsing a string that isn't the hexadecimal form of an id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected} hexadecimal digits, got {got:?}")]
 pub struct HexError {
@@ -79,15 +79,16 @@ macro_rules! number_identity {
 }
 
 byte_identity! {
-    /// The id of a cluster, created by `replicator init`.
+    /// The random id of a cluster, chosen when the cluster is created.
     ClusterId, 16
 }
 byte_identity! {
-    /// The id of a client's session. Whoever knows it can use the session, so it consists of 4 bytes of the lineage and
-    /// 12 random bytes.
+    /// The id of a client's session: 4 bytes of the [`Lineage`], then 12 bytes hashed from the opening entry's seed and
+    /// index. It is a secret, because anyone who knows it can use the session.
     SessionId, 16
 }
 byte_identity! {
+    /// The SHA-256 of a wasm module.
     ModuleHash, 32
 }
 byte_identity! {
@@ -95,21 +96,21 @@ byte_identity! {
     LoginHash, 32
 }
 byte_identity! {
-    /// Random bytes that the proposer adds to a log entry. They are the module's only source of randomness, and
-    /// identify the entry until it has an index.
+    /// Random bytes that a node puts into each log entry that it creates. They are the wasm module's only source of
+    /// randomness, and identify the entry across retries, before it has a log index.
     Seed, 16
 }
 byte_identity! {
-    /// The id of a fetch, an HTTP request that the cluster makes for the module. It is a SHA-256 of the random seed and
-    /// the index of the entry that began the fetch. So nobody can guess it, and no other fetch has the same one, even
-    /// after a recovery.
+    /// The id of a fetch, an HTTP request that the cluster makes for the module: a truncated SHA-256 of the originating
+    /// entry's seed and index, and the fetch's ordinal. The seed makes it unguessable, and unique even across
+    /// recoveries.
     FetchId, 16
 }
 impl SessionId {
-    /// How many bytes of the lineage a session id begins with: the lowest ones, in little-endian order.
+    /// Length of a session id's prefix, which holds the low bytes of the [`Lineage`] in little-endian order.
     pub const LINEAGE_BYTES: usize = 4;
 
-    /// Whether the session was opened in this lineage, as far as its id tells.
+    /// Returns true if the session was opened in `lineage`, judging by the id's prefix.
     #[must_use]
     pub fn is_of(&self, lineage: Lineage) -> bool {
         self.0[..Self::LINEAGE_BYTES] == lineage.0.to_le_bytes()[..Self::LINEAGE_BYTES]
@@ -117,17 +118,18 @@ impl SessionId {
 }
 
 number_identity! {
-    /// The random id of a data folder. A voter is identified by its disk, so a new folder is a new voter (safety rule
-    /// 1).
+    /// A replica's id, chosen at random when its data directory is created. A node with a new or wiped directory is
+    /// therefore a different voter (safety rule 1).
     DiskId
 }
 number_identity! {
-    /// The id of a cluster's history. An operator's recovery starts a new one (safety rule 3).
+    /// The id of a cluster's log history. A recovery or restore may lose acknowledged writes, so it starts a new
+    /// lineage (safety rule 3).
     Lineage
 }
 number_identity! {
-    /// A hash of all results of a machine so far. If two replicas have different digests at the same log index, one of
-    /// them is wrong.
+    /// A running hash of a state machine's results, or a hash of its state. Replicas with different digests at the same
+    /// log index have diverged.
     Digest
 }
 
