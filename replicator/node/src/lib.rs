@@ -1,8 +1,8 @@
-//! A node: one replica of an application, with its files, threads and connections.
+//! A node: one replica of a wasm application, with its files, threads and connections.
 //!
-//! Each module of this crate owns a part of the node's state, and uses only the modules below it; `tests/layers.sh` has
-//! their order. [`Node`] connects them, and offers simple functions to the service layer. The types generated from
-//! .proto files aren't used here.
+//! Each module of this crate owns part of the node's state. The modules are layered, in the order that
+//! `tests/layers.sh` enforces. [`Node`] connects them, and is the API for the gRPC and HTTP servers. This crate uses no
+//! protobuf types.
 
 mod addresses;
 mod apply;
@@ -93,7 +93,7 @@ pub struct Node {
     clocks: Arc<Clocks>,
     /// Reports how far this node has caught up since its process started.
     pub restarting: StartProgress,
-    /// Passes calls of `replicator init` to the task that starts the node.
+    /// Sends `replicator init` requests to the startup task.
     foundings: mpsc::Sender<FoundingCall>,
     /// Identifies this node to its peers, and its peers to this node.
     pub identity: Arc<NodeIdentity>,
@@ -105,21 +105,20 @@ pub struct Node {
     pub modules: Arc<Modules>,
     pub images: Arc<NodeImages>,
     pub logs: NodeLogs,
-    /// Records who has changed the cluster.
+    /// The audit log of cluster changes.
     pub changes: Arc<Changes>,
     commits: Arc<CommitWatch>,
 }
 
 impl Node {
-    /// Opens the node's folder, and starts the node. The returned node answers requests immediately, but with "not
-    /// ready" until it is a running member of its cluster. A damaged log is repaired before this returns, which may
-    /// have to wait for peers. During the repair, peers can get the log's readable entries from `damaged`.
+    /// Opens the data directory and starts the node. The returned node responds "not ready" until it is a running
+    /// member of its cluster. A corrupt log is repaired before this returns, which may require waiting for peers.
+    /// Meanwhile, `damaged` serves the log's readable entries to peers.
     ///
-    /// The future is boxed, so that the code of the tasks that it spawns is compiled in this crate, with this crate's
-    /// optimisation level.
+    /// The future is boxed so that the tasks it spawns are compiled in this crate, at this crate's optimisation level.
     ///
     /// # Errors
-    /// If the folder is locked, damaged or belongs to another node, or if a thread can't be started.
+    /// If the data directory is locked, corrupt or belongs to another node, or if a thread can't be started.
     pub fn start(
         config: NodeConfig,
         environment: Environment,
@@ -133,7 +132,7 @@ impl Node {
         &self.identity.config
     }
 
-    /// Ends the process, because a part of the node has ended that it can't do without.
+    /// Reports that an essential component has stopped. [`Self::failed`] then returns, and its caller ends the process.
     pub fn fail(&self, why: String) {
         self.identity.folder.fail(StartError::Stopped(why));
     }
@@ -144,9 +143,8 @@ impl Node {
         self.identity.folder.failed().await
     }
 
-    /// Prepares for the end of the process: leaves the chain, and hands over the primary role if this node has it.
-    /// Without this, writes would have to wait until the other members notice that this node is gone. Takes less than a
-    /// minute.
+    /// Prepares a graceful shutdown: leaves the chain, and transfers leadership if this node is the primary. Otherwise
+    /// writes would stall until the other members detect the node's absence. Takes less than a minute.
     pub async fn hand_over_and_leave(&self) {
         if let Ok(running) = self.running() {
             stewardship::stop(&self.identity, &running).await;
@@ -161,29 +159,30 @@ impl Node {
         self.identity.replica.running()
     }
 
-    /// Returns the name and client address of another node, for clients that this node can't serve: the primary, or a
-    /// member that refuses this node.
+    /// Returns the name and client address to which clients should be redirected: a member that rejects this node's
+    /// membership, or else the primary, which may be this node.
     #[must_use]
     pub fn redirect_target(&self) -> Option<(String, String)> {
         self.identity.replica.redirect_target()
     }
 
-    /// Whether this node believes that it is the primary. Another node may have taken over without its knowledge.
+    /// Returns true if this node believes that it is the primary. It may have been deposed without knowing it.
     #[must_use]
     pub fn is_primary(&self) -> bool {
         self.running().is_ok_and(|running| running.is_primary())
     }
 
-    /// Returns how often this node's state was found to differ from that of other replicas, since its process started.
+    /// Returns how often this node's state has diverged from other replicas since the process started.
     #[must_use]
     pub fn wrong_states(&self) -> u64 {
         self.applier.quarantine.wrong_states()
     }
 
-    /// Creates a cluster of blank nodes, including this one. Returns the index of the genesis entry.
+    /// Bootstraps a cluster from uninitialised nodes, including this node. Returns the index of the genesis entry,
+    /// which names the first module.
     ///
     /// # Errors
-    /// If this node isn't blank or doesn't have the module, or if the others can't be reached in time.
+    /// If this node already belongs to a cluster or lacks the module, or if the other nodes can't be reached in time.
     pub async fn found_cluster(&self, founding: ClusterSettings) -> Result<LogIndex, FoundingError> {
         if let ReplicaState::Checking(why) = self.identity.replica.stage() {
             let why = format!("{} is of a cluster already, and not ready: {why}", self.config().name);
@@ -194,42 +193,42 @@ impl Node {
         founded.await.unwrap_or(Err(FoundingError::Stopping))
     }
 
-    /// Takes an image, which is durable on return. Waits if another image is being taken.
+    /// Takes an image (a snapshot of the state machine), which is durable on return. Waits for any image in progress.
     ///
     /// # Errors
-    /// If the node isn't a running member yet, the other image takes over a minute, or the image can't be written.
+    /// If the node isn't a running member yet, that wait exceeds a minute, or the image can't be written.
     pub async fn take_image(&self) -> Result<TakenImage, TakeImageError> {
         self.images.take_image_in_turn(&self.running()?).await
     }
 
-    /// Starts reading the entries of this replica's log, from index `from` to the last one that it has applied.
+    /// Starts reading this replica's log, from index `from` through the currently applied index.
     ///
     /// # Errors
     /// [`ReadLogError::NotReady`] if the node isn't a running member or has applied nothing; [`ReadLogError::Purged`]
-    /// if the log begins later.
+    /// if the log starts after `from`.
     pub fn read_log(&self, from: LogIndex) -> Result<LogReading, ReadLogError> {
         let running = self.running().map_err(|error| ReadLogError::NotReady(error.to_string()))?;
         self.images.read_log(running, from)
     }
 
-    /// Returns the digests of the checkpoints from `first` to `last` and of the entry `last`, as far as this replica
-    /// still has them.
+    /// Returns the digests that this replica still has for the checkpoints in `first..last` and for the entry `last`.
     ///
     /// # Errors
-    /// If this replica's state isn't trusted.
+    /// If this replica is quarantined because its state may have diverged.
     pub fn trusted_digests(&self, first: LogIndex, last: LogIndex) -> Result<Vec<DigestAt>, NodeError> {
         let quarantine = &self.applier.quarantine;
         quarantine.check().map(|()| quarantine.digests.within(first, last))
     }
 }
 
-/// Answers to requests from peers that involve several modules of this crate.
+/// Handlers of peer RPCs that span several modules of this crate.
 impl Node {
-    /// Returns the digests of this node's state machine after the entries at `indexes`. Also stores the digests at the
-    /// `noted` indexes, because the peer may ask for them later.
+    /// Returns this replica's digests at `indexes`, omitting unknown digests. Also retains the digests at `noted`,
+    /// which the peer may request later.
     ///
     /// # Errors
-    /// If the peer belongs to another history, or asks for too many digests.
+    /// If this node isn't a running member, or the peer has another cluster id or lineage, or requests too many
+    /// digests.
     pub fn on_digests(
         &self,
         history: (ClusterId, Lineage),

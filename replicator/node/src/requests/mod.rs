@@ -1,9 +1,9 @@
-//! Serves clients: executes requests, answers reads, and manages subscriptions.
+//! Serves clients' writes, reads and subscriptions.
 //!
-//! A request becomes a log entry with a random seed ([`writes`]), for which the client's call waits ([`crate::apply`]).
-//! Once the machine has time for it ([`gate`]), the entry is sent to the current primary ([`proposer`]), and the client
-//! gets the result of this replica's own machine. A read first waits for its log index ([`read_indexes`]), and is
-//! answered between entries ([`queries`]). Decisions about a caller wait until this replica has caught up ([`current`]).
+//! A write becomes a log entry with a random seed ([`writes`]), under which the client waits ([`crate::apply`]). After
+//! admission control ([`gate`]), the entry is sent to the primary ([`proposer`]). The client gets the result from this
+//! replica's own state machine. A read waits until its read index is applied ([`read_indexes`]), and runs between
+//! entries ([`queries`]). Authorization decisions wait until this replica has caught up ([`current`]).
 //!
 //! Dependencies go one way: [`Sessions`] and [`Reads`] use [`Requests`], which uses [`HealthMonitor`].
 
@@ -61,7 +61,7 @@ use crate::{
 
 pub(crate) use self::{ephemerals::forward_pushes, writes::ENTRY_BYTES_MAX};
 
-/// How long the apply loop may take to answer a cheap question, which is local work.
+/// Timeout for a call into the apply loop. The call is local, so no network delay is added.
 const ASK_MAX: Duration = Duration::from_secs(10);
 
 /// Executes the requests of a node's clients, and waits for its replica to catch up.
@@ -71,7 +71,7 @@ pub struct Requests {
     pub(crate) replica: Replica,
     applier: ApplyHandle,
     clocks: Arc<Clocks>,
-    /// Reports whether the disk has space for more entries.
+    /// Provides the log's last index, and whether its disk has free space.
     log: Arc<dyn Log>,
     proposals: Arc<Proposals>,
     forwarders: given::Forwarders,
@@ -118,36 +118,36 @@ impl Requests {
         group.spawn(proposer.run());
     }
 
-    /// Watches the applied state, which may be old. Decisions about callers need [`Self::current`].
+    /// Watches the applied state, which may be stale. Authorization decisions must use [`Self::current`].
     pub(crate) fn applied(&self) -> watch::Receiver<AppliedState> {
         self.applier.state.clone()
     }
 
-    /// Returns the memory that this node holds for its clients.
+    /// Returns the budget for the memory that this node holds for its clients.
     #[must_use]
     pub fn client_memory(&self) -> &ClientMemory {
         &self.applier.client_memory
     }
 
-    /// Returns counters about the requests of this node's clients.
+    /// Returns the request metrics of this node's clients.
     #[must_use]
     pub fn answers(&self) -> RequestMetrics {
         self.applier.waiters.answers()
     }
 
-    /// Passes each call of the module that takes longer than [`crate::LONG_EXECUTION`] to `report`, which must return
-    /// quickly. Only the first call of this method has an effect.
+    /// Registers `report` as the callback for module calls that take longer than [`crate::LONG_EXECUTION`]. `report`
+    /// must return quickly. Only the first registration has an effect.
     pub fn report_long_executions(&self, report: impl Fn(LongExecution) + Send + Sync + 'static) {
         self.applier.long_executions.report_to(Box::new(report));
     }
 
-    /// Returns the deadline for a step that may take `fixed` in one room: the measured time of a write is added.
+    /// Returns `now + fixed + estimated write latency`, where `fixed` is a timeout that suits a LAN.
     #[must_use]
     pub fn deadline(&self, fixed: Duration) -> Instant {
         Instant::now() + fixed + self.replica.delays().write
     }
 
-    /// Returns the cluster's time. After a start, that takes until the other nodes have told theirs.
+    /// Returns the cluster time in microseconds since 1970. After a restart, waits until a quorum's clocks agree.
     pub(crate) async fn cluster_time(&self, deadline: Instant) -> Result<i64, NodeError> {
         let known = tokio::time::timeout_at(deadline.into(), self.clocks.wait_for_time()).await;
         known.map_err(|_| NodeError::NotReady("the nodes haven't agreed on the time yet".into()))
@@ -161,8 +161,8 @@ impl Requests {
         Ok(self.replica.running()?.envelope.lineage)
     }
 
-    /// Checks that a cursor or log index of a client belongs to the current lineage. 0 means that the client didn't
-    /// give a lineage, and is accepted.
+    /// Checks that `given`, the lineage of a client's cursor or log index, is the current lineage. 0 means unspecified,
+    /// and is accepted.
     ///
     /// # Errors
     /// [`NodeError::LineageMismatch`], or an error if the node has no lineage yet.
@@ -171,7 +171,7 @@ impl Requests {
         if given == Lineage(0) || given == ours { Ok(()) } else { Err(NodeError::LineageMismatch { given, ours }) }
     }
 
-    /// Checks that a session was opened in the current lineage, as far as its id tells.
+    /// Checks that a session was opened in the current lineage, judging by its id's prefix.
     ///
     /// # Errors
     /// [`RequestRefusal::LineageMismatch`], or an error if the node has no lineage yet.
@@ -179,13 +179,13 @@ impl Requests {
         if session.is_of(self.lineage()?) { Ok(()) } else { Err(RequestRefusal::LineageMismatch.into()) }
     }
 
-    /// Checks that this node is a running member with a machine that may answer.
+    /// Returns the running replica, if its state machine may serve clients.
     pub(crate) fn running_replica(&self) -> Result<Arc<RunningReplica>, NodeError> {
         let running = self.replica.running()?;
         self.check_halted().map(|()| running)
     }
 
-    /// Checks that the machine is running and its state is trusted.
+    /// Fails if the state machine is halted or quarantined, or if this node is a witness, which has no state.
     fn check_halted(&self) -> Result<(), NodeError> {
         if self.is_witness {
             let replica = self.replica.redirect_target();
@@ -200,7 +200,7 @@ impl Requests {
         self.applier.check_halted()
     }
 
-    /// Starts a subscription at this replica, after a cursor.
+    /// Subscribes to the module's pushes to `targets`, resuming from the cursor `after` if given.
     ///
     /// # Errors
     /// If the pushes after the cursor are no longer retained, the node can't serve clients, or it has too many
@@ -210,13 +210,13 @@ impl Requests {
         targets: HashSet<PushTarget>,
         after: Option<PushCursor>,
     ) -> Result<Subscription, NodeError> {
-        // The client chooses the cursor, so a panic must not end the node.
+        // The cursor is untrusted input, so a panic must not crash the node.
         let subscribed =
             self.ask_machine(false, move |machine, hub| catch_panic(|| hub.subscribe(targets, after, machine)));
         subscribed.await?.map_err(|panicked| NodeError::NotReady(panicked.to_string()))?
     }
 
-    /// Runs `question` on the apply thread between batches. With `anyway`, even if the machine's state isn't trusted.
+    /// Runs `question` on the apply thread, between batches. With `anyway`, it runs even on a quarantined replica.
     pub(crate) async fn ask_machine<T: Send + 'static>(
         &self,
         anyway: bool,
@@ -232,19 +232,19 @@ impl Requests {
         tokio::time::timeout(ASK_MAX, asked).await.ok().flatten().ok_or_else(|| self.why_no_answer())
     }
 
-    /// Explains why the machine didn't answer. It may have halted in the meantime.
+    /// Returns the error for a call that the apply loop didn't respond to: it has halted meanwhile, or is busy.
     fn why_no_answer(&self) -> NodeError {
         let busy = || NodeError::NotReady("the state machine is busy; try again, or another node".into());
         self.check_halted().err().unwrap_or_else(busy)
     }
 
-    /// Returns the hash of the machine's whole state, and the position, digest and module of that same state. This
-    /// takes long, because all of the state is read.
+    /// Returns a hash of the state machine's entire state, and the matching [`AppliedState`]. Slow, because it reads
+    /// all of the state.
     ///
     /// # Errors
-    /// If the machine has halted.
+    /// If the state machine has halted, is being replaced, or doesn't respond in time.
     pub async fn state_hash(&self) -> Result<(Digest, AppliedState), NodeError> {
-        // The apply thread publishes after each batch, so between batches the published state is the machine's.
+        // The apply loop publishes after each batch, so between batches `published` matches the state machine.
         let published = self.applier.state.clone();
         self.ask_machine(true, move |machine, _| (machine.state_hash(), published.borrow().clone())).await
     }

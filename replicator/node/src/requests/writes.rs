@@ -23,24 +23,24 @@ use crate::{
     replica::RunningReplica,
 };
 
-/// The largest encoded entry. It must fit a log record.
+/// Maximum size of an encoded entry, which must fit in one log record.
 pub(crate) const ENTRY_BYTES_MAX: usize = 12 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub session: SessionId,
-    /// The user who sent the request. None for an anonymous caller.
+    /// The user who sent the request, or `None` for an anonymous caller.
     pub user: Option<User>,
     pub caller: CallerId,
     /// The request's number in its session.
     pub sequence: Sequence,
-    /// The client has received the outcomes of all its requests with numbers below this one, so they needn't be stored.
+    /// The client has received the outcomes of all lower sequence numbers, so the session table may drop them.
     pub acked_below: Sequence,
-    /// The request itself, as the module gets it.
+    /// The payload for the module, opaque to the node.
     pub request: Bytes,
 }
 
-/// The result of a request's first execution. Repetitions return the same.
+/// The result of a request's first execution. Retries return the same result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecutedRequest {
     pub result: RequestResult,
@@ -50,7 +50,7 @@ pub struct ExecutedRequest {
     pub digest: Digest,
 }
 
-/// A command that is waiting to be applied. Dropping it stops the wait, but the command may still be executed.
+/// A command that is waiting to be applied. Dropping it removes the waiter, but the command may still execute.
 struct PendingCommand<'a> {
     seed: Seed,
     done: oneshot::Receiver<EntryResult>,
@@ -63,14 +63,14 @@ impl Drop for PendingCommand<'_> {
     }
 }
 
-/// What the entries for requests that arrive together have in common.
+/// Context shared by requests that arrive together, for building their log entries.
 pub(super) struct RequestBatch<'a> {
     time_us: i64,
     deadline: Instant,
-    /// The limit on the size of a request. 0 if it isn't known yet.
+    /// Maximum size of a request, or 0 before the genesis entry is applied.
     request_bytes_max: u64,
-    /// Whether entries name their user. They do so even if the active module ignores users, because another module may
-    /// be active when they are executed.
+    /// True if the feature level lets entries carry their user. They then do so even if the active module ignores
+    /// users, because another module may be active when they execute.
     names_users: bool,
     labels: RwLockReadGuard<'a, Arc<Methods>>,
 }
@@ -85,10 +85,11 @@ pub(super) fn outcome_of(done: EntryOutcome) -> Result<ExecutedRequest, NodeErro
 }
 
 impl Requests {
-    /// Executes a request at most once, and returns this replica's own outcome.
+    /// Executes a request at most once, and returns the outcome from this replica's state machine.
     ///
     /// # Errors
-    /// A refusal by the machine is final. Other errors say whether the request may have been executed.
+    /// After [`NodeError::OutcomeUnknown`], the request may have executed or may still execute. After any other error,
+    /// this call had no effect.
     pub async fn execute(&self, request: Request, deadline: Instant) -> Result<ExecutedRequest, NodeError> {
         self.running_replica()?;
         let proposal = {
@@ -98,8 +99,10 @@ impl Requests {
         outcome_of(self.propose_and_wait(proposal.kind(), proposal, deadline).await?)
     }
 
-    /// Prepares for requests of up to `bytes`. The machine decides about a request when it executes it, so an old state
-    /// is enough to pass one on unchanged. Only refusing it or dropping its user needs the latest state.
+    /// Returns the context for requests of up to `bytes` bytes.
+    ///
+    /// A stale state suffices to pass a request on unchanged, because the state machine validates it on execution.
+    /// Rejecting it as too large or omitting its user needs the latest state, and so a linearizable read.
     pub(super) async fn begin_batch(
         &self,
         has_user: bool,
@@ -121,7 +124,7 @@ impl Requests {
         Ok(RequestBatch { time_us: self.clocks.stamp(), deadline, request_bytes_max, names_users, labels })
     }
 
-    /// Creates the log entry for a request, with a ticket, unless the request is too long.
+    /// Builds a request's log entry and admission ticket. Fails if the request is too large or client memory is full.
     pub(super) fn entry_of(&self, request: Request, batch: &RequestBatch<'_>) -> Result<Proposal, NodeError> {
         let Request { session, user, caller, sequence, acked_below, request } = request;
         let (bytes, max) = (request.len() as u64, batch.request_bytes_max);
@@ -181,6 +184,7 @@ impl Requests {
         deadline: Instant,
     ) -> Result<EntryOutcome, NodeError> {
         self.replica.check_primary()?;
+        // Register the waiter before proposing, so that the apply loop can't miss it.
         let (seed, waiters) = (proposal.seed, &self.applier.waiters);
         let (reply, done) = oneshot::channel();
         let entry = (seed, proposal.encoded.len(), kind, ReplyTo::One(reply));
@@ -188,6 +192,7 @@ impl Requests {
         if added.count == 0 {
             return Err(self.why_queue_full());
         }
+        // An entry that is already admitted bypasses the gate.
         proposal.ticket = proposal.ticket.filter(|_| added.admitted == 0);
         let mut pending = PendingCommand { seed, done, waiters };
         self.queue_proposals(vec![proposal], deadline).await?;
@@ -195,14 +200,14 @@ impl Requests {
             Ok(done) => done,
             Err(_) => match self.stop_waiting(seed) {
                 Some(error) => return Err(error),
-                // The outcome was sent at this moment, and is about to arrive.
+                // The outcome raced with the timeout, and is about to arrive.
                 None => (&mut pending.done).await,
             },
         };
-        done.unwrap_or(Err(NodeError::OutcomeUnknown)) // Fails only when the node ends.
+        done.unwrap_or(Err(NodeError::OutcomeUnknown)) // The channel closes only at shutdown.
     }
 
-    /// Queues entries for the proposer.
+    /// Queues entries for the proposer, waiting until `deadline` for capacity.
     pub(super) async fn queue_proposals(&self, proposals: Vec<Proposal>, deadline: Instant) -> Result<(), NodeError> {
         match tokio::time::timeout_at(deadline.into(), self.proposals.push(proposals)).await {
             Ok(pushed) => pushed.map_err(|Closed| NodeError::NotReady("this node is stopping".into())),
@@ -210,7 +215,8 @@ impl Requests {
         }
     }
 
-    /// Stops waiting for an entry whose deadline has passed. None if it was answered or dropped already.
+    /// Removes a timed-out entry's waiter, and returns the client's error. Returns `None` if the waiter is already
+    /// gone.
     pub(super) fn stop_waiting(&self, seed: Seed) -> Option<NodeError> {
         self.applier.waiters.give_up(seed).map(|proposed| match proposed {
             false => self.why_not_proposed(),
@@ -218,12 +224,13 @@ impl Requests {
         })
     }
 
-    /// Explains why no more entries may wait: replication stands still, or clients send too much.
+    /// Returns the error for a full waiter table: replication has stalled, or the node is overloaded.
     pub(super) fn why_queue_full(&self) -> NodeError {
         if self.applier.waiters.is_stalled(Instant::now()) { self.why_not_proposed() } else { NodeError::Overloaded }
     }
 
-    /// Explains why an entry wasn't proposed before its deadline: the machine is busy, or replication stands still.
+    /// Returns the error for an entry that wasn't proposed in time: the state machine is busy, or replication has
+    /// stalled.
     fn why_not_proposed(&self) -> NodeError {
         let has_primary = self.replica.running().is_ok_and(|running| running.primary().is_some());
         if !has_primary || !self.health.get().confirmed || self.replica.check_primary().is_err() {
@@ -241,8 +248,8 @@ impl Requests {
         })
     }
 
-    /// Periodically proposes ticks while this node is the primary and there are sessions. They advance the session
-    /// clock. Also sets the log's time back if it is far ahead of the clocks.
+    /// While this node is the primary, periodically proposes tick entries, which expire sessions and run timers, if the
+    /// state machine needs them. Also sets the log's time back if it is far ahead of the cluster time (safety rule 15).
     pub(crate) async fn tick(self: Arc<Self>, running: Arc<RunningReplica>) {
         let period_us =
             || self.applier.state.borrow().genesis.as_ref().map_or(1_000_000, |genesis| genesis.limits.tick_us);
@@ -251,7 +258,7 @@ impl Requests {
             let tick = Duration::from_micros(tick_us);
             tokio::time::sleep(tick).await;
             if period_us() > tick_us {
-                continue; // The genesis or new limits have set a longer period meanwhile.
+                continue; // The tick period was raised during the sleep.
             }
             let (time, wants_ticks) = {
                 let state = self.applier.state.borrow();
@@ -263,7 +270,8 @@ impl Requests {
                 let _ = self.submit(Command::SetBack { from_us: time.now_us }, Instant::now() + tick).await;
             } else if wants_ticks {
                 if self.clocks.stamp() == 0 {
-                    // An entry without a time tells backups that the time of the next tick is made up.
+                    // The cluster time is unknown. An undated no-op tells backups that the next tick's timestamp is
+                    // synthetic.
                     let _ =
                         self.submit(Command::KeepAlive { session: SessionId::default() }, Instant::now() + tick).await;
                 }
