@@ -1,7 +1,7 @@
-//! Accepts entries that followers forward to the primary for their clients.
+//! The primary's handlers for entries that followers forward from their clients.
 //!
-//! A far follower has several batches in flight, and their calls can overtake each other. They are proposed in the
-//! follower's order, so that no session sees a gap in its sequence numbers.
+//! A high-latency follower pipelines its batches, and their RPCs may be reordered. The primary proposes the batches in
+//! the follower's order, so that no session sees a gap in its sequence numbers.
 
 use std::{
     collections::BTreeMap,
@@ -22,25 +22,26 @@ use tokio::sync::watch;
 use super::{ENTRY_BYTES_MAX, Requests, proposer::propose};
 use crate::{error::EnvelopeError, replica::RunningReplica};
 
-/// How long a primary waits for forwarded entries to be applied or refused, before it only confirms that it has
-/// proposed them. This only paces a near follower, which collects its next batch meanwhile.
-const UNDER_WAY: Duration = Duration::from_millis(20);
+/// How long the primary waits for a forwarded batch's outcome before it acknowledges the mere proposal. The wait paces
+/// a low-latency follower, which fills its next batch meanwhile.
+const OUTCOME_WAIT_MAX: Duration = Duration::from_millis(20);
 
 impl Requests {
-    /// Proposes the entries of a follower's clients.
+    /// Proposes entries that a follower has forwarded.
     ///
     /// # Errors
-    /// If an entry can't be decoded or is too large. In the log, such an entry would halt the machine or the log of
-    /// every replica.
+    /// If an entry is undecodable or too large: once logged, it would halt every replica's state machine or log. Also
+    /// if a leadership change leaves the outcome unknown.
     pub async fn on_propose(
         &self,
         running: &RunningReplica,
         entries: Vec<Bytes>,
     ) -> Result<ForwardResult, EnvelopeError> {
-        answer(self.check_and_propose(running, entries).await?).await
+        await_outcome(self.check_and_propose(running, entries).await?).await
     }
 
-    /// Proposes a follower's batch after its earlier ones. Also returns the last index of the log.
+    /// Proposes a forwarded batch in the follower's `order`. Also returns the log's last index, which lets the follower
+    /// tell slow entries from lost entries.
     ///
     /// # Errors
     /// As [`Self::on_propose`].
@@ -53,7 +54,7 @@ impl Requests {
     ) -> Result<(ForwardResult, LogIndex), EnvelopeError> {
         let last = self.forwarders.last_batch(running, sender.from);
         let result =
-            propose_in_turn(&last, sender.incarnation, order, self.check_and_propose(running, entries)).await?;
+            propose_in_sequence(&last, sender.incarnation, order, self.check_and_propose(running, entries)).await?;
         Ok((result, self.log.ends().last.unwrap_or_default().index))
     }
 
@@ -63,11 +64,12 @@ impl Requests {
                 let (bytes, max) = (entry.len(), ENTRY_BYTES_MAX);
                 return Err(EnvelopeError::Refused(format!("an entry of {bytes} bytes; at most {max} are taken")));
             }
-            let given = codec::in_parts(entry, || codec::decode(entry));
-            let given: Entry = given.map_err(|error| EnvelopeError::Refused(error.to_string()))?;
-            let time_us = self.clocks.clamp_future_time(given.time_us);
-            if time_us != given.time_us {
-                *entry = codec::encode(&Entry { time_us, ..given }).into();
+            let decoded = codec::in_parts(entry, || codec::decode(entry));
+            let decoded: Entry = decoded.map_err(|error| EnvelopeError::Refused(error.to_string()))?;
+            // A follower's fast clock must not advance the log's time (safety rule 15).
+            let time_us = self.clocks.clamp_future_time(decoded.time_us);
+            if time_us != decoded.time_us {
+                *entry = codec::encode(&Entry { time_us, ..decoded }).into();
             }
         }
         running.strategy.announce_commits_soon();
@@ -75,12 +77,12 @@ impl Requests {
     }
 }
 
-/// The future outcome of entries that the group has accepted in order.
+/// A future for the outcome of proposed entries, or the reason why they are invalid.
 type Proposed = Result<BoxFuture<'static, ProposalOutcome>, EnvelopeError>;
 
-async fn answer(outcome: BoxFuture<'static, ProposalOutcome>) -> Result<ForwardResult, EnvelopeError> {
-    match tokio::time::timeout(UNDER_WAY, outcome).await {
-        // The follower learns the outcome when it applies the entries. If it doesn't, it proposes them again.
+async fn await_outcome(outcome: BoxFuture<'static, ProposalOutcome>) -> Result<ForwardResult, EnvelopeError> {
+    match tokio::time::timeout(OUTCOME_WAIT_MAX, outcome).await {
+        // The follower learns the outcome by applying the entries, and retries if they never arrive.
         Ok(ProposalOutcome::Applied) | Err(_) => Ok(ForwardResult::Taken),
         Ok(ProposalOutcome::Refused) => Ok(ForwardResult::NotPrimary),
         Ok(ProposalOutcome::NoRoom) => Ok(ForwardResult::NoRoom),
@@ -90,15 +92,15 @@ async fn answer(outcome: BoxFuture<'static, ProposalOutcome>) -> Result<ForwardR
     }
 }
 
-/// The newest batch of a follower that has had its turn.
+/// A follower's highest-numbered batch that was proposed or rejected.
 #[derive(Clone, Copy, Default)]
 struct LastBatch {
     /// The follower's incarnation, and the batch's number.
     id: (u64, u64),
-    is_taken: bool,
+    is_accepted: bool,
 }
 
-/// The last batch of each member that forwards entries.
+/// The [`LastBatch`] of each member that forwards entries.
 #[derive(Default)]
 pub(super) struct Forwarders(Mutex<BTreeMap<DiskId, watch::Sender<LastBatch>>>);
 
@@ -113,9 +115,9 @@ impl Forwarders {
     }
 }
 
-/// Runs `proposing` after the previous batch, unless that was refused. If that batch is lost, the follower cancels this
-/// call too, or its next attempt ends the wait.
-async fn propose_in_turn(
+/// Runs `proposing` in batch order. A pipelined batch (`order.follows`) waits for its predecessor, and is rejected if
+/// the predecessor was. If the predecessor is lost, the follower cancels this RPC too, or its retry ends the wait.
+async fn propose_in_sequence(
     last: &watch::Sender<LastBatch>,
     incarnation: Incarnation,
     order: BatchOrder,
@@ -127,17 +129,18 @@ async fn propose_in_turn(
     }
     let before = *last.borrow();
     if before.id >= id {
-        return Ok(ForwardResult::NotPrimary); // The follower has given this call up, and sent later ones.
+        return Ok(ForwardResult::NotPrimary); // Stale RPC: the follower has since sent later batches.
     }
-    let end_turn = |is_taken| last.send_modify(|last| *last = LastBatch { id: id.max(last.id), is_taken });
-    if order.follows && !before.is_taken {
+    let end_turn = |is_accepted| last.send_modify(|last| *last = LastBatch { id: id.max(last.id), is_accepted });
+    if order.follows && !before.is_accepted {
         end_turn(false);
         return Ok(ForwardResult::NotPrimary);
     }
     let outcome = proposing.await.inspect_err(|_| end_turn(false))?;
-    // Peers' calls share a thread, so an immediate refusal corrects this before the next batch sees it.
+    // Release the next batch optimistically. Peer RPCs share one thread, so an immediate rejection is recorded below
+    // before that batch runs.
     end_turn(true);
-    let result = answer(outcome).await;
+    let result = await_outcome(outcome).await;
     if !matches!(result, Ok(ForwardResult::Taken)) {
         end_turn(false);
     }
@@ -154,7 +157,7 @@ mod tests {
     async fn deliver(batches: &[(u64, bool)], refused: u64) -> Vec<u64> {
         let (last, proposed) = (watch::Sender::default(), &Mutex::new(Vec::new()));
         let calls = batches.iter().map(|&(number, follows)| {
-            propose_in_turn(&last, Incarnation(1), BatchOrder { number, follows }, async move {
+            propose_in_sequence(&last, Incarnation(1), BatchOrder { number, follows }, async move {
                 proposed.lock().unwrap().push(number);
                 let outcome = if number == refused { ProposalOutcome::Refused } else { ProposalOutcome::Applied };
                 Ok(std::future::ready(outcome).boxed())

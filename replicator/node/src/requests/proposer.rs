@@ -1,12 +1,13 @@
-//! Sends entries to the current primary, in the order in which clients submitted them.
+//! Batches entries and proposes them to the current primary, in submission order.
 //!
-//! An entry stays pending until this node has applied it, or its client has given up. When in doubt (after a new
-//! primary, a lost answer or a long silence) all pending entries are proposed again in order. The session table makes
-//! repeats harmless, and the order avoids gaps in a session's sequence numbers. After a refusal, only the refused batch
-//! and everything behind it are proposed again, because the log has the earlier ones. A silence counts only once
-//! the machine has passed the entry's place in the primary's log, so slow entries aren't repeated.
+//! An entry stays pending until this node has applied it or its client has given up. Pending entries are retried:
 //!
-//! [`Gate`] holds back requests for which the machine has no time yet, and [`Pacer`] decides when a batch is sent.
+//! - After a leadership change, an unknown outcome or a timeout: all of them, in order. The session table deduplicates
+//!   retries, and the order prevents gaps in a session's sequence numbers.
+//! - After a rejection: only the rejected batch and its successors, because the primary has the earlier batches.
+//!
+//! [`Gate`] does admission control for the state machine, and [`Pacer`] decides when to send a batch. Behind slow
+//! in-flight batches, even a small batch is sent after a [`spacing`] interval (time-triggered pipelining).
 
 mod unapplied;
 
@@ -38,21 +39,20 @@ use crate::{
     replica::{Delays, RunningReplica},
 };
 
-/// With this many batches in flight, small ones no longer overlap them.
-const OVERLAP_MAX: usize = 256;
-/// The delay after a refusal before the next attempt.
-const BACKOFF: Duration = Duration::from_millis(20);
-/// Entries are proposed again after this long without an answer, plus the measured time of a write. Doubles with each
-/// repetition.
-const SILENCE: Duration = Duration::from_secs(1);
-/// The longest wait before entries are proposed again, and how long the primary may work on a forwarded batch. The time
-/// of a write, and that of the entries on a thin link, are added to both.
-const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// How many times their time on a thin link forwarded entries may take for each member. In a chain they cross the links
-/// one after another, and share them with those of other nodes. The transport ends a call to a dead primary sooner.
-const CROSSINGS_PER_MEMBER: u32 = 4;
-/// How often held requests are looked at while the machine reports no results, so that refusals aren't late.
-const GATE_PERIOD: Duration = Duration::from_millis(25);
+/// Number of in-flight batches at which time-triggered pipelining stops.
+const PIPELINE_DEPTH_MAX: usize = 256;
+/// Delay before the next send after a batch has failed, or when there is no primary.
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
+/// Initial retry timeout for the oldest pending entry. The timeout doubles with each retry.
+const RETRY_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Cap on the retry timeout's exponential backoff. Also the base timeout of the RPC that forwards a batch.
+const RETRY_TIMEOUT_MAX: Duration = Duration::from_secs(8);
+/// A forwarding RPC's timeout grows by `TRANSMISSION_FACTOR * members * t`, where `t` is the transmission time of the
+/// sent entries on a low-bandwidth link. In a chain, entries cross each link in turn and share it with other nodes'
+/// entries. The transport detects a dead primary sooner.
+const TRANSMISSION_FACTOR: u32 = 4;
+/// Interval for polling the admission gate, so that held requests are rejected on time even if no entries are applied.
+const GATE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 pub(super) struct Proposer {
     pub(super) proposals: Arc<Proposals>,
@@ -65,36 +65,36 @@ pub(super) struct Proposer {
     pub(super) applied: watch::Receiver<AppliedState>,
 }
 
-/// Entries that were sent to the primary together.
 struct Batch {
-    /// The place of the first entry in the sequence of all entries ever queued.
-    place: usize,
-    /// The place after the last entry.
+    /// Offset of the batch's first entry, as defined by [`Unapplied`].
+    start: usize,
+    /// Offset one past the batch's last entry.
     end: usize,
     seeds: Vec<Seed>,
 }
 
-/// What became of a batch, and the last index of the primary's log after it. That is 0 if the primary didn't tell it.
-type Answer = (ProposalOutcome, LogIndex);
+/// A batch's outcome, and the primary's last log index when it responded (0 if not reported). For a forwarded batch,
+/// `Applied` only means that the primary has proposed the entries.
+type BatchResponse = (ProposalOutcome, LogIndex);
 
-/// Batches that the primary has, until they are applied or refused.
-type BatchesUnderWay = FuturesUnordered<BoxFuture<'static, (Answer, Batch)>>;
+/// Batches awaiting a result from the primary, which may be this node.
+type InFlightBatches = FuturesUnordered<BoxFuture<'static, (BatchResponse, Batch)>>;
 
-/// What the proposer has sent, and when it sends next.
+/// The proposer's pending entries, in-flight batches and timers.
 struct SendState {
     pending: Unapplied,
-    under_way: BatchesUnderWay,
-    /// The first pending entry. The time without an answer is measured for it alone, because progress of later entries
-    /// doesn't show what happened to it.
-    front: Option<Seed>,
-    /// The current wait for an answer, from [`SILENCE`] to [`SILENCE_MAX`].
-    silence: Duration,
-    repeat_at: Instant,
-    /// The earliest time for the next batch.
+    in_flight: InFlightBatches,
+    /// Identifies the oldest pending entry. The retry timer tracks only this entry, because progress of later entries
+    /// doesn't prove that it reached the log.
+    oldest_seed: Option<Seed>,
+    /// Current retry timeout, in `RETRY_TIMEOUT_MIN..=RETRY_TIMEOUT_MAX`.
+    retry_timeout: Duration,
+    retry_at: Instant,
+    /// Earliest time at which the next batch may be sent.
     send_at: Instant,
-    /// Entries are sent again only while no batch is in flight, so no new batch overlaps those until then. A call to
-    /// another node is never cancelled: over a slow link, it would have to start from the beginning. What this node
-    /// proposes as the primary stays in its log until it is applied, or another epoch begins.
+    /// True while a retry waits for `in_flight` to empty, which suspends time-triggered pipelining. Cancelling instead
+    /// would retransmit whole batches over a possibly slow link, and a local proposal stays in the log anyway until it
+    /// is applied or the epoch ends.
     is_draining: bool,
 }
 
@@ -102,38 +102,39 @@ impl SendState {
     fn new(now: Instant) -> Self {
         Self {
             pending: Unapplied::default(),
-            under_way: BatchesUnderWay::new(),
-            front: None,
-            silence: SILENCE,
-            repeat_at: now + SILENCE,
+            in_flight: InFlightBatches::new(),
+            oldest_seed: None,
+            retry_timeout: RETRY_TIMEOUT_MIN,
+            retry_at: now + RETRY_TIMEOUT_MIN,
             send_at: now,
             is_draining: false,
         }
     }
 
-    /// Whether batches are in flight, and a small one may follow them.
-    fn allows_overlap(&self) -> bool {
-        !self.is_draining && (1..OVERLAP_MAX).contains(&self.under_way.len())
+    /// Returns true if batches are in flight and a small batch may be pipelined behind them.
+    fn pipeline_is_open(&self) -> bool {
+        !self.is_draining && (1..PIPELINE_DEPTH_MAX).contains(&self.in_flight.len())
     }
 
-    fn restart_silence(&mut self, now: Instant, delays: Delays) {
-        self.repeat_at = now + self.silence + delays.write + self.pending.crossing_time();
+    /// Sets `retry_at = now + retry_timeout + write latency + transmission time of the sent entries`.
+    fn reset_retry_timer(&mut self, now: Instant, delays: Delays) {
+        self.retry_at = now + self.retry_timeout + delays.write + self.pending.crossing_time();
     }
 
-    /// Forgets the batches in flight, so that all pending entries are sent again.
-    fn start_over(&mut self, waiters: &Waiters) {
-        self.pending.mark_unsent(waiters);
-        self.under_way.clear();
+    /// Drops the in-flight batches, cancelling their RPCs, and marks all pending entries as unsent.
+    fn requeue_all(&mut self, waiters: &Waiters) {
+        self.pending.mark_all_unsent(waiters);
+        self.in_flight.clear();
     }
 }
 
 impl Proposer {
     pub(super) async fn run(self) {
-        self.propose().await;
+        self.event_loop().await;
         self.proposals.close();
     }
 
-    async fn propose(&self) {
+    async fn event_loop(&self) {
         let mut view: watch::Receiver<GroupView> = self.running.strategy.view();
         let mut sent_at = Instant::now();
         let mut state = SendState::new(sent_at);
@@ -141,152 +142,178 @@ impl Proposer {
         let mut pacer = Pacer::new(self.clock.clone());
         let mut order = BatchOrder { number: 0, follows: false };
         let leadership = |view: &GroupView| (view.epoch, view.role, view.primary().map(|primary| primary.disk));
-        let mut known = leadership(&view.borrow());
+        let mut last_leadership = leadership(&view.borrow());
         loop {
-            let (primary, delays) = (known.2 == Some(self.running.envelope.from), self.running.delays());
-            let overlap_at = sent_at + spacing(delays.round_trip);
-            let can_overlap = primary || order.follows;
-            let may_overlap = can_overlap && state.allows_overlap();
-            let is_slow = may_overlap && Instant::now() >= overlap_at;
-            let missing = match is_slow {
-                true => usize::from(state.pending.waiting() == 0),
-                false => state.pending.missing_entries(state.under_way.len(), &pacer, &gate, primary),
+            let (is_primary, delays) = (last_leadership.2 == Some(self.running.envelope.from), self.running.delays());
+            let pipeline_at = sent_at + spacing(delays.round_trip);
+            // Pipelining is safe only if batches reach the log in order: either they are proposed locally, or the
+            // primary orders them by `BatchOrder`.
+            let keeps_order = is_primary || order.follows;
+            let may_pipeline = keeps_order && state.pipeline_is_open();
+            let spacing_elapsed = may_pipeline && Instant::now() >= pipeline_at;
+            // Once the spacing has elapsed, one entry suffices for a batch.
+            let entries_needed = match spacing_elapsed {
+                true => usize::from(state.pending.unsent_count() == 0),
+                false => state.pending.missing_entries(state.in_flight.len(), &pacer, &gate, is_primary),
             };
-            let (idle, room) = (state.pending.queue.is_empty(), state.pending.has_room());
-            let mut answered = None;
+            let (is_idle, has_capacity) = (state.pending.queue.is_empty(), state.pending.has_capacity());
+            let mut accepted = None;
             tokio::select! {
                 biased;
                 changed = view.changed() => if changed.is_err() {
                     return;
                 },
-                Some((answer, batch)) = state.under_way.next() => {
-                    answered = (answer.0 == ProposalOutcome::Applied).then_some(batch.seeds.len());
-                    self.on_answer(&mut state, answer, batch, primary, delays);
+                Some((result, batch)) = state.in_flight.next() => {
+                    accepted = (result.0 == ProposalOutcome::Applied).then_some(batch.seeds.len());
+                    self.on_batch_response(&mut state, result, batch, is_primary, delays);
                 }
                 () = pacer.wait_for_release() => {}
+                // Entries were applied, so the gate may admit held requests.
                 () = self.waiters.wait_for_room() => {}
-                () = async { tokio::time::sleep(GATE_PERIOD).await }, if !gate.is_empty() => {}
-                () = self.proposals.wait_for_entries(missing.max(1)), if room => {}
-                () = tokio::time::sleep_until(state.send_at), if missing == 0 => {}
-                () = tokio::time::sleep_until(overlap_at), if may_overlap && !is_slow => {}
-                () = tokio::time::sleep_until(state.repeat_at), if !idle && !state.is_draining => {}
+                () = async { tokio::time::sleep(GATE_POLL_INTERVAL).await }, if !gate.is_empty() => {}
+                () = self.proposals.wait_for_entries(entries_needed.max(1)), if has_capacity => {}
+                // A batch is ready and waits only for the backoff.
+                () = tokio::time::sleep_until(state.send_at), if entries_needed == 0 => {}
+                // The in-flight batches are slow, so stop waiting for their results.
+                () = tokio::time::sleep_until(pipeline_at), if may_pipeline && !spacing_elapsed => {}
+                () = tokio::time::sleep_until(state.retry_at), if !is_idle && !state.is_draining => {}
             }
             let view = view.borrow().clone();
-            if leadership(&view) != known {
-                known = leadership(&view);
-                state.start_over(&self.waiters);
+            // After a leadership change, any sent entry may be lost. Retry all pending entries immediately.
+            if leadership(&view) != last_leadership {
+                last_leadership = leadership(&view);
+                state.requeue_all(&self.waiters);
                 state.send_at = Instant::now();
             }
-            let (now, new) = (Instant::now(), state.pending.queue.len());
-            if room {
+            // Take new entries through admission control, then prune entries that no client waits for.
+            let (now, first_new) = (Instant::now(), state.pending.queue.len());
+            if has_capacity {
                 self.proposals.take(&mut state.pending.queue);
             }
-            gate::pass(&mut gate, &mut state.pending.queue, new, &self.waiters, now.into_std());
-            if let Some(answered) = answered {
-                pacer.on_batch_applied(answered, state.pending.waiting());
+            gate::pass(&mut gate, &mut state.pending.queue, first_new, &self.waiters, now.into_std());
+            if let Some(accepted) = accepted {
+                pacer.on_batch_applied(accepted, state.pending.unsent_count());
             }
             state.pending.prune(&self.waiters);
-            self.check_silence(&mut state, now, primary, delays);
-            if state.under_way.is_empty() {
+            self.check_retry_timer(&mut state, now, is_primary, delays);
+            if state.in_flight.is_empty() {
                 (state.is_draining, order.follows) = (false, false);
             }
-            let is_due = can_overlap && state.allows_overlap() && now >= overlap_at && state.pending.waiting() > 0;
-            let is_ready = is_due || state.pending.missing_entries(state.under_way.len(), &pacer, &gate, primary) == 0;
+            // Send if the batch is large enough, or if the pipelining interval has elapsed.
+            let is_due =
+                keeps_order && state.pipeline_is_open() && now >= pipeline_at && state.pending.unsent_count() > 0;
+            let is_ready =
+                is_due || state.pending.missing_entries(state.in_flight.len(), &pacer, &gate, is_primary) == 0;
             if is_ready && now >= state.send_at {
                 sent_at = now;
                 pacer.on_batch_sent();
                 match self.send_batch(&mut state.pending, &view, &mut order).await {
-                    Some(sent) => state.under_way.push(sent),
-                    None => state.send_at = Instant::now() + BACKOFF,
+                    Some(sent) => state.in_flight.push(sent),
+                    None => state.send_at = Instant::now() + RETRY_BACKOFF,
                 }
             }
         }
     }
 
-    /// Handles the primary's answer to a batch. Unless the batch was taken, it is sent again after a backoff.
-    fn on_answer(&self, state: &mut SendState, answer: Answer, batch: Batch, is_primary: bool, delays: Delays) {
-        let ((fate, logged_by), Batch { place, end, seeds }) = (answer, batch);
-        match fate {
-            ProposalOutcome::Applied => state.pending.mark_taken(end, logged_by),
+    /// Handles a batch's result. A failed batch and its successors are retried after a backoff. If the primary's disk
+    /// is full, clients get an error instead, unless an earlier copy of their entry may still execute.
+    fn on_batch_response(
+        &self,
+        state: &mut SendState,
+        result: BatchResponse,
+        batch: Batch,
+        is_primary: bool,
+        delays: Delays,
+    ) {
+        let ((outcome, logged_by), Batch { start, end, seeds }) = (result, batch);
+        match outcome {
+            ProposalOutcome::Applied => state.pending.mark_accepted(end, logged_by),
             ProposalOutcome::Refused => self.waiters.unmark_proposed(seeds.into_iter()),
-            ProposalOutcome::NoRoom => self.waiters.refuse(seeds.into_iter(), &self.disk_full()),
-            ProposalOutcome::Unknown => state.start_over(&self.waiters),
+            ProposalOutcome::NoRoom => self.waiters.refuse(seeds.into_iter(), &self.disk_full_error()),
+            ProposalOutcome::Unknown => state.requeue_all(&self.waiters),
         }
-        if state.pending.is_first(place) {
-            state.restart_silence(Instant::now(), delays);
+        if state.pending.is_oldest_batch(start) {
+            state.reset_retry_timer(Instant::now(), delays);
         }
-        if fate != ProposalOutcome::Applied {
-            state.pending.take_back(place);
-            state.is_draining |= !is_primary; // The primary refuses the forwarded batches behind this one too.
-            state.send_at = Instant::now() + BACKOFF;
+        if outcome != ProposalOutcome::Applied {
+            state.pending.mark_unsent_from(start);
+            state.is_draining |= !is_primary; // The primary also rejects forwarded batches pipelined behind this batch.
+            state.send_at = Instant::now() + RETRY_BACKOFF;
         }
     }
 
-    /// Has all pending entries sent again if the first one has been without an answer for too long.
-    fn check_silence(&self, state: &mut SendState, now: Instant, is_primary: bool, delays: Delays) {
-        let first = state.pending.queue.front().map(|proposal| proposal.seed);
-        if first != state.front {
-            (state.front, state.silence) = (first, SILENCE);
-            state.is_draining &= !is_primary; // A busy primary always has a batch in flight.
-            state.restart_silence(now, delays);
-        } else if first.is_some() && now >= state.repeat_at {
-            if state.pending.is_first_coming(self.applied.borrow().index().unwrap_or_default()) {
-                state.repeat_at = now + SILENCE;
-            } else if state.under_way.is_empty() {
-                state.silence = (2 * state.silence).min(SILENCE_MAX);
-                state.restart_silence(now, delays);
-                state.pending.mark_unsent(&self.waiters);
+    /// Resets the retry timer if the oldest pending entry has changed. Otherwise, if the timer has expired and that
+    /// entry appears lost, schedules a retry of all pending entries.
+    fn check_retry_timer(&self, state: &mut SendState, now: Instant, is_primary: bool, delays: Delays) {
+        let oldest = state.pending.queue.front().map(|proposal| proposal.seed);
+        if oldest != state.oldest_seed {
+            (state.oldest_seed, state.retry_timeout) = (oldest, RETRY_TIMEOUT_MIN);
+            state.is_draining &= !is_primary; // A busy primary would never finish draining.
+            state.reset_retry_timer(now, delays);
+        } else if oldest.is_some() && now >= state.retry_at {
+            if state.pending.is_oldest_in_transit(self.applied.borrow().index().unwrap_or_default()) {
+                // The oldest entry is slow, not lost: the primary hasn't responded yet, or this node hasn't applied the
+                // log up to the index that the primary reported.
+                state.retry_at = now + RETRY_TIMEOUT_MIN;
+            } else if state.in_flight.is_empty() {
+                state.retry_timeout = (2 * state.retry_timeout).min(RETRY_TIMEOUT_MAX);
+                state.reset_retry_timer(now, delays);
+                state.pending.mark_all_unsent(&self.waiters);
             } else {
                 state.is_draining = true;
             }
         }
     }
 
-    /// Sends the next batch to the primary. Returns None if there is nothing to send or no primary. `order` has the
-    /// number of the last forwarded batch, and whether the next one may follow it before its answer.
+    /// Sends the next batch and returns a future for its result, or `None` if there is no active primary.
+    ///
+    /// Updates `order`: the number of the last forwarded batch, and whether the next may be pipelined behind it.
     async fn send_batch(
         &self,
         pending: &mut Unapplied,
         view: &GroupView,
         order: &mut BatchOrder,
-    ) -> Option<BoxFuture<'static, (Answer, Batch)>> {
-        let (primary, place) = (view.primary()?, pending.next_place());
-        let is_own = primary.disk == self.running.envelope.from;
-        if is_own && view.role != ReplicaRole::Primary {
-            // The epoch has changed. Entries marked as sent in the old epoch must not be proposed in the new one.
+    ) -> Option<BoxFuture<'static, (BatchResponse, Batch)>> {
+        let (primary, start) = (view.primary()?, pending.next_offset());
+        let is_local = primary.disk == self.running.envelope.from;
+        if is_local && view.role != ReplicaRole::Primary {
+            // This node is listed as primary but lacks leadership. Wait for the next view: entries recorded as sent in
+            // the old epoch must not be proposed in the new epoch.
             return None;
         }
+        // Record the attempt, and skip entries that no client waits for.
         let seeds = pending.batch().map(|proposal| proposal.seed);
-        let wanted = self.waiters.mark_proposed(primary.disk, is_own, view.epoch, seeds);
+        let wanted = self.waiters.mark_proposed(primary.disk, is_local, view.epoch, seeds);
         let batch = pending.batch().zip(&wanted).filter(|(_, wanted)| **wanted);
         let (seeds, batch): (Vec<Seed>, Vec<Bytes>) =
             batch.map(|(proposal, _)| (proposal.seed, proposal.encoded.clone())).unzip();
         pending.mark_sent(wanted.len(), batch.iter().map(Bytes::len).sum());
-        let given = if batch.is_empty() {
-            std::future::ready((ProposalOutcome::Applied, LogIndex(0))).boxed() // No client waits for these entries.
-        } else if is_own {
-            propose(&self.running, &*self.log, &self.clocks, batch).await.map(|fate| (fate, LogIndex(0))).boxed()
+        let response = if batch.is_empty() {
+            std::future::ready((ProposalOutcome::Applied, LogIndex(0))).boxed() // Every entry was skipped.
+        } else if is_local {
+            propose(&self.running, &*self.log, &self.clocks, batch).await.map(|outcome| (outcome, LogIndex(0))).boxed()
         } else {
             order.number += 1;
-            let own_order = Rules::at(self.applied.borrow().level).orders_batches.then_some(*order);
-            order.follows = own_order.is_some();
+            // At older feature levels the primary doesn't order forwarded batches, which rules out pipelining.
+            let batch_order = Rules::at(self.applied.borrow().level).orders_batches.then_some(*order);
+            order.follows = batch_order.is_some();
             let envelope = self.running.envelope_to(primary.disk);
-            let crossings = CROSSINGS_PER_MEMBER * u32::try_from(view.members.len()).unwrap_or(1);
-            let bound = SILENCE_MAX + self.running.delays().write + crossings * pending.crossing_time();
-            forward_to_primary(self.addresses.clone(), primary.clone(), envelope, own_order, batch, bound).boxed()
+            let factor = TRANSMISSION_FACTOR * u32::try_from(view.members.len()).unwrap_or(1);
+            let timeout = RETRY_TIMEOUT_MAX + self.running.delays().write + factor * pending.crossing_time();
+            forward_to_primary(self.addresses.clone(), primary.clone(), envelope, batch_order, batch, timeout).boxed()
         };
-        let end = pending.next_place();
-        Some(given.map(move |answer| (answer, Batch { place, end, seeds })).boxed())
+        let end = pending.next_offset();
+        Some(response.map(move |result| (result, Batch { start, end, seeds })).boxed())
     }
 
-    fn disk_full(&self) -> NodeError {
+    fn disk_full_error(&self) -> NodeError {
         let view = self.running.strategy.view();
         NodeError::DiskFull { node: view.borrow().primary().map(|primary| primary.node.clone()).unwrap_or_default() }
     }
 }
 
-/// Proposes entries at this node, which should be the primary. On return, the replication group has accepted them in
-/// order.
+/// Proposes entries on this node, which should be the primary. Returns a future for the outcome once the entries are
+/// enqueued or rejected, so consecutive calls preserve their order.
 pub(super) async fn propose(
     running: &RunningReplica,
     log: &dyn Log,
@@ -296,6 +323,7 @@ pub(super) async fn propose(
     if running.is_primary() && !log.room().open {
         return std::future::ready(ProposalOutcome::NoRoom).boxed();
     }
+    // Until a quorum has reported its clocks, entries would get a stale time (safety rule 15).
     if clocks.awaits_answers() {
         return std::future::ready(ProposalOutcome::Refused).boxed();
     }
@@ -309,17 +337,17 @@ async fn forward_to_primary(
     envelope: Envelope,
     order: Option<BatchOrder>,
     batch: Vec<Bytes>,
-    bound: Duration,
-) -> Answer {
+    timeout: Duration,
+) -> BatchResponse {
     let proposed = match (addresses.member(&primary), order) {
-        (Ok(channel), Some(order)) => channel.propose_in_order(envelope, order, batch, bound).await,
-        (Ok(channel), None) => channel.propose(envelope, batch, bound).await.map(|result| (result, LogIndex(0))),
+        (Ok(channel), Some(order)) => channel.propose_in_order(envelope, order, batch, timeout).await,
+        (Ok(channel), None) => channel.propose(envelope, batch, timeout).await.map(|result| (result, LogIndex(0))),
         (Err(error), _) => Err(error),
     };
     match proposed {
-        Ok((ForwardResult::Taken, last)) => (ProposalOutcome::Applied, last),
-        Ok((ForwardResult::NotPrimary, last)) => (ProposalOutcome::Refused, last),
-        Ok((ForwardResult::NoRoom, last)) => (ProposalOutcome::NoRoom, last),
+        Ok((ForwardResult::Taken, last_index)) => (ProposalOutcome::Applied, last_index),
+        Ok((ForwardResult::NotPrimary, last_index)) => (ProposalOutcome::Refused, last_index),
+        Ok((ForwardResult::NoRoom, last_index)) => (ProposalOutcome::NoRoom, last_index),
         Err(error) => {
             tracing::debug!(%error, primary = primary.node, "passing entries on failed");
             (ProposalOutcome::Unknown, LogIndex(0))

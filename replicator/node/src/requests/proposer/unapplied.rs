@@ -1,4 +1,4 @@
-//! The proposer's queue: which entries the primary has, and which ones form the next batch.
+//! The proposer's queue: tracks which pending entries were sent to the primary, and forms the next batch.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -9,116 +9,117 @@ use crate::{
     requests::{gate::Gate, pacer::Pacer, proposals::Proposal},
 };
 
-/// The most entries in a batch.
 const BATCH_ENTRIES_MAX: usize = 1_024;
-/// A batch with this many entries is sent immediately.
+/// A batch of this size is sent without delay, except by a follower that has a batch in flight.
 const BATCH_ENTRIES_FULL: usize = 256;
-/// A batch with fewer entries waits until no other one is in flight.
-const BATCH_ENTRIES_FEW: usize = 8;
-/// The most bytes in a batch, unless a single entry is larger.
+/// Minimum size at which the primary immediately pipelines a second batch.
+const PIPELINED_ENTRIES_MIN: usize = 8;
+/// Maximum size of a batch, unless its only entry is larger.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// The pending entries, and how many of them the current primary has.
+/// The pending entries, in submission order. An entry's *offset* is `pruned_count` plus its index in `queue`.
 #[derive(Default)]
 pub(super) struct Unapplied {
     pub(super) queue: VecDeque<Proposal>,
-    given: usize,
-    /// How many entries have left the front of the queue since the start. Added to an index in the queue, this gives
-    /// the entry's permanent place.
-    dropped: usize,
-    /// The batches of the `given` entries, in order.
+    /// The first `sent_count` entries of `queue` were sent to the current primary.
+    sent_count: usize,
+    /// Total number of entries pruned from the front of `queue`.
+    pruned_count: usize,
+    /// The sent batches that still have entries in `queue`, oldest first.
     sent: VecDeque<SentBatch>,
 }
 
-/// A batch of which entries are pending.
 struct SentBatch {
-    /// The place after the batch's last entry.
+    /// Offset one past the batch's last entry.
     end: usize,
     bytes: usize,
-    /// The batch is in the primary's log at or before this index. None until the primary has answered.
+    /// The primary's last log index when it accepted the batch, or 0 if not reported. `None` until then.
     logged_by: Option<LogIndex>,
 }
 
 impl Unapplied {
-    /// Removes the entries at the front of the queue that no client waits for any more.
+    /// Removes the leading entries that no longer have a waiter.
     pub(super) fn prune(&mut self, waiters: &Waiters) {
         let finished = waiters.count_finished(self.queue.iter().map(|proposal| proposal.seed));
         self.queue.drain(..finished);
-        self.given = self.given.saturating_sub(finished);
-        self.dropped += finished;
-        self.sent.drain(..self.sent.partition_point(|batch| batch.end <= self.dropped));
+        self.sent_count = self.sent_count.saturating_sub(finished);
+        self.pruned_count += finished;
+        self.sent.drain(..self.sent.partition_point(|batch| batch.end <= self.pruned_count));
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.queue.len() < 16 * BATCH_ENTRIES_MAX
     }
 
-    /// Marks the next `entries` as one batch that was sent.
+    /// Marks the next `entries` unsent entries as one sent batch.
     pub(super) fn mark_sent(&mut self, entries: usize, bytes: usize) {
-        self.given += entries;
-        self.sent.push_back(SentBatch { end: self.next_place(), bytes, logged_by: None });
+        self.sent_count += entries;
+        self.sent.push_back(SentBatch { end: self.next_offset(), bytes, logged_by: None });
     }
 
-    /// Records that the primary has taken the batch that ends before the place `end`.
-    pub(super) fn mark_taken(&mut self, end: usize, logged_by: LogIndex) {
+    /// Records that the primary has accepted the batch that ends at offset `end`.
+    pub(super) fn mark_accepted(&mut self, end: usize, logged_by: LogIndex) {
         if let Some(batch) = self.sent.iter_mut().find(|batch| batch.end == end) {
             batch.logged_by = Some(logged_by);
         }
     }
 
-    /// Whether the first entry is merely slow: it is on its way to the primary, or ahead of the `applied` index.
-    pub(super) fn is_first_coming(&self, applied: LogIndex) -> bool {
+    /// Returns true if the oldest entry is slow rather than lost: the primary hasn't responded, or has reported a log
+    /// index above `applied`.
+    pub(super) fn is_oldest_in_transit(&self, applied: LogIndex) -> bool {
         self.sent.front().is_some_and(|batch| batch.logged_by.is_none_or(|index| index > applied))
     }
 
-    /// Whether all entries sent before the batch at `place` are finished.
-    pub(super) fn is_first(&self, place: usize) -> bool {
-        place <= self.dropped
+    /// Returns true if all entries before `offset` were pruned.
+    pub(super) fn is_oldest_batch(&self, offset: usize) -> bool {
+        offset <= self.pruned_count
     }
 
-    /// Returns the place of the next entry to send, in the sequence of all entries ever queued.
-    pub(super) fn next_place(&self) -> usize {
-        self.dropped + self.given
+    /// Returns the offset of the first unsent entry.
+    pub(super) fn next_offset(&self) -> usize {
+        self.pruned_count + self.sent_count
     }
 
-    /// Marks the refused batch at `place`, and everything behind it, as not sent.
-    pub(super) fn take_back(&mut self, place: usize) {
-        self.given = self.given.min(place.saturating_sub(self.dropped));
-        self.sent.retain(|batch| batch.end <= place);
+    /// Marks the rejected batch at `offset`, and all later batches, as unsent.
+    pub(super) fn mark_unsent_from(&mut self, offset: usize) {
+        self.sent_count = self.sent_count.min(offset.saturating_sub(self.pruned_count));
+        self.sent.retain(|batch| batch.end <= offset);
     }
 
-    pub(super) fn mark_unsent(&mut self, waiters: &Waiters) {
+    /// Marks all entries as unsent, and drops those without a waiter. This shifts offsets, so the caller must discard
+    /// any in-flight batches.
+    pub(super) fn mark_all_unsent(&mut self, waiters: &Waiters) {
         self.queue.retain(|proposal| waiters.contains(proposal.seed));
-        self.given = 0;
+        self.sent_count = 0;
         self.sent.clear();
     }
 
-    /// How long the sent entries may take over a thin link.
+    /// Returns the transmission time of the sent batches on the slowest supported link.
     pub(super) fn crossing_time(&self) -> Duration {
         crossing_time(self.sent.iter().map(|batch| batch.bytes).sum())
     }
 
-    /// The number of entries that weren't sent yet.
-    pub(super) fn waiting(&self) -> usize {
-        self.queue.len() - self.given
+    pub(super) fn unsent_count(&self) -> usize {
+        self.queue.len() - self.sent_count
     }
 
-    /// Returns how many more entries are needed before the next batch may be sent, unless earlier ones are slow.
-    pub(super) fn missing_entries(&self, under_way: usize, pacer: &Pacer, gate: &Gate, primary: bool) -> usize {
-        let enough = match (under_way, primary) {
+    /// Returns how many more entries the next batch needs, with `in_flight` batches outstanding. 0 means send now.
+    /// Time-triggered pipelining may send the batch sooner.
+    pub(super) fn missing_entries(&self, in_flight: usize, pacer: &Pacer, gate: &Gate, is_primary: bool) -> usize {
+        let enough = match (in_flight, is_primary) {
             (0, _) | (_, true) if !gate.is_empty() => 1, // The batch can't grow before earlier entries are applied.
             (0, _) => pacer.entries_needed().min(BATCH_ENTRIES_FULL),
-            (1, true) => self.given.clamp(BATCH_ENTRIES_FEW, BATCH_ENTRIES_FULL),
+            (1, true) => self.sent_count.clamp(PIPELINED_ENTRIES_MIN, BATCH_ENTRIES_FULL),
             (_, true) => BATCH_ENTRIES_FULL,
-            (_, false) => usize::MAX,
+            (_, false) => usize::MAX, // Followers pipeline only by time.
         };
-        enough.saturating_sub(self.waiting())
+        enough.saturating_sub(self.unsent_count())
     }
 
     /// Returns the entries of the next batch, without removing them.
     pub(super) fn batch(&self) -> impl Iterator<Item = &Proposal> {
         let mut bytes = 0;
-        self.queue.iter().skip(self.given).take(BATCH_ENTRIES_MAX).take_while(move |proposal| {
+        self.queue.iter().skip(self.sent_count).take(BATCH_ENTRIES_MAX).take_while(move |proposal| {
             let first = bytes == 0;
             bytes += proposal.encoded.len();
             first || bytes <= BATCH_BYTES_MAX
@@ -138,10 +139,10 @@ mod tests {
         let mut pending = Unapplied::default();
         pending.mark_sent(2, 10);
         pending.mark_sent(1, 10);
-        pending.mark_taken(3, LogIndex(8));
-        assert!(pending.is_first_coming(LogIndex(99)), "the primary hasn't answered");
-        pending.mark_taken(2, LogIndex(7));
-        assert_eq!([6, 7].map(|applied| pending.is_first_coming(LogIndex(applied))), [true, false]);
+        pending.mark_accepted(3, LogIndex(8));
+        assert!(pending.is_oldest_in_transit(LogIndex(99)), "the primary hasn't answered");
+        pending.mark_accepted(2, LogIndex(7));
+        assert_eq!([6, 7].map(|applied| pending.is_oldest_in_transit(LogIndex(applied))), [true, false]);
     }
 
     #[test]
@@ -156,16 +157,16 @@ mod tests {
             _held: Default::default(),
         }));
         let mut give = |entries| {
-            let place = pending.next_place();
+            let offset = pending.next_offset();
             pending.mark_sent(entries, entries);
-            place
+            offset
         };
         let (first, refused, behind) = (give(2), give(2), give(2));
         waiters.give_up(seeds[0]);
         pending.prune(&waiters);
-        assert_eq!([first, refused].map(|place| pending.is_first(place)), [true, false]);
-        for place in [refused, behind] {
-            pending.take_back(place);
+        assert_eq!([first, refused].map(|offset| pending.is_oldest_batch(offset)), [true, false]);
+        for offset in [refused, behind] {
+            pending.mark_unsent_from(offset);
             assert_eq!(pending.batch().map(|proposal| proposal.seed).collect::<Vec<_>>(), seeds[2..]);
         }
         drop(waiting);
