@@ -1,4 +1,4 @@
-//! Executes log entries one by one, and handles what can go wrong: a missing module, a halt, or a panic.
+//! Executes log entries one by one, and handles a missing module, a halt or a panic.
 
 use std::{mem, time::Duration};
 
@@ -12,19 +12,19 @@ use tokio::time::Instant;
 use super::{ApplyError, ApplyLoop, BatchResult, EntryOutcome, long::LongExecution};
 use crate::folder::StartError;
 
-/// How many bytes a log record has at most besides the entry: its header, the strategy's data, and padding.
-const LOGGED_BYTES: u64 = 64;
-/// How much fuel counts as one byte of log towards the next image. An entry counts by its size or its fuel, whichever
-/// gives more bytes. By size alone, a restart could replay short but expensive requests for minutes.
+/// Maximum overhead of a log record: header, replication metadata and padding.
+const RECORD_OVERHEAD_BYTES: u64 = 64;
+/// Converts fuel (roughly, wasm instructions) to log bytes. Each entry adds `max(size, fuel / FUEL_PER_BYTE)` towards
+/// the next image. By size alone, a restart could replay small but expensive requests for minutes.
 const FUEL_PER_BYTE: u64 = 200;
-/// A swap that takes this long makes an image due at once, as each restart would repeat it.
+/// A module swap or limit change that takes this long triggers an image, so that restarts don't replay it.
 const COSTLY_SWAP: Duration = Duration::from_millis(500);
-/// How long results may wait for the rest of their batch. Queries can get a turn whenever results were published.
+/// Interval at which results are published within a long batch. Queries may run after each publication.
 const RESULTS_DELAY_MAX: Duration = Duration::from_millis(5);
 
 impl ApplyLoop {
-    /// Applies entries one by one and adds their results to `results`. Returns false at an engine barrier, after which
-    /// only programs with the new wasm engine continue.
+    /// Applies entries one by one and adds their results to `results`. Returns false if stopped by an engine barrier,
+    /// past which only binaries with the new wasm engine continue.
     pub(super) async fn apply_each(
         &mut self,
         batch: Vec<CommittedEntry>,
@@ -33,7 +33,8 @@ impl ApplyLoop {
         self.entry_began = Instant::now();
         let mut publish_at = self.entry_began + RESULTS_DELAY_MAX;
         for (position, encoded) in batch {
-            // Subscribers must learn of a new module before they get its first event (safety rule 24).
+            // Publish early if the batch is slow, or after a swap: subscribers must learn of a new module before its
+            // first event (safety rule 24).
             let is_due = self.entry_began >= publish_at || self.machine.modules().last() != self.state.modules.last();
             if is_due && results.is_live && !self.quarantine.is_silent() {
                 self.publish_results(results);
@@ -47,9 +48,10 @@ impl ApplyLoop {
             if self.image_position.is_some_and(|image_position| position.index <= image_position.index) {
                 continue;
             }
+            // Membership changes and no-ops have no payload.
             let Some(encoded) = encoded else {
                 self.machine.skip(position);
-                self.compare(position.index, None, results)?;
+                self.record_digests(position.index, None, results)?;
                 continue;
             };
             let fuel_before = self.machine.fuel();
@@ -59,14 +61,14 @@ impl ApplyLoop {
                     Ok(Err(ApplyError::Machine(Halt::ModuleMissing(hash)))) => self.await_module(hash, results).await,
                     Ok(Err(ApplyError::Machine(Halt::AwaitsEngine { .. }))) => return Ok(false),
                     Ok(Err(error)) => return Err(error),
-                    Err(panicked) => match self.halt_or_end(position, panicked) {
+                    Err(panicked) => match self.handle_panic(position, panicked) {
                         Some(halt) => return Err(halt),
                         None => std::future::pending().await,
                     },
                 }
             }
             let fuel = self.machine.fuel().saturating_sub(fuel_before);
-            self.state.bytes_since_image += (encoded.len() as u64 + LOGGED_BYTES).max(fuel / FUEL_PER_BYTE);
+            self.state.bytes_since_image += (encoded.len() as u64 + RECORD_OVERHEAD_BYTES).max(fuel / FUEL_PER_BYTE);
         }
         Ok(true)
     }
@@ -77,9 +79,10 @@ impl ApplyLoop {
         encoded: &Bytes,
         results: &mut BatchResult,
     ) -> Result<(), ApplyError> {
-        // If an entry can't be decoded, the machine halts. The failure can't become the entry's outcome, because a
-        // replica with another program may be able to decode the entry.
+        // An undecodable entry halts the state machine. Treating the failure as an outcome would diverge from replicas
+        // whose binary can decode the entry.
         let mut entry = Entry::decode(encoded).map_err(|source| UnreadableEntry { position, source })?;
+        // Fault injection: simulate a nondeterministic module.
         if let (Some(faults), Command::Request { request, .. } | Command::UserRequest { request, .. }) =
             (&self.faults, &mut entry.command)
             && let Some(other) = faults.replace_request(request)
@@ -91,16 +94,17 @@ impl ApplyLoop {
         if matches!(entry.command, Command::Activate { .. } | Command::SetLimits { .. }) && took >= COSTLY_SWAP {
             self.state.last_costly_swap = Some(position.index);
         }
-        let is_old = self.reported.includes(position.index);
-        if is_old {
+        // Don't log or report replayed entries again.
+        let is_replayed = self.reported.includes(position.index);
+        if is_replayed {
             self.old_traps = self.machine.traps();
         }
         if let Command::Activate { module, .. } = &entry.command {
-            self.state.activated(*module, position.index, &applied.outcome, took, is_old);
-        } else if !is_old {
+            self.state.activated(*module, position.index, &applied.outcome, took, is_replayed);
+        } else if !is_replayed {
             self.report_execution(position.index, &entry.command, took);
         }
-        for line in applied.logs.iter().filter(|_| !is_old) {
+        for line in applied.logs.iter().filter(|_| !is_replayed) {
             tracing::info!(target: "module", index = position.index.0, "{line}");
         }
         if let Command::Request { .. } | Command::UserRequest { .. } = entry.command {
@@ -111,32 +115,32 @@ impl ApplyLoop {
         self.state.count_memory_refusal(&applied.outcome);
         if results.has_waiters {
             let digest = self.machine.digest();
-            match self.count_reply(applied.outcome) {
+            match self.charge_reply_memory(applied.outcome) {
                 Ok(outcome) => results.finished.push((entry.seed, EntryOutcome { position, outcome, digest, took })),
                 Err(MemoryFull) => self.waiters.lose_outcome(entry.seed),
             }
         }
-        Ok(self.compare(position.index, Some(&entry), results)?)
+        Ok(self.record_digests(position.index, Some(&entry), results)?)
     }
 
-    /// Counts the reply in an outcome as clients' memory. Its session may release it long before its client has read it.
+    /// Charges the outcome's reply to the client memory budget, because the session table may release the reply long
+    /// before the client has read it.
     #[inline]
-    fn count_reply(&self, mut outcome: Outcome) -> Result<Outcome, MemoryFull> {
+    fn charge_reply_memory(&self, mut outcome: Outcome) -> Result<Outcome, MemoryFull> {
         if let Outcome::Executed { result: RequestResult::Reply(reply), .. } = &mut outcome {
             *reply = self.client_memory.count(mem::take(reply))?;
         }
         Ok(outcome)
     }
 
-    /// Returns how long the current entry has taken. The next one begins now: reading the clock once per entry is
-    /// enough.
+    /// Returns the time since `entry_began` and resets it, so that timing costs one clock read per entry.
     #[inline]
     fn end_entry(&mut self) -> Duration {
         let now = Instant::now();
         now - mem::replace(&mut self.entry_began, now)
     }
 
-    /// Counts how long the module took for an entry, and reports it if that was long.
+    /// Records the execution time of an entry that may call the module, and reports a slow call.
     #[inline]
     fn report_execution(&mut self, index: LogIndex, command: &Command, took: Duration) {
         let (user, request) = match command {
@@ -155,9 +159,14 @@ impl ApplyLoop {
         });
     }
 
-    /// Keeps the digests after an entry for the comparison with other replicas.
+    /// Records the digest at `index`, and at a checkpoint the state hash too, for comparison with other replicas.
     #[inline]
-    fn compare(&mut self, index: LogIndex, entry: Option<&Entry>, results: &mut BatchResult) -> Result<(), Halt> {
+    fn record_digests(
+        &mut self,
+        index: LogIndex,
+        entry: Option<&Entry>,
+        results: &mut BatchResult,
+    ) -> Result<(), Halt> {
         let digest = self.machine.digest();
         let previous = results.digests.last().map(|(index, _)| *index);
         assert!(previous < Some(index), "the digest of entry {index} follows that of {previous:?}");
@@ -165,18 +174,18 @@ impl ApplyLoop {
         if is_checkpoint(index, entry) {
             let state = self.machine.checkpoint()?;
             results.checkpoints.push(DigestAt { index, digest, state });
-            self.end_entry(); // The next entry isn't the reason for this time.
+            self.end_entry(); // Don't charge the hashing time to the next entry.
         }
         Ok(())
     }
 
-    /// Waits until the module is available. Whether a node has it must never influence the result of an entry (safety
-    /// rule 21).
+    /// Fetches a missing module from peers, however long that takes. A module's availability must never affect an
+    /// entry's result (safety rule 21).
     async fn await_module(&mut self, hash: ModuleHash, results: &mut BatchResult) {
         if self.quarantine.is_silent() {
             self.publish(); // The results of a replay are published at its end.
         } else {
-            self.publish_results(results); // Clients of executed entries don't have to wait for the module.
+            self.publish_results(results); // Don't delay the outcomes of earlier entries.
         }
         self.published.send_modify(|state| state.awaited_module = Some(hash));
         self.shelf.fetch_until_found(hash).await;
@@ -184,11 +193,12 @@ impl ApplyLoop {
         self.end_entry();
     }
 
-    /// Handles a panic of this program while it applied the entry at `position`.
+    /// Handles a host panic in the entry at `position`.
     ///
-    /// The first time, the process ends, because the cause may be gone after a restart. If the same entry causes
-    /// another panic, the process would end again and again. So the machine must halt then, for the returned reason.
-    fn halt_or_end(&self, position: Position, Panicked(message): Panicked) -> Option<ApplyError> {
+    /// The first panic persists `position`, fails the node and returns `None`, because a restart may clear the cause.
+    /// If the same entry panics again, or persisting fails, returns the error with which to halt, avoiding a crash
+    /// loop.
+    fn handle_panic(&self, position: Position, Panicked(message): Panicked) -> Option<ApplyError> {
         let (folder, reason) = (&self.quarantine.folder, ApplyError::Panicked { index: position.index, message });
         if folder.dir.panicked_entry() == Some(position) {
             return Some(reason);

@@ -1,7 +1,7 @@
-//! The apply loop, which owns the machine and runs on its own thread.
+//! The apply loop, which owns the state machine and runs on its own thread.
 //!
 //! It applies committed entries in order, sends outcomes to waiting clients and pushes to subscribers, and runs queries
-//! in short turns between entries. A module that uses all its fuel delays only this thread.
+//! in short time slices between entries. A slow wasm call delays only this thread.
 
 mod batches;
 mod executing;
@@ -50,9 +50,9 @@ pub use self::{
 };
 use crate::{quarantine::Quarantine, shelf::ModuleCache};
 
-/// How many queries may have pushes that wait to be forwarded to the other nodes.
+/// Capacity, in queries, of the channel that forwards queries' pushes to the other nodes.
 pub(crate) const QUERIES_WAITING_MAX: usize = 1_024;
-/// How many messages may be queued for the apply loop.
+/// Capacity of the apply loop's [`Work`] queue.
 const WORK_MAX: usize = 1_024;
 
 struct ApplyLoop {
@@ -61,7 +61,7 @@ struct ApplyLoop {
     client_memory: ClientMemory,
     quarantine: Arc<Quarantine>,
     shelf: Arc<ModuleCache>,
-    /// The machine's progress and condition, as published after each batch.
+    /// The state machine's status, which is copied to `published` after each batch.
     state: AppliedState,
     published: watch::Sender<AppliedState>,
     published_slow_state: watch::Sender<SlowState>,
@@ -70,13 +70,14 @@ struct ApplyLoop {
     ephemeral: mpsc::Sender<Vec<Push>>,
     replies: ReplyQueue,
     faults: Option<Arc<dyn Faults>>,
-    /// The position of the image that the current machine was loaded from. The machine skips entries up to there.
+    /// The position at which the current state machine was installed, from an image or a rebuild. Entries up to this
+    /// position are skipped.
     image_position: Option<Position>,
-    /// Whether the machine was dropped to free its memory. Then `machine` is a placeholder that only keeps the
-    /// position, until a successor arrives.
+    /// True if the state machine was dropped to free memory for its replacement. Until then, `machine` is a placeholder
+    /// that tracks only the log position.
     machine_dropped: bool,
     reported: ReportedEntries,
-    /// How many of the machine's traps it has replayed.
+    /// Number of wasm traps in replayed entries, which the published trap count excludes.
     old_traps: u64,
     /// When the execution of the current log entry began.
     entry_began: Instant,
@@ -86,43 +87,43 @@ struct ApplyLoop {
     turns: MachineTurns,
     planner: BatchPlanner,
     helpers: Helpers,
-    /// When the present turn of the log began.
+    /// When the current time slice for applying entries began.
     log_began: Instant,
 }
 
-/// Why the machine can't apply further entries. A machine that serves clients then halts for good. A machine that was
-/// being rebuilt is dropped.
+/// Why a state machine can't apply further entries. A live state machine then halts until the node restarts, and a
+/// state machine that is being rebuilt is discarded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApplyError {
     #[error(transparent)]
     Machine(#[from] Halt),
     #[error(transparent)]
     Entry(#[from] UnreadableEntry),
-    /// The entries for a rebuilt machine can't be read from the log.
+    /// Reading the log for a rebuild failed.
     #[error(transparent)]
     Log(#[from] StorageError),
-    /// The log was purged while a machine was being rebuilt.
+    /// The log was purged during a rebuild.
     #[error("the log no longer has entry {0}")]
     Purged(LogIndex),
-    /// This program panicked, which is a bug.
+    /// The host panicked, which is a bug.
     #[error(
         "this program panicked while it applied the log entry {index}: {message}. Start the node with a newer program"
     )]
     Panicked { index: LogIndex, message: String },
-    /// The node halts the machine on purpose ([`Work::Halt`]).
+    /// The node requested the halt ([`Work::Halt`]).
     #[error("{0}")]
     Requested(String),
 }
 
-/// The results of a batch of entries.
+/// A batch's results that aren't published yet.
 #[derive(Default)]
 struct BatchResult {
-    /// Whether the results may be published before the batch ends. Not so while a new machine replays the log.
+    /// True if results may be published mid-batch. False while a rebuilt state machine replays the log.
     is_live: bool,
-    /// Whether clients of this node waited for any entry when the batch began. Otherwise nobody waits for the entries
-    /// of this batch, because a node starts to wait for an entry before it proposes it.
+    /// True if this node needed any outcome when the batch began. Checking once suffices, because a waiter is
+    /// registered before its entry is proposed.
     has_waiters: bool,
-    /// The outcomes of the entries. Empty without `has_waiters`.
+    /// The entries' outcomes. Empty unless `has_waiters`.
     finished: Vec<(Seed, EntryOutcome)>,
     digests: Vec<(LogIndex, Digest)>,
     checkpoints: Vec<DigestAt>,
@@ -145,12 +146,12 @@ impl ApplyLoop {
                 return self.stop_applying(queue).await;
             }
             if !self.turns.prefers_queries() {
-                tokio::task::yield_now().await; // The task that reads the log runs on this thread too.
+                tokio::task::yield_now().await; // The log reader task shares this thread.
             }
         }
     }
 
-    /// Gives the log a turn, and then the queries.
+    /// Processes the queued work, then gives queries a time slice.
     async fn handle(&mut self, batch: &mut Vec<Work>) -> Result<(), ApplyError> {
         self.log_began = Instant::now();
         self.turns.begin_batch();
@@ -159,12 +160,13 @@ impl ApplyLoop {
         }
         let log_time = self.log_began.elapsed();
         if !self.queries.is_empty() {
-            tokio::task::yield_now().await; // The task that reads the log can get the next entries meanwhile.
+            tokio::task::yield_now().await; // Let the log reader task prefetch the next entries.
         }
         Ok(self.answer_queries(log_time)?)
     }
 
-    /// Gives waiting queries their turn, after the log has had `log_time`. All applied entries must be published.
+    /// Runs queued queries for a time slice of `log_time`, within bounds. All applied entries must already be
+    /// published.
     fn answer_queries(&mut self, log_time: Duration) -> Result<(), Halt> {
         self.turns.begin_queries(log_time);
         while self.turns.prefers_queries() && !self.queries.is_empty() {
@@ -180,11 +182,11 @@ impl ApplyLoop {
             Work::Spawn(task) => drop(tokio::spawn(task)),
             Work::Apply(batch, done) => {
                 if self.apply(batch).await? {
-                    let _ = done.send(()); // Without this reply, the strategy would never send the next entries.
+                    let _ = done.send(()); // Replication waits for this before it sends more entries.
                 }
             }
             Work::Deliver(pushes) => self.hub.publish_ephemeral(&pushes),
-            // The question is dropped without an answer. The caller finds the reason in the node's state.
+            // Dropping the closure closes its reply channel. The caller then looks up the reason.
             Work::Ask { anyway, .. } if self.machine_dropped || !anyway && self.quarantine.is_silent() => {}
             Work::Ask { question, .. } => question(&mut self.machine, &mut self.hub),
             Work::Image(answer) => {
@@ -210,11 +212,12 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Applies entries. Returns false at an engine barrier, the entry that upgrades the cluster to another wasm engine.
-    /// Nothing is applied after it, so that an image can be taken there.
+    /// Applies committed entries and publishes their results. Returns false if stopped by an engine barrier, the entry
+    /// that switches the cluster to another wasm engine. Nothing is applied after it, so that an image can be taken
+    /// there.
     async fn apply(&mut self, batch: Vec<CommittedEntry>) -> Result<bool, ApplyError> {
         if self.machine_dropped {
-            // The machine was dropped. The one that replaces it reads these entries from the log.
+            // Track only the position. The replacement state machine reads these entries from the log.
             if let Some((last, _)) = batch.last()
                 && Some(*last) > self.machine.applied()
             {
@@ -223,8 +226,8 @@ impl ApplyLoop {
             return Ok(true);
         }
         if self.machine.awaits_engine().is_some() {
-            // The machine was rebuilt, and stopped at an engine barrier. It lacks the entries between the barrier and
-            // this batch.
+            // Already at an engine barrier. After a rebuild, the entries between the barrier and this batch may be
+            // missing too.
             return Ok(false);
         }
         let (entries, has_waiters) = (batch.len(), self.waiters.has_any());
@@ -237,13 +240,14 @@ impl ApplyLoop {
         };
         self.waiters.begin_batch(std::time::Instant::now());
         let applied = self.apply_each(batch, &mut results).await;
-        // Entries before the one that halted the machine were executed, so their clients get answers.
+        // Publish even after an error: the entries before the failed entry were executed.
         self.publish_results(&mut results);
         self.waiters.end_batch();
         applied
     }
 
-    /// Reports the results of a batch: digests to the comparison with other replicas, and outcomes to waiting clients.
+    /// Drains `results`: records the digests for divergence detection, publishes the applied state, and responds to
+    /// waiting clients. A quarantined replica drops its clients instead of responding.
     fn publish_results(&mut self, results: &mut BatchResult) {
         let (finished, digests) = (mem::take(&mut results.finished), mem::take(&mut results.digests));
         self.quarantine.digests.add(&digests, &mem::take(&mut results.checkpoints));
@@ -255,14 +259,14 @@ impl ApplyLoop {
         self.replies.push(self.waiters.complete(finished.into_iter(), std::time::Instant::now()));
     }
 
-    /// Drops all waiters and subscribers. Their clients try again, here or at another node.
+    /// Drops all waiters and subscribers. Their clients retry, here or at another node.
     fn drop_clients(&mut self) {
         self.hub.clear();
         self.waiters.clear();
     }
 
-    /// Publishes the reason for a halt, once. Call it before waiters or replies to queries are dropped, because their
-    /// calls then look up the reason.
+    /// Publishes the reason for the first halt. Call this before dropping waiters or queries, whose callers then look
+    /// up the reason.
     fn publish_halt(&mut self, halt: String) {
         if self.state.halted.replace(halt.clone()).is_some() {
             return;
@@ -271,12 +275,12 @@ impl ApplyLoop {
         self.published.send_modify(|state| state.halted = Some(halt));
     }
 
-    /// Stops applying entries for good. Clients get no more answers, but the process continues to replicate.
+    /// Stops applying entries until the node restarts. Replication continues (safety rule 18).
     async fn stop_applying(mut self, mut queue: mpsc::Receiver<Work>) {
         drop(self.queries);
         self.waiters.clear();
-        // Free the machine's memory: other processes can use it, or its size was the reason for the halt.
+        // Free the state machine's memory, whose size may have caused the halt.
         self.machine = Machine::new(self.shelf.clone());
-        while queue.recv().await.is_some() {} // The senders notice that their messages are dropped.
+        while queue.recv().await.is_some() {} // Dropping work closes its reply channel.
     }
 }

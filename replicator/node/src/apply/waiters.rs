@@ -1,8 +1,9 @@
-//! Connects waiting clients with the outcomes of their log entries. Used by the service, the proposer and the apply
-//! loop.
+//! Matches waiting clients with the outcomes of their log entries. Shared by request handlers, the proposer and the
+//! apply loop.
 //!
-//! Until an entry has an index, its seed identifies it. Every node applies every entry; the node whose client waits
-//! finds the seed here, and answers with its own outcome.
+//! Waiters are keyed by the entry's random seed, because its log index isn't known in advance. Every replica applies
+//! every entry, and the replica that has the waiter responds with its own outcome. Retries may put several *copies* of
+//! an entry into the log.
 
 mod admissions;
 
@@ -33,26 +34,26 @@ pub(crate) struct EntryOutcome {
     pub(crate) outcome: Outcome,
     /// The running digest after the entry, which covers all outcomes so far and is equal on all replicas.
     pub(crate) digest: Digest,
-    /// How long the machine took for the entry.
+    /// The entry's execution time.
     pub(crate) took: Duration,
 }
 
 /// An entry's outcome, or the reason why this node can't report one.
 pub(crate) type EntryResult = Result<EntryOutcome, NodeError>;
 
-/// Sends outcomes to a caller that waits for several entries. Each has the number that the caller gave its entry.
+/// Sends outcomes to a pipelining caller, each tagged with the caller's number for the entry.
 pub(crate) type OutcomesSender = Arc<mpsc::UnboundedSender<Vec<(u64, EntryResult)>>>;
 
 /// Where to send an entry's outcome.
 pub(crate) enum ReplyTo {
-    /// Sends the outcome to a caller that waits for this entry only.
+    /// A caller that waits for this entry only.
     One(oneshot::Sender<EntryResult>),
-    /// Sends the outcome to a caller that waits for several entries, with this number.
+    /// A pipelining caller, and its number for this entry.
     Many(OutcomesSender, u64),
 }
 
 impl ReplyTo {
-    /// Sends the outcome. Fails only if the caller no longer waits.
+    /// Sends `result`, or discards it if the caller is gone.
     fn send(self, result: EntryResult) {
         match self {
             Self::One(reply) => drop(reply.send(result)),
@@ -65,19 +66,19 @@ struct EntryWaiter {
     reply: ReplyTo,
     place: Place,
     admission: Admission,
-    /// How often the entry was sent to any primary. If it was sent, it may be executed although no outcome arrives
-    /// (safety rule 14).
+    /// Number of copies of the entry sent to any primary, minus those known to be rejected. While this is nonzero, the
+    /// entry may execute even if no outcome arrives (safety rule 14).
     proposed: u32,
     /// The primary that the entry was last sent to.
     primary: Option<DiskId>,
-    /// The epoch in which `primary` first got the entry.
-    since: Epoch,
-    /// How often the entry was sent to `primary` since the epoch `since`.
+    /// The epoch in which the first of `copies` was sent.
+    since_epoch: Epoch,
+    /// Number of copies sent to `primary` since `since_epoch`, minus those known to be rejected.
     copies: u32,
     /// Whether `primary` is this node.
-    is_own: bool,
-    /// Whether a copy was sent to another node that was the primary before `primary`. If that copy is delayed until
-    /// this other node is the primary again, it still reaches the log.
+    is_local: bool,
+    /// True if a copy was forwarded to a remote primary before `primary`. That copy can still reach the log, if it is
+    /// delayed until its recipient regains leadership.
     may_have_strays: bool,
     arrived_at: Instant,
     /// When the entry was first sent to a primary.
@@ -85,13 +86,13 @@ struct EntryWaiter {
 }
 
 impl EntryWaiter {
-    fn propose(&mut self, primary: DiskId, is_own: bool, epoch: Epoch) {
+    fn propose(&mut self, primary: DiskId, is_local: bool, epoch: Epoch) {
         self.proposed = self.proposed.saturating_add(1);
-        // Copies of the entry that this node proposed as the primary of an earlier epoch can't reach the log any more,
-        // so the count starts again. Copies sent to another node still can.
-        if self.primary != Some(primary) || is_own && epoch > self.since {
-            self.may_have_strays |= self.copies > 0 && !self.is_own;
-            (self.primary, self.is_own, self.since, self.copies) = (Some(primary), is_own, epoch, 0);
+        // Restart the count for a new primary, or a new epoch of this node's leadership. Copies proposed locally in an
+        // earlier epoch can no longer be appended, but forwarded copies can.
+        if self.primary != Some(primary) || is_local && epoch > self.since_epoch {
+            self.may_have_strays |= self.copies > 0 && !self.is_local;
+            (self.primary, self.is_local, self.since_epoch, self.copies) = (Some(primary), is_local, epoch, 0);
         }
         self.copies = self.copies.saturating_add(1);
     }
@@ -101,17 +102,17 @@ impl EntryWaiter {
         self.copies = self.copies.saturating_sub(1);
     }
 
-    /// Handles the machine's refusal of one copy of the entry, which was proposed in epoch `refused`. Returns whether
-    /// another copy, from a repeated proposal, may still be executed. Once the log contains a copy that the last
-    /// primary proposed, all copies that earlier primaries proposed come before it or are lost.
-    fn on_refused_copy(&mut self, refused: Epoch) -> bool {
-        let is_of_last = refused >= self.since;
-        let may_come = self.proposed > 1 && (self.copies > 1 || !is_of_last);
-        if may_come {
+    /// Records that the state machine has rejected a copy of the entry, logged in epoch `refused`. Returns true if
+    /// another copy is still expected. Once the log has a copy from the latest primary, all copies that earlier
+    /// primaries appended precede it or are lost.
+    fn on_rejected_copy(&mut self, refused: Epoch) -> bool {
+        let is_from_latest_primary = refused >= self.since_epoch;
+        let expects_another_copy = self.proposed > 1 && (self.copies > 1 || !is_from_latest_primary);
+        if expects_another_copy {
             self.proposed -= 1;
-            self.copies -= u32::from(is_of_last);
+            self.copies -= u32::from(is_from_latest_primary);
         }
-        may_come
+        expects_another_copy
     }
 }
 
@@ -143,13 +144,13 @@ struct Waitlist {
     session_places: Places,
     answers: RequestMetrics,
     backlog: Backlog,
-    /// How many of the `entries` wait for room in the log.
+    /// Number of `entries` that admission control holds back.
     held: usize,
     /// Proposed entries whose clients have given up. They may still be applied.
     abandoned: BySeed<AbandonedEntry>,
-    /// When `abandoned` is next searched for entries that are lost.
+    /// When `abandoned` is next scanned for lost entries.
     search_abandoned_at: Option<Instant>,
-    /// Open sessions that nobody will use or close.
+    /// Open sessions that no client will use or close.
     orphans: Vec<SessionId>,
 }
 
@@ -164,13 +165,13 @@ impl Waitlist {
     }
 }
 
-/// The entries for which clients of this node wait. Limited in number and bytes.
+/// The entries whose outcomes this node awaits. Clients' entries are limited in number and bytes.
 pub(crate) struct Waiters {
     waiting: Mutex<Waitlist>,
-    /// Tells the proposer that held requests may fit into the log now.
+    /// Wakes the proposer when held requests may have become admissible.
     room: Notify,
     has_orphans: Notify,
-    /// Tells that the reply to a client of this node didn't fit the limit `kept_reply_bytes`.
+    /// Notified when a local client's request is rejected because its reply exceeds the `kept_reply_bytes` limit.
     pub(crate) replies_full: Notify,
 }
 
@@ -194,8 +195,8 @@ impl Waiters {
         (self.add_all([entry].into_iter(), Instant::now()).count == 1).then_some(receiver)
     }
 
-    /// Starts waiting for as many of the first entries as the limits allow. Each has its size in bytes, and all are
-    /// requests if there are several.
+    /// Registers waiters for the longest prefix of `entries` that fits the limits. The `usize` is an entry's size in
+    /// bytes. If there are several entries, all must be requests.
     pub(crate) fn add_all(
         &self,
         entries: impl Iterator<Item = (Seed, usize, EntryKind, ReplyTo)>,
@@ -217,9 +218,9 @@ impl Waiters {
                 admission,
                 proposed: 0,
                 primary: None,
-                since: Epoch(0),
+                since_epoch: Epoch(0),
                 copies: 0,
-                is_own: false,
+                is_local: false,
                 may_have_strays: false,
                 arrived_at,
                 sent_at: None,
@@ -230,8 +231,8 @@ impl Waiters {
         added
     }
 
-    /// Stops waiting for an entry. Returns whether it was sent to a primary, or None if it was answered or dropped
-    /// already.
+    /// Removes an entry's waiter. Returns whether a primary may have the entry, or `None` if the waiter is already
+    /// gone.
     pub(crate) fn give_up(&self, seed: Seed) -> Option<bool> {
         let mut waiting = self.lock();
         let waiter = waiting.abandon(seed)?;
@@ -244,13 +245,13 @@ impl Waiters {
         seeds.for_each(|seed| drop(waiting.abandon(seed)));
     }
 
-    /// Whether this node needs the outcome of any entry.
+    /// Returns true if any entry has a waiter, or is abandoned but still tracked.
     pub(crate) fn has_any(&self) -> bool {
         let waiting = self.lock();
         !waiting.entries.is_empty() || !waiting.abandoned.is_empty()
     }
 
-    /// Returns how many of the first entries no client waits for any more.
+    /// Returns the length of the prefix of `seeds` that has no waiters.
     pub(crate) fn count_finished(&self, seeds: impl Iterator<Item = Seed>) -> usize {
         let waiting = self.lock();
         seeds.take_while(|seed| !waiting.entries.contains_key(seed)).count()
@@ -261,12 +262,12 @@ impl Waiters {
         self.lock().entries.contains_key(&seed)
     }
 
-    /// Marks entries as sent to the primary of this epoch, and returns those that clients still wait for. `is_own` says
-    /// that this node is the primary.
+    /// Records that the entries are being sent to `to`, the primary of `epoch`, which is this node if `is_local`.
+    /// Returns, for each seed, whether it still has a waiter.
     pub(crate) fn mark_proposed(
         &self,
         to: DiskId,
-        is_own: bool,
+        is_local: bool,
         epoch: Epoch,
         seeds: impl Iterator<Item = Seed>,
     ) -> Vec<bool> {
@@ -276,7 +277,7 @@ impl Waiters {
             .map(|seed| match waiting.entries.get_mut(&seed) {
                 Some(waiter) => {
                     waiter.sent_at.get_or_insert(now);
-                    waiter.propose(to, is_own, epoch);
+                    waiter.propose(to, is_local, epoch);
                     true
                 }
                 None => false,
@@ -284,7 +285,7 @@ impl Waiters {
             .collect()
     }
 
-    /// Undoes one call of [`Self::mark_proposed`], for entries that the primary didn't accept after all.
+    /// Undoes one [`Self::mark_proposed`], for entries that the primary has rejected.
     pub(crate) fn unmark_proposed(&self, seeds: impl Iterator<Item = Seed>) {
         let mut waiting = self.lock();
         for seed in seeds {
@@ -294,15 +295,15 @@ impl Waiters {
         }
     }
 
-    /// Handles a primary's refusal of these entries. Undoes one call of [`Self::mark_proposed`], and sends the error
-    /// `why` to the clients whose entries no other primary may have.
+    /// Like [`Self::unmark_proposed`], but also fails each waiter with `why`, unless an earlier copy of its entry may
+    /// still execute.
     pub(crate) fn refuse(&self, seeds: impl Iterator<Item = Seed>, why: &NodeError) {
         let mut waiting = self.lock();
         for seed in seeds {
             let Some(waiter) = waiting.entries.get_mut(&seed) else { continue };
             waiter.undo_proposal();
             if waiter.proposed > 0 {
-                continue; // An earlier copy may still be executed.
+                continue;
             }
             if let Some(waiter) = waiting.remove(seed) {
                 waiter.reply.send(Err(why.clone()));
@@ -310,11 +311,11 @@ impl Waiters {
         }
     }
 
-    /// Takes a batch of applied entries and finds those that clients wait for. Sends the outcomes to callers that wait
-    /// for several entries, together; returns the others, to be sent.
+    /// Removes the waiters of the `applied` entries, and returns the replies for the caller to send. Consecutive
+    /// outcomes for one pipeline share a reply.
     ///
-    /// If an entry was refused, but a later copy of it might be accepted and may still come, its client goes on
-    /// waiting. If that copy is most likely lost, the client is told that the outcome is unknown.
+    /// After a transient rejection, a waiter stays if another copy of its entry is expected. If another copy is
+    /// unlikely but possible, the client immediately gets [`NodeError::OutcomeUnknown`] (safety rule 14).
     #[must_use]
     pub(crate) fn complete(&self, applied: impl Iterator<Item = (Seed, EntryOutcome)>, now: Instant) -> Vec<Reply> {
         let mut waiting = self.lock();
@@ -324,9 +325,9 @@ impl Waiters {
             let is_transient = is_transient(&done.outcome);
             if is_transient
                 && let Some(waiter) = waiting.entries.get_mut(&seed)
-                && waiter.on_refused_copy(done.position.epoch)
+                && waiter.on_rejected_copy(done.position.epoch)
             {
-                continue; // The client goes on waiting for another copy of the entry.
+                continue; // Keep waiting for the other copy.
             }
             let Some(waiter) = waiting.remove(seed) else {
                 waiting.on_abandoned_applied(seed, &done);
@@ -336,7 +337,8 @@ impl Waiters {
             if matches!(done.outcome, Outcome::Refused(RequestRefusal::RepliesFull { .. })) {
                 self.replies_full.notify_one();
             }
-            // Another copy may have been executed while the session was open, among entries that an image has replaced.
+            // To be safe, assume that another copy executed before the session expired, among entries that an image has
+            // replaced.
             let has_lost_session = matches!(done.outcome, Outcome::Refused(RequestRefusal::SessionExpired));
             if waiter.proposed > 1 && (has_lost_session || is_transient && waiter.may_have_strays) {
                 waiter.reply.send(Err(NodeError::OutcomeUnknown));
@@ -366,8 +368,8 @@ impl Waiters {
         answers
     }
 
-    /// Tells the client of an entry that this node has no outcome for it. Its session has the outcome, so the client
-    /// asks again.
+    /// Fails an entry's waiter with [`NodeError::OutcomeUnknown`]. The client's retry gets the outcome from the session
+    /// table.
     pub(super) fn lose_outcome(&self, seed: Seed) {
         if let Some(waiter) = self.lock().remove(seed) {
             waiter.reply.send(Err(NodeError::OutcomeUnknown));
@@ -379,13 +381,13 @@ impl Waiters {
         (answers.executed, answers.queried, answers.query_batches) = (executed, queried, query_batches);
     }
 
-    /// Returns the counters of all outcomes so far.
+    /// Returns the cumulative request metrics.
     pub(crate) fn answers(&self) -> RequestMetrics {
         self.lock().answers
     }
 
-    /// Drops all waiters, because their entries won't be answered here, for example after the machine has halted. Their
-    /// clients are told that the outcome is unknown, and ask again.
+    /// Fails all waiters with [`NodeError::OutcomeUnknown`], so that their clients retry. For when this replica can't
+    /// report outcomes, such as after a halt.
     pub(crate) fn clear(&self) {
         let entries = {
             let mut waiting = self.lock();
@@ -403,33 +405,33 @@ impl Waiters {
     }
 }
 
-/// Whether an entry with this outcome was refused, but a later copy of it in the log may still be accepted.
-/// Each new outcome and refusal needs a decision here, or a client may be told "no effect" wrongly (safety rule 14).
+/// Returns true if `outcome` is a rejection, but a later copy of the entry may still be accepted. The match is
+/// exhaustive on purpose: a misclassified variant could wrongly tell a client "no effect" (safety rule 14).
 fn is_transient(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Refused(refusal) => match refusal {
             RequestRefusal::RepliesFull { .. } => !is_planted("refused-but-executed"),
-            // Other entries fill the gap, free room, raise the limit or begin the history. A session's id depends on
-            // the index of the copy.
+            // Later entries may fill the gap, free capacity, raise the limit or be the genesis. A session id depends on
+            // the copy's log index.
             RequestRefusal::Gap { .. }
             | RequestRefusal::WindowFull { .. }
             | RequestRefusal::SessionsFull { .. }
             | RequestRefusal::TooLarge { .. }
             | RequestRefusal::NoGenesis
             | RequestRefusal::SessionIdTaken => true,
-            // A used number, an ended session, an ended lineage and the time before the genesis never return.
+            // Permanent: a used sequence number, an ended session or lineage, and the genesis can't be undone.
             RequestRefusal::Stale { .. }
             | RequestRefusal::Reused { .. }
             | RequestRefusal::SessionExpired
             | RequestRefusal::LineageMismatch
             | RequestRefusal::SecondGenesis => false,
         },
-        // The machine remembers the seed of a refused activation or change of limits, and refuses all later copies. The
-        // engine changes only with a restart of all nodes, which no copy outlasts.
+        // The state machine remembers the seed of a rejected activation or limit change, and rejects later copies.
+        // Changing the wasm engine takes a restart of all nodes, which no copy survives.
         Outcome::ActivationRefused(_)
         | Outcome::LimitsRefused(_)
         | Outcome::UpgradeRefused { .. }
-        // The other outcomes are no refusals.
+        // The remaining outcomes aren't rejections.
         | Outcome::Genesis
         | Outcome::SessionOpened { .. }
         | Outcome::SessionClosed { .. }
