@@ -1,4 +1,4 @@
-//! The interface between a replication strategy and its log.
+//! The log storage interface that the replication strategies (Raft and chain replication) use.
 
 use std::time::Duration;
 
@@ -15,28 +15,29 @@ pub struct LogRecord {
     pub payload: Bytes,
 }
 
-/// The first and last positions of a log.
+/// The bounds of a log, and its durable prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogEnds {
     /// The last purged entry. The log begins after it.
     pub purged: Option<Position>,
-    /// The last entry. If the log is empty, the last purged one.
+    /// The last appended entry, durable or not. Equals `purged` if the log is empty.
     pub last: Option<Position>,
-    /// The last entry known to be on the disk. Invariant: not after `last`.
+    /// The last entry known to be durable. Invariant: `durable <= last`.
     pub durable: Option<Position>,
 }
 
-/// How much a log can still store.
+/// The disk space available to a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogCapacity {
-    /// Whether new entries should be accepted. While this is false, refuse requests of clients, because the remaining
-    /// space is needed for entries in flight between the replicas. It becomes true again when there is space.
+    /// False while disk space is low. The node should then reject client requests, because the remaining space is
+    /// needed for entries already in flight between replicas. Advisory: [`Log::append`] doesn't check it.
     pub open: bool,
-    /// Whether appended entries are waiting for space. They become durable when there is some. Nothing is lost, and
-    /// they weren't acknowledged.
+    /// True while a flush is blocked on a full disk. The appended entries stay in memory, unacknowledged, and become
+    /// durable once space is freed.
     pub stalled: bool,
-    /// How many bytes can be appended within the space that the log has already reserved.
+    /// Bytes that can still be appended to the log's preallocated files.
     pub reserved_bytes: u64,
+    /// Free space on the log's file system, or `u64::MAX` if unknown.
     pub free_bytes: u64,
 }
 
@@ -47,63 +48,67 @@ impl Default for LogCapacity {
     }
 }
 
-/// A callback that is called once everything appended before it is durable, or with the error that makes this
-/// uncertain. After an error the log accepts nothing more, and the process must end. The callback must return quickly,
-/// since it blocks the log's thread, and must not call the log. It may drop the last handle to the log.
+/// Callback that receives `Ok` once all earlier appends are durable, or an error if their durability is unknown. After
+/// an error the log rejects all writes, and the process must exit.
+///
+/// The callback runs on the log's writer thread, so it must return quickly and must not call the log. It may drop the
+/// last handle to the log.
 pub type OnDurable = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
-/// An ordered log of entries. They are appended at its end, and can be removed from both ends.
+/// A durable log that supports appends, suffix truncation and prefix purging.
 ///
-/// `DiskLog` stores it in files; tests can simulate a disk. Methods may be called from any thread, and take effect in
-/// the order of the calls.
+/// `DiskLog` implements it on files, and tests can simulate a disk. Methods may be called from any thread, and take
+/// effect in call order.
 pub trait Log: Send + Sync + 'static {
-    /// Returns the log's first and last positions after all calls so far.
+    /// Returns the log's bounds. They reflect all earlier calls, including changes that aren't durable yet.
     fn ends(&self) -> LogEnds;
 
-    /// Returns how much the log can still store. Unlimited by default. Cheap enough to call for each batch of entries.
+    /// Returns the disk space available to the log, unlimited by default. Cheap enough to call for each batch of
+    /// entries.
     fn room(&self) -> LogCapacity {
         LogCapacity::default()
     }
 
-    /// Whether appended entries are waiting for space ([`LogCapacity::stalled`]). Cheaper than [`Self::room`].
+    /// True while a flush is blocked on a full disk ([`LogCapacity::stalled`]). Cheaper than [`Self::room`].
     fn is_stalled(&self) -> bool {
         self.room().stalled
     }
 
-    /// How long the disk takes at the moment to make a write durable.
+    /// Returns the current flush latency, or zero if the log doesn't measure it.
     fn flush_time(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Appends records, whose indexes must continue the log without gaps. They can be read immediately, and `done` is
-    /// called when they are durable. Only one flush is in progress at a time, and covers everything appended before it
-    /// began.
+    /// Appends `records`. They are readable immediately, and `done` is called once they are durable. Flushes are
+    /// batched: one is in flight at a time, and covers everything appended before it started. May block while too many
+    /// bytes await a flush.
     ///
     /// # Errors
-    /// If the records don't continue the log (the first index is 0, and epochs never decrease), if one is too large, if
-    /// the log has failed before, or if the disk is full and the limit for entries waiting in memory is reached
-    /// ([`StorageError::Full`]). Then nothing is appended, and `done` isn't called.
+    /// If the records don't extend the log (indexes are consecutive from 0, and epochs never decrease), if a record is
+    /// too large, if the log has failed, or if both the disk and the write buffer are full ([`StorageError::Full`]).
+    /// Nothing is appended then, and `done` isn't called.
     fn append(&self, records: Vec<LogRecord>, done: OnDurable) -> Result<(), StorageError>;
 
-    /// Calls `done` when everything appended before is durable.
+    /// Calls `done` once all earlier changes to the log are durable.
     ///
     /// # Errors
-    /// If the log has failed before.
+    /// If the log has failed, or if both the disk and the write buffer are full.
     fn flush(&self, done: OnDurable) -> Result<(), StorageError> {
         self.append(Vec::new(), done)
     }
 
-    /// Reads the existing records of `from..to`: at least one if there is one, and no more after `bytes_max` bytes of
-    /// payload.
+    /// Reads the records in `from..to` that the log contains. Stops before the payloads exceed `bytes_max` in total,
+    /// but always includes the first record.
     fn read(&self, from: LogIndex, to: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError>;
 
-    /// Like [`Self::read`], but never waits for the disk. None if some of the records must be read from it.
+    /// Like [`Self::read`], but returns `None` if that needs disk I/O. The default implementation just calls `read`, so
+    /// a log whose reads can block must override it.
     fn read_cached(&self, from: LogIndex, to: LogIndex, bytes_max: usize) -> Option<Vec<LogRecord>> {
         self.read(from, to, bytes_max).ok()
     }
 
-    /// Whether the log contains the entry at `position`, with the same epoch, or was purged exactly up to it. `DiskLog`
-    /// knows this without waiting for the disk.
+    /// True if the log has an entry with the index and epoch of `position`, or if `position` is the last purged entry.
+    /// `DiskLog` needs no disk I/O for this.
     fn holds(&self, position: Position) -> Result<bool, StorageError> {
         if self.ends().purged == Some(position) {
             return Ok(true);
@@ -112,20 +117,24 @@ pub trait Log: Send + Sync + 'static {
         Ok(found.first().is_some_and(|record| record.position == position))
     }
 
-    /// Removes all records after `last`, or all records if it is None. The removal is durable after the next flush;
-    /// before that, a crash may bring the records back.
+    /// Removes all records after `last`, or all records if `last` is `None`. The truncation is durable after the next
+    /// flush. Until then, a crash may bring the records back.
     ///
     /// # Errors
-    /// If the log has failed before, or doesn't contain `last`. The last purged position counts as contained.
+    /// If the log has failed, if both the disk and the write buffer are full, or if `last` is neither in the log nor
+    /// the last purged entry.
     fn truncate_after(&self, last: Option<Position>) -> Result<(), StorageError>;
 
     /// Removes all records up to and including `through`, and frees their space later. The caller must have a durable
-    /// image of that position (safety rule 22). If the log doesn't contain `through`, because it is shorter or belongs
-    /// to another history, it is emptied and continues after `through`. Does nothing if the log was already purged up
-    /// to `through` or further. The purge is durable after the next flush.
+    /// image (state machine snapshot) that covers `through` (safety rule 22). The purge is durable after the next
+    /// flush.
+    ///
+    /// If the log doesn't contain `through`, because it is too short or has diverged, it is emptied and continues after
+    /// `through`. A no-op if the log is already purged that far.
     ///
     /// # Errors
-    /// If the log has failed before, or was purged at a position that contradicts `through`.
+    /// If the log has failed, if both the disk and the write buffer are full, or if `through` conflicts with the last
+    /// purged position.
     fn purge_through(&self, through: Position) -> Result<(), StorageError>;
 }
 

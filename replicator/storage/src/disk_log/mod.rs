@@ -1,11 +1,14 @@
-//! The log on disk: one continuous sequence of records, stored in segment files that are filled with zeros in advance.
+//! The on-disk log: one sequence of records, stored in segment files that are preallocated with zeros. A record's
+//! *global offset* is the number of record bytes written before it since the log was created.
 //!
-//! Overwriting a preallocated file changes no file system metadata, so a flush is a single command to the disk
-//! ([`block_file`], [`preparation`]). A change takes effect in memory at once ([`state`], [`index`]). The writer thread
-//! then makes it durable, with one flush in flight ([`writer`], [`segment_writer`]). Opening a log reads every byte; a
-//! durable [`watermark`] distinguishes damage from a torn tail ([`scanner`], [`tear`]). `docs/internals/decisions.md` explains
-//! why we don't use a library for the log. The *global offset* of a record is the number of record bytes before it
-//! since the log began.
+//! - Overwriting a preallocated file changes no file system metadata, so a typical flush is a single disk command
+//!   ([`block_file`], [`preparation`]).
+//! - A change takes effect in memory immediately ([`state`], [`index`]). The writer thread then persists it, with one
+//!   flush in flight at a time ([`writer`], [`segment_writer`]).
+//! - Opening a log scans every byte. The [`watermark`] records how far the log was durable, which distinguishes
+//!   corruption from a torn tail ([`scanner`], [`tear`]).
+//!
+//! `docs/formats.md` specifies the files, and `docs/internals/decisions.md` explains why we don't use a log library.
 
 pub(crate) mod block_file;
 mod dump;
@@ -64,10 +67,11 @@ pub use self::{
 use self::{state::ReadPlan, writer::Shared};
 use crate::{Log, LogCapacity, LogEnds, LogRecord, OnDurable, StorageError, disk_room, meta::LogTag};
 
-/// A log in a node's folder. Dropping it flushes the remaining records and waits until all callbacks have run.
+/// A [`Log`] stored in a node's data directory. Dropping it flushes the pending records and waits for their callbacks,
+/// unless a callback itself drops it.
 pub struct DiskLog {
     shared: Arc<Shared>,
-    /// The writer thread. None only while the log is being dropped.
+    /// The writer thread. `None` only during `drop`.
     writer: Option<JoinHandle<()>>,
 }
 
@@ -114,6 +118,7 @@ impl Log for DiskLog {
     }
 
     fn read(&self, from: LogIndex, to: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError> {
+        // Plan under the lock, but read the files without it. Retry if a concurrent purge or trim removed a segment.
         loop {
             let (plan, tag) = {
                 let state = self.shared.lock();
@@ -150,35 +155,37 @@ impl Log for DiskLog {
 }
 
 impl DiskLog {
-    /// Returns how long the disk takes to make this log's writes durable.
+    /// Returns latency statistics for this log's flushes.
     #[must_use]
     pub fn flush_latency(&self) -> FlushLatency {
         self.shared.flushes.latency()
     }
 
-    /// Continues the log in a new segment as soon as one is preallocated, so that a purge can delete the file with the
-    /// entries so far. No append waits for this.
+    /// Requests a rollover to a new segment as soon as one is preallocated, so that a purge can delete the file that
+    /// holds the current entries. Appends don't wait for the rollover.
     pub fn end_segment(&self) {
         self.shared.end_segment();
     }
 
-    /// Returns the size of the log's segment files, with the free space in them.
+    /// Returns the total size of the log's segment files, including their preallocated space.
     ///
     /// # Errors
-    /// If the log's folder can't be listed.
+    /// If the log's directory can't be listed.
     pub fn file_bytes(&self) -> Result<u64, StorageError> {
         let files = segment::files(&self.shared.dir)?;
-        // A file that is deleted in the meantime counts as empty.
+        // A concurrently deleted file counts as empty.
         Ok(files.iter().filter_map(|(_, path)| Some(fs::metadata(path).ok()?.len())).sum())
     }
 
-    /// Returns how many bytes the records take from the first entry at or after `index` on.
+    /// Returns the encoded size of the log from the first entry at or after `index` to the end, or 0 if there is no
+    /// such entry.
     #[must_use]
     pub fn bytes_from(&self, index: LogIndex) -> u64 {
         self.shared.lock().bytes_from(index)
     }
 
-    /// Reads the entries of `plan`. None if a segment was purged or trimmed in the meantime.
+    /// Reads the entries of `plan`. Returns `None` if the read failed and the plan's first segment has since been
+    /// purged or trimmed. The caller must then plan again.
     fn read_planned(&self, plan: ReadPlan, tag: LogTag) -> Result<Option<Vec<LogRecord>>, StorageError> {
         let Some(first) = plan.segments.first() else { return Ok(Some(plan.in_memory)) };
         match reader::read(&plan.on_disk, &plan.segments, tag) {
@@ -199,8 +206,8 @@ impl Drop for DiskLog {
     fn drop(&mut self) {
         self.shared.close();
         let Some(writer) = self.writer.take() else { return };
-        // A callback may drop the last handle to the log. The writer thread then runs this code. It can't join itself,
-        // and ends on its own.
+        // If a callback drops the last handle to the log, this code runs on the writer thread, which can't join itself.
+        // The thread then exits on its own.
         if writer.thread().id() != thread::current().id() && writer.join().is_err() {
             tracing::error!("the log's writer panicked");
         }

@@ -1,8 +1,8 @@
-//! The log's writer thread: it writes pending records, makes them durable, and then runs their callbacks.
+//! The log's writer thread, which persists pending records and then runs their callbacks.
 //!
-//! One flush is in flight at a time, and all records that are appended meanwhile share the next one. Callbacks run on
-//! this thread, so that an acknowledgement doesn't wait for another thread to wake up. The log's lock is held neither
-//! during callbacks nor during writes.
+//! It uses group commit: one flush is in flight at a time, and all records appended meanwhile share the next flush.
+//! Callbacks run on this thread, which saves an acknowledgement a thread wakeup. The state lock is held neither during
+//! callbacks nor during I/O.
 
 use std::{
     io, mem,
@@ -24,24 +24,24 @@ use super::{
 };
 use crate::{FirstFailure, OnDurable, StorageError, atomic_file, disk_room, node_dir::Claim};
 
-/// How many bytes of records may wait in memory for the writer thread. Beyond that, appends block.
+/// Size of the pending records at which appends, truncations and purges block until the writer thread takes a batch.
 const PENDING_BYTES_MAX: usize = 64 << 20;
 
-/// A hook for tests that is called after each flush. If it returns an error, the log treats the flush as failed.
+/// Test hook that runs after each batch of records is flushed. An error is handled like a failed fsync.
 pub type FlushCheck = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 /// The state that the writer thread shares with the log's handles.
 pub(crate) struct Shared {
     pub(crate) dir: PathBuf,
     state: Mutex<State>,
-    /// Wakes the writer thread when it has something to do.
+    /// Wakes the writer thread when it has work.
     work: Condvar,
-    /// Wakes blocked appends when the writer thread has taken the pending records.
-    room: Condvar,
+    /// Wakes callers blocked in [`Self::lock_for_change`] when the writer thread takes a batch, stalls or fails.
+    unblock: Condvar,
     pub(crate) options: DiskLogOptions,
     pub(crate) gauge: Arc<FreeSpaceGauge>,
     pub(crate) flushes: FlushTimes,
-    /// Keeps the log's folder claimed until the writer thread has ended too.
+    /// Prevents reopening the log until both the `DiskLog` and its writer thread are gone.
     _claim: Claim,
 }
 
@@ -53,11 +53,11 @@ impl Shared {
         gauge: Arc<FreeSpaceGauge>,
         claim: Claim,
     ) -> Self {
-        let (state, work, room) = (Mutex::new(state), Condvar::new(), Condvar::new());
-        Self { dir, state, work, room, options, gauge, flushes: FlushTimes::default(), _claim: claim }
+        let (state, work, unblock) = (Mutex::new(state), Condvar::new(), Condvar::new());
+        Self { dir, state, work, unblock, options, gauge, flushes: FlushTimes::default(), _claim: claim }
     }
 
-    /// Locks the log's state. If a thread has panicked while it held the lock, marks the log as failed.
+    /// Locks the log's state. A poisoned lock marks the log as failed, because the state may be half updated.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(|poisoned| {
             let mut state = poisoned.into_inner();
@@ -67,10 +67,11 @@ impl Shared {
         })
     }
 
-    /// Waits until fewer than [`PENDING_BYTES_MAX`] bytes are pending, and locks the log's state for a change.
+    /// Locks the log's state for a change. Applies backpressure: blocks while at least [`PENDING_BYTES_MAX`] bytes are
+    /// pending.
     ///
     /// # Errors
-    /// If the log has failed, or if the limit of pending records is reached while the disk is full.
+    /// If the log has failed, or if it would have to block while the disk is full.
     pub(crate) fn lock_for_change(&self) -> Result<MutexGuard<'_, State>, StorageError> {
         let mut state = self.lock();
         while state.failed.is_none() && state.pending.len() >= PENDING_BYTES_MAX {
@@ -80,13 +81,13 @@ impl Shared {
             }
             state.write_requested = true;
             self.work.notify_one();
-            state = self.room.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.unblock.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state.check()?;
         Ok(state)
     }
 
-    /// Asks the writer thread to write the pending records and run their callbacks.
+    /// Requests a flush of the pending records, and releases the lock. Signals the writer thread only if it is asleep.
     pub(crate) fn wake_writer(&self, mut state: MutexGuard<'_, State>) {
         state.write_requested = true;
         let idle = state.idle;
@@ -96,24 +97,25 @@ impl Shared {
         }
     }
 
-    /// Asks the writer thread to end the current segment early.
+    /// Requests a rollover to a new segment before the current segment is full.
     pub(crate) fn end_segment(&self) {
         self.lock().segment_end_requested = true;
         self.work.notify_one();
     }
 
-    /// Asks the writer thread to write the remaining records and end.
+    /// Tells the writer thread to flush the pending records and exit.
     pub(crate) fn close(&self) {
         self.lock().closing = true;
         self.work.notify_one();
     }
 
-    /// Waits for the writer thread's next task. With `needs_maintenance`, returns [`Work::Maintenance`] if there is
-    /// none within [`RETRY`]. Returns None when the log is closed.
+    /// Blocks until the writer thread has a task. If `needs_maintenance` is set, returns [`Work::Maintenance`] after
+    /// [`RETRY`] without a wakeup. Returns `None` once the log is closing and nothing is left to flush.
     fn next_work(&self, needs_maintenance: bool) -> Option<Work> {
         let mut state = self.lock();
         loop {
             if let Some(what) = state.failed.clone() {
+                // A failed log writes nothing more. Only fail the waiting callbacks, outside the lock.
                 let callbacks = state.fail(&what);
                 if !callbacks.is_empty() {
                     drop(state);
@@ -127,7 +129,7 @@ impl Shared {
                 && !(state.pending.is_empty() && state.callbacks.is_empty())
             {
                 if state.pending.len() >= PENDING_BYTES_MAX {
-                    self.room.notify_all(); // This is a system call, even if nobody waits.
+                    self.unblock.notify_all(); // Conditional, because it is a system call even without waiters.
                 }
                 return Some(Work::Batch(state.take_batch()));
             }
@@ -146,8 +148,11 @@ impl Shared {
         }
     }
 
-    /// Writes the batch and then the watermark. Both must be done before any callback runs, because callbacks send
-    /// acknowledgements.
+    /// Persists `batch`, then advances the watermark, without an fsync of its own. Returns the segments that the batch
+    /// started.
+    ///
+    /// Both writes must precede the callbacks, which send acknowledgements. Otherwise, after a process crash,
+    /// corruption of an acknowledged record could be mistaken for a torn tail.
     fn make_durable(
         &self,
         batch: &Batch,
@@ -158,25 +163,25 @@ impl Shared {
             return Ok(Vec::new());
         }
         let mut progress = Progress::default();
-        self.repeat_while_full(|| self.flushes.measure(|| segments.write(&batch.records, batch.ends, &mut progress)))?;
+        self.retry_while_full(|| self.flushes.measure(|| segments.write(&batch.records, batch.ends, &mut progress)))?;
         if let Some(check) = &self.options.flush_check {
             check().map_err(StorageError::io("fsync", &self.dir))?;
         }
-        self.repeat_while_full(|| watermark.write(Watermark { end: batch.end, last: batch.ends.last }))?;
+        self.retry_while_full(|| watermark.write(Watermark { end: batch.end, last: batch.ends.last }))?;
         Ok(progress.begun)
     }
 
-    /// Calls `write` again and again until the disk has room for it. Nothing of it was reported as durable, so each
-    /// attempt must write everything that isn't durable once more: after an fsync that failed for lack of space, the
-    /// system may hold lost data in memory as clean.
+    /// Retries `write` every [`RETRY`] while it fails because the disk is full. Each attempt must rewrite all data that
+    /// isn't durable yet, and not just repeat the fsync: after a failed fsync, the kernel may mark unwritten pages as
+    /// clean.
     ///
     /// # Errors
-    /// Any other error of `write`, or if the log is closed meanwhile.
-    fn repeat_while_full(&self, mut write: impl FnMut() -> Result<(), StorageError>) -> Result<(), StorageError> {
+    /// If `write` fails for another reason, or if the log is closed while the disk is full.
+    fn retry_while_full(&self, mut write: impl FnMut() -> Result<(), StorageError>) -> Result<(), StorageError> {
         let mut has_waited = false;
         loop {
             match write() {
-                Err(error) if error.is_full() => self.wait_for_room(&error)?,
+                Err(error) if error.is_full() => self.wait_for_space(&error)?,
                 written => {
                     if has_waited && written.is_ok() {
                         tracing::warn!("the log's disk has free space again; writing continues");
@@ -189,13 +194,13 @@ impl Shared {
         }
     }
 
-    /// Waits for [`RETRY`] when the disk is full. Returns an error if the log is being closed.
-    fn wait_for_room(&self, error: &StorageError) -> Result<(), StorageError> {
+    /// Marks the log as stalled on a full disk, and sleeps for [`RETRY`]. Returns an error if the log is closing.
+    fn wait_for_space(&self, error: &StorageError) -> Result<(), StorageError> {
         let mut state = self.lock();
         if !state.stalled {
             tracing::error!(%error, "the log's disk is full: writes wait for free space");
             state.stalled = true;
-            self.room.notify_all();
+            self.unblock.notify_all();
         }
         let deadline = Instant::now() + RETRY;
         while !state.closing {
@@ -205,7 +210,7 @@ impl Shared {
         Err(StorageError::failed(format!("the log was closed while it waited for room on its disk: {error}")))
     }
 
-    /// Runs the callbacks that waited for the flush. If one panics, the log fails, and the remaining callbacks get an
+    /// Runs the callbacks of a completed flush. If a callback panics, the log fails and the remaining callbacks get an
     /// error, so that no caller waits forever.
     fn run_callbacks(&self, callbacks: Vec<OnDurable>) {
         let mut callbacks = callbacks.into_iter();
@@ -223,11 +228,11 @@ impl Shared {
     fn fail(&self, what: &FirstFailure) {
         tracing::error!(%what, "the log has failed; the node must be started again");
         let callbacks = self.lock().fail(what);
-        self.room.notify_all();
+        self.unblock.notify_all();
         fail_callbacks(callbacks, what);
     }
 
-    /// Removes purged segments, the oldest first, so that the remaining ones never have a gap.
+    /// Deletes the files of purged segments, oldest first, so that the remaining segments never have a gap.
     fn remove(&self, freed: &[Arc<Segment>]) -> Result<(), StorageError> {
         for segment in freed {
             atomic_file::remove(&segment.path)?;
@@ -239,9 +244,9 @@ impl Shared {
 /// A task of the writer thread.
 enum Work {
     Batch(Batch),
-    /// Creates the next segment if that is due, and measures the disk again if it was slow.
+    /// Preallocates the next segment if it is due, and probes the flush latency if the disk was slow.
     Maintenance,
-    /// Ends the current segment early, and then does the maintenance.
+    /// Requests a rollover to a new segment, then does the same as [`Work::Maintenance`].
     EndSegment,
 }
 
@@ -254,7 +259,7 @@ fn fail_callbacks(callbacks: impl IntoIterator<Item = OnDurable>, what: &FirstFa
     }
 }
 
-/// Runs `work`, which writes to the disk, and converts an error or a panic to the log's first failure.
+/// Runs `work`, and converts an error or a panic into a [`FirstFailure`] with which the caller can fail the log.
 fn catch_panic<T>(work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, FirstFailure> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(done)) => Ok(done),
@@ -275,8 +280,9 @@ pub(crate) fn run(shared: &Shared, mut segments: SegmentWriter, mut watermark: W
                 if !shared.flushes.is_slow() {
                     return Ok(());
                 }
+                // Probe a slow disk with a small write. Otherwise an idle log would never notice its recovery.
                 match shared.flushes.measure(|| watermark.write_again()) {
-                    // The watermark on the disk may be older than the log.
+                    // Harmless: the watermark is allowed to lag behind the log.
                     Err(error) if error.is_full() => Ok(()),
                     measured => measured,
                 }
@@ -295,16 +301,17 @@ pub(crate) fn run(shared: &Shared, mut segments: SegmentWriter, mut watermark: W
         };
         let cleanup = shared.lock().on_batch_durable(batch, begun, shared.options.cache_bytes_max);
         shared.run_callbacks(cleanup.callbacks);
-        // Free memory and files only after the callbacks, so that no caller waits for that.
+        // Free evicted payloads and purged segments after the callbacks, so that acknowledgements aren't delayed.
         drop(cleanup.evicted);
         let after = || {
-            shared.repeat_while_full(|| shared.remove(&cleanup.freed))?;
+            shared.retry_while_full(|| shared.remove(&cleanup.freed))?;
             segments.prepare()
         };
         if let Err(what) = catch_panic(after) {
             shared.fail(&what);
         }
     }
+    // Record a clean shutdown in the watermark, unless the log has failed.
     if shared.lock().check().is_ok()
         && let Err(error) = watermark.close()
     {
