@@ -1,4 +1,5 @@
-//! The entries of the log: commands, with the time and the random seed from the node that proposed them.
+//! Log entries: a command, plus the timestamp and random seed that its proposer chose. `docs/formats.md` specifies the
+//! encoding.
 
 use bytes::Bytes;
 use replicator_module::limits::{Limit, Limits};
@@ -10,10 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{fetches::FetchMark, logins::LogOut};
 
-/// An entry of the replicated log. It contains everything that can affect the result.
+/// An entry of the replicated log. It carries the time and the randomness for its command, so that all replicas compute
+/// the same result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Log time in microseconds since 1970. It only decreases at a [`Command::SetBack`] (safety rule 15).
+    /// The proposer's timestamp, in microseconds since 1970. It may be lower than the previous entry's: applying the
+    /// entry sets log time to `max(log time, time_us)`, except for [`Command::SetBack`] (safety rule 15).
     pub time_us: i64,
     /// 16 random bytes from the proposer's cryptographic generator.
     pub seed: Seed,
@@ -39,14 +42,14 @@ impl Format for Entry {
     }
 }
 
-/// How many bytes the fields of an encoded request take at most, without the user's name and the request itself.
-const NUMBERS_BYTES_MAX: usize = 96;
+/// Upper bound on the encoded size of a request entry, excluding the user name and the request payload.
+const REQUEST_OVERHEAD_BYTES_MAX: usize = 96;
 
 impl Entry {
-    /// Decodes an entry. A request in it shares the memory of `encoded`.
+    /// Decodes an entry. The payload of a request or a fetch response shares the buffer of `encoded`.
     ///
     /// # Errors
-    /// If the version is unknown, or if the bytes are damaged.
+    /// If the format version is unknown, or if `encoded` is malformed.
     pub fn decode(encoded: &Bytes) -> Result<Self, CodecError> {
         match Self::decode_request(encoded) {
             Some(entry) => Ok(entry),
@@ -54,16 +57,18 @@ impl Entry {
         }
     }
 
-    /// Decodes only the time of an entry. None if the bytes are too few.
+    /// Decodes only `time_us`, without checking the format version. Returns `None` if `encoded` has no valid timestamp.
     #[must_use]
     pub fn decode_time_us(encoded: &[u8]) -> Option<i64> {
         Some(codec::decode_fields(encoded.get(1..)?)?.0)
     }
 
-    /// Encodes the entry, as [`codec::encode`] does. A request takes a fraction of the time, and is copied only once.
+    /// Encodes the entry to the same bytes as [`codec::encode`]. Requests take a fast path that bypasses serde and
+    /// copies the payload only once.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let (number, user, session, sequence, acked_below, request) = match &self.command {
+        // 4 and 12 are the variant indexes in `Command`.
+        let (variant, user, session, sequence, acked_below, request) = match &self.command {
             Command::Request { session, sequence, acked_below, request } => {
                 (4_u32, None, session, sequence, acked_below, request)
             }
@@ -72,9 +77,9 @@ impl Entry {
             }
             _ => return codec::encode(self),
         };
-        let mut encoded = Vec::with_capacity(NUMBERS_BYTES_MAX + user.map_or(0, str::len) + request.len());
+        let mut encoded = Vec::with_capacity(REQUEST_OVERHEAD_BYTES_MAX + user.map_or(0, str::len) + request.len());
         encoded.push(self.version());
-        codec::encode_numbers((self.time_us, self.seed.0, number), &mut encoded);
+        codec::encode_numbers((self.time_us, self.seed.0, variant), &mut encoded);
         if let Some(user) = user {
             codec::encode_numbers(user.len(), &mut encoded);
             encoded.extend_from_slice(user.as_bytes());
@@ -84,12 +89,12 @@ impl Entry {
         encoded
     }
 
-    /// Decodes a [`Command::Request`] or [`Command::UserRequest`] faster than serde can. Returns None for all other
-    /// entries, and for damaged ones.
+    /// Fast path that decodes a [`Command::Request`] or [`Command::UserRequest`] without serde. Returns `None` for
+    /// other commands and for malformed input.
     fn decode_request(encoded: &Bytes) -> Option<Self> {
         let (&version, body) = encoded.split_first()?;
-        let ((time_us, seed, number), rest) = codec::decode_fields::<(i64, _, u32)>(body)?;
-        let (user, rest) = match (version, number) {
+        let ((time_us, seed, variant), rest) = codec::decode_fields::<(i64, _, u32)>(body)?;
+        let (user, rest) = match (version, variant) {
             (2, 4) => (None, rest),
             (3, 12) => {
                 let (user, rest) = codec::decode_fields::<&str>(rest)?;
@@ -111,139 +116,141 @@ impl Entry {
     }
 }
 
-/// The command of a log entry.
+/// The operation that a log entry performs on the state machine. Variants are encoded by index, so add new variants
+/// only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Starts a history, with the module to run and its limits. This is the first command.
+    /// Creates the state machine's initial state. Any command before it, and any second genesis, is rejected.
     Genesis(Box<Genesis>),
-    /// Opens a session. Its id is derived from the cluster's lineage, and the entry's seed and log index.
+    /// Opens a client session, which deduplicates requests. Its id is derived from the cluster's lineage and the
+    /// entry's seed and log index.
     OpenSession {
-        /// Requested time to live, in microseconds of the session clock. 0 stands for the default.
+        /// Requested time to live, in microseconds of the session clock. 0 selects the default.
         ttl_us: u64,
     },
     CloseSession {
         session: SessionId,
     },
-    /// Extends the life of a session.
+    /// Restarts a session's time to live.
     KeepAlive {
         session: SessionId,
     },
-    /// Executes a request at most once.
+    /// Executes a client request at most once. A duplicate gets the stored outcome (safety rule 13).
     Request {
         session: SessionId,
-        /// Number of the request in its session.
+        /// Sequence number of the request within its session, consecutive from 1.
         sequence: Sequence,
-        /// The client has received the outcomes of all requests below this number.
+        /// The client has received all outcomes below this sequence number, so the session can drop them.
         acked_below: Sequence,
         #[serde(with = "codec::part")]
         request: Bytes,
     },
-    /// Advances the session clock by at most two ticks, and expires sessions. The primary proposes ticks regularly.
+    /// Advances the session clock by at most two tick intervals, expires sessions and logins, and runs the module's due
+    /// timers. The primary proposes ticks periodically.
     Tick,
-    /// Gives the cluster's history a new id, its lineage, after an operator's recovery (safety rule 3). All sessions
-    /// are closed, because their ids belong to the old lineage.
+    /// Starts a new lineage (history id) after an operator's recovery or restore, which may have lost entries (safety
+    /// rule 3). Ends all logins, and closes all sessions, whose ids belong to the old lineage.
     Recover {
         /// Id of the cluster's history before the recovery.
         replaces: Lineage,
         /// Id of the cluster's history from this entry on.
         lineage: Lineage,
     },
-    /// Activates another module, which takes over the logical state from this position on. If that fails, the old
-    /// module continues unchanged, and the outcome says why. To go back, activate the previous module.
+    /// Swaps in another module, which takes over the active module's logical state. If the swap fails, the old module
+    /// stays active and unchanged, and the outcome gives the reason. To roll back, activate the previous module.
     Activate {
-        /// The new module. A node without it fetches it before it continues.
+        /// The new module. A replica that lacks it must fetch it before applying this entry.
         module: ModuleHash,
-        /// The module that must currently be active. Otherwise the command has no effect.
+        /// Compare-and-swap guard: the activation is rejected unless this module is active.
         expected: ModuleHash,
     },
-    /// Switches the cluster to another wasm engine (safety rule 19). Programs with the old engine apply no further
-    /// entries. Programs with the new engine continue from an image taken here or later.
+    /// Switches the cluster to another wasm engine (safety rule 19). Binaries with the old engine apply no further
+    /// entries. Binaries with the new engine resume from an image taken at or after this entry.
     Upgrade {
-        /// Fingerprint of the current wasm engine. If the cluster has another one, the command has no effect.
+        /// Fingerprint of the current wasm engine. The command is rejected if the cluster's engine differs.
         from: String,
-        /// Fingerprint of the new wasm engine: what [`crate::engine_fingerprint`] returns in programs that have it.
+        /// Fingerprint of the new wasm engine, as [`crate::engine_fingerprint`] returns it in the new binaries.
         to: String,
     },
-    /// Sets log time back to the time of this entry, because it was ahead of the cluster's clocks. The session clock
-    /// doesn't change.
+    /// Rewinds log time to this entry's `time_us`, after log time has run ahead of the cluster's clocks. The session
+    /// clock is unaffected.
     SetBack {
-        /// The log time to correct. If log time is lower by now, an earlier copy of this entry was applied, and the
-        /// command has no effect.
+        /// The log time that the proposer observed. The command is a no-op unless
+        /// `entry.time_us < from_us <= log time`, so that a duplicate entry doesn't rewind again.
         from_us: i64,
     },
-    /// Raises the cluster's feature level, which determines the version of entries, images and rules. It is proposed
-    /// only after every member has reported a program that supports the level. An older program halts at this entry.
+    /// Raises the cluster's feature level, which selects the entry and image formats and the execution rules. Proposed
+    /// only after every member has reported support for the level. A binary without that support halts at this entry.
     RaiseLevel {
-        /// The new level. If the cluster already has it, the command has no effect.
+        /// The new level. The command is a no-op if the cluster's level is already at least as high.
         level: u8,
     },
-    /// Changes limits, from feature level 2 on. Either all of them change or none.
+    /// Changes the cluster's limits atomically. Requires feature level 2.
     SetLimits {
         /// The limits to change, with their new values.
         changes: Vec<(Limit, u64)>,
     },
-    /// A [`Command::Request`] from a user whom the proposing node has identified. From feature level 2 on.
+    /// A [`Command::Request`] from a user whom the proposing node has authenticated. Requires feature level 2.
     UserRequest {
         /// The user who sent the request. A user can have several sessions, and a session several users.
         user: User,
         session: SessionId,
-        /// Number of the request in its session.
+        /// Sequence number of the request within its session, consecutive from 1.
         sequence: Sequence,
-        /// The client has received the outcomes of all requests below this number.
+        /// The client has received all outcomes below this sequence number, so the session can drop them.
         acked_below: Sequence,
-        /// The request, which the module interprets.
+        /// The request payload, which only the module interprets.
         #[serde(with = "codec::part")]
         request: Bytes,
     },
-    /// Records that a user has logged in with a browser. From feature level 3 on.
+    /// Records a user's browser login. Requires feature level 3.
     LogIn {
         login: LoginHash,
         user: User,
-        /// How long the login lasts, in microseconds of log time.
+        /// Lifetime of the login, in microseconds of log time.
         lasts_us: u64,
     },
-    /// Ends logins. From feature level 3 on.
+    /// Ends one login, or all logins of a user. Requires feature level 3.
     LogOut {
-        /// The logins to end.
         which: LogOut,
     },
-    /// Opens a session in which a node executes requests of many callers, one after the other. The module doesn't learn
-    /// of this session, and gets its requests without one. From feature level 3 on.
+    /// Opens a session that a node reuses for the requests of many callers, one at a time. The module gets no connect
+    /// or disconnect call for it, and sees its requests as sessionless. Requires feature level 3.
     OpenSharedSession,
-    /// Ends a pending fetch, and gives its answer to the module. Has no effect if the fetch isn't pending. From feature
-    /// level 3 on.
+    /// Completes a fetch (an HTTP request made for the module), and passes the response to the module. A no-op if the
+    /// fetch isn't pending. Requires feature level 3.
     AnswerFetch {
         fetch: FetchId,
-        /// The answer, or the reason why there is none, in the format of `docs/reference/guest-abi.md`.
+        /// The HTTP response or the error, in the format of `docs/reference/guest-abi.md`.
         #[serde(with = "codec::part")]
         answer: Bytes,
     },
-    /// Erases the traces of data that the module has deleted. A new instance of the module takes over its logical state.
-    /// From feature level 5 on.
+    /// Erases remnants of data that the module has deleted, by moving its logical state to a fresh instance. Requires
+    /// feature level 5.
     Erase {
         /// The stored replies and retained pushes of entries before this index are dropped.
         before: LogIndex,
     },
-    /// Records whether a pending fetch may have been sent, so that no other primary sends it again. From feature level 5
-    /// on.
+    /// Records whether a pending fetch may have been sent, so that a later primary doesn't resend it. Requires feature
+    /// level 5.
     MarkFetch {
         fetch: FetchId,
-        /// The mark that the fetch must have. Otherwise the command has no effect.
+        /// Compare-and-swap guard: the command is a no-op unless the fetch has this mark.
         from: FetchMark,
         to: FetchMark,
     },
-    /// Keeps all primaries from sending fetches, or lets them send again. A restore can begin with this, because the
-    /// lost cluster may have sent the same requests. From feature level 6 on.
+    /// Suspends or resumes the sending of fetches. A restored cluster can start suspended, because the lost cluster may
+    /// already have sent the same HTTP requests. Requires feature level 6.
     HoldFetches {
         is_held: bool,
     },
 }
 
-/// The content of a history's first entry: the application, and everything else that can affect results.
+/// Payload of [`Command::Genesis`]: the initial module, and every setting that can affect results.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Genesis {
     pub cluster: ClusterId,
-    /// The first lineage: the id of the cluster's history until a recovery gives it a new one.
+    /// The initial id of the cluster's history. Each recovery or restore starts a new lineage.
     pub lineage: Lineage,
     /// The first active module.
     pub module: ModuleHash,
@@ -251,8 +258,7 @@ pub struct Genesis {
     pub app_config: Bytes,
     /// The limits that can affect results (safety rule 16).
     pub limits: Limits,
-    /// Fingerprint of the wasm engine that all nodes must have until an upgrade (safety rule 19): see
-    /// [`crate::engine_fingerprint`].
+    /// The [`crate::engine_fingerprint`] that all replicas must have until a [`Command::Upgrade`] (safety rule 19).
     pub engine: String,
 }
 

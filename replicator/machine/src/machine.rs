@@ -1,13 +1,12 @@
-//! The machine: applies log entries.
+//! The replicated state machine, which applies log entries.
 //!
-//! For each entry, the machine checks that the index rises, adjusts the time, executes the command, and adds the
-//! outcome and the pushes to the running digest. If the module traps, only the effects of that call are rolled back. So
-//! a session is opened even if the module traps in its connect call, and a closed or expired session stays closed.
+//! For each entry it checks that the index increases, advances log time, executes the command, and folds the outcome
+//! and the pushes (messages to subscribers) into the running digest. A trap rolls back only the module call that
+//! trapped. So a session is opened even if its connect call traps, and stays closed even if its disconnect call traps.
 //!
-//! **Log time** is the time that the proposer gave the entry, but never less than that of the previous entry. Only a
-//! `SetBack` entry decreases it (safety rule 15). The **session clock** is separate. It starts at 0, and advances only
-//! at a tick, by the time since the last tick but at most two tick intervals. So after an hour without a primary,
-//! active sessions haven't expired.
+//! **Log time** is `max(previous log time, entry's timestamp)`. Only a `SetBack` entry decreases it (safety rule 15).
+//! Sessions expire by a separate **session clock**. It starts at 0, and advances only at a tick, by
+//! `min(log time since the last tick, 2 * tick interval)`. So an hour without a primary doesn't expire every session.
 
 use std::{
     io::Read,
@@ -60,34 +59,38 @@ pub trait ModuleSource: Send + Sync {
     fn module(&self, hash: &ModuleHash) -> Option<Bytes>;
 }
 
-/// The replicated state machine of a node. It is used by one thread.
+/// One replica's state machine. It is driven by a single thread.
 ///
-/// All methods are deterministic: equal entries at equal positions produce equal outcomes, pushes, digests and states.
+/// Applying entries is deterministic: equal entries at equal positions produce equal outcomes, pushes, digests and
+/// states. A replica that can't compute the result, for example for lack of memory, returns a [`Halt`] instead.
 pub struct Machine {
     modules: Arc<dyn ModuleSource>,
     applied: Option<Position>,
     digest: RunningDigest,
+    /// `None` until the genesis entry is applied.
     state: Option<State>,
+    /// Message of the fatal [`Halt`] that stopped this state machine, if any.
     halted: Option<String>,
     /// See [`Machine::lifetime`].
     lifetime: Arc<()>,
 }
 
-/// The part of a machine that exists only after the genesis entry.
+/// The part of a [`Machine`] that the genesis entry creates.
 struct State {
     metadata: HistoryMetadata,
-    /// Whether an upgrade to another wasm engine was applied. This program then applies no further entries.
+    /// True once an upgrade to another wasm engine is applied. This binary then applies no further entries.
     awaits_engine: bool,
     application: Application,
     sessions: Sessions,
     logins: Logins,
     fetches: PendingFetches,
     pushes: RetainedPushes,
-    /// Size of the pushes and log lines of the current entry's calls, other than for a request.
+    /// Bytes of pushes and log lines that the current entry's module calls have produced, excluding request calls. See
+    /// [`State::is_output_full`].
     output_bytes: u64,
-    /// Only for operators: neither images nor digests have it.
+    /// Diagnostic for operators. Not part of images or digests.
     costly_timer: Option<CostlyTimer>,
-    /// Points to the marker in the last image. While that image exists, no other one can be taken.
+    /// Alive while the last [`Image`] exists, which prevents taking a second image.
     image: Weak<()>,
 }
 
@@ -100,15 +103,16 @@ pub struct LogTime {
     pub ticked_at_us: i64,
 }
 
+/// State machine statistics for status reports and metrics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stats {
     pub sessions: u64,
     /// Bytes of the module's linear memory.
     pub memory_bytes: u64,
-    /// Number of the module's traps in calls for log entries, since this machine was created. Requests that the module
-    /// refused on purpose aren't counted.
+    /// Number of traps in module calls for log entries since this [`Machine`] was created. Excludes refusals, where the
+    /// module traps deliberately to reject a request.
     pub traps: u64,
-    /// Number of the module's timers that keep failing. 0 if the module doesn't count them.
+    /// Number of the module's timers that fail repeatedly. 0 if the module doesn't report it.
     pub failing_timers: u64,
     pub costly_timer: Option<CostlyTimer>,
     /// The module's description of itself, as `key=value` words.
@@ -118,7 +122,7 @@ pub struct Stats {
 }
 
 impl Machine {
-    /// Creates a machine that waits for its genesis entry. It gets modules from `modules`.
+    /// Creates an empty state machine, which rejects all commands until the genesis entry.
     #[must_use]
     pub fn new(modules: Arc<dyn ModuleSource>) -> Self {
         Self {
@@ -131,11 +135,12 @@ impl Machine {
         }
     }
 
-    /// Applies the entry at `position`. Log indexes must rise, but may have gaps, because entries of the replication
-    /// strategy itself are skipped.
+    /// Applies `entry` at `position`. Log indexes must increase, but may have gaps for the replication strategy's own
+    /// entries. Epochs must not decrease.
     ///
     /// # Errors
-    /// If this node can't continue. The entry was not applied. [`Halt`] describes the remedies.
+    /// If this replica can't apply the entry. The applied position doesn't advance. [`Halt`] says which errors allow a
+    /// retry.
     pub fn apply(&mut self, position: Position, entry: &Entry) -> Result<AppliedEntry, Halt> {
         self.check_may_advance(position)?;
         let applied = match (&entry.command, &mut self.state) {
@@ -145,8 +150,8 @@ impl Machine {
             }
             (_, None) => RequestRefusal::NoGenesis.into(),
             (Command::Activate { module, expected }, Some(state)) => {
-                // A missing module doesn't halt the machine: nothing has changed yet, so the same entry can be applied
-                // again after the module was fetched.
+                // Don't record a halt while loading, such as a missing module: nothing has changed yet, so the caller
+                // can fetch the module and retry the entry.
                 let incoming = match state.load_incoming_module(entry.seed, *module, *expected, self.modules.as_ref()) {
                     Err(SwapError::Halt(halt)) => return Err(halt),
                     incoming => incoming,
@@ -161,8 +166,8 @@ impl Machine {
                 applied
             }
         };
-        // If this entry has executed a request, the running digest already includes the outcome, which contains that
-        // digest.
+        // A request executed by this entry is already folded into the digest, because its outcome contains the
+        // resulting digest. A duplicate's outcome has the original position, and is folded here.
         if !matches!(applied.outcome, Outcome::Executed { position: executed, .. } if executed == position) {
             self.digest.fold(position, &applied.outcome, &applied.pushes);
         }
@@ -170,10 +175,11 @@ impl Machine {
         Ok(applied)
     }
 
-    /// Skips an entry of the replication strategy, such as a membership change. Only the applied position advances.
+    /// Skips an entry that belongs to the replication strategy, such as a membership change. Only the applied position
+    /// advances.
     ///
     /// # Panics
-    /// If the index isn't greater than the applied one, which is a bug of the caller.
+    /// If the index isn't greater than the applied index.
     pub fn skip(&mut self, position: Position) {
         if let Some(applied) = self.applied {
             assert!(position.index > applied.index, "entry {position} is skipped after {applied} was applied");
@@ -209,7 +215,7 @@ impl Machine {
         self.state.as_ref().map(|state| &state.metadata)
     }
 
-    /// Returns the times of the last entry and the last tick. None before the genesis entry.
+    /// Returns the log times of the last entry and the last tick, or `None` before the genesis entry.
     #[must_use]
     pub fn time(&self) -> Option<LogTime> {
         self.metadata().map(|metadata| LogTime { now_us: metadata.time_us, ticked_at_us: metadata.ticked_at_us })
@@ -221,21 +227,21 @@ impl Machine {
         self.digest.get()
     }
 
-    /// Returns the genesis entry, but with the current limits. None before the genesis entry.
+    /// Returns the genesis settings, with `limits` updated to the current limits. `None` before the genesis entry.
     #[must_use]
     pub fn genesis(&self) -> Option<&Genesis> {
         self.metadata().map(|metadata| &metadata.genesis)
     }
 
-    /// Returns the ids that the cluster's history has had (its lineages: each recovery adds one), the current one last.
-    /// Empty before the genesis entry.
+    /// Returns the cluster's lineages (history ids), oldest first. Each recovery or restore starts a new lineage. Empty
+    /// before the genesis entry.
     #[must_use]
     pub fn lineages(&self) -> &[Lineage] {
         self.metadata().map_or(&[], |metadata| &metadata.lineages)
     }
 
-    /// Returns the modules that have been active, with the positions of their activations. The active one is last.
-    /// Empty before the genesis entry. Beyond 1,024, only the first and the latest are kept.
+    /// Returns the modules that have been active, with their activation positions, oldest first. Only the first module
+    /// and the latest 1,023 are kept. Empty before the genesis entry.
     #[must_use]
     pub fn modules(&self) -> &[ModuleSpan] {
         self.metadata().map_or(&[], |metadata| metadata.history.modules())
@@ -254,22 +260,23 @@ impl Machine {
         self.metadata().map(|metadata| metadata.history.engine())
     }
 
-    /// Returns the wasm engine to which the cluster was upgraded, if this program has another one. [`Machine::apply`]
-    /// then refuses all further entries with [`Halt::AwaitsEngine`]. Queries still work, and [`Machine::image`] returns
-    /// the image from which programs with the new engine continue. Save it durably, and end the process.
+    /// Returns the new wasm engine's fingerprint if this state machine has applied an engine upgrade.
+    /// [`Machine::apply`] then fails with [`Halt::AwaitsEngine`], but queries still work. The caller should persist a
+    /// [`Machine::image`], from which a binary with the new engine resumes, and exit.
     #[must_use]
     pub fn awaits_engine(&self) -> Option<&str> {
         self.state.as_ref().filter(|state| state.awaits_engine).map(|state| state.metadata.history.engine())
     }
 
-    /// Returns the fuel used by calls for log entries since this machine was created.
+    /// Returns the total fuel of module calls for log entries since this [`Machine`] was created. Wraps on overflow.
+    /// Excludes swaps, traps with an inexact fuel count, and calls undone for an oversized reply.
     #[must_use]
     pub fn fuel(&self) -> u64 {
         self.state.as_ref().map_or(0, |state| state.application.fuel)
     }
 
-    /// Returns the fuel used by the module's last call, for an entry or a query. After a trap of wasm itself, such as a
-    /// division by zero, a part may be missing.
+    /// Returns the fuel used by the last module call for a log entry or for [`Machine::query_as`]. May be too low after
+    /// a trapping instruction, such as a division by zero.
     #[must_use]
     pub fn last_call_fuel(&self) -> u64 {
         self.state.as_ref().map_or(0, |state| state.application.last_call_fuel)
@@ -281,8 +288,8 @@ impl Machine {
         self.state.as_ref().map_or(0, |state| state.application.traps)
     }
 
-    /// Returns the module's last trap in a call for a log entry, since this machine was created. That includes ticks
-    /// and opened or closed sessions, but no request that the module refused on purpose.
+    /// Returns the last trap that [`Stats::traps`] has counted. It may come from any module call for a log entry,
+    /// including tick, connect and disconnect calls.
     #[must_use]
     pub fn last_trap(&self) -> Option<&Trap> {
         self.state.as_ref()?.application.last_trap.as_ref()
@@ -301,20 +308,21 @@ impl Machine {
         })
     }
 
-    /// Returns the longest time for which copying the module's memory has blocked the machine since the last image was
-    /// started. This differs between nodes.
+    /// Returns the longest pause that a rollback copy of the module's memory has caused since the last image was
+    /// started. This is a local measurement, not replicated state.
     #[must_use]
     pub fn longest_copy(&self) -> CopyDuration {
         self.state.as_ref().map(|state| state.application.longest_copy()).unwrap_or_default()
     }
 
-    /// Takes an image of the state at [`Machine::applied`]. Any thread can write it while the machine continues.
+    /// Takes an image (a snapshot of the whole state machine) at [`Machine::applied`]. Any thread can write the image
+    /// out while further entries are applied.
     ///
-    /// This takes some milliseconds. It copies the memory pages that were written since the last rollback copy
-    /// (`rollback.rs`). The rest is shared with the machine.
+    /// Takes a few milliseconds: only the memory pages dirtied since the last rollback copy (the runtime's
+    /// `rollback.rs`) are copied, and the rest is shared copy-on-write.
     ///
     /// # Errors
-    /// If an earlier image of this machine still exists, if there is no state yet, or if this node can't continue.
+    /// If the previous [`Image`] still exists, before the genesis entry, or if the state machine halts or has halted.
     pub fn image(&mut self) -> Result<Image, ImageUnavailable> {
         self.check_not_halted()?;
         let (Some(state), Some(position)) = (&mut self.state, self.applied) else {
@@ -345,14 +353,14 @@ impl Machine {
         Ok(Image { head, sessions, logins, fetches, pushes, memory, module, marker })
     }
 
-    /// Restores a machine from an image, which is read to its end. The result equals the original in everything that
-    /// affects results.
+    /// Restores a state machine from `image`, which is read to its end. The result equals the original in everything
+    /// that affects results.
     ///
-    /// Memory is only allocated for data that was really read. No code of the module runs. 1 GiB takes about a second.
+    /// Allocates memory only for data actually read, and runs no module code. Takes about a second per GiB.
     ///
     /// # Errors
-    /// If the image is damaged, truncated or has another format, or if this node can't continue from it.
-    /// [`ImageError::Refused`] with [`Halt::ModuleMissing`] names a module to fetch first.
+    /// If the image is corrupt, truncated or in an unknown format, or if this node can't run it.
+    /// [`ImageError::Refused`] with [`Halt::ModuleMissing`] names a module to fetch before a retry.
     pub fn from_image(image: &mut dyn Read, modules: Arc<dyn ModuleSource>) -> Result<Self, ImageError> {
         let restored = reading::read(image, |head| load_active_module(&head.metadata, modules.as_ref()))?;
         let (head, Tables { sessions, logins, fetches, pushes }, mut application) = restored;
@@ -385,8 +393,8 @@ impl Machine {
         })
     }
 
-    /// Records the module's calls for log entries from now on, so that [`Machine::take_calls`] returns them. That is
-    /// for the offline tools, as the calls stay in memory.
+    /// Starts recording the module calls for log entries. The calls accumulate in memory until [`Machine::take_calls`],
+    /// so this is only for offline tools.
     ///
     /// # Panics
     /// Before the genesis entry.
@@ -394,7 +402,7 @@ impl Machine {
         self.state.as_mut().expect("a history that has begun has a state").application.recorded = Some(Vec::new());
     }
 
-    /// Returns the recorded calls since the last time, in order. Empty if none are recorded.
+    /// Drains the recorded module calls, oldest first. Empty unless [`Machine::record_calls`] was called.
     pub fn take_calls(&mut self) -> Vec<RecordedCall> {
         let recorded = self.state.as_mut().and_then(|state| state.application.recorded.as_mut());
         recorded.map(std::mem::take).unwrap_or_default()
@@ -416,41 +424,42 @@ impl Machine {
         self.state.as_ref().map_or_else(LoginTable::default, |state| state.logins.table.clone())
     }
 
-    /// Returns a snapshot of the fetches that wait for their answers, which any thread can read.
+    /// Returns a snapshot of the module's HTTP requests that have no logged response yet. Any thread can read it.
     #[must_use]
     pub fn pending_fetches(&self) -> PendingFetches {
         self.state.as_ref().map_or_else(PendingFetches::default, |state| state.fetches.clone())
     }
 
-    /// Whether no fetch may be sent until an operator releases them.
+    /// True while the sending of fetches is suspended by [`Command::HoldFetches`].
     #[must_use]
     pub fn holds_fetches(&self) -> bool {
         self.metadata().is_some_and(|metadata| metadata.holds_fetches)
     }
 
-    /// Returns up to `max` abandoned sessions, the least recently used ones first. A session counts as abandoned if its
-    /// client has stopped keeping it alive. Reads the whole table, which takes 10 ns per session.
+    /// Returns up to `max` abandoned sessions, least recently used first. A session is abandoned once it has been idle
+    /// for `min(30 minutes, 2/3 of its time to live)`. Scans the session table, at 10 ns per session.
     #[must_use]
     pub fn forgotten_sessions(&self, max: usize) -> Vec<SessionId> {
         self.state.as_ref().map_or_else(Vec::new, |state| state.sessions.find_abandoned(state.metadata.clock_us, max))
     }
 
-    /// Returns the shared sessions whose replies take room from others. Reads the whole table.
+    /// Returns the shared sessions whose stored replies exceed the per-session allowance (`OWN_REPLY_BYTES`), and so
+    /// reduce the reply budget of other sessions. Scans the session table.
     #[must_use]
     pub fn shared_sessions_with_long_replies(&self) -> Vec<SessionId> {
         self.state.as_ref().map_or_else(Vec::new, |state| state.sessions.find_shared_with_long_replies())
     }
 
-    /// Whether log entries for requests should contain the user: if the module wants that, and all replicas support
-    /// such entries.
+    /// True if requests should be logged as [`Command::UserRequest`]: the module asks for user names, and the cluster's
+    /// feature level supports them.
     #[must_use]
     pub fn wants_users(&self) -> bool {
         let names_users = |state: &State| state.metadata.rules().names_users && state.application.info().wants_users();
         self.state.as_ref().is_some_and(names_users)
     }
 
-    /// Whether nodes should open shared sessions by [`Command::OpenSharedSession`]: if the module accepts requests
-    /// without a session, and all replicas know that command.
+    /// True if nodes should use [`Command::OpenSharedSession`]: the module accepts sessionless requests, and the
+    /// cluster's feature level supports the command.
     #[must_use]
     pub fn hides_shared_sessions(&self) -> bool {
         let hides_sessions =
@@ -458,7 +467,7 @@ impl Machine {
         self.state.as_ref().is_some_and(hides_sessions)
     }
 
-    /// Whether the primary has to propose ticks: while any session is open, or if the module requests them.
+    /// True if the primary must propose ticks: a session is open, or the module uses ticks or timers.
     #[must_use]
     pub fn wants_ticks(&self) -> bool {
         let module_wants_ticks = |info: &ModuleInfo| info.wants_ticks() || info.wants_timers();
@@ -475,7 +484,8 @@ impl Machine {
     }
 }
 
-/// Passes `done` on. If it is an error, saves its message in `halted`, so that the machine refuses all later calls.
+/// Returns `done` unchanged. If it is an error, stores the message in `halted`, so that later entries, queries and
+/// images fail with [`Halt::Halted`].
 fn record_halt<T>(halted: &mut Option<String>, done: Result<T, Halt>) -> Result<T, Halt> {
     done.inspect_err(|halt| *halted = Some(halt.to_string()))
 }

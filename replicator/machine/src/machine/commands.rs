@@ -26,6 +26,7 @@ use crate::{
 };
 
 impl State {
+    /// Creates the initial state from the genesis entry: loads the first module and runs its initialization.
     pub(super) fn begin(genesis: &Genesis, entry: &Entry, modules: &dyn ModuleSource) -> Result<Self, Halt> {
         let metadata = HistoryMetadata::begin(genesis.clone(), entry.time_us);
         let setup = Setup { time_us: entry.time_us, seed: entry.seed };
@@ -44,6 +45,8 @@ impl State {
         })
     }
 
+    /// Executes any command except `Activate`, and retains the resulting pushes. Updates `digest` only for a newly
+    /// executed request. The caller folds in all other outcomes.
     #[inline]
     pub(super) fn apply(
         &mut self,
@@ -112,8 +115,8 @@ impl State {
         Ok(applied)
     }
 
-    /// Loads the module that an activation entry names, and checks whether it may replace the active one. Changes
-    /// nothing.
+    /// Loads the module of an activation entry, without changing any state. Rejects a duplicate entry (recognized by
+    /// `seed`), an active module other than `expected`, and a `module` that is already active or incompatible.
     pub(super) fn load_incoming_module(
         &self,
         seed: Seed,
@@ -125,8 +128,8 @@ impl State {
         self.load_replacement(module, modules, self.metadata.level)
     }
 
-    /// Loads a module, and checks by its initial memory and its description whether it could replace the active one
-    /// at a feature `level`.
+    /// Loads `module`, and validates it with [`Self::check_replacement`]. An invalid module is a deterministic
+    /// rejection here, not a halt.
     pub(super) fn load_replacement(
         &self,
         module: ModuleHash,
@@ -141,14 +144,16 @@ impl State {
         Ok(prepared)
     }
 
+    /// Checks, without running it, that `incoming` is allowed at feature `level`, that its initial memory fits the
+    /// limit, and that it declares the same application and accepts the active module's schema.
     pub(super) fn check_replacement(&self, incoming: &CompiledModule, level: u8) -> Result<(), ActivationRefusal> {
         incoming.info().check_level(level)?;
         incoming.info().fits(&self.metadata.genesis.limits)?;
         incoming.info().can_replace(self.application.info())
     }
 
-    /// Replaces the active module from position `at` on, by the rules of the feature `level`. Returns the size of the
-    /// logical state.
+    /// Swaps in `incoming` under the rules of feature `level`, and records it as active from position `at`. Returns the
+    /// size of the logical state in bytes.
     pub(super) fn replace(
         &mut self,
         at: Position,
@@ -163,8 +168,8 @@ impl State {
         Ok(state_bytes)
     }
 
-    /// Activates a module. Sessions, pushes, time and digest continue, and the module gets no connect or disconnect
-    /// calls.
+    /// Applies an activation entry, given the result of [`Self::load_incoming_module`]. Sessions, pushes, log time and
+    /// the digest carry over, and neither module gets connect or disconnect calls.
     pub(super) fn activate(
         &mut self,
         at: Position,
@@ -178,13 +183,14 @@ impl State {
             Err(SwapError::Refused(refusal)) => Outcome::ActivationRefused(refusal),
             Err(SwapError::Halt(halt)) => return Err(halt),
         };
+        // Remember rejected activations too, so that a duplicate of the entry can't succeed later.
         self.metadata.history.record_applied(entry.seed);
         Ok(outcome)
     }
 
     fn upgrade(&mut self, from: &str, to: &str) -> Outcome {
         if self.metadata.history.upgrade(from, to) {
-            // This program has the old engine, because a program with another engine couldn't have applied this entry.
+            // This binary has the old engine: with any other engine, it couldn't have loaded the current state.
             self.awaits_engine = true;
             Outcome::Upgraded
         } else {
@@ -192,6 +198,7 @@ impl State {
         }
     }
 
+    /// Executes a client request at most once, and stores its outcome in the session (safety rules 13 and 14).
     #[inline]
     fn request(
         &mut self,
@@ -201,18 +208,21 @@ impl State {
         request: &Bytes,
         digest: &mut RunningDigest,
     ) -> Result<AppliedEntry, Halt> {
-        let Some((session, all)) = self.sessions.get_mut_with_sum(&context.client) else {
+        let Some((session, total)) = self.sessions.get_mut_with_sum(&context.client) else {
             return Ok(RequestRefusal::SessionExpired.into());
         };
         let metadata = &self.metadata;
-        let others = *all - session.stored();
+        // Admission may drop acknowledged outcomes, so recompute the stored size of all sessions afterwards.
+        let others = *total - session.stored();
         let admitted =
             session.admit(context.sequence, acked_below, request, metadata.clock_us, &metadata.genesis.limits);
-        *all = others + session.stored();
+        *total = others + session.stored();
         let hash = match admitted {
             Ok(hash) => hash,
+            // A duplicate's stored outcome, or a rejection.
             Err(answer) => return Ok(answer.into()),
         };
+        // Feature level 1 has no limit on the stored replies of all sessions.
         let reply_bytes_max = match metadata.level {
             1 => usize::MAX,
             level => reply_bytes_max(
@@ -221,10 +231,12 @@ impl State {
                 session.stored().counted_bytes(level),
             ),
         };
+        // Once outcomes count with their overhead, not even an empty reply fits, so don't call the module.
         if reply_bytes_max == 0 && metadata.rules().counts_overhead {
             return Ok(RequestRefusal::RepliesFull { max: metadata.kept_reply_bytes_max() }.into());
         }
         let mut context = *context;
+        // The module sees the requests of a shared session as sessionless.
         if session.is_shared {
             (context.client, context.sequence) = (SessionId::default(), Sequence(0));
         }
@@ -233,12 +245,13 @@ impl State {
         let (result, pushes, logs, fetches) = match called {
             Some(Ok(output)) => (RequestResult::Reply(output.reply), output.pushes, output.logs, output.fetches),
             Some(Err(trap)) => (RequestResult::Trap(trap), Vec::new(), Vec::new(), Vec::new()),
+            // The reply or trap message was too large to store, and the call has been rolled back.
             None => return Ok(RequestRefusal::RepliesFull { max: metadata.kept_reply_bytes_max() }.into()),
         };
         let position = context.position;
         let digest = digest.fold_executed(position, position, &result, &pushes);
         session.store(hash, result.clone(), position, digest);
-        *all = others + session.stored();
+        *total = others + session.stored();
         let outcome = Outcome::Executed { result, position, digest };
         let mut applied = AppliedEntry { outcome, pushes, logs, fetches: Vec::new() };
         for (ordinal, fetch) in fetches.into_iter().enumerate() {
@@ -267,18 +280,19 @@ impl State {
         Ok(applied)
     }
 
-    /// Advances the session clock. Logins and sessions expire first, sessions in the order of their ids. Then the
-    /// module runs its timers, or gets its tick call if it requests one.
+    /// Advances the session clock, and expires logins and then sessions, in id order for determinism. Finally runs the
+    /// module's due timers, or else its tick call if it asks for one.
     fn tick(&mut self, context: Context) -> Result<AppliedEntry, Halt> {
         let HistoryMetadata { genesis, time_us, clock_us, ticked_at_us, .. } = &mut self.metadata;
         let passed_us = time_us.abs_diff(*ticked_at_us);
+        // Cap the step, so that downtime or a clock jump doesn't expire every session (safety rule 15).
         *clock_us = clock_us.saturating_add(passed_us.min(2 * genesis.limits.tick_us));
         *ticked_at_us = *time_us;
         self.logins.expire(*time_us);
         let (mut applied, mut expired) = (AppliedEntry::from(Outcome::Ticked { expired: 0 }), 0);
         for session in self.sessions.expired(*clock_us) {
             if self.is_output_full() {
-                break; // The next tick continues.
+                break; // The next tick expires the remaining sessions.
             }
             self.end_session(session, context, &mut applied)?;
             expired += 1;
@@ -292,7 +306,8 @@ impl State {
         Ok(applied)
     }
 
-    /// Sets log time back. The time since the last tick stays the same, so that no session lives longer or shorter.
+    /// Rewinds log time to `to_us`, if `to_us < from_us <= log time`. Shifts the times of the last tick, of logins and
+    /// of fetches equally, so that no session, login or fetch ages differently.
     fn set_back(&mut self, from_us: i64, to_us: i64) -> Outcome {
         let HistoryMetadata { time_us, ticked_at_us, .. } = &mut self.metadata;
         if *time_us < from_us || from_us <= to_us {
@@ -306,17 +321,17 @@ impl State {
         Outcome::SetBack { by_us }
     }
 
-    /// Starts a new lineage, and closes all sessions in the order of their ids. Their clients are refused from now on,
-    /// so the sessions would only wait for their expiry. All logins end, because the new history may lack entries that
-    /// have ended some of them.
+    /// Starts a new lineage. Closes all sessions in id order, because their ids are rejected from now on. Ends all
+    /// logins, because the recovery may have lost logout entries.
     fn recover(&mut self, context: Context, replaces: Lineage, lineage: Lineage) -> Result<AppliedEntry, Halt> {
-        // This machine missed the recovery that began the lineage `replaces`, for example because its disk was
-        // recovered again before it had caught up. So record that lineage too.
+        // This replica never applied the recovery that started `replaces`, for example because it was recovered again
+        // before it had caught up. Record that lineage too.
         if self.metadata.lineage() != replaces {
             self.metadata.lineages.push(replaces);
         }
         self.metadata.lineages.push(lineage);
         self.logins = Logins::default();
+        // The lost entries may have marked any pending fetch as sent.
         if self.metadata.rules().marks_fetches {
             self.fetches.mark_all_sent();
         }
@@ -345,20 +360,21 @@ impl State {
         Ok(())
     }
 
-    /// Whether the current entry must put off further timers and expiries. The output of all its calls is in memory at
-    /// once, and each call may have `output_bytes`.
+    /// True if the current entry must defer further timers and session expiries to the next tick. This bounds memory:
+    /// each call may produce `limits.output_bytes`, and the output of all calls is held at once. Always false below
+    /// feature level 4.
     pub(super) fn is_output_full(&self) -> bool {
         self.metadata.rules().counts_overhead && self.output_bytes >= self.metadata.genesis.limits.output_bytes.into()
     }
 
-    /// Calls the module for an event that isn't a request. A reply is ignored, and a trap leaves no effect. The caller
-    /// finds it in [`Machine::last_trap`](super::Machine::last_trap).
+    /// Calls the module for a connect, disconnect or tick event, and discards the reply. A trap is rolled back and
+    /// doesn't change the outcome, but shows in [`Machine::last_trap`](super::Machine::last_trap).
     fn notify_module(&mut self, context: Context, applied: &mut AppliedEntry) -> Result<(), Halt> {
         self.call_module(context, &Bytes::new(), applied).map(drop)
     }
 
-    /// Calls the module for something that isn't a request. Returns its reply, and adds the other effects of the call
-    /// to `applied`.
+    /// Makes a module call other than a client request. Returns the reply or the trap, and adds the pushes, log lines
+    /// and fetches of a successful call to `applied`.
     pub(super) fn call_module(
         &mut self,
         context: Context,
@@ -377,12 +393,12 @@ impl State {
         }))
     }
 
-    /// Returns the setup for an instance that the current entry creates.
+    /// Returns the log time and `seed` for a module instance that the current entry creates.
     pub(super) const fn setup(&self, seed: Seed) -> Setup {
         Setup { time_us: self.metadata.time_us, seed }
     }
 
-    /// Returns the context of a call at `position` that belongs to no session.
+    /// Returns the context for a sessionless request at `position`. Callers override the fields that differ.
     #[inline]
     pub(super) fn context(&self, position: Position, seed: Seed) -> Context {
         let time_us = self.metadata.time_us;
@@ -397,7 +413,7 @@ impl State {
     }
 }
 
-/// Loads the active module of a history, if this program can run it.
+/// Loads the active module. Fails unless this binary supports the cluster's wasm engine, feature level and limits.
 pub(super) fn load_active_module(
     metadata: &HistoryMetadata,
     modules: &dyn ModuleSource,
@@ -411,20 +427,22 @@ pub(super) fn load_active_module(
     load(history.active(), modules)
 }
 
-/// Loads, checks and compiles a module.
+/// Reads a module from `modules`, then validates and compiles it, unless it is cached.
 fn load(wanted: ModuleHash, modules: &dyn ModuleSource) -> Result<Arc<CompiledModule>, Halt> {
     prepare(wanted, &modules.module(&wanted).ok_or(Halt::ModuleMissing(wanted))?)
 }
 
-/// Returns the maximum size of a session's next reply. All sessions together may store `max` bytes of replies. This
-/// session stores `own` bytes already, and all other sessions `others` bytes.
+/// Returns the size limit for a session's next reply: `max(max - others - own, OWN_REPLY_BYTES - own, 0)`.
+///
+/// `max` is the budget for all stored replies, of which this session uses `own` bytes and the other sessions `others`.
+/// The second term keeps one client from locking out the rest.
 fn reply_bytes_max(max: u64, others: u64, own: u64) -> usize {
     let common = max.saturating_sub(others + own);
     usize::try_from(common.max(OWN_REPLY_BYTES.saturating_sub(own))).unwrap_or(usize::MAX)
 }
 
-/// Derives a session's id: the low 4 bytes of the lineage, and 12 bytes from the seed and the index. Because of the
-/// index, a repeated copy of an entry can't open the same session again.
+/// Derives a session id: the low 4 bytes of the lineage, then 12 bytes of a hash of the seed and the log index. Hashing
+/// the index keeps a duplicate entry from reopening the same session.
 fn session_id(lineage: Lineage, position: Position, seed: Seed) -> SessionId {
     const LINEAGE_BYTES: usize = SessionId::LINEAGE_BYTES;
     let lineage = lineage.0.to_le_bytes();

@@ -1,4 +1,4 @@
-//! Exports the state, and replaces the module, without a log entry: for rehearsals and for the offline tools.
+//! Operations outside the log, for offline tools and rehearsals (dry runs of a module swap on a copy of the state).
 //!
 //! All methods here panic before the genesis entry.
 
@@ -10,29 +10,30 @@ use replicator_types::{FEATURE_LEVEL, ModuleHash, Seed, User};
 use super::{Machine, State};
 
 impl Machine {
-    fn begun(&mut self) -> &mut State {
+    fn expect_state(&mut self) -> &mut State {
         self.state.as_mut().expect("a history that has begun has a state")
     }
 
-    /// Returns the setup for a swap at `now_us`, or at the log's time if that is later. Its seed can be predicted, so
-    /// the resulting state must never reach a cluster.
+    /// Returns the time and seed for a swap without a log entry. The time is `max(log time, now_us)`. The seed derives
+    /// from the digest and is predictable, so the resulting state must never reach a cluster.
     fn trial_setup(&mut self, now_us: i64) -> Setup {
         let seed = Seed(u128::from(!self.digest().0).to_le_bytes());
-        Setup { time_us: self.begun().metadata.time_us.max(now_us), seed }
+        Setup { time_us: self.expect_state().metadata.time_us.max(now_us), seed }
     }
 
-    /// Lets the log's time pass until `now_us`. Afterwards the machine differs from the cluster's.
+    /// Advances log time to at least `now_us` without a log entry. This state machine then diverges from the cluster.
     pub fn skip_time(&mut self, now_us: i64) {
-        let time_us = &mut self.begun().metadata.time_us;
+        let time_us = &mut self.expect_state().metadata.time_us;
         *time_us = now_us.max(*time_us);
     }
 
-    /// Executes a request without a session or a log entry. Afterwards the machine differs from the cluster's.
+    /// Executes a request without a session or a log entry, and discards its pushes and fetches. This state machine
+    /// then diverges from the cluster.
     ///
     /// # Errors
-    /// If the machine can't continue.
+    /// If this host can't run the call, for example for lack of memory.
     pub fn try_request(&mut self, user: &User, request: &Bytes) -> Result<RequestResult, Halt> {
-        let (at, seed, state) = (self.applied.unwrap_or_default(), self.trial_setup(0).seed, self.begun());
+        let (at, seed, state) = (self.applied.unwrap_or_default(), self.trial_setup(0).seed, self.expect_state());
         let called =
             state.application.call_within(&state.context(at, seed), Some(user), request, usize::MAX, u64::MAX)?;
         Ok(called
@@ -40,37 +41,38 @@ impl Machine {
             .map_or_else(RequestResult::Trap, |output| RequestResult::Reply(output.reply)))
     }
 
-    /// Prepares the rehearsal of an activation of `incoming` at `now_us`. This takes some milliseconds, like an image.
+    /// Prepares a dry run of activating `incoming` at `now_us`. Forking the state takes a few milliseconds.
     ///
     /// # Errors
-    /// If the module is refused by its description, or if this host lacks memory. The machine can go on in any case.
+    /// If `incoming` fails the static compatibility checks, if this host lacks memory, or if the state machine has
+    /// already halted. No error affects the state.
     pub fn rehearse_activation(&mut self, incoming: SharedModule, now_us: i64) -> Result<Rehearsal, SwapError> {
         self.check_not_halted()?;
-        let (setup, state) = (self.trial_setup(now_us), self.begun());
+        let (setup, state) = (self.trial_setup(now_us), self.expect_state());
         state.check_replacement(&incoming, state.metadata.level)?;
         let swap = state.metadata.swap(incoming, state.metadata.level, setup);
         Ok(state.application.rehearse(swap)?)
     }
 
-    /// Prepares the rehearsal of an erasure at `now_us`.
+    /// Prepares a dry run of an erasure at `now_us`, which swaps the active module for a fresh instance of itself.
     ///
     /// # Errors
-    /// If this host lacks memory. The machine can go on.
+    /// If this host lacks memory, or if the state machine has already halted. No error affects the state.
     pub fn rehearse_erasure(&mut self, now_us: i64) -> Result<Rehearsal, Halt> {
         self.check_not_halted()?;
-        let (setup, state) = (self.trial_setup(now_us), self.begun());
+        let (setup, state) = (self.trial_setup(now_us), self.expect_state());
         let swap = state.metadata.swap(state.application.compiled_module(), state.metadata.level, setup);
         state.application.rehearse(swap.erasing())
     }
 
-    /// Prepares the rehearsal of the swap that these changes of limits need. None if they need none, or would be
-    /// refused before it.
+    /// Prepares a dry run of the swap that a change of the `request_bytes` limit needs to resize the module's input
+    /// buffer. Returns `None` if `changes` keep that limit, or would be rejected before the swap.
     ///
     /// # Errors
-    /// If this host lacks memory. The machine can go on.
+    /// If this host lacks memory, or if the state machine has already halted. No error affects the state.
     pub fn rehearse_limits(&mut self, changes: &[(Limit, u64)], now_us: i64) -> Result<Option<Rehearsal>, Halt> {
         self.check_not_halted()?;
-        let (setup, state) = (self.trial_setup(now_us), self.begun());
+        let (setup, state) = (self.trial_setup(now_us), self.expect_state());
         let request_bytes = state.metadata.genesis.limits.request_bytes;
         let changed = state.changed_limits(None, changes).ok();
         let Some(changed) = changed.filter(|changed| changed.genesis.limits.request_bytes != request_bytes) else {
@@ -80,19 +82,19 @@ impl Machine {
         Ok(Some(state.application.rehearse(swap)?))
     }
 
-    /// Starts to export the application's logical state, as the active module writes it for a swap. The module runs in
-    /// a copy, so nothing changes. Its fuel and memory grow with the state, whatever the cluster's feature level is.
+    /// Starts exporting the module's logical state, as for a swap. The module runs on a fork, so the state doesn't
+    /// change. The export's fuel and memory limits scale with the state's size, at any feature level.
     ///
     /// # Errors
     /// If this host lacks memory.
     pub fn state_reader(&mut self) -> Result<StateReader<'_>, SwapError> {
-        Ok(self.begun().application.state_reader()?)
+        Ok(self.expect_state().application.state_reader()?)
     }
 
-    /// Returns everything that [`Self::state_reader`] reads.
+    /// Collects the whole export of [`Self::state_reader`] in memory.
     ///
     /// # Errors
-    /// If the module traps or doesn't end, or if this host lacks memory.
+    /// If the module traps or exceeds the export's fuel or size limit, or if this host lacks memory.
     pub fn logical_state(&mut self) -> Result<Vec<u8>, SwapError> {
         let (mut reader, mut state) = (self.state_reader()?, Vec::new());
         while let Some(chunk) = reader.next_chunk()? {
@@ -101,17 +103,17 @@ impl Machine {
         Ok(state)
     }
 
-    /// Replaces the active module at the applied position, like an activation at the newest feature level, but without
-    /// a log entry. Sessions, pushes, time and digest continue. Returns the size of the logical state.
+    /// Swaps in `module` at the applied position, like an activation at the newest feature level, but without a log
+    /// entry. Sessions, pushes, log time and the digest carry over. Returns the size of the logical state in bytes.
     ///
-    /// This is only for comparisons: afterwards the machine differs from the cluster's. `module` may also be the active
-    /// one, whose state is then exported and restored.
+    /// Only for tools and tests, because this state machine then diverges from the cluster. If `module` is already
+    /// active, its state is exported and restored.
     ///
     /// # Errors
-    /// If the module is refused, which changes nothing, or if this node can't continue.
+    /// If the swap is rejected, which changes nothing, or if this host can't perform it.
     pub fn replace_module(&mut self, module: ModuleHash) -> Result<u64, SwapError> {
         let (at, modules) = (self.applied.unwrap_or_default(), self.modules.clone());
-        let (seed, state) = (self.trial_setup(0).seed, self.begun());
+        let (seed, state) = (self.trial_setup(0).seed, self.expect_state());
         let incoming = state.load_replacement(module, modules.as_ref(), FEATURE_LEVEL)?;
         state.replace(at, incoming, FEATURE_LEVEL, seed)
     }
