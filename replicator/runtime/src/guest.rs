@@ -1,8 +1,8 @@
-//! An instance of the module, and its calls.
+//! A running wasm instance (the *guest*), and the calls into its exports (`docs/reference/guest-abi.md`).
 //!
-//! The state of an instance consists only of its memory and its mutable globals. The module can't change tables
-//! and segments, because [`replicator_module::load`] refuses the instructions for that. There are no imports, and each call starts
-//! with fresh fuel.
+//! A guest's state consists only of its linear memory and mutable globals: it has no imports, and
+//! [`replicator_module::load`] rejects instructions that modify tables or segments. The host sets the fuel before each
+//! call.
 
 use std::sync::Arc;
 
@@ -42,34 +42,36 @@ pub use setup::Setup;
 
 /// Size of the header that precedes each request, without the user field.
 pub(crate) const HEADER_BYTES: usize = 64;
-/// Maximum size of the user field: the length of the name, the name, and padding.
+/// Maximum size of an input's user field: a `u32` length, the user name, and padding to a multiple of 8 bytes.
 const USER_FIELD_BYTES_MAX: usize = 4 + USER_BYTES_MAX + 4;
-/// Fixed fuel cost of a call of `rsm_snapshot`, `rsm_restore` or the pipe, which stands for the host's own work.
+/// Fuel charged for the host's work in each call of `rsm_snapshot`, `rsm_restore` or the state transfer pipe.
 const CALL_FUEL: u64 = 1_000;
+/// Fuel for `rsm_panic_buf`, which returns the module's panic message.
 const PANIC_FUEL: u64 = 100_000;
-/// The further fuel of long work, for each byte of the module's memory. It is enough to put all of it into a full-text
-/// index.
+/// Extra fuel per byte of linear memory for *long work*: migrations and operators' long requests. Enough to build a
+/// full-text index over the whole memory.
 pub(crate) const LONG_FUEL_PER_BYTE: u64 = 8_192;
-/// The requests of users whose names begin so are long work.
+/// Requests from users with this name prefix get the extra fuel of [`LONG_FUEL_PER_BYTE`].
 const LONG_USER_PREFIX: &[u8] = b"operator:long:";
-/// The largest result of `rsm_plan` that counts.
+/// Cap on the result of `rsm_plan`, which asks for extra fuel in multiples of `apply_fuel`.
 const PLANNED_REQUESTS_MAX: u32 = 10_000;
-/// The fuel of `rsm_where`.
+/// Fuel for `rsm_where`, which reports where a call ran out of fuel.
 const WHERE_FUEL: u64 = 5_000_000;
-/// The fuel for another instance of a module that is active already. The limit may have been lowered since its first
-/// one, and this one must not fail.
+/// Fuel for instantiating an already active module again. That must not fail, even if `apply_fuel` has been lowered
+/// since the activation.
 const UNLIMITED_FUEL: u64 = u64::MAX;
+/// Length at which the texts from `rsm_panic_buf` and `rsm_where` are truncated.
 const PANIC_BYTES_MAX: usize = 4 << 10;
 /// The panic message of a module that runs out of memory (`docs/reference/guest-abi.md`).
 const OUT_OF_MEMORY: &str = "out of memory";
 
-/// Why a call returned no output.
+/// Error of a call into the guest.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(crate) enum Failure {
-    /// The module has failed, which is a result, and equal on every replica.
+    /// The module trapped. This is deterministic, so it is a valid outcome of a log entry.
     Trap(#[from] Trap),
-    /// This host has failed, which must not become a logged result.
+    /// The host failed. Other replicas may succeed, so this must never become the outcome of a log entry.
     Halt(#[from] Halt),
 }
 
@@ -80,7 +82,8 @@ pub(crate) struct CallResult {
     pub(crate) fingerprint: CallFingerprint,
 }
 
-/// Fingerprint of a call, which a replay must reproduce: the hash of the output list, and the fuel used.
+/// The hash of a call's encoded output, and its remaining fuel. Replaying the call during a rollback must reproduce
+/// both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CallFingerprint {
     list_hash: u64,
@@ -90,6 +93,8 @@ pub(crate) struct CallFingerprint {
 /// A mutable global's value, as bits.
 pub type GlobalBits = u64;
 
+/// An instance of a module: either the *live* instance, which applies log entries, or a temporary instance for a query
+/// or a swap.
 pub(crate) struct Guest {
     prepared: Arc<CompiledModule>,
     pub(crate) limits: Limits,
@@ -98,26 +103,27 @@ pub(crate) struct Guest {
     apply: TypedFunc<(u32, u32), u64>,
     query: TypedFunc<(u32, u32), u64>,
     panic_buf: Option<TypedFunc<(), u32>>,
-    /// Address of the u64 in which the module counts its allocated bytes, if it does.
+    /// Address of the module's `u64` counter of allocated bytes, if it exports one.
     allocated: Option<usize>,
-    /// Address of the u64 in which the module counts its timers that keep failing, if it does.
+    /// Address of the module's `u64` counter of repeatedly failing timers, if it exports one.
     failing_timers: Option<usize>,
-    /// Address of the input buffer. Invariant: [`Guest::input_room`] bytes from there are within the memory.
+    /// Address of the input buffer. Invariant after initialization: `input + input_room() <= memory().len()`.
     pub(crate) input: usize,
     /// Whether the module's input contains a user field.
     pub(crate) wants_users: bool,
-    /// Whether calls for log entries may begin fetches.
+    /// True if calls for log entries may start fetches (outgoing HTTP requests).
     pub(crate) may_fetch: bool,
+    /// True if `rsm_plan` and operators' long requests may get extra fuel.
     pub(crate) allows_long_work: bool,
-    /// The fuel with which the last call for a log entry began.
+    /// Initial fuel of the last [`Guest::apply`].
     given_fuel: u64,
-    /// The further fuel for `rsm_init` and a restore, for which the module has asked.
+    /// Extra fuel that the module requested through `rsm_plan`. `rsm_init` and the restore each get this amount.
     pub(crate) planned_fuel: u64,
-    /// The stack budget of each call. The largest one, until [`Guest::set_stack_budget`] is called.
+    /// Deterministic limit on each call's stack use, in bytes. Starts at the maximum, [`BUDGET_BYTES`].
     stack_budget: u32,
 }
 
-/// The input of a call: three parts, one after the other.
+/// The input of `rsm_apply` or `rsm_query`. The fields are concatenated in the guest's input buffer.
 pub(crate) struct Input<'a> {
     pub(crate) header: &'a [u8; HEADER_BYTES],
     pub(crate) user: &'a [u8],
@@ -135,45 +141,47 @@ pub(crate) fn user_field(user: &User) -> Bytes {
 }
 
 impl Guest {
-    /// Creates an instance with its own memory. It isn't initialized yet.
+    /// Creates an instance with its own memory. [`Self::begin`] must initialize it.
     pub(crate) fn live(prepared: Arc<CompiledModule>, limits: &Limits) -> Result<Self, Halt> {
         Self::new(prepared, limits, limits.apply_fuel, None)
     }
 
-    /// Creates an instance with its own memory, for a state that exists already.
+    /// Creates an instance with its own memory, into which the caller loads the state from an image.
     pub(crate) fn for_state(prepared: Arc<CompiledModule>, limits: &Limits) -> Result<Self, Halt> {
         Self::new(prepared, limits, UNLIMITED_FUEL, None)
     }
 
-    /// Creates an instance over a private view of the live memory, with the module's initial size.
+    /// Creates an instance over a *view*: a copy-on-write mapping of the file behind this instance's memory. The view
+    /// has the module's initial memory size and globals. `may_be_spare` allows reusing a recycled mapping, which the
+    /// caller must pin before running guest code.
     pub(crate) fn view(&self, may_be_spare: bool) -> Result<Self, Halt> {
         let view_of = ViewOf { file: Arc::clone(self.file()), may_be_spare };
         let mut view = Self::new(Arc::clone(&self.prepared), &self.limits, UNLIMITED_FUEL, Some(view_of))?;
         if !self.prepared.program.memory.is_separate {
-            discard(view.memory_mut())?; // Instantiation has written the module's data segments.
+            discard(view.memory_mut())?; // Drop the data segments that instantiation wrote over the state.
         }
         view.set_stack_budget(self.stack_budget);
         Ok(Self { input: self.input, may_fetch: self.may_fetch, allows_long_work: self.allows_long_work, ..view })
     }
 
-    /// Drops an instance over a pinned view, and keeps the view as a spare one.
+    /// Drops an instance over a pinned view, and keeps the mapping for reuse by [`Self::view`].
     pub(crate) fn recycle_view(mut self) {
         let Instance { store, memory, file, marks, .. } = &mut self.instance;
         file.recycle_view(memory.data_mut(store), marks);
     }
 
-    /// Creates an instance that takes over the first `bytes` bytes of this one's memory. After that, this instance must
-    /// not be called any more.
+    /// Creates a new live instance over the first `bytes` bytes of this instance's memory file. A rollback needs this
+    /// to undo `memory.grow`, as a wasm memory can't shrink. The caller must set the globals, and must not call `self`
+    /// again.
     pub(crate) fn successor(&self, bytes: usize) -> Result<Self, Halt> {
-        // Create the instance on a copy-on-write view first, so that its data segments are written to private pages,
-        // which are then dropped.
+        // Instantiate on a view first, so that the data segments go to private pages and not into the file.
         let mut guest = self.view(false)?;
         guest.grow_to(bytes)?;
         guest.file().make_view_live(bytes)?;
         Ok(guest)
     }
 
-    /// Creates an instance, which costs fuel for the module's data segments.
+    /// Instantiates the module. `fuel` pays for writing its data segments.
     fn new(prepared: Arc<CompiledModule>, limits: &Limits, fuel: u64, view_of: Option<ViewOf>) -> Result<Self, Halt> {
         let mut instance = Instance::new(&prepared.program, limits.memory_bytes(), fuel, view_of)?;
         Ok(Self {
@@ -196,7 +204,8 @@ impl Guest {
         })
     }
 
-    /// Initializes the module: calls `_initialize`, `rsm_input`, `rsm_plan`, and `rsm_init` with the configuration.
+    /// Initializes the module by calling `_initialize` (if exported), `rsm_input`, `rsm_plan` (if exported and
+    /// `allows_long_work` is set), and `rsm_init` with `config`.
     pub(crate) fn begin(&mut self, config: &[u8], is_swap: bool) -> Result<(), Halt> {
         let refused = |call, reason: String| Halt::from(LoadError::Call { call, reason });
         let (max, fuel) = (self.limits.request_bytes, self.limits.apply_fuel);
@@ -207,24 +216,24 @@ impl Guest {
             ));
         }
         if let Some(initialize) = self.instance.optional::<(), ()>("_initialize")? {
-            self.run(&initialize, (), fuel).map_err(|failure| halted("_initialize", failure))?;
+            self.run(&initialize, (), fuel).map_err(|failure| init_error("_initialize", failure))?;
         }
         let input: TypedFunc<u32, u32> = self.instance.function("rsm_input")?;
         let len = u32::try_from(self.input_capacity()).expect("64 MiB and a header, at most");
-        let address = self.run(&input, len, fuel).map_err(|failure| halted("rsm_input", failure))?;
+        let address = self.run(&input, len, fuel).map_err(|failure| init_error("rsm_input", failure))?;
         self.set_input(address as usize).map_err(|reason| refused("rsm_input", reason))?;
         if self.allows_long_work
             && let Ok(plan) = self.instance.function::<(u32, u32), u32>("rsm_plan")
         {
             let arguments = (is_swap.into(), self.stack_budget); // This export has no wrapper that adds the budget.
-            let requests = self.run(&plan, arguments, fuel).map_err(|failure| halted("rsm_plan", failure))?;
+            let requests = self.run(&plan, arguments, fuel).map_err(|failure| init_error("rsm_plan", failure))?;
             self.planned_fuel = fuel * u64::from(requests.min(PLANNED_REQUESTS_MAX));
         }
 
         self.put(config);
         let init: TypedFunc<(u32, u32), u32> = self.instance.function("rsm_init")?;
         let arguments = (address, u32::try_from(config.len()).expect("it was just compared"));
-        match self.run(&init, arguments, fuel + self.planned_fuel).map_err(|failure| halted("rsm_init", failure))? {
+        match self.run(&init, arguments, fuel + self.planned_fuel).map_err(|failure| init_error("rsm_init", failure))? {
             0 => Ok(()),
             code => {
                 let reason = self.panic_message().unwrap_or_else(|| format!("it answered {code}"));
@@ -233,7 +242,7 @@ impl Guest {
         }
     }
 
-    /// Returns the next chunk of the logical snapshot. An empty one is the end. Deducts the fuel used from `fuel`.
+    /// Returns the next chunk of the logical snapshot, or an empty chunk at its end. Deducts the fuel used from `fuel`.
     pub(crate) fn snapshot_chunk(&mut self, fuel: &mut u64) -> Result<&[u8], Failure> {
         let snapshot: TypedFunc<u32, u64> = self.instance.function("rsm_snapshot")?;
         let max = self.limits.chunk_bytes;
@@ -254,21 +263,22 @@ impl Guest {
         HEADER_BYTES + self.limits.request_bytes as usize
     }
 
-    /// Returns the minimum size of the module's input buffer.
+    /// Returns the required size of the module's input buffer: [`Self::input_capacity`], plus the user field if the
+    /// module wants one.
     #[inline]
     pub(crate) const fn input_room(&self) -> usize {
         self.input_capacity() + if self.wants_users { USER_FIELD_BYTES_MAX } else { 0 }
     }
 
-    /// Writes bytes to the input buffer.
+    /// Copies `piece` to the start of the input buffer, and marks those pages dirty.
     pub(crate) fn put(&mut self, piece: &[u8]) {
         let input = self.input;
         self.marks().mark(input..input + piece.len());
         self.memory_mut()[input..][..piece.len()].copy_from_slice(piece);
     }
 
-    /// Calls `rsm_restore` with the `len` bytes that were last written to the input buffer, and deducts the fuel used
-    /// from `fuel`. If the module refuses the state, returns its error code and its reason.
+    /// Calls `rsm_restore` on the first `len` bytes of the input buffer, and deducts the fuel used from `fuel`. The
+    /// inner error is the code and message with which the module rejected the state.
     pub(crate) fn restore_piece(
         &mut self,
         len: usize,
@@ -282,7 +292,7 @@ impl Guest {
         Ok(self.verdict(code))
     }
 
-    /// Returns the module's error code with its reason, unless the code is 0.
+    /// Converts an export's status `code` to a result. A nonzero code is an error, with the module's panic message.
     fn verdict(&mut self, code: u32) -> Result<(), (u32, String)> {
         match code {
             0 => Ok(()),
@@ -290,24 +300,25 @@ impl Guest {
         }
     }
 
-    /// Lets the memory of this temporary instance grow to `bytes_max`, as far as the host grants that to `rank`.
+    /// Sets this temporary instance's memory limit to `bytes_max`. Each growth must also be granted by the host's
+    /// memory budget, at priority `rank`.
     pub(crate) fn allow_growth(&mut self, bytes_max: usize, rank: Rank) {
         let host = self.instance.store.data_mut();
         (host.memory_bytes_max, host.growth_rank) = (bytes_max, Some(rank));
     }
 
-    /// Sets the size beyond which the memory can't grow.
+    /// Sets this instance's memory limit to `bytes_max`.
     pub(crate) fn limit_memory(&mut self, bytes_max: usize) {
         self.instance.store.data_mut().memory_bytes_max = bytes_max;
     }
 
-    /// Returns whether the limit has stopped the memory from growing since the last call of this method.
+    /// Returns and clears the flag that records whether a `memory.grow` was denied by the memory limit.
     pub(crate) fn take_limit_reached(&mut self) -> bool {
         std::mem::take(&mut self.instance.store.data_mut().limit_reached)
     }
 
-    /// Returns the trap as [`TrapKind::OutOfMemory`] if the memory couldn't grow in the last call and the module gave
-    /// no other reason. Otherwise returns it unchanged.
+    /// Reclassifies an `unreachable` trap as [`TrapKind::OutOfMemory`] if the last call failed to grow the memory and
+    /// the panic message gives no other cause. Returns other traps unchanged.
     pub(crate) fn name_memory_limit(&self, trap: Trap) -> Trap {
         let says_nothing = trap.message == TrapKind::Unreachable.to_string() || trap.message == OUT_OF_MEMORY;
         if trap.kind != TrapKind::Unreachable || !says_nothing || !self.instance.store.data().is_full {
@@ -321,18 +332,18 @@ impl Guest {
         Trap::with_message(TrapKind::OutOfMemory, message)
     }
 
-    /// Returns how many of the module's timers keep failing, if it counts them.
+    /// Returns the number of repeatedly failing timers, if the module exports that counter.
     pub(crate) fn failing_timers(&self) -> Option<u64> {
         self.memory().get(self.failing_timers?..)?.first_chunk().copied().map(u64::from_le_bytes)
     }
 
-    /// Returns how many bytes the module has allocated, if it counts them.
+    /// Returns the module's allocated bytes, capped at the memory size, if the module exports that counter.
     pub(crate) fn allocated_bytes(&self) -> Option<u64> {
         let count = self.memory().get(self.allocated?..)?.first_chunk()?;
         Some(u64::from_le_bytes(*count).min(self.memory().len() as u64))
     }
 
-    /// Continues with other limits. The input buffer stays, so `request_bytes` must be unchanged.
+    /// Replaces the limits. Panics if `request_bytes` differs, because the input buffer can't be resized.
     pub(crate) fn set_limits(&mut self, limits: &Limits) {
         assert_eq!(self.limits.request_bytes, limits.request_bytes, "an instance keeps its input buffer");
         self.instance.store.data_mut().memory_bytes_max = limits.memory_bytes();
@@ -352,12 +363,13 @@ impl Guest {
             self.given_fuel += LONG_FUEL_PER_BYTE * self.memory().len() as u64;
         }
         let arguments = self.put_input(input, self.given_fuel)?;
-        // Don't use `run` here: it needs a clone of the function, which costs as much as the call itself.
+        // Avoid `run`: it needs a clone of the `TypedFunc`, which costs as much as the call itself.
         let region = self.apply.call(&mut self.instance.store, arguments);
         self.take_output(region, self.may_fetch)
     }
 
-    /// Returns how much fuel the last call for a log entry has used. After a trap, see [`TrapKind::has_exact_fuel`].
+    /// Returns the fuel used by the last [`Self::apply`]. May be too low after a trap: see
+    /// [`TrapKind::has_exact_fuel`].
     pub(crate) fn fuel_used(&self) -> Result<u64, Halt> {
         Ok(self.given_fuel - self.fuel_left()?)
     }
@@ -367,7 +379,8 @@ impl Guest {
         self.instance.store.get_fuel().map_err(engine_failed)
     }
 
-    /// Calls `rsm_query` with the arguments from [`Self::put_input`]. The host doesn't touch the memory meanwhile.
+    /// Calls `rsm_query` with the `arguments` from [`Self::put_input`]. The host's memory budget must grant any growth,
+    /// at the priority of queries.
     #[inline(never)]
     pub(crate) fn call_query(&mut self, arguments: (u32, u32)) -> wasmtime::Result<u64> {
         self.instance.store.data_mut().growth_rank = Some(Rank::Query);
@@ -376,7 +389,8 @@ impl Guest {
         region
     }
 
-    /// Like [`Self::call_query`], but pauses after each slice of fuel. Large writes are promised to `lease`.
+    /// Like [`Self::call_query`], but yields after every [`SLICE_FUEL`] units of fuel. Large bulk writes are charged to
+    /// `lease` before they happen.
     pub(crate) async fn call_query_in_slices(&mut self, arguments: (u32, u32), lease: Lease) -> wasmtime::Result<u64> {
         let store = &mut self.instance.store;
         store.data_mut().slices = Some(Slices { lease, fuel_left: store.get_fuel()?, promised_bytes: 0 });
@@ -392,7 +406,7 @@ impl Guest {
         })
     }
 
-    /// Prepares a call with this input and `fuel`, and returns its arguments.
+    /// Copies `given` to the input buffer and sets the fuel. Returns the `(address, length)` arguments for the call.
     #[inline]
     pub(crate) fn put_input(&mut self, given: &Input<'_>, fuel: u64) -> Result<(u32, u32), Halt> {
         let Input { header, user, payload } = given;
@@ -412,7 +426,7 @@ impl Guest {
     #[inline]
     fn take_output(&mut self, region: wasmtime::Result<u64>, may_fetch: bool) -> Result<CallResult, Failure> {
         let list = match region {
-            Ok(region) => self.list(region)?,
+            Ok(region) => self.output_list(region)?,
             Err(error) => return Err(self.failure(&error)),
         };
         let (output, list_hash) = (decode(list, may_fetch)?, xxh3_64(list));
@@ -420,9 +434,9 @@ impl Guest {
         Ok(CallResult { output, fingerprint: CallFingerprint { list_hash, fuel_left } })
     }
 
-    /// Returns the module's output list. `region` is its place in memory, encoded as `(ptr << 32) | len`.
+    /// Returns the encoded output of a call. `region` locates it in linear memory, as `(ptr << 32) | len`.
     #[inline]
-    fn list(&self, region: u64) -> Result<&[u8], Trap> {
+    fn output_list(&self, region: u64) -> Result<&[u8], Trap> {
         let (start, len) = ((region >> 32) as usize, region as u32 as usize);
         let max = self.limits.output_bytes as usize;
         if len > max {
@@ -434,7 +448,7 @@ impl Guest {
         })
     }
 
-    /// Calls an export with fresh fuel.
+    /// Calls an export with a budget of `fuel`.
     fn run<P: WasmParams, R: WasmResults>(
         &mut self,
         function: &TypedFunc<P, R>,
@@ -445,8 +459,8 @@ impl Guest {
         function.call(&mut self.instance.store, arguments).map_err(|error| self.failure(&error))
     }
 
-    /// Calls an export with at most `fuel`, and reduces that to what is left. Each call costs [`CALL_FUEL`] in
-    /// addition, so that a series of calls that do nothing ends too.
+    /// Calls an export with a budget of `fuel`, and on success updates `fuel` to the remainder. Charges [`CALL_FUEL`]
+    /// extra, so that an endless series of trivial calls runs out of fuel too.
     fn run_from<P: WasmParams, R: WasmResults>(
         &mut self,
         function: &TypedFunc<P, R>,
@@ -472,25 +486,26 @@ impl Guest {
     }
 
     fn panic_message(&mut self) -> Option<String> {
-        self.ask_for_text(&self.panic_buf.clone()?, (), PANIC_FUEL)
+        self.call_for_text(&self.panic_buf.clone()?, (), PANIC_FUEL)
     }
 
-    /// Returns a log line that says where the last call has run out of fuel, if that is its `trap` and is known. The
-    /// module is called for that, so the caller undoes its writes afterwards.
+    /// For an out-of-fuel `trap`, returns a log line with the location in the module, if known. This may run guest
+    /// code, so the caller must roll back afterwards.
     #[cold]
     pub(crate) fn locate_trap(&mut self, trap: &Trap) -> Option<String> {
         if trap.kind != TrapKind::OutOfFuel {
             return None;
         }
         let stack = std::mem::take(&mut self.instance.store.data_mut().exhausted_in);
-        // The export has no wrapper, so instrumentation has given it the stack budget as a parameter.
+        // `rsm_where` has no instrumentation wrapper, so it takes the stack budget as a parameter.
         let export = self.instance.function("rsm_where").ok();
-        let place = export.and_then(|export| self.ask_for_text(&export, self.stack_budget, WHERE_FUEL));
+        let place = export.and_then(|export| self.call_for_text(&export, self.stack_budget, WHERE_FUEL));
         Some(format!("{} {}", trap.message, place.or_else(|| self.prepared.names.describe(&stack))?))
     }
 
-    /// Calls an export that returns the address of `{u32 len; UTF-8}`. None if the text is empty or malformed.
-    fn ask_for_text<P: WasmParams + Sync>(
+    /// Calls an export that returns the address of `{u32 len; UTF-8}`, and returns the text, truncated to
+    /// [`PANIC_BYTES_MAX`]. Returns `None` if the call fails, or if the text is empty or out of bounds.
+    fn call_for_text<P: WasmParams + Sync>(
         &mut self,
         export: &TypedFunc<P, u32>,
         arguments: P,
@@ -499,7 +514,7 @@ impl Guest {
         let fuel_left = self.instance.store.get_fuel().ok()?;
         self.instance.store.set_fuel(fuel).ok()?;
         let called = self.instance.call_to_end(export, arguments).inspect_err(|error| drop(self.instance.trap(error)));
-        self.instance.store.set_fuel(fuel_left).ok()?; // The caller counts only what the trapped call has used.
+        self.instance.store.set_fuel(fuel_left).ok()?; // Don't charge this call to the call that trapped.
         let address = called.ok()? as usize;
         let (len, text) = self.memory().get(address..)?.split_first_chunk()?;
         let text = text.get(..u32::from_le_bytes(*len) as usize)?;
@@ -507,7 +522,8 @@ impl Guest {
         (!text.is_empty()).then(|| String::from_utf8_lossy(text).into_owned())
     }
 
-    /// Sets the address of the input buffer, which `rsm_input` returns once per history.
+    /// Sets the address of the input buffer, as returned by `rsm_input`. Fails if it is null or the buffer is out of
+    /// bounds.
     pub(crate) fn set_input(&mut self, address: usize) -> Result<(), String> {
         let len = self.input_room();
         if address == 0 || address + len > self.memory().len() {
@@ -525,7 +541,7 @@ impl Guest {
         &self.prepared.info
     }
 
-    /// Returns the file of the memory. For a view, that is the file of the live memory.
+    /// Returns the file that backs the linear memory. A view shares the live instance's file.
     pub(crate) const fn file(&self) -> &Arc<MemoryFile> {
         &self.instance.file
     }
@@ -545,14 +561,14 @@ impl Guest {
         &mut self.instance.marks
     }
 
-    /// Returns the memory. What the host writes there isn't marked.
+    /// Returns the linear memory. Writes through this slice bypass dirty-page tracking ([`Self::marks`]).
     #[inline]
     pub(crate) fn memory_mut(&mut self) -> &mut [u8] {
         self.instance.memory.data_mut(&mut self.instance.store)
     }
 
-    /// Grows the memory to `bytes`. The module's memory had this size before, in another instance, so a failure is the
-    /// host's.
+    /// Grows the memory to `bytes`. Another instance of the module has already reached that size, so a failure is a
+    /// host error and not a trap.
     pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), Halt> {
         let more = bytes - self.memory().len();
         if more == 0 {
@@ -584,9 +600,8 @@ impl Guest {
     }
 }
 
-/// Returns the error for a `call` that failed while the module was initialised. A trap means that the module is
-/// refused.
-fn halted(call: &'static str, failure: Failure) -> Halt {
+/// Converts the failure of the initialization export `call` to a [`Halt`]. A trap means that the module is rejected.
+fn init_error(call: &'static str, failure: Failure) -> Halt {
     match failure {
         Failure::Trap(trap) => LoadError::Call { call, reason: trap.message }.into(),
         Failure::Halt(halt) => halt,

@@ -1,16 +1,16 @@
-//! Queries: calls on another instance, over a private view of the memory's file.
+//! Read-only queries. They run on a separate instance, whose memory is a *view*: a copy-on-write mapping of the file
+//! behind the live instance's memory.
 //!
-//! Before each query, the view gets the live globals and the live memory size. After the query, the pages that it has
-//! marked are overwritten with the live ones. If the query has grown the memory, the whole view is dropped. So the
-//! result of a query depends only on the state and the request, and a query affects neither the state nor other
-//! queries.
+//! Before each query, the instance gets the live globals and memory size. Afterwards, the pages that the query dirtied
+//! are restored from the live memory, or the whole view is dropped if the query grew the memory. So a query's result
+//! depends only on the state and the request, and a query affects neither the state nor other queries.
 //!
-//! The view gets the pages that requests have written in one of two ways. A rollback copy writes them to the file, which
-//! takes two system calls and a hash for each. Or they are *laid over* the file as private pages of the view. That is
-//! cheaper for a page that is private already, so it is done while the view has few private pages.
+//! Pages dirtied by log entries reach the view in one of two ways. A rollback copy writes them to the file, at the cost
+//! of two system calls and a hash each. Or they are copied directly into private pages of the view (the *overlay*).
+//! That is cheaper if the page is already private, so it is used while the view has few private pages.
 //!
-//! A query that isn't over after [`BRIEF_FUEL`] can start again as a [`DetachedQuery`], on a view of its own that
-//! doesn't change.
+//! A query that exhausts [`BRIEF_FUEL`] can be restarted as a [`DetachedQuery`], on its own view, which later entries
+//! don't change.
 
 mod detached;
 mod instance;
@@ -30,10 +30,11 @@ use crate::{
     imitation::ImitatedHost,
 };
 
-/// The fuel of a brief query: half a millisecond of computing, about what detaching a query costs.
+/// Fuel that a query may use before it is restarted as a [`DetachedQuery`]. About 0.5 ms of execution, which is roughly
+/// the cost of detaching.
 const BRIEF_FUEL: u64 = 1 << 21;
 
-/// How many times the usual fuel the queries of operators' tools get, so that a report can read the whole state.
+/// Multiplier on `query_fuel` for operators' queries, so that a report can scan the whole state.
 const OPERATOR_FUEL_FACTOR: u64 = 100;
 
 /// Returns how much fuel a query of `user` may use.
@@ -41,7 +42,7 @@ pub(crate) fn fuel_limit(query_fuel: u64, user: Option<&User>) -> u64 {
     if user.is_some_and(User::is_operator) { query_fuel.saturating_mul(OPERATOR_FUEL_FACTOR) } else { query_fuel }
 }
 
-/// Returns the fuel after which a query counts as long.
+/// Returns the fuel after which a query is restarted as a [`DetachedQuery`]. Tests and benchmarks can override it.
 pub fn brief_fuel() -> u64 {
     match ImitatedHost::current() {
         Some(ImitatedHost::BriefQueryFuel(fuel)) => fuel,
@@ -49,7 +50,8 @@ pub fn brief_fuel() -> u64 {
     }
 }
 
-/// Returns an independent copy of the `live` instance, whose memory must equal its file.
+/// Returns a copy-on-write fork of `live`, whose memory file must be up to date. Unless the caller pins the fork's
+/// view, the fork is valid only until the file next changes.
 pub(crate) fn fork(live: &mut Guest, may_be_spare: bool) -> Result<Guest, Halt> {
     let mut fork = live.view(may_be_spare)?;
     fork.grow_to(live.memory().len())?;
@@ -57,7 +59,7 @@ pub(crate) fn fork(live: &mut Guest, may_be_spare: bool) -> Result<Guest, Halt> 
     Ok(fork)
 }
 
-/// Converts what `guest` has just returned for a query.
+/// Converts the result of the query that `guest` has just run to a [`QueryOutcome`].
 fn outcome(called: Result<CallResult, Failure>, guest: &mut Guest) -> Result<QueryOutcome, Halt> {
     let (result, output) = match called {
         Ok(called) => (RequestResult::Reply(called.output.reply.clone()), called.output),
@@ -67,6 +69,7 @@ fn outcome(called: Result<CallResult, Failure>, guest: &mut Guest) -> Result<Que
         }
         Err(Failure::Halt(halt)) => return Err(halt),
     };
+    // A module that isn't told the user can't return a user-specific result.
     let is_for_all = output.is_for_all || !guest.wants_users;
     Ok(QueryOutcome::Answered {
         result,
@@ -77,8 +80,8 @@ fn outcome(called: Result<CallResult, Failure>, guest: &mut Guest) -> Result<Que
     })
 }
 
-/// Returns the outcome of a query that this host can't answer. Only the query fails: the state is intact, and the next
-/// log entry may need less.
+/// Reports a host failure during a query as a trap. The state machine needn't halt: the state is intact, and log
+/// entries may need fewer resources than the query.
 pub(crate) fn failure(halt: &Halt) -> QueryOutcome {
     let kind = match halt {
         Halt::HostMemory(_) => TrapKind::OutOfMemory,

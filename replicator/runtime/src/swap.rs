@@ -1,13 +1,12 @@
-//! Module activation: a new instance takes over the logical state of the running one (safety rule 21,
+//! Module swap: a new instance takes over the logical state of the live instance (safety rule 21,
 //! `docs/reference/guest-abi.md`).
 //!
-//! The old module exports its snapshot in a copy, a private view of the live memory, so that the calls change nothing.
-//! It runs on a thread of its own ([`export`]), while the new module restores the chunks in its own memory
-//! ([`restore`]). The live instance is unchanged until everything has succeeded. After any failure, the copy and the
-//! new instance are dropped.
+//! The old module exports its snapshot from a copy-on-write fork, on a separate thread ([`export`]). Concurrently, the
+//! new module restores the chunks into its own memory ([`restore`]). The live instance is untouched until both have
+//! succeeded, so a failure only has to drop the fork and the new instance.
 //!
-//! *Invariant:* the result doesn't depend on the timing of the two threads. The new module gets the same chunks in any
-//! case, and a failure of the old module counts only once the new one has read everything before it.
+//! *Invariant:* the result doesn't depend on the timing of the two threads. The new module always gets the same chunks,
+//! and an export failure is reported only after all earlier chunks have been consumed.
 
 use std::sync::Arc;
 
@@ -35,42 +34,48 @@ use export::Export;
 pub use export::StateReader;
 pub use rehearsal::Rehearsal;
 
-/// Fuel that each byte of the state adds to the limits for snapshots and restores, without the rule `has_pipes`.
+/// Extra snapshot and restore fuel per transferred byte, at feature levels without `Rules::has_pipes`.
 pub(crate) const FUEL_PER_BYTE: u64 = 64;
-/// Fuel that each byte of the state adds with the rule `has_pipes`, and each byte of the active module's memory too. A
-/// module may work through all of its memory before it writes the first byte, or after it has read the last one.
+/// Extra snapshot and restore fuel at feature levels with `Rules::has_pipes`, per transferred byte and per byte of the
+/// old module's memory. A module may traverse its whole memory before writing the first byte, or after reading the
+/// last.
 const GROWING_FUEL_PER_BYTE: u64 = 256;
-/// Further fuel for the snapshot of an erasure, for each byte of the memory. The module may rewrite compressed indexes.
+/// Extra snapshot fuel for an erasure, per byte of memory, because the module may rewrite compressed indexes.
 const ERASURE_FUEL_PER_BYTE: u64 = 2_048;
-/// How many times as large as the module's memory a snapshot may be. Names of fields can outweigh their values.
+/// With `Rules::has_pipes`, a snapshot may have `max(memory limit, SNAPSHOT_GROWTH_MAX * memory size)` bytes.
+/// Serialized field names can outweigh their values.
 const SNAPSHOT_GROWTH_MAX: u64 = 16;
-/// The largest memory that a limit can allow.
+/// The highest possible memory limit: 4 GiB minus one wasm page.
 const MEMORY_BYTES_MAX: u64 = 65_535 * PAGE_BYTES as u64;
 
-/// Why a module couldn't take over the state.
+/// Error of a module swap or a state export.
 #[derive(Debug, thiserror::Error)]
 pub enum SwapError {
-    /// One of the modules has failed, which is a result, and equal on every replica. Nothing has changed.
+    /// The swap was rejected, for example because a module trapped or is incompatible. All replicas reach the same
+    /// result, and the state is unchanged.
     #[error(transparent)]
     Refused(#[from] ActivationRefusal),
-    /// This host has failed, which must not become a logged result.
+    /// The host failed. Other replicas may succeed, so this must never become the outcome of a log entry.
     #[error(transparent)]
     Halt(#[from] Halt),
 }
 
-/// What the two modules may use in a swap, in addition to the cluster's limits.
+/// The resources granted to a swap's snapshot or restore, beyond the cluster's limits.
 #[derive(Debug, Clone, Copy)]
 struct Allowance {
+    /// True if a module may stream its whole state in one call, through a host function (the *pipe*).
     may_use_pipe: bool,
-    /// Fuel for the snapshot, and as much for the restore.
+    /// Fuel added up front to the `snapshot_fuel` or `restore_fuel` limit.
     fuel: u64,
+    /// Fuel added for each transferred byte.
     fuel_per_byte: u64,
     snapshot_bytes_max: u64,
 }
 
 impl Allowance {
-    /// Returns the allowance under these `rules` for taking over from `fork`. Lets the memory of `fork` grow beyond
-    /// the limit if the rules allow that, as a module without a pipe may need room for its whole snapshot.
+    /// Returns the allowance for transferring the state of `fork` under `rules`, and sets the fork's stack budget. With
+    /// `rules.has_pipes`, also raises the fork's memory limit, because a module without a pipe may buffer its whole
+    /// snapshot.
     fn grant(fork: &mut Guest, rules: Rules, rank: Rank) -> Self {
         let (limit, memory) = (fork.limits.memory_bytes() as u64, fork.memory().len() as u64);
         fork.set_stack_budget(stack::budget_bytes(rules));
@@ -89,7 +94,7 @@ impl Allowance {
     }
 }
 
-/// A swap that is about to run: the new module, and everything else that decides the result except the state.
+/// A pending module swap: the new module, and all other inputs that determine the result, except the current state.
 pub struct Swap {
     incoming: Arc<CompiledModule>,
     /// The limits of the new instance.
@@ -98,7 +103,7 @@ pub struct Swap {
     rules: Rules,
     setup: Setup,
     is_erasure: bool,
-    /// Whether the swap fails at once if this host lacks memory. Otherwise it waits for some.
+    /// True for a dry run, which fails immediately if the host lacks memory. A real swap waits for memory.
     is_rehearsal: bool,
 }
 
@@ -107,7 +112,7 @@ pub(crate) struct Successor {
     pub(crate) guest: Guest,
     /// Size of the logical state.
     pub(crate) state_bytes: u64,
-    /// An estimate of the memory that the old module took to write the state.
+    /// Estimated host memory that the old module needed for the export.
     export_memory_bytes: u64,
 }
 
@@ -117,12 +122,12 @@ impl Swap {
         Self { incoming, limits, config, rules, setup, is_erasure: false, is_rehearsal: false }
     }
 
-    /// Makes this swap an erasure.
+    /// Marks this swap as an erasure: the old module should omit all remnants of deleted data from its snapshot.
     pub fn erasing(self) -> Self {
         Self { is_erasure: true, ..self }
     }
 
-    /// Creates an instance of the new module, which takes over the logical state of `fork`, a copy of the running one.
+    /// Instantiates the new module, and transfers to it the logical state of `fork`, a copy of the live instance.
     pub(crate) fn run(self, mut fork: Guest) -> Result<Successor, SwapError> {
         let mut guest = self.create_instance()?;
         let rank = if self.is_rehearsal { Rank::Swap } else { Rank::Log };
@@ -132,6 +137,8 @@ impl Swap {
             fork.put_erasure(self.setup.time_us);
             export_allowance.fuel += ERASURE_FUEL_PER_BYTE * fork.memory().len() as u64;
         }
+        // The new module asked for extra fuel through `rsm_plan`, for example for a migration. Only the restore gets
+        // it.
         if guest.planned_fuel > 0 {
             allowance.fuel += guest.planned_fuel + LONG_FUEL_PER_BYTE * fork.memory().len() as u64;
         }
@@ -141,7 +148,7 @@ impl Swap {
 
     /// Creates an instance of the new module, and initialises it with the application's configuration.
     fn create_instance(&self) -> Result<Guest, SwapError> {
-        let mut guest = Guest::live(Arc::clone(&self.incoming), &self.limits).map_err(refused_at_begin)?;
+        let mut guest = Guest::live(Arc::clone(&self.incoming), &self.limits).map_err(init_error)?;
         guest.set_stack_budget(stack::budget_bytes(self.rules));
         if self.is_rehearsal {
             guest.allow_growth(self.limits.memory_bytes(), Rank::Swap);
@@ -153,12 +160,14 @@ impl Swap {
         match guest.begin(&self.config, true) {
             Ok(()) => Ok(guest),
             Err(Halt::ModuleRefused(_)) if guest.take_limit_reached() => Err(out_of_memory(0, &self.limits)),
-            Err(halt) => Err(refused_at_begin(halt)),
+            Err(halt) => Err(init_error(halt)),
         }
     }
 }
 
-fn refused_at_begin(halt: Halt) -> SwapError {
+/// Classifies an error from instantiating or initializing the new module: a faulty module rejects the swap, and a host
+/// failure remains a halt.
+fn init_error(halt: Halt) -> SwapError {
     match halt {
         Halt::ModuleRefused(LoadError::Call { call, reason }) => {
             ActivationRefusal::Begin { call: call.to_owned(), reason }.into()
