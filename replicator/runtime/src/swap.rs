@@ -137,8 +137,7 @@ impl Swap {
             fork.put_erasure(self.setup.time_us);
             export_allowance.fuel += ERASURE_FUEL_PER_BYTE * fork.memory().len() as u64;
         }
-        // The new module asked for extra fuel through `rsm_plan`, for example for a migration. Only the restore gets
-        // it.
+        // The new module asked for extra fuel through `rsm_plan`, for example for a migration. The export gets none.
         if guest.planned_fuel > 0 {
             allowance.fuel += guest.planned_fuel + LONG_FUEL_PER_BYTE * fork.memory().len() as u64;
         }
