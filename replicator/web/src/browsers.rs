@@ -72,15 +72,15 @@ impl<S: NamedService> NamedService for Web<S> {
     const NAME: &'static str = S::NAME;
 }
 
-type Answer = Result<Response<Body>, Infallible>;
+type CallResult = Result<Response<Body>, Infallible>;
 
 impl<S> Service<Request<Body>> for Web<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = BoxFuture<'static, Answer>>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future = BoxFuture<'static, CallResult>>,
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Answer>;
+    type Future = BoxFuture<'static, CallResult>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.service.poll_ready(cx)
@@ -99,7 +99,7 @@ where
             let answered = self.grpc_web.call(request);
             async move {
                 let response = answered.await?;
-                Answer::Ok(if is_compressed { compress_response(response).await } else { response })
+                CallResult::Ok(if is_compressed { compress_response(response).await } else { response })
             }
             .boxed()
         } else {

@@ -106,14 +106,14 @@ impl WebClient {
     /// Like [`Self::send`], but takes any time, as long as the request or the answer makes progress.
     ///
     /// # Errors
-    /// If nothing is sent or received for `silence_max`, or the answer's body has more than `body_bytes_max` bytes.
+    /// If nothing is sent or received for `stall_timeout`, or the answer's body has more than `body_bytes_max` bytes.
     pub async fn transfer(
         &self,
         request: Request<Bytes>,
-        silence_max: Duration,
+        stall_timeout: Duration,
         body_bytes_max: usize,
     ) -> Result<Response<Bytes>, WebError> {
-        self.send_within(request, silence_max, Progress::watched(), body_bytes_max).await
+        self.send_within(request, stall_timeout, Progress::watched(), body_bytes_max).await
     }
 
     async fn send_within(

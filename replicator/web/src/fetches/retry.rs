@@ -28,7 +28,7 @@ impl Attempts {
     /// Counts an attempt. Returns whether another one might have a better result.
     pub(super) fn record<T>(&mut self, attempted: &Result<Response<T>, WebError>) -> bool {
         self.count += 1;
-        let (is_passing, may_have_arrived) = match attempted.as_ref().map(Response::status) {
+        let (is_retryable, may_have_arrived) = match attempted.as_ref().map(Response::status) {
             Err(error) => (!error.is_final, error.may_have_arrived),
             // By these, the server says that it has done nothing.
             Ok(StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS) => (true, false),
@@ -40,7 +40,7 @@ impl Attempts {
             Ok(status) => (status.is_server_error(), true),
         };
         self.may_have_arrived |= may_have_arrived;
-        is_passing
+        is_retryable
     }
 
     /// Returns the pause before the next attempt: what the server has `asked` for, or a random time that grows with the

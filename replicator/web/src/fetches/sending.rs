@@ -27,10 +27,10 @@ use crate::client::WebError;
 /// How much of a request's time must be left for another attempt.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 /// How long an attempt keeps its slot although other hosts get none.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Replaces [`PATIENCE`] for a request that can't be repeated after an eviction. By then an attempt without a
+const EVICTION_GRACE: Duration = Duration::from_secs(10);
+/// Replaces [`EVICTION_GRACE`] for a request that can't be repeated after an eviction. By then an attempt without a
 /// connection has ended, and is known not to have arrived.
-const PATIENCE_AT_MOST_ONCE: Duration = Duration::from_secs(31);
+const EVICTION_GRACE_AT_MOST_ONCE: Duration = Duration::from_secs(31);
 /// How often the log reports failures of the hosts of one `[[fetch_host]]`, or hosts without one. The module chooses the
 /// hosts, so without a limit it could fill the log.
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
@@ -152,11 +152,12 @@ impl Sender {
                 // Many requests may wait for their turn. So only those that are sent have memory for it.
                 let attempted = Box::pin(self.attempt(id, request, &turn, left, body_bytes_max)).await;
                 self.record_attempt(index, host_of(&url).0, began.elapsed(), &attempted);
-                let is_passing = attempts.record(&attempted);
+                let is_retryable = attempts.record(&attempted);
                 let pause = self.choose_pause(&attempts, &attempted, &turn);
                 // A server can ask for any pause, even one after which there is no time.
                 left = left.saturating_sub(began.elapsed()).saturating_sub(pause);
-                let is_last = !is_passing || left < ATTEMPT_MIN || request.is_at_most_once && attempts.may_have_arrived;
+                let is_last =
+                    !is_retryable || left < ATTEMPT_MIN || request.is_at_most_once && attempts.may_have_arrived;
                 let failure = match attempted {
                     Ok(response) if is_last => return (encode_response(&response), Some(turn)),
                     Err(error) if is_last => return (encode_error(&error.why, attempts.may_have_arrived), Some(turn)),
@@ -184,11 +185,11 @@ impl Sender {
         time_max: Duration,
         body_bytes_max: usize,
     ) -> Attempted {
-        let patience = if request.is_at_most_once { PATIENCE_AT_MOST_ONCE } else { PATIENCE };
+        let grace = if request.is_at_most_once { EVICTION_GRACE_AT_MOST_ONCE } else { EVICTION_GRACE };
         tokio::select! {
             biased;
             attempted = self.hosts.attempt(request, id.to_string(), time_max, body_bytes_max) => attempted,
-            () = turn.slot.wait_for_eviction(patience) => {
+            () = turn.slot.wait_for_eviction(grace) => {
                 let why = "there was no answer yet, and requests to other hosts were waiting".to_owned();
                 Err(WebError { why, is_final: false, may_have_arrived: true })
             }

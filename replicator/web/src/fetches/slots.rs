@@ -27,7 +27,7 @@ pub(super) const HOST_PARALLEL_MAX: usize = 16;
 const RESERVED: usize = 32;
 /// How long a request keeps its slot against a host that has itself been evicted. So hosts that are merely slow don't
 /// evict each other for ever.
-const LONG_PATIENCE: Duration = Duration::from_mins(1);
+const LONG_EVICTION_GRACE: Duration = Duration::from_mins(1);
 /// How long an eviction affects the order of waiters.
 const EVICTION_MEMORY: Duration = Duration::from_mins(10);
 /// How often a slow request checks whether its slot is needed.
@@ -82,10 +82,10 @@ impl Slots {
 }
 
 impl Slot<'_> {
-    /// Returns when the slot must be given to another host, after `patience` at the earliest.
-    pub(super) async fn wait_for_eviction(&self, patience: Duration) {
+    /// Returns when the slot must be given to another host, after `grace` at the earliest.
+    pub(super) async fn wait_for_eviction(&self, grace: Duration) {
         let began = Instant::now();
-        sleep(patience).await;
+        sleep(grace).await;
         while !lock(&self.slots.0).try_evict(self.ticket, began.elapsed()) {
             sleep(CHECK_PERIOD).await;
         }
@@ -129,7 +129,7 @@ impl State {
     /// Evicts the holder of `ticket` if a host without a slot waits, and no other holder should go first.
     fn try_evict(&mut self, ticket: u64, held: Duration) -> bool {
         let now = Instant::now();
-        let may_evict = |host: &HostShare| host.taken() == 0 && (held >= LONG_PATIENCE || !host.was_evicted(now));
+        let may_evict = |host: &HostShare| host.taken() == 0 && (held >= LONG_EVICTION_GRACE || !host.was_evicted(now));
         let leaving = self.holders.iter().filter(|holder| holder.is_evicted).count();
         if self.waiters.iter().filter(|(waiter, _)| may_evict(&waiter.host)).nth(leaving).is_none() {
             return false;
@@ -169,7 +169,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const EVICTION_GRACE: Duration = Duration::from_secs(10);
 
     /// Starts hosts, one after the other, that take all slots that they can get, and never answer.
     async fn hang(slots: &'static Slots, hosts: usize, is_named: bool) -> JoinSet<()> {
@@ -180,7 +180,7 @@ mod tests {
                 loop {
                     let slot = slots.acquire(&host).await;
                     assert!(lock(&slots.0).holders.len() <= PARALLEL_MAX);
-                    requests.spawn(async move { slot.wait_for_eviction(PATIENCE).await });
+                    requests.spawn(async move { slot.wait_for_eviction(EVICTION_GRACE).await });
                 }
             });
         }
@@ -209,7 +209,10 @@ mod tests {
             let slots: &Slots = Box::leak(Box::default());
             let slot = slots.acquire(&HostShare::new(is_named)).await;
             let tasks = hang(slots, hosts, false).await;
-            assert!(timeout(2 * LONG_PATIENCE, slot.wait_for_eviction(PATIENCE)).await.is_err(), "{hosts} hosts");
+            assert!(
+                timeout(2 * LONG_EVICTION_GRACE, slot.wait_for_eviction(EVICTION_GRACE)).await.is_err(),
+                "{hosts} hosts"
+            );
             drop((slot, tasks));
             sleep(CHECK_PERIOD).await;
             let state = lock(&slots.0);

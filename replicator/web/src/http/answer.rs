@@ -15,7 +15,7 @@ use tonic::{
     },
 };
 
-pub(super) type Answer = http::Response<Body>;
+pub(super) type HttpResponse = http::Response<Body>;
 
 /// The beginning of a module's answer to an invalid request.
 const INVALID: &[u8] = br#"{"invalid""#;
@@ -85,7 +85,7 @@ impl From<pb::Error> for HttpError {
     }
 }
 
-impl From<HttpError> for Answer {
+impl From<HttpError> for HttpResponse {
     fn from(HttpError { status, why, allow, retry_after_s }: HttpError) -> Self {
         let mut answer = json_answer(status, why.to_string());
         let headers = answer.headers_mut();
@@ -118,7 +118,7 @@ fn status_of(code: Code) -> StatusCode {
 }
 
 /// An answer in JSON that must not be cached, because the next request may have another result.
-pub(super) fn json_answer(status: StatusCode, body: impl Into<Bytes>) -> Answer {
+pub(super) fn json_answer(status: StatusCode, body: impl Into<Bytes>) -> HttpResponse {
     let mut answer = http::Response::new(Body::new(Full::new(body.into())));
     *answer.status_mut() = status;
     let headers = answer.headers_mut();
@@ -130,7 +130,7 @@ pub(super) fn json_answer(status: StatusCode, body: impl Into<Bytes>) -> Answer 
 
 /// Answers with the module's answer. The status is 409 if that is an application error, 400 if the module found the
 /// request invalid, and otherwise 200.
-pub(super) fn module_answer(answer: Bytes) -> Answer {
+pub(super) fn module_answer(answer: Bytes) -> HttpResponse {
     if answer.starts_with(br#"{"error":"#) {
         json_answer(StatusCode::CONFLICT, answer)
     } else if answer.starts_with(INVALID) {
@@ -171,12 +171,12 @@ mod tests {
 
     #[test]
     fn error_statuses_have_the_required_headers() {
-        let answer = Answer::from(HttpError::method_not_allowed("POST"));
+        let answer = HttpResponse::from(HttpError::method_not_allowed("POST"));
         assert_eq!((answer.status().as_u16(), &answer.headers()[ALLOW]), (405, &HeaderValue::from_static("POST")));
-        let answer = Answer::from(HttpError::from(Status::unauthenticated("no certificate was shown")));
+        let answer = HttpResponse::from(HttpError::from(Status::unauthenticated("no certificate was shown")));
         assert_eq!(answer.headers()[WWW_AUTHENTICATE], "Bearer");
         let busy = pb::Error { code: Code::ResourceExhausted.into(), retry_after_ms: 1_250, ..pb::Error::default() };
-        let answer = Answer::from(HttpError::from(busy));
+        let answer = HttpResponse::from(HttpError::from(busy));
         assert_eq!((answer.status().as_u16(), &answer.headers()[RETRY_AFTER]), (429, &HeaderValue::from(2)));
         let too_large = pb::Error { reason: Reason::RequestTooLarge.into(), ..pb::Error::default() };
         assert_eq!(HttpError::from(too_large).status, StatusCode::PAYLOAD_TOO_LARGE);

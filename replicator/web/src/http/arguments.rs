@@ -55,8 +55,8 @@ pub async fn read_small_body(request: &mut Request<RequestBody>) -> Result<(), H
     Ok(())
 }
 
-/// Reads a body. If nothing arrives for `silence_max`, this fails. The whole body may take longer, on a slow line.
-pub(super) async fn read(body: Body, silence_max: Duration, memory: &HeldMemory) -> Result<Bytes, HttpError> {
+/// Reads a body. If nothing arrives for `stall_timeout`, this fails. The whole body may take longer, on a slow line.
+pub(super) async fn read(body: Body, stall_timeout: Duration, memory: &HeldMemory) -> Result<Bytes, HttpError> {
     // Counting an announced length at once keeps concurrent bodies from being refused halfway.
     let announced = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
     let announced = announced.filter(|bytes| *bytes <= CLIENT_MESSAGE_BYTES_MAX).unwrap_or(0);
@@ -64,7 +64,7 @@ pub(super) async fn read(body: Body, silence_max: Duration, memory: &HeldMemory)
     let mut body = Limited::new(body, CLIENT_MESSAGE_BYTES_MAX);
     let mut bytes = BytesMut::with_capacity(announced);
     loop {
-        let next = tokio::time::timeout(silence_max, body.frame()).await;
+        let next = tokio::time::timeout(stall_timeout, body.frame()).await;
         let Some(frame) = next.map_err(|_| Status::deadline_exceeded("the body has not come in time"))? else {
             return Ok(bytes.freeze());
         };
@@ -84,11 +84,11 @@ pub(super) async fn read(body: Body, silence_max: Duration, memory: &HeldMemory)
 /// version, and must be the same request there.
 pub(super) async fn from_body(
     body: Body,
-    silence_max: Duration,
+    stall_timeout: Duration,
     has_int128: bool,
     memory: &HeldMemory,
 ) -> Result<String, HttpError> {
-    arguments_in(&read(body, silence_max, memory).await?, has_int128, memory)
+    arguments_in(&read(body, stall_timeout, memory).await?, has_int128, memory)
 }
 
 /// [`from_body`] for a body that has been read.

@@ -9,7 +9,7 @@ use tonic::codegen::http::{HeaderMap, header::HeaderName, request::Parts};
 
 use super::{
     HttpApi, HttpError,
-    answer::{Answer, module_answer},
+    answer::{HttpResponse, module_answer},
     arguments::{arguments_in, text_of},
     heartbeats::HEARTBEATS,
     idempotency_field, require_interface,
@@ -61,7 +61,12 @@ impl HttpApi {
     }
 
     /// Executes a method with the arguments in `body`.
-    pub(super) async fn call_method(&self, method: &str, parts: &Parts, body: Bytes) -> Result<Answer, HttpError> {
+    pub(super) async fn call_method(
+        &self,
+        method: &str,
+        parts: &Parts,
+        body: Bytes,
+    ) -> Result<HttpResponse, HttpError> {
         let time_max = time_max(&parts.headers);
         let described = self.application.active_description(&self.node, Instant::now() + time_max).await?;
         require_interface(&described)?;

@@ -26,7 +26,7 @@ use tonic::{
     },
 };
 
-use super::answer::Answer;
+use super::answer::HttpResponse;
 use crate::memory::BodyMemory;
 
 /// Minimum size of an answer or message that is compressed. Shorter ones fit into one packet anyway.
@@ -52,17 +52,17 @@ fn names_gzip(value: &HeaderValue) -> bool {
 }
 
 /// Compresses the answer to a gRPC-Web call with a single response. Browsers decode it like any other answer.
-pub(crate) async fn compress_response(answer: Answer) -> Answer {
+pub(crate) async fn compress_response(answer: HttpResponse) -> HttpResponse {
     let (parts, body) = answer.into_parts();
     match body.collect().await {
-        Ok(whole) => compress(Answer::from_parts(parts, Body::new(Full::new(whole.to_bytes()))), true).await,
+        Ok(whole) => compress(HttpResponse::from_parts(parts, Body::new(Full::new(whole.to_bytes()))), true).await,
         Err(status) => status.into_http(),
     }
 }
 
 /// Compresses an answer if the client accepts gzip and it pays. Leaves streams, and files of web pages, which are
 /// stored compressed.
-pub(super) async fn compress(answer: Answer, takes_gzip: bool) -> Answer {
+pub(super) async fn compress(answer: HttpResponse, takes_gzip: bool) -> HttpResponse {
     let is_long = answer.body().size_hint().exact().is_some_and(|bytes| bytes >= BYTES_MIN as u64);
     if !is_long || answer.headers().contains_key(VARY) {
         return answer;
@@ -70,7 +70,7 @@ pub(super) async fn compress(answer: Answer, takes_gzip: bool) -> Answer {
     let (mut parts, body) = answer.into_parts();
     parts.headers.insert(VARY, HeaderValue::from_static("accept-encoding"));
     if !takes_gzip {
-        return Answer::from_parts(parts, body);
+        return HttpResponse::from_parts(parts, body);
     }
     parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     let plain = match body.collect().await {
@@ -78,7 +78,7 @@ pub(super) async fn compress(answer: Answer, takes_gzip: bool) -> Answer {
         Err(status) => return status.into_http(),
     };
     parts.extensions.insert(BodyMemory::Extra(ENCODER_BYTES + plain.len()));
-    Answer::from_parts(parts, Body::new(StreamBody::new(gzip(plain))))
+    HttpResponse::from_parts(parts, Body::new(StreamBody::new(gzip(plain))))
 }
 
 /// Compresses `plain` in steps, as fast as the client reads.
@@ -203,7 +203,7 @@ mod tests {
     async fn response_to_a_grpc_web_call_is_compressed() {
         let parts =
             ["0123456789".repeat(999), "the end".to_owned()].map(|part| Ok::<_, Status>(Frame::data(part.into())));
-        let response = Answer::new(Body::new(StreamBody::new(stream::iter(parts))));
+        let response = HttpResponse::new(Body::new(StreamBody::new(stream::iter(parts))));
         let compressed =
             compress_response(response).await.into_body().collect().await.expect("it is complete").to_bytes();
         let mut text = String::new();

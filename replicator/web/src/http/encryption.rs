@@ -12,7 +12,7 @@ use tonic::{
     },
 };
 
-use super::{Answer, HttpApi, notice::is_opened_by_person};
+use super::{HttpApi, HttpResponse, notice::is_opened_by_person};
 
 /// Headers that proxies add to the requests that they forward. Such a request isn't redirected, because the browser's
 /// connection to the proxy may be encrypted already.
@@ -21,7 +21,7 @@ const PROXY_HEADERS: [&str; 3] = ["forwarded", "via", "x-forwarded-for"];
 impl HttpApi {
     /// Returns a redirect to HTTPS if a browser opens the page over an unencrypted connection, and this node has a
     /// certificate.
-    pub(super) fn redirect_to_https(&self, parts: &Parts) -> Option<Answer> {
+    pub(super) fn redirect_to_https(&self, parts: &Parts) -> Option<HttpResponse> {
         let origin = parts.extensions.get::<ConnectionOrigin>()?;
         if self.node.config().tls.is_none() || origin.is_encrypted() || self.users.is_proxied(origin) {
             return None;

@@ -24,7 +24,7 @@ use tonic::{
 
 pub(super) use self::parts::{Form, texts_of};
 use super::{
-    answer::{Answer, HttpError},
+    answer::{HttpError, HttpResponse},
     arguments::{decoded, text_of},
 };
 use crate::{
@@ -45,7 +45,7 @@ pub(super) type Message = Result<Delivery, Status>;
 
 /// Streams the events of the subscriber's topics: those after the event that the header `Last-Event-ID` names, or only
 /// new ones.
-pub(super) async fn events(subscriber: Subscriber, headers: &HeaderMap) -> Result<Answer, HttpError> {
+pub(super) async fn events(subscriber: Subscriber, headers: &HeaderMap) -> Result<HttpResponse, HttpError> {
     let subscribed = subscribe_events(subscriber, last_seen(headers, None)).await;
     answer(headers, subscribed.map(|messages| messages.flat_map(|message| texts_of(message, Form::Event, |_| true))))
 }
@@ -89,7 +89,7 @@ pub(super) async fn subscribe_events(
 pub(super) fn answer<T: Into<Bytes>>(
     headers: &HeaderMap,
     texts: Result<impl Stream<Item = io::Result<T>> + Send + 'static, HttpError>,
-) -> Result<Answer, HttpError> {
+) -> Result<HttpResponse, HttpError> {
     let kinds = headers.get(ACCEPT).map(text_of).unwrap_or_default();
     let is_event_source = kinds.contains("text/event-stream") && !kinds.contains("application/json");
     let body = match texts {
@@ -108,7 +108,7 @@ pub(super) fn answer<T: Into<Bytes>>(
 
 /// Answers with an error. If the error is temporary, an `EventSource` gets an empty stream instead, so that it
 /// reconnects.
-pub(super) fn reconnect_answer(headers: &HeaderMap, failed: HttpError) -> Result<Answer, HttpError> {
+pub(super) fn reconnect_answer(headers: &HeaderMap, failed: HttpError) -> Result<HttpResponse, HttpError> {
     answer(headers, Err::<stream::Empty<Text>, _>(failed))
 }
 

@@ -19,7 +19,7 @@ use tonic::{
 
 use super::{
     POSITION,
-    answer::{Answer, json_answer},
+    answer::{HttpResponse, json_answer},
     arguments::text_of,
 };
 use crate::browsers::forbid_buffering;
@@ -35,10 +35,10 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// While `is_alive` returns false, the client gets nothing, and can try another node.
 pub(super) async fn answer_with_heartbeats(
-    mut answering: BoxFuture<'static, Answer>,
+    mut answering: BoxFuture<'static, HttpResponse>,
     interval: Duration,
     is_alive: impl Fn() -> bool + Send + Sync + 'static,
-) -> Answer {
+) -> HttpResponse {
     if let Some(answer) = answer_or_heartbeat(&mut answering, interval, &is_alive).await {
         return answer;
     }
@@ -61,10 +61,10 @@ const fn heartbeat() -> Bytes {
 
 /// Returns the answer, or None if a heartbeat is due before.
 async fn answer_or_heartbeat(
-    answering: &mut BoxFuture<'static, Answer>,
+    answering: &mut BoxFuture<'static, HttpResponse>,
     interval: Duration,
     is_alive: &(impl Fn() -> bool + Sync),
-) -> Option<Answer> {
+) -> Option<HttpResponse> {
     loop {
         match tokio::time::timeout(interval, &mut *answering).await {
             Ok(answer) => return Some(answer),
@@ -75,7 +75,7 @@ async fn answer_or_heartbeat(
 }
 
 /// Returns the JSON object of an answer, with its status and log position as members.
-async fn text_with_status(answer: Answer) -> Result<Bytes, Status> {
+async fn text_with_status(answer: HttpResponse) -> Result<Bytes, Status> {
     let (parts, body) = answer.into_parts();
     let body = body.collect().await?.to_bytes();
     // A module that describes its methods answers with an object. If it doesn't, the client gets what it says.
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     /// Responds to a call that takes longer than the interval. Returns the response without its body, and its text.
-    async fn respond_late(answer: Answer, is_alive: bool) -> (Answer, String) {
+    async fn respond_late(answer: HttpResponse, is_alive: bool) -> (HttpResponse, String) {
         let late = Arc::new(Notify::new());
         let interval_passed = late.clone();
         let answering = async move {
@@ -110,10 +110,10 @@ mod tests {
         };
         let (parts, body) = answer_with_heartbeats(answering.boxed(), Duration::ZERO, is_alive).await.into_parts();
         let text = body.collect().await.expect("it is complete").to_bytes();
-        (Answer::from_parts(parts, Body::empty()), String::from_utf8(text.to_vec()).expect("it is JSON"))
+        (HttpResponse::from_parts(parts, Body::empty()), String::from_utf8(text.to_vec()).expect("it is JSON"))
     }
 
-    fn refusal() -> Answer {
+    fn refusal() -> HttpResponse {
         let mut refusal = json_answer(StatusCode::CONFLICT, "{\"error\":7}");
         refusal.headers_mut().insert(POSITION, HeaderValue::from_static("1/2/3"));
         refusal

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use tonic::codegen::http::{HeaderMap, header::ACCEPT};
 
 use super::{
-    answer::{Answer, HttpError, without_json_position},
+    answer::{HttpError, HttpResponse, without_json_position},
     arguments::text_of,
     events::{HEARTBEAT, Text, answer, cursor_after, data, json_of},
 };
@@ -38,7 +38,7 @@ pub(super) async fn events(
     caller: CallerId,
     request: Bytes,
     headers: &HeaderMap,
-) -> Result<Answer, HttpError> {
+) -> Result<HttpResponse, HttpError> {
     let query = (QueryRequest { session: None, user, request }, None);
     let results = live::results(node, caller, vec![query], Instant::now() + DEADLINE).await;
     let texts = results.map(|results| {

@@ -18,7 +18,7 @@ use tonic::{
 
 use super::{
     HttpApi,
-    answer::{Answer, HttpError, json_answer},
+    answer::{HttpError, HttpResponse, json_answer},
     arguments::{from_body, pairs},
     notice::{Notice, is_opened_by_person},
 };
@@ -40,7 +40,7 @@ struct Login {
 
 impl HttpApi {
     /// Logs a browser in by a cookie, and answers with the user.
-    pub(super) async fn log_in(&self, parts: &Parts, body: Body) -> Result<Answer, HttpError> {
+    pub(super) async fn log_in(&self, parts: &Parts, body: Body) -> Result<HttpResponse, HttpError> {
         self.check_address(&parts.extensions)?;
         let login = from_body(body, DEADLINE, false, &memory_of(&parts.extensions)).await?;
         let login: Login = serde_json::from_str(&login)
@@ -51,7 +51,7 @@ impl HttpApi {
     }
 
     /// Redirects a browser to the provider for a login, or completes the login when the browser returns.
-    pub(super) async fn redirect_login(&self, parts: &Parts) -> Result<Answer, HttpError> {
+    pub(super) async fn redirect_login(&self, parts: &Parts) -> Result<HttpResponse, HttpError> {
         let parameters: HashMap<String, Option<String>> = pairs(parts.uri.query().unwrap_or_default()).collect();
         let given = |name: &str| parameters.get(name).and_then(Option::as_deref);
         let (headers, random) = (&parts.headers, self.node.environment.random());
@@ -88,7 +88,7 @@ impl HttpApi {
     }
 
     /// Ends the login of a browser, and deletes its cookies.
-    pub(super) async fn log_out(&self, parts: &Parts) -> Result<Answer, HttpError> {
+    pub(super) async fn log_out(&self, parts: &Parts) -> Result<HttpResponse, HttpError> {
         let site = self.users.site(&parts.headers);
         Ok(with_cookies(user_answer(None), self.users.log_out(&parts.headers, &site).await?))
     }
@@ -107,7 +107,7 @@ impl HttpApi {
 }
 
 /// Tells a person why a login has failed. `error` is the provider's code for the failure.
-fn failure_page(failed: &FailedLogin, error: Option<&str>, site: &Site) -> Answer {
+fn failure_page(failed: &FailedLogin, error: Option<&str>, site: &Site) -> HttpResponse {
     let (FailedLogin { reason, pending }, then) = (failed, failed.then());
     let (title, text) = match error {
         Some("access_denied") if pending.is_some() => {
@@ -123,7 +123,7 @@ fn failure_page(failed: &FailedLogin, error: Option<&str>, site: &Site) -> Answe
         .answer(HttpError::from(reason.clone()).status)
 }
 
-fn redirect_to(url: &str) -> Result<Answer, HttpError> {
+fn redirect_to(url: &str) -> Result<HttpResponse, HttpError> {
     let location =
         HeaderValue::from_str(url).map_err(|_| Status::internal("the address has characters that no URL has"))?;
     let mut answer = json_answer(StatusCode::SEE_OTHER, Bytes::new());
@@ -131,7 +131,7 @@ fn redirect_to(url: &str) -> Result<Answer, HttpError> {
     Ok(answer)
 }
 
-fn with_cookies(mut answer: Answer, cookies: Vec<HeaderValue>) -> Answer {
+fn with_cookies(mut answer: HttpResponse, cookies: Vec<HeaderValue>) -> HttpResponse {
     for cookie in cookies {
         answer.headers_mut().append(SET_COOKIE, cookie);
     }
@@ -139,6 +139,6 @@ fn with_cookies(mut answer: Answer, cookies: Vec<HeaderValue>) -> Answer {
 }
 
 /// Answers with the name of the user, or with null if there is none.
-pub(super) fn user_answer(user: Option<&User>) -> Answer {
+pub(super) fn user_answer(user: Option<&User>) -> HttpResponse {
     json_answer(StatusCode::OK, json!({ "ok": user.map(User::as_str) }).to_string())
 }

@@ -46,7 +46,7 @@ pub use self::{
     sessions::Sessions,
 };
 use self::{
-    answer::{Answer, json_answer, module_answer},
+    answer::{HttpResponse, json_answer, module_answer},
     application::ModuleDescription,
     arguments::{decoded, from_body, from_query, read},
     compression::{MessageCompressor, compress},
@@ -79,7 +79,7 @@ pub struct HttpApi {
 
 impl HttpApi {
     /// Answers a request that access control has admitted.
-    pub async fn answer(self: &Arc<Self>, mut request: Request<RequestBody>) -> Answer {
+    pub async fn answer(self: &Arc<Self>, mut request: Request<RequestBody>) -> HttpResponse {
         let is_head = request.method() == Method::HEAD;
         if is_head {
             *request.method_mut() = Method::GET;
@@ -90,7 +90,7 @@ impl HttpApi {
             && !is_live(request.headers())
             && ApiPath::of(request.uri().path()).is_some_and(|path| matches!(path.name, "/v1/call" | "/v1/query"));
         // Boxed, because heartbeats move this future into the body of the response.
-        let answering = self.clone().route(request).map(|answer| answer.unwrap_or_else(Answer::from)).boxed();
+        let answering = self.clone().route(request).map(|answer| answer.unwrap_or_else(HttpResponse::from)).boxed();
         let answer = if takes_heartbeats {
             let node = self.node.clone();
             let is_alive = move || node.health.get().confirmed;
@@ -102,7 +102,7 @@ impl HttpApi {
         if is_head { without_body(answer) } else { answer }
     }
 
-    async fn route(self: Arc<Self>, mut request: Request<RequestBody>) -> Result<Answer, HttpError> {
+    async fn route(self: Arc<Self>, mut request: Request<RequestBody>) -> Result<HttpResponse, HttpError> {
         read_small_body(&mut request).await?;
         let (parts, body) = request.into_parts();
         let route = Route::of(&parts.method, parts.uri.path())?;
@@ -117,7 +117,7 @@ impl HttpApi {
 }
 
 /// Removes the body of an answer to a HEAD request. The headers stay the same as for GET.
-fn without_body(answer: Answer) -> Answer {
+fn without_body(answer: HttpResponse) -> HttpResponse {
     let (mut parts, body) = answer.into_parts();
     if let Some(bytes) = http_body::Body::size_hint(&body).exact() {
         parts.headers.insert(CONTENT_LENGTH, bytes.into());
@@ -180,7 +180,7 @@ impl HttpApi {
         Subscriber { node, application, user, caller, topics, memory: memory_of(&parts.extensions) }
     }
 
-    async fn answer_route(&self, route: Route<'_>, parts: &Parts, body: Body) -> Result<Answer, HttpError> {
+    async fn answer_route(&self, route: Route<'_>, parts: &Parts, body: Body) -> Result<HttpResponse, HttpError> {
         let (query, memory) = (parts.uri.query().unwrap_or_default(), memory_of(&parts.extensions));
         let time_max = calls::time_max(&parts.headers);
         let describe = || self.application.active_description(&self.node, Instant::now() + time_max);
@@ -260,7 +260,7 @@ impl HttpApi {
 
     /// Adds the header with the position of the last log entry that the answer reflects. A client that subscribes after
     /// this position misses no event.
-    fn with_position(&self, mut answer: Answer, index: u64) -> Answer {
+    fn with_position(&self, mut answer: HttpResponse, index: u64) -> HttpResponse {
         let position = HeaderValue::from_str(&cursor_after(&self.node, index).to_string());
         answer.headers_mut().extend(position.ok().map(|position| (POSITION, position)));
         answer

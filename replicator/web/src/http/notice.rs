@@ -18,7 +18,7 @@ use tonic::{
     },
 };
 
-use super::answer::Answer;
+use super::answer::HttpResponse;
 
 const STYLE: &str = "html{color-scheme:light dark;font:1.1rem/1.5 system-ui,sans-serif}\
     body{max-width:34rem;margin:15vh auto;padding:0 1.2rem;overflow-wrap:anywhere}\
@@ -52,7 +52,7 @@ pub(super) fn prefers_html(headers: &HeaderMap) -> bool {
 }
 
 impl Notice<'_> {
-    pub(super) fn answer(&self, status: StatusCode) -> Answer {
+    pub(super) fn answer(&self, status: StatusCode) -> HttpResponse {
         let links: String =
             self.links.iter().map(|(text, to)| format!("<a href=\"{}\">{}</a>", escaped(to), escaped(text))).collect();
         let (title, text) = (escaped(self.title), escaped(&sentence(self.text)));
@@ -79,7 +79,7 @@ pub(super) struct ChosenByApplication;
 
 /// Replaces an error for programs by a page for a person. Other answers stay as they are, the errors of the application
 /// among them.
-pub async fn explain(answer: Answer) -> Answer {
+pub async fn explain(answer: HttpResponse) -> HttpResponse {
     let status = answer.status();
     let is_page = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
     let is_error = status.is_client_error() || status.is_server_error();
@@ -151,7 +151,7 @@ mod tests {
 
     use super::{super::answer::HttpError, *};
 
-    async fn text_of(answer: Answer) -> String {
+    async fn text_of(answer: HttpResponse) -> String {
         String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
     }
 

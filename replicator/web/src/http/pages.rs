@@ -27,7 +27,7 @@ use tonic::{
 
 use self::part::Part;
 use super::{
-    answer::{Answer, HttpError},
+    answer::{HttpError, HttpResponse},
     arguments::decoded,
     compression::accepts_gzip,
     notice::prefers_html,
@@ -108,7 +108,7 @@ impl Pages {
     /// Answers with the file at the path of `uri`. If there is none, and the path may be one that the page's own script
     /// handles, answers with the page for such paths. A page that was loaded before the last activation still finds its
     /// files.
-    pub(super) async fn answer(&self, uri: &Uri, headers: &HeaderMap) -> Result<Answer, HttpError> {
+    pub(super) async fn answer(&self, uri: &Uri, headers: &HeaderMap) -> Result<HttpResponse, HttpError> {
         let missing = |why: &str| HttpError::invalid(StatusCode::NOT_FOUND, why);
         let state = current_state(&self.node, Instant::now() + DEADLINE).await?;
         let page = self.active_module_page(&state).await;
@@ -148,7 +148,13 @@ impl Pages {
     }
 
     /// Answers with a file, or with the part that the request asks for.
-    fn file(&self, page: &Page, file: &File, status: StatusCode, request: &Request<'_>) -> Result<Answer, HttpError> {
+    fn file(
+        &self,
+        page: &Page,
+        file: &File,
+        status: StatusCode,
+        request: &Request<'_>,
+    ) -> Result<HttpResponse, HttpError> {
         let asked = request.headers;
         // Ranges count the bytes of the uncompressed file.
         let is_gzip = file.is_compressed && !asked.contains_key(RANGE) && accepts_gzip(asked);
@@ -214,7 +220,7 @@ struct Request<'a> {
 impl Request<'_> {
     /// Redirects to another form of the path. `to` returns it from the last name in the path. The address is relative,
     /// because a proxy may have removed the beginning of the path.
-    fn redirect(&self, to: impl FnOnce(&str) -> String) -> Answer {
+    fn redirect(&self, to: impl FnOnce(&str) -> String) -> HttpResponse {
         let path = quoted(self.uri.path());
         let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
         let query = self.uri.query().map(|query| format!("?{}", quoted(query))).unwrap_or_default();

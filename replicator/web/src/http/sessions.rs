@@ -51,9 +51,9 @@ struct SessionPool {
 }
 
 /// Counts a call of an anonymous caller, until it is dropped.
-struct AnonymousPlace(Arc<SessionPool>, CallerId);
+struct AnonymousPermit(Arc<SessionPool>, CallerId);
 
-impl AnonymousPlace {
+impl AnonymousPermit {
     fn take(pool: &Arc<SessionPool>, caller: CallerId) -> Option<Self> {
         let mut places = pool.anonymous.lock().unwrap_or_else(PoisonError::into_inner);
         places.has_room(Some(caller), 0).then(|| {
@@ -63,7 +63,7 @@ impl AnonymousPlace {
     }
 }
 
-impl Drop for AnonymousPlace {
+impl Drop for AnonymousPermit {
     fn drop(&mut self) {
         self.0.anonymous.lock().unwrap_or_else(PoisonError::into_inner).release(Some(self.1), 0);
     }
@@ -108,13 +108,13 @@ impl Sessions {
         request: Bytes,
         time_max: Duration,
     ) -> Result<pb::ExecuteResponse, HttpError> {
-        let place = match caller.admitted.is_anonymous {
+        let permit = match caller.admitted.is_anonymous {
             false => None,
-            true => Some(AnonymousPlace::take(&self.0, caller.id).ok_or_else(|| {
+            true => Some(AnonymousPermit::take(&self.0, caller.id).ok_or_else(|| {
                 Status::resource_exhausted("too many calls of anonymous callers are under way: try again, or log in")
             })?),
         };
-        Ok(self.begin(place, caller.admitted.user, caller.id, request, time_max)?.await?)
+        Ok(self.begin(permit, caller.admitted.user, caller.id, request, time_max)?.await?)
     }
 
     /// Executes a request as if `user` had sent it.
@@ -130,7 +130,7 @@ impl Sessions {
 
     fn begin(
         &self,
-        place: Option<AnonymousPlace>,
+        permit: Option<AnonymousPermit>,
         user: Option<User>,
         caller: CallerId,
         request: Bytes,
@@ -140,7 +140,7 @@ impl Sessions {
         let (pool, request) =
             (self.0.clone(), self.0.node.requests.client_memory().count(request).map_err(overloaded)?);
         Ok(Execution(Some(Box::pin(async move {
-            let _place = place;
+            let _permit = permit;
             pool.execute(user, caller, request, Instant::now() + time_max).await
         }))))
     }

@@ -21,7 +21,7 @@ use tonic::{
 };
 
 use super::{
-    answer::{Answer, HttpError},
+    answer::{HttpError, HttpResponse},
     arguments::{hold_parsed, pairs},
     compression::{GZIP_HEADER, MessageCompressor, accepts_gzip},
     events::{
@@ -81,7 +81,7 @@ pub(super) async fn watch(
     compressor: &Arc<MessageCompressor>,
     items: WatchedItems,
     headers: &HeaderMap,
-) -> Result<Answer, HttpError> {
+) -> Result<HttpResponse, HttpError> {
     let WatchedItems { topics, after, positions, mut queries } = items;
     let (memory, count) = (subscriber.memory.clone(), topics.len() + queries.len());
     if let Err(full) = memory.grow(WATCHED_ITEM_BYTES * count) {

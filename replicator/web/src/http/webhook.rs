@@ -25,7 +25,7 @@ use tonic::{
 use self::{secrets::Secrets, signature::Signed};
 use super::{
     HttpApi,
-    answer::{Answer, HttpError, json_answer, module_answer},
+    answer::{HttpError, HttpResponse, json_answer, module_answer},
     arguments::{pairs, read, text_of},
 };
 use crate::{
@@ -45,7 +45,7 @@ impl HttpApi {
         parts: &Parts,
         body: Body,
         time_max: Duration,
-    ) -> Result<Answer, HttpError> {
+    ) -> Result<HttpResponse, HttpError> {
         let name = name.replace('-', "_");
         let marked = interface.webhooks.iter().find(|webhook| webhook.name == name);
         // Any page can make a browser send a GET, so it must not reach the methods for clients.
@@ -175,7 +175,7 @@ fn answer_challenge(
     wrong: &WrongSignatures<'_>,
     method: &str,
     headers: &HeaderMap,
-) -> Result<Answer, HttpError> {
+) -> Result<HttpResponse, HttpError> {
     let Some(response) = secrets.respond(headers) else {
         wrong.check()?;
         let why = "a challenge needs a secret of 24 bytes, or a public key with an `endpoint_id`";

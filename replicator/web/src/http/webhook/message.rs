@@ -13,7 +13,7 @@ use tonic::{
 
 use super::signature::from_hex;
 use crate::http::{
-    answer::{Answer, HttpError, json_answer, module_answer},
+    answer::{HttpError, HttpResponse, json_answer, module_answer},
     arguments::text_of,
     notice::ChosenByApplication,
 };
@@ -59,7 +59,7 @@ pub(super) fn request(method: &str, verb: &Method, query: &str, headers: &Header
 }
 
 /// Converts the module's answer to HTTP.
-pub(super) fn answer(answer: Bytes) -> Result<Answer, HttpError> {
+pub(super) fn answer(answer: Bytes) -> Result<HttpResponse, HttpError> {
     let Ok(Outcome::Ok(response) | Outcome::Error(response)) = serde_json::from_slice(&answer) else {
         return Ok(module_answer(answer));
     };
