@@ -1,4 +1,4 @@
-//! Decides whether a module may replace the active one, and explains a refusal.
+//! Compatibility checks and rejection reasons for an activation, the log entry that swaps in another module.
 
 use replicator_types::ModuleHash;
 use serde::{Deserialize, Serialize};
@@ -8,24 +8,23 @@ use crate::{
     trap::{Trap, TrapKind},
 };
 
-/// Why an activation was refused, so that the active module keeps running. Depends only on both modules' bytes, the
-/// state and the logged limits, so that all replicas refuse alike.
+/// Why a module swap was rejected, leaving the old module active. Deterministic: it depends only on both modules' bytes
+/// and the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ActivationRefusal {
-    /// Another module is active than the activation expects: another activation came first, or the operator looked at
-    /// an outdated status.
+    /// The compare-and-swap on the active module failed: another activation came first, or the operator's view was
+    /// stale.
     #[error(
         "module {active} is active, and not {expected} as the order expects; see what runs now, and activate again"
     )]
     Unexpected { active: ModuleHash, expected: ModuleHash },
-    /// The module to activate is active already.
     #[error("module {module} is active already")]
     AlreadyActive { module: ModuleHash },
-    /// The new module can't run on any host.
+    /// The new module failed the load checks, or exceeds the cluster's memory limit or feature level.
     #[error("the module is refused: {reason}")]
     Load {
-        /// The text of the [`LoadError`]. The running digest leaves it out, since parts of it are the wording of
-        /// libraries.
+        /// Text of the [`LoadError`]. Excluded from the running digest, because its wording depends on library
+        /// versions.
         reason: String,
     },
     /// The new module belongs to another application.
@@ -47,28 +46,29 @@ pub enum ActivationRefusal {
         /// The schemas that the new module accepts, separated by commas.
         accepts_from: String,
     },
-    /// The active module trapped while it wrote its logical snapshot.
+    /// The active module trapped while exporting its logical snapshot.
     #[error(
         "the active module trapped in rsm_snapshot, after {bytes} bytes: {trap}; its state can't be taken over. If it ran out of \
          memory, raise the limit with `replicator limits --memory-pages`"
     )]
     SnapshotTrapped {
-        /// How many bytes of the snapshot the module had written.
+        /// Snapshot bytes exported before the trap.
         bytes: u64,
         trap: Trap,
     },
-    /// The active module used up its fuel while it wrote its logical snapshot.
+    /// The active module ran out of fuel while exporting its logical snapshot.
     #[error(
         "the active module ran out of fuel after writing {bytes} bytes of its state; unless it is in an endless loop, raise the limit \
          snapshot_fuel from {fuel} with `replicator limits --snapshot-fuel`"
     )]
     SnapshotOutOfFuel {
-        /// How many bytes of the snapshot the module had written.
+        /// Snapshot bytes exported before the fuel ran out.
         bytes: u64,
-        /// The fuel limit for snapshots.
+        /// The `snapshot_fuel` limit.
         fuel: u64,
     },
-    /// The active module's snapshot is larger than its memory could be, so it probably never ends.
+    /// The active module's snapshot exceeds the size limit, which suggests an endless export. That limit is the memory
+    /// limit or, from feature level 5 on, 16 times the module's memory if that is larger.
     #[error(
         "the active module's snapshot has more than {max} bytes; unless it is endless, raise the limit with `replicator limits \
          --memory-pages`"
@@ -77,54 +77,54 @@ pub enum ActivationRefusal {
         /// The maximum size of a snapshot, in bytes.
         max: u64,
     },
-    /// The new module trapped or returned an error during its initialisation, before it got any state.
+    /// The new module trapped or returned an error during initialization, before the restore began.
     #[error("the new module failed in {call}, before it got any state: {reason}; {}", begin_remedy(reason))]
     Begin {
-        /// The export that was called.
+        /// Name of the export that failed.
         call: String,
         /// The trap, or the module's own message.
         reason: String,
     },
-    /// The new module trapped while it restored the state.
+    /// The new module trapped while restoring the snapshot.
     #[error("the new module trapped in rsm_restore, after {bytes} bytes: {trap}; fix it, and upload it again")]
     RestoreTrapped {
-        /// How many bytes of the state the module had taken before the failing chunk.
+        /// Snapshot bytes consumed before the failing chunk.
         bytes: u64,
         trap: Trap,
     },
-    /// The new module refused the state.
+    /// The new module rejected the snapshot by returning an error code.
     #[error("the new module refused the state in rsm_restore, after {bytes} bytes, with code {code}: {reason}")]
     RestoreRefused {
-        /// How many bytes of the state the module had taken before the refused chunk.
+        /// Snapshot bytes consumed before the rejected chunk.
         bytes: u64,
         /// The error code that `rsm_restore` returned.
         code: u32,
         /// The message in the module's panic buffer.
         reason: String,
     },
-    /// The new module used up its fuel while it restored the state.
+    /// The new module ran out of fuel while restoring the snapshot.
     #[error(
         "the new module ran out of fuel after reading {bytes} bytes of the state; unless it is in an endless loop, raise the limit \
          restore_fuel from {fuel} with `replicator limits --restore-fuel`"
     )]
     RestoreOutOfFuel {
-        /// How many bytes of the old module's state the new module had read when it failed.
+        /// Snapshot bytes consumed before the fuel ran out.
         bytes: u64,
-        /// The fuel limit for restores.
+        /// The `restore_fuel` limit.
         fuel: u64,
     },
-    /// The new module needs more memory for the state than the limits allow.
+    /// The new module hit the memory limit during its initialization or the restore.
     #[error(
         "the new module trapped after {bytes} bytes of the state, as it needs more than the {pages} pages of memory that memory_pages \
          allows; raise the limit with `replicator limits --memory-pages`"
     )]
     OutOfMemory {
-        /// How many bytes of the state the module had taken.
+        /// Snapshot bytes consumed before the failure.
         bytes: u64,
         /// The memory limit, in pages of 64 KiB.
         pages: u32,
     },
-    /// This activation is a duplicate in the log, and its first copy was decided already.
+    /// The entry is a duplicate of an activation or erasure that was already applied or rejected.
     #[error("this is a copy of an order that was decided before; nothing was done")]
     Repeated,
 }
@@ -144,8 +144,8 @@ impl From<LoadError> for ActivationRefusal {
 }
 
 impl ModuleInfo {
-    /// Checks that this module may replace `active`, as far as their descriptions tell: both belong to the same
-    /// application, and this one reads the other's snapshot schema.
+    /// Checks, from the modules' descriptions alone, that `self` may replace `active`: both must declare the same
+    /// application, and `self` must accept the snapshot schema of `active`.
     ///
     /// # Errors
     /// [`ActivationRefusal::OtherApp`] or [`ActivationRefusal::Schema`].
@@ -162,7 +162,7 @@ impl ModuleInfo {
         Ok(())
     }
 
-    /// The schema number of the snapshots that this module writes.
+    /// Returns the schema number of this module's snapshots. Panics unless the description has been set and validated.
     pub fn schema(&self) -> u32 {
         let schema = self.word("schema").and_then(|number| number.parse().ok());
         schema.expect("the description was checked")

@@ -1,25 +1,28 @@
 //! Separates a module's data from its code, so that modules that differ only in their data share the compiled code.
 //!
-//! The engine gets the module without custom sections, with an empty memory, and without the content of its data
-//! segments. The host then grows the memory and writes the segments, with the fuel and the traps that the engine would
-//! have for that. Instances for queries need no data, so their cost doesn't depend on its size.
+//! The wasm engine compiles the module without custom sections, with a zero-size memory, and without the contents of
+//! its data segments. The host then grows the memory and writes the segments, with the same fuel cost and traps as the
+//! engine. Query instances skip that step, so their cost doesn't depend on the data's size.
 
 use wasm_encoder::{ConstExpr, DataSection, MemorySection, MemoryType, Module, RawSection};
 use wasmparser::{BinaryReaderError, Data, DataKind, Operator, Parser, Payload};
 
-/// The part of a module's initial memory that the engine doesn't know of.
+/// The initial memory size and contents that [`separate`] removed from a module, for the host to apply.
 #[derive(Default)]
 pub struct InitialMemory {
-    /// Whether the engine writes no segments itself.
+    /// True if the host must initialize the memory. If false, the data stayed in the module, and the other fields are
+    /// empty.
     pub is_separate: bool,
     pub pages: u64,
     /// The address and the bytes of each data segment, in the module's order.
     pub segments: Vec<(u32, Vec<u8>)>,
 }
 
-/// Returns a module without its data, and the data. The module's outline must have passed the load checks.
+/// Splits `wasm` into a module without data or custom sections, and its initial memory. `wasm` must have passed
+/// [`crate::load::check_outline`].
 ///
-/// The data stays in the module if instructions may refer to its segments, or if their addresses aren't plain numbers.
+/// The data stays in the module if instructions may refer to segments, or if any segment isn't active at a constant
+/// address.
 pub fn separate(wasm: &[u8]) -> Result<(Vec<u8>, InitialMemory), BinaryReaderError> {
     let segments = plain_segments(wasm)?;
     let is_separate = segments.is_some();
@@ -37,8 +40,8 @@ pub fn separate(wasm: &[u8]) -> Result<(Vec<u8>, InitialMemory), BinaryReaderErr
                 }
                 module.section(&memories);
             }
-            // One empty segment stays, because the engine charges some fuel for globals and tables only if a segment
-            // follows them.
+            // Keep one empty segment to preserve the fuel cost: the engine charges for initializing globals and tables
+            // only if a data segment follows.
             Payload::DataSection(_) if !memory.segments.is_empty() => {
                 module.section(DataSection::new().active(0, &ConstExpr::i32_const(0), [0_u8; 0]));
             }
@@ -58,7 +61,7 @@ type Segments = Vec<(u32, Vec<u8>)>;
 fn plain_segments(wasm: &[u8]) -> Result<Option<Segments>, BinaryReaderError> {
     for payload in Parser::new(0).parse_all(wasm) {
         match payload? {
-            // Instructions can refer to segments only if the module has this section.
+            // `memory.init` and `data.drop` are valid only in a module with this section.
             Payload::DataCountSection { .. } => return Ok(None),
             Payload::DataSection(section) => {
                 let segments = section.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -70,7 +73,7 @@ fn plain_segments(wasm: &[u8]) -> Result<Option<Segments>, BinaryReaderError> {
     Ok(Some(Vec::new()))
 }
 
-/// Returns the address of an active segment, if it is given by one constant.
+/// Returns the address of `segment` if it is active and its offset is a single `i32.const`.
 fn address(segment: &Data<'_>) -> Option<u32> {
     let DataKind::Active { offset_expr, .. } = &segment.kind else { return None };
     let mut operators = offset_expr.get_operators_reader();

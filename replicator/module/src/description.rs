@@ -1,16 +1,17 @@
-//! Checks and reads a module's description, whose grammar is in `docs/reference/guest-abi.md`.
+//! Validates and parses a module's self-description, such as `app=chat version=2.0 schema=2 accepts_from=1,2`. The
+//! grammar is in `docs/reference/guest-abi.md`.
 
 /// Checks the value of a `key=value` word in a description.
 type Check = fn(&str) -> bool;
 
-/// The keys with which every description begins, in this order, each with the check of its value.
+/// The mandatory leading keys of a description, in order, each with its validator.
 const REQUIRED: [(&str, Check); 4] =
     [("app", is_name), ("version", is_version), ("schema", is_number), ("accepts_from", is_numbers)];
 
 /// Checks a module's description.
 ///
 /// # Errors
-/// Names the wrong part, and what it should be.
+/// A message that names the invalid part and the expected form.
 pub fn check(text: &str) -> Result<(), String> {
     if !text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         return Err("it must be printable ASCII".to_owned());
@@ -30,14 +31,14 @@ pub fn check(text: &str) -> Result<(), String> {
     if !accepted.is_sorted_by(|a, b| a < b) || !accepted.iter().any(|number| number.to_string() == schema) {
         return Err(format!("accepts_from must be ascending, with the module's own schema {schema} among it"));
     }
-    // Unknown words are skipped, since later versions may add some.
+    // Unknown keys are allowed, for forward compatibility.
     match words.find(|word| word.split_once('=').is_none_or(|(key, value)| key.is_empty() || value.is_empty())) {
         Some(word) => Err(format!("{word:?} is no word key=value; words have one space between them")),
         None => Ok(()),
     }
 }
 
-/// Returns the value of the word `key=value`.
+/// Returns the value of the first `key=value` word in `text` that has this `key`.
 #[must_use]
 pub fn word<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     let mut words = text.split(' ').filter_map(|word| word.split_once('='));

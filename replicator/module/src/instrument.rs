@@ -1,17 +1,17 @@
-//! Limits the depth of calls, so that a deep recursion fails at the same call on every node (docs/internals/decisions.md).
+//! Deterministic stack limit: instruments a module so that deep recursion traps at the same call on every node
+//! (`docs/internals/decisions.md`).
 //!
-//! Each function gets one more parameter, the last: the remaining stack budget in bytes. On entry the function
-//! subtracts the size of its frame, traps if the budget is too small, and passes the rest to every function that it
-//! calls. So nothing has to be restored when a call returns or traps, images needn't store anything, and the module
-//! can't read or change the value, because its code doesn't know of this local. The host calls wrappers, which start
-//! with the full budget. They read it from a global, as it depends on the feature level (`runtime/src/stack.rs`).
+//! Each function gets an extra last parameter: the remaining stack budget in bytes. On entry the function subtracts its
+//! frame size, traps if the result is negative, and passes the result to its callees. So nothing needs restoring after
+//! a return or a trap, images store nothing, and the module's own code can't access the value. The host calls wrappers,
+//! which pass in the full budget. They read it from a global, because it depends on the feature level
+//! (`runtime/src/stack.rs`).
 //!
-//! **The size of a frame** depends only on the module's bytes. It is about what a good compiler needs for the locals,
-//! plus a little for each value that an instruction produces, which covers the operand stack. The native stack is
-//! [`NATIVE_BYTES_MAX`] times the budget, enough for a compiler that keeps each of these values in its own slot during
-//! the whole function. So the budget always runs out before the native stack does. If it ever didn't, the node would
-//! halt (`Halt::NativeStack`). A small function that calls nothing isn't checked: there is room for one such
-//! frame.
+//! **The counted frame size** depends only on the module's bytes: about what a good compiler needs for the locals, plus
+//! a little per value produced, for the operand stack. The native stack is normally [`NATIVE_BYTES_MAX`] times the
+//! budget, enough even if every value gets its own spill slot, so the budget runs out first. If the native stack does
+//! overflow, as it can on a host with little memory, the node halts (`Halt::NativeStack`). Small leaf functions aren't
+//! checked: the native stack has spare space for one such frame.
 //!
 //! ```text
 //! (func $f (param $a i32) (result i32)          (func $f (param $a i32) (param $left i32) (result i32)
@@ -35,44 +35,45 @@ use crate::{
     load::{self, ARITY_MAX, FUNCTION_VALUES_MAX, LOCALS_MAX, RESERVED_PREFIX, Shape},
 };
 
-/// Native stack bytes for each counted byte: a value counts for [`VALUE_BYTES`], and needs at most [`SLOT_BYTES`].
+/// Worst-case native stack bytes per counted byte: a value counts as `VALUE_BYTES`, but may need `SLOT_BYTES`.
 pub const NATIVE_BYTES_MAX: u32 = (SLOT_BYTES / VALUE_BYTES) as u32;
 
-/// Native stack for the frames that aren't counted: a wrapper, and the last function. That one calls nothing, or has
-/// its frame already when it finds the budget exhausted.
+/// Extra native stack for the frames that the budget doesn't cover: the wrapper, and the innermost function. That
+/// function is either an unchecked leaf, or has already allocated its frame when its budget check fails.
 pub const UNCOUNTED_BYTES: u64 = (64 << 10) + NATIVE_BYTES_MAX as u64 * FRAME_BYTES_MAX;
 
 /// The largest counted size of a frame that the load checks allow.
 const FRAME_BYTES_MAX: u64 =
     FRAME_BYTES + SLOT_BYTES * (LOCALS_MAX as u64 + 3 * ARITY_MAX as u64) + VALUE_BYTES * FUNCTION_VALUES_MAX;
 
-/// Name of the exported global from which the wrappers read the budget. Reading it costs as much fuel as a constant.
+/// Export name of the global from which the wrappers read the stack budget. Reading it costs as much fuel as a
+/// constant.
 pub const BUDGET: &str = "__wizer_budget";
 
-/// Name of the export that instrumentation adds: a global that is 1 after a call exhausted the stack budget, else 0.
-/// The prefix is reserved, so no module uses the name.
+/// Export name of the global that is set to 1 when a call exhausts the stack budget. It lets the host tell a stack
+/// overflow from other `unreachable` traps.
 pub const EXHAUSTED: &str = "__wizer_exhausted";
 
-/// Name under which instrumentation exports the first table of a module that has a pipe (`runtime/src/guest.rs`).
+/// Export name of table 0, added if the module exports `rsm_pipe`. The host installs its function for streaming state
+/// (the *pipe*) in this table.
 pub const TABLE: &str = "__wizer_table";
 
-/// Counted size of what each frame has: return address, frame pointer, and the engine's own data.
+/// Counted fixed overhead of a frame: return address, frame pointer, and the wasm engine's own data.
 const FRAME_BYTES: u64 = 128;
 
 /// Counted size of a parameter, a local, or an argument of a call: the largest register that may have to be spilled.
 const SLOT_BYTES: u64 = 16;
 
-/// Counted size of a value that an instruction produces. It is small, because real code has few such values at the same
-/// time.
+/// Counted size of a value that an instruction produces. It is small, because real code has few values live at once.
 const VALUE_BYTES: u64 = 2;
 
-/// The largest frame of a function that isn't counted because it calls nothing.
+/// Leaf functions whose counted frame is at most this size get no budget check.
 const LEAF_BYTES_MAX: u64 = 4 << 10;
 
 /// Adds stack counting (a budget parameter, its checks, and wrappers) to a module that has passed the load checks.
 ///
 /// # Errors
-/// Names what can't be encoded again. Modules that have passed the load checks contain nothing of that kind.
+/// If the module can't be re-encoded, which doesn't happen after the load checks.
 pub fn instrument(wasm: &[u8], shape: &Shape) -> Result<Vec<u8>, String> {
     let entries = if is_counting() { &shape.entries[..] } else { &[] };
     let mut counting =
@@ -86,7 +87,7 @@ thread_local! {
     static COUNTS: Cell<bool> = const { Cell::new(true) };
 }
 
-/// Whether modules compiled on this thread get stack counting.
+/// True if modules instrumented on this thread get stack counting, as they do outside [`without_counting`].
 pub fn is_counting() -> bool {
     COUNTS.get()
 }
@@ -169,13 +170,13 @@ impl Frame {
 
 struct Counting<'a> {
     shape: &'a Shape,
-    /// The functions that the host calls. Each gets a wrapper, in this order.
+    /// The functions that the host calls. Each gets a wrapper, appended to the module's functions in this order.
     entries: &'a [u32],
-    /// Whether stack counting is added. If not, only the globals [`EXHAUSTED`] and [`BUDGET`] are.
+    /// If false, function bodies and types stay unchanged, and only globals and exports are added.
     is_counting: bool,
     /// The index of the function whose body comes next.
     next: u32,
-    /// Whether [`EXHAUSTED`] and [`BUDGET`] were added to the globals already.
+    /// True once the globals [`EXHAUSTED`] and [`BUDGET`] have been emitted.
     has_added_globals: bool,
     has_table: bool,
 }
@@ -187,8 +188,8 @@ impl Counting<'_> {
         self.has_added_globals = true;
     }
 
-    /// Emits the code that subtracts a frame from the remaining budget, and traps if it is exhausted. `left` is the
-    /// local with the remaining budget.
+    /// Emits the prologue that subtracts `bytes` from the remaining budget in local `left`, and traps if the result is
+    /// negative.
     fn count(&self, function: &mut Function, left: u32, bytes: u64) {
         let bytes = i32::try_from(bytes).expect("the load checks limit the size of a frame");
         function
@@ -209,7 +210,7 @@ impl Counting<'_> {
 impl Reencode for Counting<'_> {
     type Error = Infallible;
 
-    /// Maps a function's type to the one with the additional parameter. These types follow the module's own.
+    /// Maps a function type to its copy with the budget parameter. The copies follow the module's own types.
     fn type_index(&mut self, kind: u32) -> Result<u32, Error<Infallible>> {
         Ok(if self.is_counting { kind + self.shape.types.len() as u32 } else { kind })
     }
@@ -331,6 +332,7 @@ impl Reencode for Counting<'_> {
         self.next += 1;
         let frame = Frame::of(self.shape, kind, &body)?;
         let left = kind.params().len() as u32;
+        // The budget parameter takes local index `left`, which shifts the declared locals up by one.
         let moved = |local: u32| if local < left { local } else { local + 1 };
 
         let mut locals = Vec::new();

@@ -1,19 +1,20 @@
-//! The sizes on which the inserted code and the host must agree: of the stack budget, and of the marks of written pages.
+//! Constants shared by the instrumented code and the host: the stack budget, and the layout of the dirty-page marks.
 
-/// The stack budget of one call from the host, in bytes as computed from the module's code. An interpreter is one
-/// function that counts for 50 KB, so it can nest 2,500 calls.
+/// Stack budget of one call from the host, in bytes as [`crate::instrument`] counts them. An interpreter's main
+/// function counts as about 50 KB, so it can recurse 2,500 deep.
 pub const BUDGET_BYTES: u32 = 128 << 20;
-/// The stack budget without the rule `runs_large_programs`.
+/// Stack budget at feature levels without `Rules::runs_large_programs`.
 pub const FIRST_BUDGET_BYTES: u32 = 4 << 20;
 
-/// The size of the pages in which a module's memory is marked, hashed and saved. Images leave out pages of zeros. It
-/// is equal on all hosts, also on those with larger pages.
+/// Granularity at which a module's memory is dirty-tracked, hashed and stored in images. Independent of the host's page
+/// size.
 pub const PAGE_BYTES: usize = 4 << 10;
-/// How far a store may reach into the page after the one that it has marked.
+/// Maximum number of bytes that a write may extend past the end of the page that it marks dirty.
 pub const OVERHANG_BYTES: usize = 512;
-/// The number of pages that 32-bit addresses can name.
+/// Number of pages in a 32-bit address space.
 const PAGES: usize = (1 << 32) / PAGE_BYTES;
-/// Where the ends of ranges are: a little-endian u32 for each page, which is 0 unless the page is marked.
+/// Offset of the range-end table in the marks memory, after one dirty byte per page. For each page, a little-endian
+/// `u32` holds the highest end address of the bulk writes that start in the page. It is 0 for a clean page.
 pub const ENDS_ADDRESS: usize = PAGES;
-/// The size of the memory with the marks.
+/// Size of the marks memory: the dirty bytes, then the range-end table.
 pub const MARKS_BYTES: usize = ENDS_ADDRESS + PAGES * size_of::<u32>();

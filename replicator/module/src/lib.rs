@@ -1,12 +1,12 @@
-//! Checks and rewrites wasm modules, without running them.
+//! Validates and instruments wasm modules, without running them.
 //!
 //! ```text
-//! bytes ──▶ load (refuse what isn't deterministic) ──▶ data (take it out) ──▶ instrument (count the stack)
-//!       ──▶ marking (mark written pages) ──▶ bytes for the engine
+//! bytes ──▶ load (reject nondeterminism) ──▶ data (split off data segments) ──▶ instrument (limit the stack)
+//!       ──▶ marking (track dirty pages) ──▶ bytes for the wasm engine
 //! ```
 //!
-//! This crate also has the terms that `runtime` and `machine` share: the [`limits`] and [`rules`] under which a module
-//! runs, and what can come of it ([`trap`], [`activation`], [`outcome`]).
+//! This crate also defines the types that `runtime` and `machine` share: the [`limits`] and [`rules`] under which a
+//! module runs, and the results of running it ([`trap`], [`activation`], [`outcome`]).
 
 #![forbid(unsafe_code)]
 

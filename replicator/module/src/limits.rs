@@ -1,7 +1,7 @@
-//! The limits that can affect results. The genesis entry sets them, and only log entries change them, so they are equal
-//! on every node (safety rule 16).
+//! Replicated resource limits. They can affect results, so the genesis entry sets them and only log entries change them
+//! (safety rule 16).
 //!
-//! A node's own configuration can't change these limits. If a host can't support them, the node refuses to start.
+//! A node's local configuration can't override these limits. A node whose host can't support them doesn't start.
 
 use std::ops::RangeInclusive;
 
@@ -13,29 +13,30 @@ mod usage;
 pub use limit::{Limit, LimitOutOfRange};
 pub use usage::{Fullness, LimitUse};
 
-/// Size of a page of linear memory in bytes.
+/// Size of a wasm page, the unit of [`Limits::memory_pages`].
 pub const PAGE_BYTES: usize = 64 << 10;
 
-/// Upper bound of `request_bytes`. An entry with its metadata must fit a log record and a message between nodes.
+/// Upper bound of [`Limits::request_bytes`]. A log entry, including its metadata, must fit in one log record and in one
+/// peer message.
 pub const REQUEST_BYTES_MAX: u64 = 8 << 20;
 
-/// Upper bound of `output_bytes`.
+/// Upper bound of [`Limits::output_bytes`].
 pub const OUTPUT_BYTES_MAX: u64 = 256 << 20;
 
-/// Upper bound of `session_window`.
+/// Upper bound of [`Limits::session_window`].
 pub const SESSION_WINDOW_MAX: u64 = 1 << 16;
 
-/// Minimum time to live of a session, in ticks. The session clock may advance by two ticks at once, so a shorter
-/// session could expire at the first tick after it was opened.
+/// Minimum time to live of a session, in tick intervals. One tick can advance the session clock by two intervals, so a
+/// shorter-lived session could expire at its first tick.
 pub const SESSION_TTL_TICKS_MIN: u64 = 3;
 
-/// Limits on what a module may use, and on what the host stores for it.
+/// Limits on the resources that a module may use, and on the data that the host stores for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Fuel for one call of the module for a log entry: a request, a tick, a connect, a disconnect, and each call at
-    /// genesis. One wasm instruction uses about one unit. Range: 10,000 to 10^12. Default: 1,000,000,000.
+    /// Fuel for one module call for a log entry, such as a request, a timer or a call at genesis. A wasm instruction
+    /// uses about one unit. Range: 10,000 to 10^12. Default: 1,000,000,000.
     pub apply_fuel: u64,
-    /// Fuel for one query. Range: 10,000 to 10^12. Default: 1,000,000,000.
+    /// Fuel for one query. Operators' queries get a multiple of it. Range: 10,000 to 10^12. Default: 1,000,000,000.
     pub query_fuel: u64,
     /// Maximum size of the linear memory, in pages of 64 KiB. Range: 1 to 65,535. Default: 16,384 (1 GiB). Beyond it,
     /// `memory.grow` returns -1.
@@ -44,31 +45,30 @@ pub struct Limits {
     /// MiB.
     pub request_bytes: u32,
     /// Maximum size in bytes of a call's output: its reply, pushes and log lines. Range: 64 bytes to 256 MiB. Default:
-    /// 8 MiB. It also limits the stored replies of one session: once they reach it, new requests are refused.
+    /// 8 MiB. A session whose stored replies reach this size also rejects new requests.
     pub output_bytes: u32,
     /// Maximum number of open sessions. Range: 1 to 1,048,576. Default: 65,536.
     pub sessions: u32,
-    /// Maximum number of outcomes that are stored for each session until its client acknowledges them. Range: 1 to
-    /// 65,536. Default: 4,096.
+    /// Maximum number of unacknowledged outcomes that a session stores. Range: 1 to 65,536. Default: 4,096.
     pub session_window: u32,
     /// Default time to live of a session, in microseconds of the session clock. At least three ticks, and at most
     /// [`Limits::session_ttl_max_us`]. Default: 60 s.
     pub session_ttl_us: u64,
     /// Maximum time to live of a session, in microseconds of the session clock. At most 366 days. Default: 7 days.
     pub session_ttl_max_us: u64,
-    /// Bytes of pushes that are retained for returning subscribers. Each push counts with its payload and 64 bytes of
-    /// overhead. Range: 0 to 64 GiB. Default: 64 MiB.
+    /// Total size of the pushes retained for subscribers that reconnect. A push counts as its payload plus 64 bytes.
+    /// Range: 0 to 64 GiB. Default: 64 MiB.
     pub retained_push_bytes: u64,
     /// Interval between ticks, which advance the session clock, in microseconds. Range: 1 ms to 1 h. Default: 1 s.
     pub tick_us: u64,
-    /// Fuel for the whole snapshot that the active module writes before another one is activated, in addition to the
-    /// fuel that grows with the state. Range: 10,000 to 10^13. Default: 1,000,000,000.
+    /// Base fuel for exporting the old module's state in a module swap. The runtime adds fuel in proportion to the
+    /// state's size. Range: 10,000 to 10^13. Default: 1,000,000,000.
     pub snapshot_fuel: u64,
-    /// Fuel for restoring the whole snapshot in the new module, in addition to the fuel that grows with the state. The
-    /// new module's earlier calls have `apply_fuel` each, as at genesis. Range: 10,000 to 10^13. Default:
+    /// Base fuel for restoring the state into the new module in a swap. The runtime adds fuel in proportion to the
+    /// state's size. The preceding initialization calls are budgeted as at genesis. Range: 10,000 to 10^13. Default:
     /// 1,000,000,000.
     pub restore_fuel: u64,
-    /// Maximum size of a snapshot chunk in bytes. Range: 64 KiB to 1 MiB. Default: 256 KiB.
+    /// Maximum size in bytes of one chunk of the state exported in a swap. Range: 64 KiB to 1 MiB. Default: 256 KiB.
     pub chunk_bytes: u32,
 }
 
@@ -131,8 +131,8 @@ impl Limits {
         }
     }
 
-    /// Lowers the memory limit to what a host with `host_memory` bytes can support. The host needs some for itself, and as
-    /// much again as the module for images and swaps.
+    /// Caps the memory limit at 2/5 of `host_memory` (in bytes). Images and swaps may need a second copy of the
+    /// module's memory, and the host needs some memory itself.
     #[must_use]
     pub fn within(self, host_memory: u64) -> Self {
         let pages = (host_memory / 5 * 2 / PAGE_BYTES as u64).max(1);
@@ -145,7 +145,8 @@ impl Limits {
         self.memory_pages as usize * PAGE_BYTES
     }
 
-    /// Returns the time to live of a session whose client requests `asked_us`.
+    /// Returns the time to live to grant to a session: `asked_us` clamped to the allowed range, or the default if
+    /// `asked_us` is 0.
     pub fn ttl_us(&self, asked_us: u64) -> u64 {
         match asked_us {
             0 => self.session_ttl_us,

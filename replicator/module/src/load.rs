@@ -1,8 +1,8 @@
-//! Load checks: decides whether bytes are a valid state-machine module (`docs/reference/guest-abi.md`).
+//! Load checks: static validation of a state machine module against the guest ABI (`docs/reference/guest-abi.md`).
 //!
-//! The decision depends only on the bytes, so all nodes agree, however long they take to compile. The limits bound the
-//! cost of compiling an accepted module. A raised limit keeps its earlier value beside it, as a cluster must refuse
-//! what its oldest program refuses ([`ModuleInfo::excess`]).
+//! The verdict depends only on the module's bytes, never on a compile timeout, so all nodes agree. Size limits bound
+//! the compile time instead. A limit that was raised keeps its old value as a `FIRST_*` constant, because a
+//! mixed-version cluster must reject whatever its oldest binary rejects ([`ModuleInfo::excess`]).
 
 use replicator_types::ModuleHash;
 use ring::digest::{SHA256, digest};
@@ -19,40 +19,41 @@ mod functions;
 pub use functions::check_functions;
 
 pub const MODULE_BYTES_MAX: usize = 16 << 20;
-/// Go has about one function for each KB of code, so [`MODULE_BYTES_MAX`] is its limit.
+/// Maximum number of functions. Go emits about one per KB of code, so Go modules reach [`MODULE_BYTES_MAX`] at about
+/// the same size.
 pub const FUNCTIONS_MAX: usize = 16_000;
-/// [`FUNCTIONS_MAX`] without the rule `runs_large_programs`.
+/// [`FUNCTIONS_MAX`] at feature levels without [`Rules::runs_large_programs`].
 const FIRST_FUNCTIONS_MAX: u64 = 10_000;
 pub const BODY_BYTES_MAX: usize = 256 << 10;
-/// Local variables of one function, without its parameters.
+/// Maximum number of locals in a function, excluding parameters.
 pub const LOCALS_MAX: u32 = 5_000;
-/// Values on the operand stack of one function. A function with 20,000 values that are still needed after a call took
-/// 12 seconds to compile.
+/// Maximum height of a function's operand stack. A function with 20,000 values live across a call takes 12 seconds to
+/// compile.
 pub const OPERANDS_MAX: u64 = 2_048;
-/// Depth of nested blocks. A `switch` has one for each case, and a function in Go one for each call.
+/// Maximum block nesting depth. A `switch` nests one block per case, and a Go function one per call.
 pub const NESTING_MAX: usize = 4_096;
-/// [`NESTING_MAX`] without the rule `runs_large_programs`.
+/// [`NESTING_MAX`] at feature levels without [`Rules::runs_large_programs`].
 const FIRST_NESTING_MAX: u64 = 1_024;
 pub const BR_TABLE_TARGETS_MAX: u32 = 8_192;
-/// Estimated compile cost of one function: the values that its instructions produce and pass, plus each local once for
-/// each block that uses it, plus a surcharge for deeply nested blocks.
+/// Maximum estimated compile cost of a function, in values: one per instruction, plus the values that calls, blocks and
+/// branches pass, plus each local once per block that uses it, plus a surcharge for deep nesting.
 pub const FUNCTION_VALUES_MAX: u64 = 300_000;
-/// The sum of [`FUNCTION_VALUES_MAX`]'s cost over all functions of a module.
+/// Maximum compile cost of all functions together, counted as for [`FUNCTION_VALUES_MAX`].
 pub const MODULE_VALUES_MAX: u64 = 10_000_000;
-/// Depth of nested loops.
+/// Maximum loop nesting depth.
 pub const LOOP_NESTING_MAX: u64 = 100;
-/// Locals used in the loops of one function, counted once for each loop. 30,000 take four seconds to compile.
+/// Maximum number of (loop, local used in that loop) pairs in a function. 30,000 take four seconds to compile.
 pub const FUNCTION_LOOP_VALUES_MAX: u64 = 20_000;
-/// The sum of [`FUNCTION_LOOP_VALUES_MAX`]'s count over all functions of a module.
+/// Maximum number of (loop, local used in that loop) pairs in all functions together.
 pub const MODULE_LOOP_VALUES_MAX: u64 = 400_000;
 pub const GLOBALS_MAX: usize = 1_000;
 pub const EXPORTS_MAX: usize = 1_000;
 pub const TYPES_MAX: usize = 10_000;
-/// Parameters of one function type, and likewise its results.
+/// Maximum number of parameters of a function type, and separately of results.
 pub const ARITY_MAX: usize = 128;
 pub const TABLES_MAX: usize = 4;
 pub const TABLE_ELEMENTS_MAX: u64 = 100_000;
-/// Data segments and element segments together.
+/// Maximum number of data segments, and separately of element segments.
 pub const SEGMENTS_MAX: usize = 10_000;
 
 pub fn is_called_by_host(name: &str) -> bool {
@@ -65,7 +66,8 @@ pub const RESERVED_PREFIX: &str = "__wizer_";
 const I32: ValType = ValType::I32;
 const I64: ValType = ValType::I64;
 
-/// The functions that the host may call: name, parameters, results, and whether every module must export it.
+/// The exported functions whose signatures are checked at load, as `(name, parameters, results, is_required)`. The
+/// optional exports `rsm_plan` and `rsm_pipe` aren't listed.
 const FUNCTIONS: [(&str, &[ValType], &[ValType], bool); 11] = [
     ("rsm_abi_1", &[], &[], true),
     ("_initialize", &[], &[], false),
@@ -83,13 +85,13 @@ const FUNCTIONS: [(&str, &[ValType], &[ValType], bool); 11] = [
 /// The first bytes of a WebAssembly component. In a core module, the version after `\0asm` is 1.
 const COMPONENT: &[u8] = b"\0asm\x0d\0\x01\0";
 
-/// Why bytes are refused as a module, and how to correct it.
+/// Why a module was rejected. The messages tell the author how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
-    /// The bytes are no module, or one that breaks a limit.
+    /// The bytes aren't a valid module, or the module violates a limit or the guest ABI.
     #[error("{0}")]
     Form(String),
-    /// The module imports something, but nothing is provided to modules.
+    /// The module has an import, but the host provides none.
     #[error(
         "the module imports {module:?} {name:?}; it must import nothing: build it without JavaScript glue, and let \
          `replicator module build` link WASI into it"
@@ -100,17 +102,17 @@ pub enum LoadError {
     /// The module can't be instrumented or compiled.
     #[error("the module can't be compiled: {0}")]
     Compile(String),
-    /// The module can't be initialised, or can't describe itself.
+    /// The module failed while initializing or describing itself.
     #[error("the module failed in {call}: {reason}")]
     Call {
-        /// The export that was called.
+        /// Name of the export that failed.
         call: &'static str,
         reason: String,
     },
 }
 
 impl From<BinaryReaderError> for LoadError {
-    /// The validator refused the bytes: no module, or one that uses a disabled feature.
+    /// Wraps a parse or validation error: the module is malformed, or uses a disabled wasm feature.
     fn from(error: BinaryReaderError) -> Self {
         Self::Form(format!(
             "not a module that can be run: {} (at byte {}); build a core module for wasm32 with at most: mutable globals, saturating \
@@ -121,18 +123,19 @@ impl From<BinaryReaderError> for LoadError {
     }
 }
 
-/// Facts about a module that don't depend on its state.
+/// Static properties of a module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModuleInfo {
     /// The module's own description, as `key=value` words. Empty after [`check`], which doesn't run the module.
     pub description: String,
-    /// The size of the module.
+    /// Size of the wasm binary.
     pub bytes: usize,
     pub functions: usize,
     pub mutable_globals: usize,
     /// The initial size of the memory, in pages of 64 KiB.
     pub memory_pages_min: u64,
-    /// Why clusters without the rule `runs_large_programs` can't activate the module, if it exceeds one of their limits.
+    /// Error text for the first limit that the module exceeds at feature levels without [`Rules::runs_large_programs`].
+    /// `None` if the module is within the limits of every level.
     pub excess: Option<String>,
 }
 
@@ -143,25 +146,25 @@ impl ModuleInfo {
         description::word(&self.description, key)
     }
 
-    /// Whether the module wants to be called at each tick (the word `ticks=1`).
+    /// True if the module asks to be called at each tick (`ticks=1` in its description).
     #[must_use]
     pub fn wants_ticks(&self) -> bool {
         self.word("ticks") == Some("1")
     }
 
-    /// Whether the module runs each timer in a call of its own, and may begin fetches (the word `timers=1`).
+    /// True if the module runs each timer in a separate call, and may start fetches (`timers=1` in its description).
     #[must_use]
     pub fn wants_timers(&self) -> bool {
         self.word("timers") == Some("1")
     }
 
-    /// Whether the module wants a user field in its input (the word `users=1`).
+    /// True if the module expects the caller's user name in its input (`users=1` in its description).
     #[must_use]
     pub fn wants_users(&self) -> bool {
         self.word("users") == Some("1")
     }
 
-    /// Whether the module accepts requests without a session (the word `sessionless=1`).
+    /// True if the module accepts requests without a session (`sessionless=1` in its description).
     #[must_use]
     pub fn is_sessionless(&self) -> bool {
         self.word("sessionless") == Some("1")
@@ -170,14 +173,14 @@ impl ModuleInfo {
     /// Checks that the module's initial memory is within `limits`.
     ///
     /// # Errors
-    /// If it is larger.
+    /// If the initial memory exceeds `limits.memory_pages`.
     pub fn fits(&self, limits: &Limits) -> Result<(), LoadError> {
         at_most_pages(self.memory_pages_min, limits.memory_pages.into())
     }
 
     /// Checks that a cluster at a feature `level` may activate the module.
     ///
-    /// A genesis entry needs no such check: a program that refuses its module halts, and so has no other result.
+    /// A genesis entry needs no such check: a binary that rejects the first module halts, and so can't diverge.
     pub fn check_level(&self, level: u8) -> Result<(), LoadError> {
         let Some(excess) = self.excess.as_ref().filter(|_| !Rules::at(level).runs_large_programs) else {
             return Ok(());
@@ -201,28 +204,28 @@ pub const fn features() -> WasmFeatures {
         .union(WasmFeatures::EXTENDED_CONST)
 }
 
-/// The exports that every module must have.
+/// Returns the names of the exports that every module must have.
 pub fn required_exports() -> impl Iterator<Item = &'static str> {
     let functions = FUNCTIONS.iter().filter(|(.., required)| *required);
     std::iter::once("memory").chain(functions.map(|(name, ..)| *name))
 }
 
-/// Checks `bytes` without compiling or running them.
+/// Runs all load checks on `bytes`, without compiling or running the module.
 ///
 /// # Errors
-/// The first reason to refuse them.
+/// The first violation found.
 pub fn check(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
     examine(bytes).map(|(info, _)| info)
 }
 
-/// Like [`check`], but also returns what instrumentation needs.
+/// Like [`check`], but also returns the [`Shape`] that instrumentation needs.
 pub fn examine(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
     let (mut info, shape) = check_outline(bytes)?;
     info.excess = info.excess.or(check_functions(bytes, &shape)?);
     Ok((info, shape))
 }
 
-/// Checks everything except the bodies of functions, which take nearly all the time ([`check_functions`]).
+/// Runs all load checks except those on function bodies ([`check_functions`]), which take nearly all the time.
 pub fn check_outline(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
     if bytes.len() > MODULE_BYTES_MAX {
         return Err(LoadError::Form(format!(
@@ -237,7 +240,7 @@ pub fn check_outline(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
     if !bytes.starts_with(b"\0asm") {
         return Err(LoadError::Form("it is no wasm module: its first bytes are not those of one".to_owned()));
     }
-    // Checks with specific messages run before the validator: "it imports fd_write" helps more than a validation error.
+    // Run our own checks before the validator, because their messages are more helpful, such as "imports fd_write".
     let mut checks = ModuleChecks::default();
     for payload in Parser::new(0).parse_all(bytes) {
         checks.payload(payload?)?;
@@ -249,13 +252,14 @@ pub fn check_outline(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
     checks.finish(bytes.len())
 }
 
+/// The types, function signatures and entry points of a module, as collected by the load checks.
 #[derive(Default)]
 pub struct Shape {
     pub types: Vec<FuncType>,
-    /// The type index of each function. Modules import nothing, so a function's index is its place in this list.
+    /// Type index of each function, by function index. Modules have no imports that would shift the indexes.
     pub functions: Vec<u32>,
     pub globals: u32,
-    /// The functions that the host calls, in the order of their exports.
+    /// Indexes of the exported functions for which [`is_called_by_host`] is true, in export order.
     pub entries: Vec<u32>,
 }
 
@@ -269,13 +273,13 @@ impl Shape {
     }
 }
 
-/// What the load checks have collected so far.
+/// State of the load checks during their pass over a module's sections.
 #[derive(Default)]
 struct ModuleChecks {
     shape: Shape,
     memories: Vec<u64>,
     mutable_globals: usize,
-    /// The exports found so far that the host needs or calls.
+    /// Names of the ABI exports seen so far.
     exported: Vec<&'static str>,
 }
 
@@ -287,7 +291,8 @@ impl ModuleChecks {
                 for group in section {
                     for kind in group?.into_types() {
                         let CompositeInnerType::Func(function) = kind.composite_type.inner else {
-                            // A placeholder that keeps the indexes right: the validator refuses this type.
+                            // Push a placeholder to keep the type indexes aligned. The validator rejects this type
+                            // later.
                             self.shape.types.push(FuncType::new([], []));
                             continue;
                         };
@@ -352,7 +357,8 @@ impl ModuleChecks {
         Ok(())
     }
 
-    /// Checks one export. Types, functions and memories come earlier in a module, so they are known here.
+    /// Checks one export. The type and function sections precede the exports, so `self.shape` already has the
+    /// signatures.
     fn export(&mut self, name: &str, kind: ExternalKind, index: u32) -> Result<(), LoadError> {
         if name.starts_with(RESERVED_PREFIX) {
             return Err(LoadError::Form(format!(
@@ -399,7 +405,7 @@ fn at_most(what: &str, found: u64, max: u64) -> Result<(), LoadError> {
     if found <= max { Ok(()) } else { Err(LoadError::Form(too_many(what, found, max, "it"))) }
 }
 
-/// Words the refusal of a module that exceeds a limit. `part` is what its author has to change.
+/// Formats the error for a module that exceeds a limit. `part` names what the author must simplify.
 fn too_many(what: &str, found: u64, max: u64, part: &str) -> String {
     format!("the module has {found} {what}, at most {max} are taken; split or simplify {part}")
 }
@@ -416,6 +422,6 @@ fn at_most_pages(pages: u64, max: u64) -> Result<(), LoadError> {
 
 /// Returns the SHA-256 of a module.
 pub fn hash(bytes: &[u8]) -> ModuleHash {
-    // Without the processor's instructions for SHA, ring is faster than sha2.
+    // On CPUs without SHA instructions, `ring` is faster than `sha2`.
     ModuleHash(digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }

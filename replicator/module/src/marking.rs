@@ -1,7 +1,7 @@
-//! Makes a module mark the pages that it writes, so that the host finds them without help from the kernel
-//! (`runtime/src/marks.rs`).
+//! Dirty-page tracking by instrumentation: the module marks each page that it writes, so the host needs no help from
+//! the OS to find them (`runtime/src/marks.rs`).
 //!
-//! The marks are a second memory, which the module's own code can't name. A store first sets the mark of its address:
+//! The marks are in a second linear memory, which the module's own code can't address. Each store first marks its page:
 //!
 //! ```text
 //! i64.store offset=8    ──▶    local.set $value  local.tee $address
@@ -9,17 +9,18 @@
 //!                              local.get $value  i64.store offset=8
 //! ```
 //!
-//! A small offset is left out, so the compiler keeps one mark for all fields of a struct or a stack frame. The second
-//! memory isn't exported, because the compiler assumes that exported memories overlap.
+//! A small static offset is ignored, so the compiler can merge the marks for all fields of a struct or stack frame. The
+//! marks memory isn't exported, because the compiler assumes that exported memories may alias.
 //!
-//! **Marking costs no fuel**, so every call uses as much as in releases without it. The engine charges nothing for the
-//! instructions that marking uses, and charges for `nop` instead ([`is_free`]). Where the module has one of
-//! these instructions, it gets a `nop` too, and its own `nop`s are removed. Marking adds no branch and no call, so the
-//! engine checks the fuel at the same places.
+//! **Marking costs no fuel**, so results match those of releases without marking. The wasm engine is configured to
+//! charge nothing for the instructions that marking uses (`is_free`), and to charge for `nop`. The module's own uses of
+//! these instructions get a `nop` in front, and its own `nop`s are removed. Marking adds no branch or call, so the fuel
+//! checks stay in the same places.
 //!
-//! **The marks also make a refusal cheap.** A module refuses by `unreachable`, which the engine catches by a signal: some
-//! 10 µs in a virtual machine. So a small function that ends with a call and `unreachable` first tries to grow the marks,
-//! and the host answers that with the same trap. The call has just stored the fuel, so that is the same too.
+//! **The marks memory also speeds up refusals**, the deliberate traps that reject a request. `unreachable` raises a
+//! signal, which takes about 10 µs in a VM. So a small function that ends in `call; unreachable` first executes
+//! `memory.grow` on the marks memory, which the host turns into the same trap. The preceding call has just stored the
+//! fuel counter, so the fuel used is the same too.
 
 use wasm_encoder::{CodeSection, Encode as _, Function, MemArg, MemoryType, Module, RawSection, SectionId, ValType};
 use wasmparser::{BinaryReaderError, FunctionBody, Operator, Parser, Payload};
@@ -29,17 +30,18 @@ use crate::{
     limits,
 };
 
-/// Index of the memory with the marks. The load checks allow a module exactly one memory of its own.
+/// Index of the marks memory. The load checks ensure that the module has exactly one memory of its own.
 const MARKS: u32 = 1;
-/// The most bytes that a store writes.
+/// Width of the widest store instruction.
 const STORE_BYTES_MAX: u64 = 8;
-/// The size up to which a function may be the one that refuses. Most larger ones end with a panic, which needn't be fast.
+/// Only functions up to this size get the fast path for refusals (deliberate traps). Most larger functions that end in
+/// `unreachable` are panics, which needn't be fast.
 const REFUSING_BYTES_MAX: usize = 256;
 /// The encoding of `unreachable` and `end`.
 const UNREACHABLE_END: [u8; 2] = [0x00, 0x0b];
 
-/// Passes the names of the instructions that marking uses to another macro. The engine's costs and [`is_free`] come from
-/// this one list, as fuel would be wrong if they disagreed.
+/// Invokes the macro `$then` with the names of the instructions that marking inserts. The wasm engine's fuel costs and
+/// `is_free` both derive from this list, because fuel counts would be wrong if they disagreed.
 #[macro_export]
 macro_rules! with_free_operators {
     ($then:ident) => {
@@ -50,7 +52,7 @@ macro_rules! with_free_operators {
     };
 }
 
-/// Whether the engine charges nothing for an instruction that costs a module one unit of fuel.
+/// True if the wasm engine charges nothing for `operator`, so that an inserted `nop` must charge its unit of fuel.
 const fn is_free(operator: &Operator<'_>) -> bool {
     macro_rules! is_one_of {
         ($($name:ident),*) => { matches!(operator, $(Operator::$name { .. })|*) };
@@ -58,7 +60,7 @@ const fn is_free(operator: &Operator<'_>) -> bool {
     with_free_operators!(is_one_of)
 }
 
-/// Adds marking to a module that has passed the load checks. Must be the last change before it is compiled.
+/// Adds dirty-page marking to a module that has passed the load checks. Must be the last rewrite before compilation.
 pub fn add_marking(wasm: &[u8]) -> Result<Vec<u8>, BinaryReaderError> {
     let (mut module, mut code) = (Module::new(), CodeSection::new());
     // The number of parameters of each type, and of each function.
@@ -98,8 +100,8 @@ pub fn add_marking(wasm: &[u8]) -> Result<Vec<u8>, BinaryReaderError> {
     Ok(module.finish())
 }
 
-/// Returns the content of a memory section with the module's `own` memory, as it is encoded, and the marks. The host
-/// tells them apart by their maximum sizes.
+/// Encodes a memory section with the module's `own` (already encoded) memory, followed by the marks memory. The host
+/// tells the two apart by their maximum sizes, so these must differ.
 fn with_marks_memory(own: &[u8], own_max: Option<u64>) -> Vec<u8> {
     let (mut data, pages) = ([&[2], own].concat(), (MARKS_BYTES / limits::PAGE_BYTES) as u64);
     let maximum = Some(if own_max == Some(pages) { pages + 1 } else { pages });
@@ -118,7 +120,7 @@ fn marking_function(wasm: &[u8], body: &FunctionBody<'_>, parameters: u32) -> Re
     locals.extend(ADDED_LOCALS);
     let mut marker = Marker { function: Function::new(locals), first_added };
     let mut operators = body.get_operators_reader()?;
-    // The last instruction's value, if that was a constant.
+    // The previous instruction's value, if it was an `i32.const`.
     let mut constant = None;
     let is_small = body.range().len() <= REFUSING_BYTES_MAX;
     while !operators.eof() {
@@ -133,7 +135,7 @@ fn marking_function(wasm: &[u8], body: &FunctionBody<'_>, parameters: u32) -> Re
     Ok(marker.function)
 }
 
-/// The locals that each function gets after its own, in the order of [`Local`].
+/// Scratch locals appended to each function's own locals, in the order of [`Local`].
 const ADDED_LOCALS: [(u32, ValType); 4] = [(4, ValType::I32), (1, ValType::I64), (1, ValType::F32), (1, ValType::F64)];
 
 #[derive(Clone, Copy)]
@@ -147,7 +149,7 @@ enum Local {
     F64,
 }
 
-/// Writes the body of a function with marking.
+/// Re-encodes one function body, inserting the marking code.
 struct Marker {
     function: Function,
     /// Index of the first of [`ADDED_LOCALS`].
@@ -155,7 +157,8 @@ struct Marker {
 }
 
 impl Marker {
-    /// Adds an instruction of the module. `constant` is its last operand, if that is known.
+    /// Emits one original instruction, with any marking that it needs. `constant` is the value on top of the operand
+    /// stack, if statically known.
     fn add(&mut self, operator: &Operator<'_>, encoded: &[u8], constant: Option<u32>) {
         use Operator as O;
         if is_free(operator) {
@@ -184,12 +187,13 @@ impl Marker {
         self.first_added + local as u32
     }
 
-    /// Adds a store. Its mark comes first: on some processors, a store that traps has written its first bytes.
+    /// Emits a store, preceded by its mark. The mark comes first because on some CPUs a trapping store has already
+    /// written its first bytes.
     fn store(&mut self, value: Local, offset: u64, encoded: &[u8]) {
         let [address, value] = [Local::Address, value].map(|local| self.index(local));
         self.function.instructions().local_set(value).local_tee(address).local_get(address);
         if offset + STORE_BYTES_MAX > OVERHANG_BYTES as u64 {
-            // If the sum wraps, the store traps, and another page is marked for nothing.
+            // If the sum wraps, the store traps, and the wrongly marked page is harmless.
             self.function.instructions().i32_const(offset as i32).i32_add();
         }
         self.mark();
@@ -197,8 +201,8 @@ impl Marker {
         self.copy(encoded);
     }
 
-    /// Adds an instruction that writes a range, whose length may be a `constant`. Its marks come last: if it traps, it
-    /// has written nothing, and its range may be huge.
+    /// Emits a bulk write (`memory.copy`, `memory.fill` or `memory.init`), followed by its marks. `constant` is its
+    /// length, if known. The marks come last because a trapping bulk write changes nothing, and its range may be huge.
     fn write_range(&mut self, constant: Option<u32>, encoded: &[u8]) {
         let [address, length, page, source] =
             [Local::Address, Local::Length, Local::Page, Local::I32].map(|local| self.index(local));
@@ -210,7 +214,7 @@ impl Marker {
         if constant.is_some_and(|bytes| bytes as usize <= OVERHANG_BYTES) {
             return;
         }
-        // Raise the end that is stored for the first page to the end of this range.
+        // ends[page] = max(ends[page], address + length), without a branch.
         let (new, old, ends) = (length, source, MemArg { offset: ENDS_ADDRESS as u64, align: 2, memory_index: MARKS });
         let mut code = self.function.instructions();
         code.local_get(address).i32_const(PAGE_BYTES.ilog2() as i32).i32_shr_u().i32_const(2).i32_shl().local_tee(page);
@@ -219,7 +223,7 @@ impl Marker {
         code.local_get(new).local_get(old).i32_gt_u().select().i32_store(ends);
     }
 
-    /// Marks the page of the address on the operand stack.
+    /// Emits code that pops an address and marks its page dirty.
     fn mark(&mut self) {
         let mark = MemArg { offset: 0, align: 0, memory_index: MARKS };
         self.function.instructions().i32_const(PAGE_BYTES.ilog2() as i32).i32_shr_u().i32_const(1).i32_store8(mark);

@@ -1,22 +1,22 @@
-//! The names of a module's functions, from its custom section `name`. They tell where a call has run out of fuel,
-//! and where a profile has found its time.
+//! Function names from a module's `name` custom section, to symbolize profiles and the stacks of calls that ran out of
+//! fuel.
 
 use std::{collections::HashMap, fmt};
 
 use wasmparser::{KnownCustom, Name, Parser, Payload};
 
-/// How many functions of a call stack are named.
+/// Maximum number of functions in a stack description.
 const NAMED_MAX: usize = 3;
 const NAME_CHARS_MAX: usize = 120;
-/// The functions of these crates say little about the author's code.
+/// Prefixes of library functions. Stack descriptions omit them, unless no other function has a name.
 const LIBRARIES: [&str; 5] = ["core::", "alloc::", "std::", "hashbrown::", "dlmalloc::"];
 
-/// The names by function index.
+/// A module's function names, by function index.
 #[derive(Default)]
 pub struct FunctionNames(HashMap<u32, Box<str>>);
 
 impl FunctionNames {
-    /// Reads the names up to the first malformed one.
+    /// Parses the name section of `wasm`. Keeps the names read before any malformed data.
     pub fn of(wasm: &[u8]) -> Self {
         let mut names = HashMap::new();
         for payload in Parser::new(0).parse_all(wasm).map_while(Result::ok) {
@@ -30,12 +30,12 @@ impl FunctionNames {
         Self(names)
     }
 
-    /// Returns the name of a function as its author has written it.
+    /// Returns the demangled name of `function`, truncated to `NAME_CHARS_MAX` characters.
     pub fn get(&self, function: u32) -> Option<String> {
         self.0.get(&function).map(|name| readable(name))
     }
 
-    /// Describes a call stack, which begins with the innermost function. None if no function has a name.
+    /// Formats `stack` (innermost function first) as `in f, called by g`. Returns `None` if no function has a name.
     pub fn describe(&self, stack: &[u32]) -> Option<String> {
         let names = stack.iter().filter_map(|function| self.get(*function));
         let is_library = |name: &String| LIBRARIES.iter().any(|start| name.trim_start_matches('<').starts_with(start));

@@ -1,4 +1,4 @@
-//! The results of applying entries: outcomes, pushes, traps and refusals.
+//! The results of applying log entries and of running queries.
 
 mod limits_refusal;
 
@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 pub use self::limits_refusal::LimitsRefusal;
 use crate::{activation::ActivationRefusal, trap::Trap};
 
-/// The result of applying an entry.
+/// Everything that applying one log entry produces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppliedEntry {
-    /// The outcome, for the client that proposed the entry.
+    /// The result for the entry's proposer.
     pub outcome: Outcome,
-    /// The module's pushes for this entry, in the order of their ordinals. Empty for a repeated request, so that each
-    /// push happens once.
+    /// The module's messages to subscribers, in ordinal order. Empty for a duplicate request, so that no push is
+    /// delivered twice.
     pub pushes: Vec<Push>,
     /// Log lines of the module, for the node's own log. They are neither replicated nor retained.
     pub logs: Vec<String>,
-    /// The fetches that the entry began.
+    /// Ids of the fetches (outgoing HTTP requests) that the entry started.
     pub fetches: Vec<FetchId>,
 }
 
@@ -35,74 +35,65 @@ impl From<RequestRefusal> for AppliedEntry {
     }
 }
 
-/// The outcome of an entry, which is equal on every replica.
+/// The deterministic result of a log entry. It is equal on every replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The genesis entry has created the machine's state.
+    /// The genesis entry created the initial state.
     Genesis,
-    /// A session was opened.
     SessionOpened {
         session: SessionId,
         /// Granted time to live, in microseconds of the session clock.
         ttl_us: u64,
-        /// Maximum number of outcomes that the session stores.
+        /// Maximum number of unacknowledged outcomes that the session stores.
         window: u32,
     },
-    /// A session was closed, if it existed.
-    SessionClosed {
-        /// Whether the session existed.
-        existed: bool,
-    },
-    /// The life of a session was extended, if it exists.
-    Kept {
-        /// Whether the session exists.
-        existed: bool,
-    },
+    /// Result of `Command::CloseSession`.
+    SessionClosed { existed: bool },
+    /// Result of `Command::KeepAlive`: the session's time to live was restarted, if the session `existed`.
+    Kept { existed: bool },
     /// The session clock advanced.
     Ticked {
-        /// How many sessions expired.
+        /// Number of sessions that expired at this tick.
         expired: u32,
     },
-    /// A request was executed. If it is a repeated request, all fields are those of the first execution (safety rule
-    /// 14).
+    /// A request was executed. For a duplicate request, all fields are those of the first execution (safety rule 14).
     Executed {
-        /// The module's answer.
         result: RequestResult,
         /// Log position of the entry that executed the request.
         position: Position,
         /// The running digest after the entry at `position`.
         digest: Digest,
     },
-    /// The entry had no effect except on log time, the applied index and the running digest.
+    /// The entry was rejected, and left the module's state unchanged. The applied index and the running digest still
+    /// advance.
     Refused(RequestRefusal),
-    /// The cluster was recovered: its history has a new id, and all sessions were closed.
+    /// A recovery or restore started a new lineage (history id), and closed all sessions.
     Recovered {
-        /// How many sessions were closed.
+        /// Number of sessions closed.
         closed: u32,
     },
-    /// Another module is active from here on.
+    /// A module swap succeeded. The new module executes all later entries.
     Activated {
         /// The new module.
         module: ModuleHash,
         /// The previous module. To roll back, activate it again.
         previous: ModuleHash,
-        /// Size of the logical state in bytes.
+        /// Size in bytes of the logical state that the new module took over.
         state_bytes: u64,
     },
-    /// The active module continues unchanged.
+    /// A module swap or an erasure was rejected. The active module continues unchanged.
     ActivationRefused(ActivationRefusal),
-    /// Another wasm engine is in force from here on. This program applies no further entries
-    /// (`Machine::awaits_engine`).
+    /// The cluster switched to another wasm engine. This binary applies no further entries (`Machine::awaits_engine`).
     Upgraded,
-    /// The upgrade of the wasm engine had no effect: another engine than expected is in force, or the new one is
+    /// A wasm engine upgrade was rejected: the current engine isn't the expected one, or the new fingerprint is
     /// invalid.
     UpgradeRefused {
         /// Fingerprint of the cluster's wasm engine, which stays the same.
         engine: String,
     },
-    /// Log time was set back.
+    /// Result of `Command::SetBack`, which rewinds log time.
     SetBack {
-        /// By how many microseconds log time was set back. 0 if it didn't change.
+        /// Microseconds by which log time was rewound. 0 if the command was a no-op.
         by_us: u64,
     },
     /// The cluster has at least the requested feature level.
@@ -110,30 +101,30 @@ pub enum Outcome {
         /// The current feature level.
         level: u8,
     },
-    /// The limits have changed.
+    /// All requested limit changes took effect.
     LimitsSet,
     /// No limit was changed.
     LimitsRefused(LimitsRefusal),
-    /// A user has logged in.
+    /// Result of `Command::LogIn`.
     LoggedIn,
-    /// Logins were ended.
+    /// Result of `Command::LogOut`.
     LoggedOut {
-        /// How many logins were ended.
+        /// Number of logins ended.
         ended: u32,
     },
-    /// A fetch was answered.
+    /// Result of `Command::AnswerFetch`, which delivers an HTTP response to the module.
     FetchAnswered {
-        /// Whether the fetch was still pending. Otherwise, the answer had no effect.
+        /// False if the fetch wasn't pending, in which case the response was dropped.
         was_pending: bool,
     },
-    /// The traces of deleted data are gone. A refused erasure has the outcome [`Outcome::ActivationRefused`].
+    /// The remnants of deleted data were erased. A rejected erasure yields [`Outcome::ActivationRefused`].
     Erased,
-    /// The mark of a fetch was to be changed.
+    /// Result of `Command::MarkFetch`, a compare-and-swap on a fetch's "may have been sent" mark.
     FetchMarked {
-        /// Whether the fetch is pending, and has the new mark.
+        /// True if the fetch is pending and now has the requested mark.
         has_mark: bool,
     },
-    /// Fetches were held or released.
+    /// The sending of fetches was suspended or resumed.
     FetchHoldSet,
 }
 
@@ -141,7 +132,7 @@ impl Format for Outcome {
     const WHAT: &'static str = "outcome";
 }
 
-/// The module's answer to a request.
+/// The result of a module call for a request or a query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestResult {
     /// The reply. Empty if the module gave none.
@@ -160,10 +151,10 @@ impl RequestResult {
     }
 }
 
-/// Why an entry had no effect.
+/// Why the state machine rejected a log entry or a query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RequestRefusal {
-    /// The sequence number is too high. Send the missing requests first.
+    /// The sequence number is greater than `last + 1`. The client must send the missing requests first.
     #[error("sequence out of order: the last one executed is {last}; send the next one first")]
     Gap {
         /// The last executed sequence number. 0 if there is none.
@@ -175,50 +166,44 @@ pub enum RequestRefusal {
         /// The last executed sequence number.
         last: Sequence,
     },
-    /// Another request was executed with this sequence number.
+    /// A request with a different payload was already executed under this sequence number.
     #[error("sequence already used for a different request: the last one executed is {last}")]
     Reused {
         /// The last executed sequence number.
         last: Sequence,
     },
-    /// The outcomes that the session stores have reached a limit. Acknowledge some by a higher `acked_below`.
+    /// The session's stored outcomes have reached `session_window` or `output_bytes`. The client must raise
+    /// `acked_below`.
     #[error("session window full: the last sequence executed is {last}; raise acked_below")]
     WindowFull {
         /// The last executed sequence number.
         last: Sequence,
     },
-    /// The session has expired, was closed or never existed. Whether earlier requests were executed is unknown.
+    /// The session has expired, was closed or never existed, or the request's stored result was erased. The client
+    /// can't tell whether an earlier attempt was executed.
     #[error("no such session: it expired, was closed or never existed")]
     SessionExpired,
     /// The maximum number of sessions is open.
     #[error("all {max} sessions are in use; try again later")]
-    SessionsFull {
-        /// Maximum number of open sessions.
-        max: u32,
-    },
-    /// A session with the new id exists already. Propose the entry again with another seed.
+    SessionsFull { max: u32 },
+    /// The derived session id collides with an open session. Propose the entry again with another seed.
     #[error("session id taken; propose again with another seed")]
     SessionIdTaken,
-    /// The request is longer than the limit allows.
+    /// A request, a query or a fetch's response exceeds the `request_bytes` limit.
     #[error("request of {bytes} bytes; at most {max} are taken")]
-    TooLarge {
-        /// Size of the request.
-        bytes: u64,
-        /// Maximum size of a request.
-        max: u64,
-    },
+    TooLarge { bytes: u64, max: u64 },
     /// The session was opened before the cluster was recovered, so its id belongs to an earlier lineage (safety rule
     /// 3).
     #[error("the session belongs to another history of the cluster; open a new one")]
     LineageMismatch,
-    /// There is no genesis entry yet.
+    /// The genesis entry hasn't been applied yet.
     #[error("the cluster has not begun: no genesis entry")]
     NoGenesis,
-    /// There is already a genesis entry.
+    /// A genesis entry has already been applied.
     #[error("the cluster has begun already: a second genesis entry")]
     SecondGenesis,
-    /// The reply would exceed the limit on the replies that are stored for all sessions together. The request had no
-    /// effect.
+    /// Storing the reply would exceed [`Limit::KeptReplyBytes`](crate::limits::Limit::KeptReplyBytes). The module call
+    /// was skipped or rolled back, but the request's `acked_below` took effect.
     #[error(
         "the request was taken back: its reply doesn't fit the {max} bytes that kept_reply_bytes allows for the unacknowledged replies of all sessions; \
          try again later, or raise the limit with `replicator limits --kept-reply-bytes`"
@@ -232,7 +217,8 @@ pub enum RequestRefusal {
 /// A message from the module to subscribed clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Push {
-    /// The recipient: a session's id, or the first 16 bytes of the hash of a topic's name.
+    /// The recipient: a session id, the first 16 bytes of the SHA-256 of a topic's name, or an encoded
+    /// [`StatePart`](crate::parts::StatePart).
     pub to: [u8; 16],
     pub payload: Bytes,
 }
@@ -240,13 +226,12 @@ pub struct Push {
 /// The result of a query. It is never logged, and never changes the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueryOutcome {
-    /// The module answered, or trapped.
+    /// The query returned a reply, or trapped.
     Answered {
-        /// The module's answer.
         result: RequestResult,
-        /// Whether the module has marked the answer as equal for all users.
+        /// True if the module declared the result independent of the user.
         is_for_all: bool,
-        /// Whether the module has marked the answer as equal at all times.
+        /// True if the module declared the result independent of the time.
         is_timeless: bool,
         /// Ephemeral pushes. They are delivered to current subscribers and never retained.
         pushes: Vec<Push>,

@@ -1,19 +1,21 @@
-//! The parts of the state that a module names, for live queries (`docs/reference/guest-abi.md`).
+//! State parts: module-defined ids that limit which live queries a log entry invalidates
+//! (`docs/reference/guest-abi.md`).
 //!
-//! A module names a part by a push to a reserved receiver. Programs that don't know parts treat that like any push
-//! without subscribers, so a cluster with such programs doesn't diverge.
+//! A module reports a part as an empty push to a reserved recipient. Older binaries treat it as an ordinary push
+//! without subscribers, so a mixed-version cluster doesn't diverge.
 
 use crate::outcome::{AppliedEntry, Push};
 
-/// The first half of the receiver of a push that names a part.
+/// A push that reports a part has the recipient `PREFIX`, followed by the part's id as a little-endian `u64`.
 const PREFIX: &[u8; 8] = b"rsm-part";
 
-/// The module's id of a part of its state. A log entry names the parts that it changes, and a query those that it reads.
+/// Module-defined id of a part of the module's state. The module reports which parts a log entry changes, and which
+/// parts a query reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StatePart(pub u64);
 
 impl StatePart {
-    /// Returns the part that a push names. None if the push is an event.
+    /// Returns the part that `push` reports, or `None` for an ordinary push.
     #[inline]
     #[must_use]
     pub fn named_by(push: &Push) -> Option<Self> {
@@ -21,7 +23,7 @@ impl StatePart {
         push.payload.is_empty().then(|| Self(u64::from_le_bytes(id)))
     }
 
-    /// Removes the pushes that name parts, and returns these parts.
+    /// Removes the part reports from `pushes`, and returns the reported parts.
     pub fn take_from(pushes: &mut Vec<Push>) -> Vec<Self> {
         let parts = pushes.iter().filter_map(Self::named_by).collect();
         pushes.retain(|push| Self::named_by(push).is_none());
@@ -30,7 +32,7 @@ impl StatePart {
 }
 
 impl AppliedEntry {
-    /// Removes the pushes that name parts, for tools that show or compare what clients get.
+    /// Removes the pushes that report a [`StatePart`], for tools that show or compare what clients receive.
     #[must_use]
     pub fn without_parts(mut self) -> Self {
         StatePart::take_from(&mut self.pushes);

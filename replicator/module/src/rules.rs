@@ -1,47 +1,48 @@
-//! What each feature level changes. A cluster raises its level once all members know it, so upgrades can roll
-//! (`docs/formats.md`).
+//! Feature levels, and the behavior that each enables. A cluster raises its level only when all members support the new
+//! level, which allows rolling upgrades (`docs/formats.md`).
 
 use replicator_types::FEATURE_LEVEL;
 
-/// The feature level at the start of every history.
+/// Returns the feature level at the genesis entry.
 #[must_use]
 pub const fn first_level() -> u8 {
     1
 }
 
-/// The rules that hold at a feature level. A rule that holds at one level holds at all higher ones.
+/// The behaviors enabled at a feature level. A flag that is set at one level is set at all higher levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {
-    /// Entries can change the limits, so the hash of the state includes the limits and the level.
+    /// Log entries can change the limits, so state hashes include the limits and the level.
     pub changes_limits: bool,
-    /// The entries of requests name their users.
+    /// Request entries can carry the authenticated user.
     pub names_users: bool,
-    /// A trap for lack of memory names the limit.
+    /// A trap at the memory limit can be reported as `TrapKind::OutOfMemory`.
     pub names_memory_limit: bool,
-    /// Modules can have timers with calls of their own, and fetches.
+    /// Modules can run each timer in a separate call, and start fetches (outgoing HTTP requests).
     pub has_timers: bool,
-    /// There are sessions that modules don't learn of.
+    /// Nodes can open shared sessions, which are invisible to the module.
     pub hides_shared_sessions: bool,
     pub stores_logins: bool,
-    /// The limits count the memory around short replies, and bound the output of all calls for one entry together.
+    /// Stored replies count with a fixed overhead, and a tick defers further work once its calls have produced
+    /// `output_bytes` in total.
     pub counts_overhead: bool,
-    /// Modules may have the sizes and the depth of calls that interpreters and Go need.
+    /// Raises the limits on functions, block nesting and stack depth, for interpreters and Go programs.
     pub runs_large_programs: bool,
-    /// A swap may use a pipe, and its limits grow with the module's memory.
+    /// A swap may stream the state through a host function (the *pipe*), and its limits scale with the module's memory.
     pub has_pipes: bool,
-    /// The traces of deleted data can be erased.
+    /// Log entries can erase the remnants of deleted data.
     pub erases: bool,
-    /// A fetch has a mark, which says whether it may have been sent.
+    /// The log can record whether a fetch may have been sent, for at-most-once delivery.
     pub marks_fetches: bool,
-    /// The pushes that name parts of the state aren't retained.
+    /// Pushes that report a [`StatePart`](crate::parts::StatePart) aren't retained.
     pub knows_parts: bool,
-    /// The new instance of a swap gets the time and a seed.
+    /// A swap passes the log time and a random seed to the new instance.
     pub gives_setup: bool,
-    /// A primary keeps forwarded batches in order.
+    /// The primary appends the batches that a node forwards in their original order.
     pub orders_batches: bool,
-    /// Migrations and operators' long requests get more fuel.
+    /// Migrations and operators' long requests get extra fuel.
     pub allows_long_work: bool,
-    /// Fetches can be held until an operator releases them.
+    /// The sending of fetches can be suspended until an operator resumes it.
     pub holds_fetches: bool,
 }
 
@@ -72,7 +73,7 @@ impl Rules {
         }
     }
 
-    /// Returns the lowest feature level at which a rule `holds`.
+    /// Returns the lowest feature level whose rules satisfy `holds`.
     pub fn level_of(holds: impl Fn(Self) -> bool) -> u8 {
         (first_level()..=FEATURE_LEVEL).find(|level| holds(Self::at(*level))).expect("the newest level has all rules")
     }

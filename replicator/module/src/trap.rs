@@ -1,13 +1,12 @@
-//! The ways in which a call of the module can fail. They are results, and equal on every replica.
+//! Traps: failures of a module call. A trap is a deterministic result, equal on every replica.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A call in which the module trapped.
+/// The cause and message of a trapped module call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trap {
-    /// The cause of the trap.
     pub kind: TrapKind,
     /// The guest's panic message, or else a description of `kind`. It is equal on every replica.
     pub message: String,
@@ -27,11 +26,13 @@ impl fmt::Display for Trap {
 
 impl std::error::Error for Trap {}
 
-/// Prefix of the panic message with which a module refuses a request on purpose. The module's answer follows it.
+/// Prefix of the panic message of a refusal, where a module traps deliberately to reject a request. The response for
+/// the client follows the prefix.
 const REFUSED: &str = "refused: ";
 
 impl Trap {
-    /// Returns the module's answer, if it trapped on purpose to undo all changes of a refused request.
+    /// Returns the response for the client if this trap is a refusal: a deliberate trap that rejects the request and
+    /// rolls back its changes.
     #[must_use]
     pub fn answer(&self) -> Option<&str> {
         self.message.strip_prefix(REFUSED).filter(|_| self.kind == TrapKind::Unreachable)
@@ -58,37 +59,35 @@ pub enum TrapKind {
     /// An indirect call found no function in the table, or one of another type.
     #[error("indirect call of a wrong function")]
     BadIndirectCall,
-    /// An integer was divided by zero.
     #[error("division by zero")]
     DivideByZero,
     /// A division or a conversion whose result doesn't fit.
     #[error("integer overflow")]
     IntegerOverflow,
-    /// A floating-point value that is no number (NaN) was converted to an integer.
+    /// A NaN was converted to an integer.
     #[error("conversion of a number that is no integer")]
     BadConversion,
-    /// The call has used up its fuel.
     #[error("out of fuel")]
     OutOfFuel,
-    /// The call stack is exhausted. The same call fails on every node, regardless of the generated code
-    /// (`docs/internals/decisions.md`).
+    /// The call exhausted its stack budget. [`crate::instrument`] makes this happen at the same call on every node,
+    /// regardless of the generated native code.
     #[error("call stack exhausted")]
     StackOverflow,
-    /// The list in which the module returns its reply, pushes and log lines is malformed.
+    /// The call's output list, which holds its reply, pushes and log lines, is malformed.
     #[error("malformed output list")]
     MalformedOutput,
-    /// The list in which the module returns its reply, pushes and log lines is longer than the limit.
+    /// The call's output list, which holds its reply, pushes and log lines, exceeds a size limit.
     #[error("output list too large")]
     OutputTooLarge,
-    /// The module needs more memory than its limit allows. Before feature level 2, and if the module has its own
-    /// message, this is [`TrapKind::Unreachable`] instead.
+    /// The module hit its memory limit. Reported as [`TrapKind::Unreachable`] below feature level 2, or if the module
+    /// set its own panic message.
     #[error("the module's memory is full")]
     OutOfMemory,
 }
 
 impl TrapKind {
-    /// Whether all replicas agree on how much fuel the call has used. After a trap of wasm itself, such as a division by
-    /// zero, the engine may have counted only a part of it.
+    /// True if all replicas agree on the fuel used by a call with this trap. When an instruction such as a division
+    /// traps, the wasm engine may not have recorded all the fuel used.
     pub const fn has_exact_fuel(self) -> bool {
         matches!(self, Self::Unreachable | Self::OutOfFuel | Self::MalformedOutput | Self::OutputTooLarge)
     }

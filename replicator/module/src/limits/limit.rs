@@ -1,11 +1,11 @@
-//! Names each limit, for entries that change some of them.
+//! Identifies individual limits, for log entries and CLI commands that change only some limits.
 
 use serde::{Deserialize, Serialize};
 
 use super::Limits;
 
-/// Names a limit: a field of [`Limits`], or [`Limit::KeptReplyBytes`], which genesis entries don't have. Log entries
-/// contain the variant's number, so new limits must be added at the end.
+/// Identifies a field of [`Limits`], or [`Limit::KeptReplyBytes`], which isn't part of the genesis entry. Log entries
+/// encode variants by index, so add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Limit {
     ApplyFuel,
@@ -22,10 +22,9 @@ pub enum Limit {
     SnapshotFuel,
     RestoreFuel,
     ChunkBytes,
-    /// Maximum number of bytes of replies that are stored for all sessions together, from feature level 2 on. From
-    /// level 4 on, each counts 256 bytes of overhead. The limit also applies to the pending fetches, which are counted
-    /// separately. Range: 64 KiB to 64 GiB. Default: a quarter of
-    /// `memory_pages`, but at least `output_bytes`.
+    /// Maximum total size in bytes of the stored replies of all sessions, from feature level 2 on. From level 4 on,
+    /// each reply counts 256 extra bytes. Pending fetches have a separate budget of the same size. Range: 64 KiB to 64
+    /// GiB. Default: `max(memory limit / 4, output_bytes)`.
     KeptReplyBytes,
 }
 
@@ -49,7 +48,7 @@ impl Limit {
         Self::KeptReplyBytes,
     ];
 
-    /// Returns the name of the limit, which is that of its field in [`Limits`] if it has one.
+    /// Returns the limit's name in snake case, which matches its field in [`Limits`].
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -71,8 +70,8 @@ impl Limit {
         }
     }
 
-    /// Returns the limit's name in commands, and the factor that converts a value given there. Commands take times in
-    /// milliseconds, and limits are in microseconds.
+    /// Returns the limit's CLI name, and the factor from the CLI's unit to the limit's unit. For example, `tick_us`
+    /// gives `("tick_ms", 1_000)`.
     #[must_use]
     pub fn for_operators(self) -> (String, u64) {
         match self.name().strip_suffix("_us") {
@@ -81,8 +80,7 @@ impl Limit {
         }
     }
 
-    /// Finds the limit that commands call `name`, and converts `value` to the limit's unit. None if no limit has this
-    /// name.
+    /// Looks up a limit by its CLI `name`, and converts `value` from the CLI's unit to the limit's unit.
     #[must_use]
     pub fn from_operators(name: &str, value: u64) -> Option<(Self, u64)> {
         let mut named = Self::ALL.into_iter().map(|limit| (limit, limit.for_operators()));
@@ -115,7 +113,7 @@ impl Limits {
     }
 
     /// Sets `limit` without checking its range. Ignores [`Limit::KeptReplyBytes`], which isn't a field of [`Limits`]. A
-    /// value that is too large for its field becomes the largest one, which is out of every range.
+    /// value that overflows a `u32` field saturates, so that [`Limits::validate`] rejects it.
     pub fn set(&mut self, limit: Limit, value: u64) {
         let short = u32::try_from(value).unwrap_or(u32::MAX);
         match limit {
@@ -138,7 +136,7 @@ impl Limits {
     }
 }
 
-/// A limit that is out of its range.
+/// Error for a limit whose `value` is outside `min..=max`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("limit {} is {value}; set it to at least {min} and at most {max}", limit.name())]
 pub struct LimitOutOfRange {

@@ -1,4 +1,4 @@
-//! The current use of each limit.
+//! Reports how much of each limit is in use.
 
 use std::fmt;
 
@@ -8,31 +8,32 @@ use super::Limit;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LimitUse {
     pub limit: Limit,
-    /// Value of the limit.
+    /// Configured value of the limit.
     pub value: u64,
-    /// How much is in use. None for limits on single calls, and for those whose use isn't counted.
+    /// Current use, in the limit's unit. `None` if the state holds nothing that counts against the limit, as for fuel.
     pub used: Option<u64>,
 }
 
-/// The use of a limit that application data can exhaust. At the limit the machine continues, but refuses requests.
+/// Utilization of a limit that application data can exhaust. At the limit, requests fail but the state machine keeps
+/// running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fullness {
     pub limit: Limit,
-    /// How much is in use, in bytes or sessions.
+    /// Current use, in bytes (also for [`Limit::MemoryPages`]) or in sessions.
     pub used: u64,
-    /// Value of the limit.
+    /// Capacity, in the same unit as `used`.
     pub max: u64,
 }
 
 impl Fullness {
-    /// Whether at least 80 % are in use.
+    /// True if utilization is at least 80 %.
     #[must_use]
     pub const fn is_high(&self) -> bool {
         self.used.saturating_mul(5) >= self.max.saturating_mul(4)
     }
 
-    /// Returns a warning for operators if the use is high. For the memory it begins at 50 %, because a new version of
-    /// the module needs some room to take over the state.
+    /// Returns a warning for operators if utilization is at least 80 %. For memory the threshold is 50 %, because a new
+    /// version of the module needs headroom to take over the state.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         if self.limit == Limit::MemoryPages && self.used.saturating_mul(2) >= self.max {

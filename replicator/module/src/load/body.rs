@@ -6,11 +6,11 @@ use wasmparser::{BinaryReaderError, BlockType, FuncType, FunctionBody, Operator}
 
 use super::{FIRST_NESTING_MAX, Shape};
 
-/// A block costs one more value for so many levels by which it is deeper than [`FIRST_NESTING_MAX`], because compile time
-/// can grow with the square of the depth.
+/// Compile time can grow quadratically with nesting depth. So a block costs an extra
+/// `(depth - FIRST_NESTING_MAX) / LEVELS_PER_VALUE` values, if that is positive.
 const LEVELS_PER_VALUE: u64 = 32;
 
-/// The sizes of a function that have limits.
+/// The measurements of one function that the load checks limit.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Sizes {
     pub(super) locals: u64,
@@ -20,17 +20,16 @@ pub(super) struct Sizes {
     pub(super) loop_nesting: u64,
     /// Number of targets of the largest `br_table`.
     pub(super) targets: u64,
-    /// The estimated cost of compiling the function: the values that instructions produce and that calls and branches
-    /// pass, plus each local once for each block that uses it, plus a surcharge for deeply nested blocks.
+    /// Estimated compile cost, as defined at [`super::FUNCTION_VALUES_MAX`].
     pub(super) values: u64,
-    /// The part of `values` that comes from locals in loops. Compile time grows with its square.
+    /// Number of (loop, local used in that loop) pairs, which `values` includes. Compile time is quadratic in it.
     pub(super) loop_values: u64,
-    /// The name and the position of the first instruction that modules may not use.
+    /// Name and byte offset of the first forbidden instruction.
     pub(super) refused: Option<(&'static str, usize)>,
 }
 
-/// Measures a body, which needn't be valid. A few bytes can cost much: a branch that passes 128 values, or a local that
-/// is changed within a hundred nested loops.
+/// Measures a function body, which needn't have been validated. Byte size alone doesn't bound the compile cost: a short
+/// branch can pass 128 values, and a local can be live in a hundred nested loops.
 pub(super) fn measure(module: &Shape, body: &FunctionBody<'_>) -> Result<Sizes, BinaryReaderError> {
     let mut locals = 0;
     for group in body.get_locals_reader()? {
@@ -79,7 +78,8 @@ pub(super) fn measure(module: &Shape, body: &FunctionBody<'_>) -> Result<Sizes, 
     Ok(sizes)
 }
 
-/// Returns the name of an instruction that is refused because it changes state that images don't contain.
+/// Returns the name of `operator` if it is forbidden. These instructions mutate tables or segments, which images (state
+/// machine snapshots) don't capture.
 const fn refused_instruction(operator: &Operator<'_>) -> Option<&'static str> {
     Some(match operator {
         Operator::TableSet { .. } => "table.set",
@@ -107,8 +107,8 @@ struct Block {
     is_loop: bool,
     /// The number of values that a branch to this block passes.
     label: u64,
-    /// The locals used in this block. Each may need its own value where control flow merges at the block's beginning or
-    /// end.
+    /// The locals used in this block or its closed inner blocks. Each may need an SSA phi value where control flow
+    /// merges.
     locals: HashSet<u32>,
 }
 
@@ -118,15 +118,15 @@ impl Blocks {
         self.loops += u64::from(is_loop);
     }
 
-    /// Closes the innermost block. Returns how many locals it uses, which may need merging there, and how many of these
-    /// count as used in a loop: all or none. The end of the function body closes no block.
+    /// Closes the innermost block. Returns `(n, n)` for a loop and `(n, 0)` for another block, where `n` is the number
+    /// of locals used in it. Returns `(0, 0)` for the function body's final `end`.
     fn close(&mut self) -> (u64, u64) {
         let Some(mut closed) = self.open.pop() else { return (0, 0) };
         let joined = closed.locals.len() as u64;
         self.loops -= u64::from(closed.is_loop);
         if let Some(around) = self.open.last_mut() {
             if around.locals.len() < closed.locals.len() {
-                // Swap the smaller set into the larger one, so that each local moves only a few times.
+                // Merge the smaller set into the larger, to avoid quadratic time.
                 mem::swap(&mut around.locals, &mut closed.locals);
             }
             around.locals.extend(closed.locals);
@@ -147,7 +147,7 @@ impl Blocks {
 }
 
 impl Shape {
-    /// Returns how many values a block takes and produces.
+    /// Returns a block's numbers of parameters and results.
     fn block_arity(&self, kind: BlockType) -> (u64, u64) {
         match kind {
             BlockType::Empty => (0, 0),

@@ -1,4 +1,4 @@
-//! Checks the bodies of a module's functions. A refusal names the function.
+//! Load checks on function bodies. Errors name the offending function.
 
 use wasmparser::{
     BinaryReaderError, FuncToValidate, FuncValidatorAllocations, FunctionBody, KnownCustom, Name, Parser, Payload,
@@ -11,11 +11,11 @@ use super::{
     features, too_many,
 };
 
-/// How much of a function's name a refusal quotes.
+/// Function names in error messages are truncated to this length.
 const NAME_CHARS_MAX: usize = 200;
 
-/// Checks the functions of a module whose outline has passed. Returns the first limit of lower feature levels that
-/// they exceed.
+/// Validates the function bodies of a module that has passed [`super::check_outline`], and checks their size limits.
+/// Returns the error text for the first exceeded limit that applies only at older feature levels, if any.
 pub fn check_functions(bytes: &[u8], shape: &Shape) -> Result<Option<String>, LoadError> {
     let mut checks = FunctionChecks { bytes, excess: None };
     let mut validator = Validator::new_with_features(features());
@@ -63,7 +63,8 @@ struct FunctionChecks<'a> {
 }
 
 impl FunctionChecks<'_> {
-    /// Measures the function `index`, and checks its sizes. They bound the time for its validation.
+    /// Measures function `index` and checks its size limits. Runs before validation, because these limits bound the
+    /// validator's time too.
     fn sizes(&mut self, index: u32, shape: &Shape, body: &FunctionBody<'_>) -> Result<body::Sizes, LoadError> {
         self.at_most(Some(index), "bytes in a function", body.range().len() as u64, [BODY_BYTES_MAX as u64; 2])?;
         let sizes = body::measure(shape, body).map_err(|error| self.invalid(index, error))?;
@@ -87,8 +88,8 @@ impl FunctionChecks<'_> {
         Ok(sizes)
     }
 
-    /// Checks a size of a `function`, or of all functions. `first` is its limit without
-    /// the rule `runs_large_programs`.
+    /// Fails if `found > max`. If `found` exceeds only `first`, the limit without `Rules::runs_large_programs`, records
+    /// that in `self.excess`. `function` is `None` for a module-wide total.
     fn at_most(
         &mut self,
         function: Option<u32>,

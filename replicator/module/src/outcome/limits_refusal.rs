@@ -1,4 +1,4 @@
-//! The reasons why an entry doesn't change the limits.
+//! Rejection reasons for log entries that change limits.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::{
     limits::{Limit, LimitOutOfRange},
 };
 
-/// Why an entry that should change limits had no effect. The reason depends only on the log.
+/// Why a `SetLimits` entry was rejected. Deterministic: all replicas get the same reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum LimitsRefusal {
     /// The cluster's feature level is too low.
@@ -20,20 +20,18 @@ pub enum LimitsRefusal {
     },
     #[error(transparent)]
     OutOfRange(#[from] LimitOutOfRange),
-    /// More than the new value is already in use.
+    /// A limit would be lowered below its current use.
     #[error("{} can't be lowered to {value}: {used} are in use", limit.name())]
     InUse {
         limit: Limit,
-        /// The refused value.
+        /// The requested value.
         value: u64,
-        /// How much is in use.
         used: u64,
     },
-    /// Another value of `request_bytes` needs a new instance with another input buffer, and the module failed to take
-    /// over its own state there.
+    /// Changing `request_bytes` needs a swap to a new instance with a resized input buffer, and that swap was rejected.
     #[error("the module can't go on with another value of request_bytes: {0}")]
     Module(ActivationRefusal),
-    /// The entry is a repeated copy of an earlier one.
+    /// The entry is a duplicate of an entry that was already applied.
     #[error("this is a copy of a change that was decided before; nothing was done")]
     Repeated,
 }
