@@ -1,5 +1,4 @@
-//! Exposes parts of the machine for its benchmarks and tests, and a switch that imitates other hosts. Anything here
-//! may change.
+//! Unstable API for benchmarks and tests: state machine internals, and a switch that imitates other hosts.
 
 use bytes::Bytes;
 use replicator_module::{limits::Limits, outcome::RequestResult};
@@ -8,10 +7,10 @@ use replicator_types::{Digest, Position, Sequence, SessionId};
 
 use crate::{digest::RunningDigest, machine::Machine, sessions::Sessions};
 
-/// Measures what a swap to `module` would cost, without changing the machine.
+/// Measures the cost of a swap to `module`, without changing the state.
 ///
 /// # Panics
-/// If the swap would fail.
+/// Before the genesis entry, or if the swap would fail.
 pub fn swap_parts(machine: &mut Machine, module: &[u8]) -> SwapParts {
     let (application, genesis) = machine.application().expect("the history has begun");
     replicator_runtime::bench::swap_parts(application, &genesis.limits, &genesis.app_config, module)
@@ -43,11 +42,11 @@ impl BenchTable {
         SessionId(id)
     }
 
-    /// Executes a request of the next session as the machine does: checks its sequence number, adds it to the digest,
-    /// and stores its outcome.
+    /// Runs the state machine's per-request bookkeeping on the next session, round-robin: admits `request`, folds it
+    /// into the digest, and stores it as its own reply.
     ///
     /// # Panics
-    /// If the sequence number isn't the next one.
+    /// If the session doesn't admit the request.
     pub fn step(&mut self, request: &[u8]) -> Digest {
         let (id, sequence) = (Self::id(self.step % self.count), self.step / self.count + 1);
         self.step += 1;

@@ -1,8 +1,8 @@
 //! The running digest: xxh3-64 over the previous digest, the position, the outcome and the pushes of every entry.
 //!
-//! Refused and repeated requests count too, because replicas are compared by everything they answer. Only skipped
-//! entries don't count, as they reach neither the module nor a client. An executed request is added without its own
-//! `digest` field, which is the result of this calculation.
+//! Rejected and duplicate requests are included, because replicas must agree on every response. Only skipped entries
+//! are excluded: they reach neither the module nor a client. An executed request is hashed without its outcome's
+//! `digest` field, which is the result of this computation.
 
 use replicator_module::{
     activation::ActivationRefusal,
@@ -10,7 +10,7 @@ use replicator_module::{
 };
 use replicator_types::{Digest, Position, codec};
 
-/// The current digest, and a buffer for the next calculation.
+/// The running digest, and a reusable buffer for the next hash input.
 #[derive(Debug, Default)]
 pub(crate) struct RunningDigest {
     digest: Digest,
@@ -26,8 +26,8 @@ impl RunningDigest {
         self.digest
     }
 
-    /// Adds an executed request to the digest. `first` is the position of its first execution, which differs from `at`
-    /// if the request was repeated.
+    /// Folds in an executed request at position `at`. `first` is the position of its first execution, which differs
+    /// from `at` for a duplicate.
     #[inline]
     pub(crate) fn fold_executed(
         &mut self,

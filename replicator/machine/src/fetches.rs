@@ -1,9 +1,9 @@
-//! The pending fetches: HTTP requests that the cluster makes for the module, and whose answers haven't arrived yet.
+//! Pending fetches: HTTP requests that the cluster makes for the module, and whose responses aren't logged yet.
 //!
-//! They are replicated state: they survive failovers, restarts and swaps of the module, and are undone with the call
-//! that began them. The primary's node makes the HTTP requests, and proposes each answer as a log entry
-//! ([`Command::AnswerFetch`](crate::Command)). So every replica sees the same answer, and a replay of the log needs no
-//! network. The machine never looks inside requests and answers.
+//! They are replicated state: they survive failovers, restarts and module swaps, and are rolled back with the call that
+//! started them. The primary sends the requests, and proposes each response as a log entry
+//! ([`Command::AnswerFetch`](crate::Command)). So every replica sees the same response, and replaying the log needs no
+//! network. Requests and responses are opaque to the state machine.
 
 use bytes::Bytes;
 use replicator_runtime::{Context, NewFetch, fetch_cost};
@@ -16,20 +16,20 @@ use crate::shared_map::SharedMap;
 
 mod encoding;
 
-/// Says whether a fetch may have been sent. The primary logs that only for fetches that must not be sent twice.
+/// Records whether a fetch may have been sent. The primary logs a send only for at-most-once fetches.
 ///
-/// The lowest bit is the answer. The others are random, so that a late copy of a
-/// [`Command::MarkFetch`](crate::Command) never finds the mark that it was meant to replace.
+/// Bit 0 is the "sent" flag. The other bits are a random nonce, so that a delayed duplicate of a
+/// [`Command::MarkFetch`](crate::Command) fails its compare-and-swap.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchMark(u64);
 
 impl FetchMark {
-    /// The mark of a fetch that was pending at a recovery or restore.
+    /// Mark of a fetch that was pending at a recovery or restore. It counts as sent.
     const RECOVERED: Self = Self::new(true, 0);
-    /// The mark of a fetch that has begun while fetches were held. It is logged when they are released.
+    /// Mark of a fetch that started while sending was suspended. It is logged just before sending resumes.
     pub const HELD: Self = Self::new(false, 1);
 
-    /// Whether the fetch was pending at a recovery or restore, or has begun during the hold after it.
+    /// True if the fetch was pending at a recovery or restore, or started while sending was suspended afterwards.
     #[must_use]
     pub fn is_restored(self) -> bool {
         self == Self::RECOVERED || self == Self::HELD
@@ -46,23 +46,25 @@ impl FetchMark {
     }
 }
 
-/// A fetch without an answer so far.
+/// An HTTP request of the module whose response isn't logged yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingFetch {
-    /// Log index of the entry that began the fetch.
+    /// Log index of the entry that started the fetch.
     pub index: LogIndex,
-    /// Number of the fetch within its entry, from 0.
+    /// Zero-based position among the fetches of that entry.
     pub ordinal: u32,
-    /// Log time at which the fetch began, in microseconds since 1970.
+    /// Log time at which the fetch started, in microseconds since 1970.
     pub began_us: i64,
-    /// The HTTP request, in the format of `docs/reference/guest-abi.md`. The machine hasn't checked it.
+    /// The HTTP request, in the format of `docs/reference/guest-abi.md`. Not validated by the state machine.
     pub request: Bytes,
     pub mark: FetchMark,
+    /// The module's own id for the fetch, which is passed back with the response.
     pub(crate) token: [u8; 16],
 }
 
 impl PendingFetch {
-    /// Returns the first half of the module's id of the fetch. In a service, this is the timer that gets the answer.
+    /// Returns the first 8 bytes of the module's token. In a typed service, this is the id of the timer that receives
+    /// the response.
     #[must_use]
     pub const fn timer_id(&self) -> u64 {
         u128::from_le_bytes(self.token) as u64
@@ -72,7 +74,7 @@ impl PendingFetch {
         fetch_cost(&self.request)
     }
 
-    /// Returns a hash of the fetch, as a part of the table's fingerprint.
+    /// Returns this fetch's term in the table's fingerprint sum.
     fn fingerprint(&self, id: &FetchId) -> u64 {
         let mut bytes = Vec::with_capacity(64 + self.request.len());
         self.encode(id, &mut bytes);
@@ -80,14 +82,14 @@ impl PendingFetch {
     }
 }
 
-/// All pending fetches, ordered by id. A clone is a snapshot for another thread, and costs only a pointer.
+/// All pending fetches, ordered by id. A clone is an O(1) copy-on-write snapshot.
 #[derive(Debug, Clone, Default)]
 pub struct PendingFetches {
     table: SharedMap<FetchId, PendingFetch>,
     len: usize,
-    /// Total size of the fetches, as it counts towards the limit.
+    /// Sum of [`fetch_cost`] over all fetches, which counts against the `kept_reply_bytes` limit.
     bytes: u64,
-    /// The sum of the fingerprints of all fetches.
+    /// Wrapping sum of the fingerprints of all fetches, maintained incrementally.
     fingerprint: u64,
 }
 
@@ -128,7 +130,7 @@ impl PendingFetches {
         self.iter().map(|(_, fetch)| fetch.request.len() as u64).max().unwrap_or(0)
     }
 
-    /// Adds a fetch, the one with number `ordinal` of the entry in `context`. Returns its id.
+    /// Registers `fetch` as fetch number `ordinal` of the log entry in `context`, and returns its id.
     pub(crate) fn begin(&mut self, context: &Context, ordinal: usize, fetch: NewFetch) -> FetchId {
         let (index, ordinal) = (context.position.index, u32::try_from(ordinal).expect("an output has fewer records"));
         let id = fetch_id(context.seed, index, ordinal);
@@ -155,7 +157,7 @@ impl PendingFetches {
         assert!(before.is_none(), "fetch {id} was added twice");
     }
 
-    /// Changes the mark of a fetch if it is `from`. Returns whether the fetch has the mark `to` now.
+    /// Compare-and-swap on a fetch's mark. Returns true if the fetch is pending and now has the mark `to`.
     pub(crate) fn mark(&mut self, id: &FetchId, from: FetchMark, to: FetchMark) -> bool {
         let Some(fetch) = self.end(id) else { return false };
         let mark = if fetch.mark == from { to } else { fetch.mark };
@@ -163,33 +165,33 @@ impl PendingFetches {
         mark == to
     }
 
-    /// Marks all fetches as sent, after a recovery: their marks may be in the part of the log that was lost.
+    /// Marks all fetches as possibly sent. Called at a recovery, which may have lost the entries that marked them.
     pub(crate) fn mark_all_sent(&mut self) {
         for (id, fetch) in std::mem::take(self).iter() {
             self.insert(*id, PendingFetch { mark: FetchMark::RECOVERED, ..fetch.clone() });
         }
     }
 
-    /// Moves the beginning of each fetch back by as much as log time was set back, so that its age stays the same.
+    /// Moves every start time back by `by_us`, so that rewinding log time doesn't change any fetch's age.
     pub(crate) fn set_back(&mut self, by_us: u64) {
         for (id, fetch) in std::mem::take(self).iter() {
             self.insert(*id, PendingFetch { began_us: fetch.began_us.saturating_sub_unsigned(by_us), ..fetch.clone() });
         }
     }
 
-    /// Returns a number that identifies the content of the table, without reading it. None if the table is empty.
+    /// Returns a hash of the table in O(1), or `None` if the table is empty.
     pub(crate) fn fingerprint(&self) -> Option<u64> {
         (self.len > 0).then_some(self.fingerprint)
     }
 
-    /// Returns the same number as [`Self::fingerprint`], but reads the whole table.
+    /// Recomputes [`Self::fingerprint`] by scanning the table.
     pub(crate) fn hash(&self) -> Option<u64> {
         self.iter().map(|(id, fetch)| fetch.fingerprint(id)).reduce(u64::wrapping_add)
     }
 }
 
-/// Derives a fetch's id from its place in the log, and from the entry's random seed. Other servers get the id, so it
-/// mustn't reveal the seed, from which the module's random numbers are made.
+/// Derives a fetch id from the entry's seed, its log index and `ordinal`. Uses a cryptographic hash, because external
+/// servers see the id and must not learn the seed of the module's random numbers.
 fn fetch_id(seed: Seed, index: LogIndex, ordinal: u32) -> FetchId {
     let hash = Sha256::new().chain_update(seed.0).chain_update(index.0.to_le_bytes());
     let hash = hash.chain_update(ordinal.to_le_bytes()).finalize();

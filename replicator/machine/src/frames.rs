@@ -1,4 +1,5 @@
-//! The frames of an image, `{u8 kind; u32 length; payload}`, and the hash over all of them.
+//! Framing of an image (a state machine snapshot): a magic string and a version byte, then frames of the form
+//! `{u8 kind; u32 length; payload}`. The last frame's payload is the xxh3-128 of all preceding bytes.
 
 mod error;
 
@@ -9,18 +10,18 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 pub use self::error::ImageError;
 
-/// The newest format version of an image and its head that this program reads. It is written from feature level 6 on.
+/// Newest image format version that this binary reads. Written from feature level 6 on.
 pub const IMAGE_VERSION: u8 = 7;
-/// The oldest format version of an image that this program reads. It has no field for the feature level, which is 1.
+/// Oldest image format version that this binary reads. It implies feature level 1.
 pub(crate) const IMAGE_VERSION_MIN: u8 = 2;
 
 const MAGIC: [u8; 7] = *b"RPLIMAG";
 const HEADER_BYTES: usize = 5;
-/// No more records are added to a frame that has reached this size.
+/// A frame accepts no further records once its payload has reached this size.
 const FRAME_BYTES: usize = 256 << 10;
-/// The largest frame of records: it was almost full before the longest possible record was added.
+/// Maximum payload of a record frame: an almost full frame plus the largest possible record.
 const RECORDS_BYTES_MAX: usize = FRAME_BYTES + OUTPUT_BYTES_MAX as usize + 128;
-/// Payload buffers grow in steps of this size, so that a wrong length can't allocate more.
+/// Payload buffers grow by this much at a time as data arrives, so that a corrupt length can't cause a huge allocation.
 const GROWTH_BYTES: usize = 1 << 20;
 
 /// What a frame of an image contains.
@@ -37,11 +38,11 @@ pub(crate) enum FrameKind {
 }
 
 impl FrameKind {
-    /// All kinds. Every image has its frames in this order.
+    /// All kinds, in the order of their frames in an image.
     const ALL: [Self; 7] =
         [Self::Head, Self::Sessions, Self::Logins, Self::Fetches, Self::Pushes, Self::Pages, Self::End];
 
-    fn place(self) -> usize {
+    fn order(self) -> usize {
         Self::ALL.into_iter().position(|kind| kind == self).expect("all kinds are listed")
     }
 }
@@ -51,7 +52,7 @@ pub(crate) struct FrameWriter<'a> {
     hash: Xxh3Default,
     bytes: u64,
     kind: FrameKind,
-    /// The frame that is being filled, including its header. Empty if there is none.
+    /// The open frame, including its header. Empty if no frame is open.
     frame: Vec<u8>,
 }
 
@@ -64,7 +65,8 @@ impl<'a> FrameWriter<'a> {
         Ok(frames)
     }
 
-    /// Adds a record to the last frame if that has the same kind and isn't full, and otherwise to a new frame.
+    /// Appends a record to the open frame. Starts a new frame first if the open frame is full or of another kind, so a
+    /// record never spans frames.
     pub(crate) fn record(&mut self, kind: FrameKind, encode: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         if self.frame.is_empty() || self.kind != kind || self.frame.len() >= HEADER_BYTES + FRAME_BYTES {
             self.begin(kind)?;
@@ -73,7 +75,7 @@ impl<'a> FrameWriter<'a> {
         Ok(())
     }
 
-    /// Starts a frame, and returns its buffer, to which the payload can be appended.
+    /// Writes out the open frame, starts a new one, and returns the buffer to append its payload to.
     pub(crate) fn begin(&mut self, kind: FrameKind) -> io::Result<&mut Vec<u8>> {
         self.end()?;
         self.kind = kind;
@@ -81,12 +83,12 @@ impl<'a> FrameWriter<'a> {
         Ok(&mut self.frame)
     }
 
-    /// Returns the buffer of the last frame, to which more payload can be appended.
+    /// Returns the open frame's buffer, to append more payload.
     pub(crate) fn payload(&mut self) -> &mut Vec<u8> {
         &mut self.frame
     }
 
-    /// Writes the frame that is being filled, if there is one.
+    /// Fills in the open frame's length and writes the frame out. A no-op if no frame is open.
     pub(crate) fn end(&mut self) -> io::Result<()> {
         if self.frame.is_empty() {
             return Ok(());
@@ -105,7 +107,7 @@ impl<'a> FrameWriter<'a> {
         Ok(())
     }
 
-    /// Writes the last frame and the hash. Returns the total size and the hash.
+    /// Writes the end frame. Returns the image's total size and its hash.
     pub(crate) fn finish(mut self) -> io::Result<(u64, u128)> {
         self.end()?;
         self.frame.push(FrameKind::End as u8);
@@ -140,25 +142,25 @@ impl<'a> FrameReader<'a> {
         Ok(frames)
     }
 
-    /// Creates an error about the value that was read last.
+    /// Creates an [`ImageError::Malformed`] at the current offset.
     pub(crate) fn malformed(&self, what: impl Into<String>) -> ImageError {
         ImageError::Malformed { offset: self.offset, what: what.into() }
     }
 
-    /// Reads the header of a frame. Its kind must not be before `after`.
+    /// Reads the next frame header into `self.frame`. Fails if its kind precedes `after` in [`FrameKind::ALL`].
     pub(crate) fn header(&mut self, after: FrameKind) -> Result<(), ImageError> {
         let [kind, len @ ..] = self.array::<HEADER_BYTES>()?;
         let Some(kind) = FrameKind::ALL.into_iter().find(|known| *known as u8 == kind) else {
             return Err(self.malformed(format!("a section of the unknown kind {kind}")));
         };
-        if kind.place() < after.place() {
+        if kind.order() < after.order() {
             return Err(self.malformed(format!("{kind:?} after {after:?}")));
         }
         self.frame = (kind, u32::from_le_bytes(len) as usize);
         Ok(())
     }
 
-    /// Reads the payload of the frame whose header was read last. It may have at most `max` bytes.
+    /// Reads the current frame's payload into `payload`. Fails if it exceeds `max` bytes.
     pub(crate) fn payload(&mut self, max: usize, payload: &mut Vec<u8>) -> Result<(), ImageError> {
         let len = self.frame.1;
         if len > max {
@@ -201,7 +203,7 @@ impl<'a> FrameReader<'a> {
         Ok(())
     }
 
-    /// Reads the last frame: checks the hash, and that nothing follows.
+    /// Reads the end frame's payload, verifies the hash, and checks for end of file.
     pub(crate) fn finish(mut self) -> Result<(), ImageError> {
         if self.frame.1 != size_of::<u128>() {
             return Err(self.malformed(format!("a hash of {} bytes", self.frame.1)));
@@ -224,19 +226,19 @@ pub(crate) struct Records<'r, 'a> {
     frames: &'r mut FrameReader<'a>,
     kind: FrameKind,
     payload: Vec<u8>,
-    /// How many bytes of the payload were read.
+    /// Read offset in `payload`.
     taken: usize,
 }
 
 impl<'r, 'a> Records<'r, 'a> {
-    /// Creates a reader for the records of `kind`. The header of the frame that follows the previous kind must have
-    /// been read already.
+    /// Creates a reader for the records of `kind`. `frames` must be positioned just after the header of the first frame
+    /// that isn't of an earlier kind.
     pub(crate) const fn new(frames: &'r mut FrameReader<'a>, kind: FrameKind) -> Self {
         Self { frames, kind, payload: Vec::new(), taken: 0 }
     }
 
-    /// Reads all records by `read`, and passes each to `keep`. There must be `count`, and their keys must ascend,
-    /// beginning after `last`. `what` names them in errors.
+    /// Decodes each record with `read`, and passes it to `keep`. Fails unless there are exactly `count` records, with
+    /// strictly ascending keys greater than `last`. `what` names the records in errors.
     pub(crate) fn read_ordered<K: Copy + Ord, V>(
         &mut self,
         what: &str,
@@ -260,7 +262,8 @@ impl<'r, 'a> Records<'r, 'a> {
         if found == count { Ok(()) } else { Err(self.malformed(format!("{found} {what} instead of {count}"))) }
     }
 
-    /// Whether there is another record. If there is none, the header of the next kind's first frame was read already.
+    /// Returns true if another record follows, loading the next frame if needed. After false, the header of the next
+    /// kind's first frame has been consumed.
     pub(crate) fn has_next(&mut self) -> Result<bool, ImageError> {
         if self.taken < self.payload.len() {
             return Ok(true);
@@ -281,7 +284,7 @@ impl<'r, 'a> Records<'r, 'a> {
         self.frames.malformed(what)
     }
 
-    /// Reads a length, and as many bytes.
+    /// Reads a byte string with a `u32` length prefix.
     pub(crate) fn bytes(&mut self) -> Result<&[u8], ImageError> {
         let len = self.u32()? as usize;
         if len > self.payload.len() - self.taken {

@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::Genesis;
 
-/// How many modules the history keeps, each with the position of its activation. Beyond it, the oldest one except the
-/// first is dropped. No node has to replay as many activations from its log.
+/// Maximum length of the module history. At the limit, the oldest span except the first is dropped. No node has to
+/// replay this many activations from its log.
 const SPANS_MAX: usize = 1_024;
-/// Maximum size of an engine fingerprint, so that a history fits into the first frame of an image.
+/// Maximum length of a wasm engine fingerprint, so that the history fits in an image's first frame.
 pub(crate) const ENGINE_BYTES_MAX: usize = 1 << 10;
 
-/// How many activations and limit changes are remembered, so that a repeated entry has no effect. An entry is proposed
-/// again if its outcome is unknown. An operator gives far fewer commands in the time in which such a copy may still
-/// arrive.
+/// Number of recent activations, erasures and limit changes that are remembered for deduplication. An entry with an
+/// unknown outcome is proposed again, so duplicates occur. Operators issue far fewer commands than this while a
+/// duplicate can still arrive.
 const APPLIED_SEEDS_MAX: usize = 64;
 
 /// A module, and the position from which it was active.
@@ -31,7 +31,7 @@ pub struct ModuleSpan {
     pub module: ModuleHash,
 }
 
-/// When the traces of deleted data were erased ([`Command::Erase`](crate::Command::Erase)).
+/// Log index and time of an erasure of deleted data's remnants ([`Command::Erase`](crate::Command::Erase)).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Erasure {
     pub index: LogIndex,
@@ -39,32 +39,32 @@ pub struct Erasure {
     pub time_us: i64,
 }
 
-/// All replicated state except for the module's state, the sessions and the pushes.
+/// The replicated state other than the module's state, the running digest and the tables (sessions, logins, fetches and
+/// pushes). Stored in an image's head.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct HistoryMetadata {
     /// The genesis entry, with the current limits.
     pub(crate) genesis: Genesis,
     pub(crate) history: History,
-    /// The ids of the cluster's history: the lineage of the genesis entry, followed by those of later recoveries. Never
-    /// empty. The last one is current.
+    /// The cluster's lineages (history ids): that of the genesis entry, then one per recovery or restore. Never empty.
+    /// The last is current.
     pub(crate) lineages: Vec<Lineage>,
-    /// Time of the last entry. Decreases only at a SetBack.
+    /// Log time, in microseconds since 1970. Decreases only at a `SetBack` entry.
     pub(crate) time_us: i64,
-    /// The session clock. Never decreases.
+    /// The session clock, by which sessions expire. Only ticks advance it, and it never decreases.
     pub(crate) clock_us: u64,
-    /// Time of the last tick, or of genesis.
+    /// Log time of the last tick, or of the genesis entry before the first tick.
     pub(crate) ticked_at_us: i64,
     /// The cluster's feature level. Images contain it from level 2 on ([`crate::image`]).
     #[serde(skip, default = "first_level")]
     pub(crate) level: u8,
-    /// Limit on the bytes of replies that are stored for all sessions. 0 stands for the default. Images contain it from
-    /// level 2 on.
+    /// The [`Limit::KeptReplyBytes`] limit, or 0 for its default. Images contain it from level 2 on.
     #[serde(skip)]
     pub(crate) kept_reply_bytes: u64,
     /// The last erasure. Images contain it from level 5 on.
     #[serde(skip)]
     pub(crate) erasure: Erasure,
-    /// Whether fetches wait for an operator. Images contain it from level 6 on.
+    /// True while the sending of fetches is suspended. Images contain it from level 6 on.
     #[serde(skip)]
     pub(crate) holds_fetches: bool,
 }
@@ -96,12 +96,12 @@ impl HistoryMetadata {
         Rules::at(self.level)
     }
 
-    /// Describes a swap to `incoming` with the present limits, at a feature `level`.
+    /// Builds a swap to `incoming` with the current limits, under the rules of feature `level`.
     pub(crate) fn swap(&self, incoming: SharedModule, level: u8, setup: Setup) -> Swap {
         Swap::new(incoming, self.genesis.limits.clone(), self.genesis.app_config.clone(), Rules::at(level), setup)
     }
 
-    /// Checks that this program knows the feature level, and that the limits are in their ranges.
+    /// Checks that this binary supports the feature level, and that the limits are in range.
     pub(crate) fn check_supported(&self) -> Result<(), Halt> {
         if self.level > FEATURE_LEVEL {
             return Err(Halt::FeatureLevel { needed: self.level, known: FEATURE_LEVEL });
@@ -109,12 +109,11 @@ impl HistoryMetadata {
         self.genesis.limits.validate().map_err(|error| Halt::LimitsRefused(error.to_string()))
     }
 
-    /// Returns the current value of a limit.
     pub(crate) fn limit(&self, limit: Limit) -> u64 {
         self.genesis.limits.get(limit).unwrap_or_else(|| self.kept_reply_bytes_max())
     }
 
-    /// Returns how many bytes of replies may be stored for all sessions together.
+    /// Returns the effective [`Limit::KeptReplyBytes`] limit: the budget for the stored replies of all sessions.
     #[inline]
     pub(crate) fn kept_reply_bytes_max(&self) -> u64 {
         let limits = &self.genesis.limits;
@@ -124,8 +123,8 @@ impl HistoryMetadata {
         }
     }
 
-    /// Returns times and lineages as numbers for a hash. From feature level 2 on, the level and the limits are
-    /// included, because they can change.
+    /// Returns the clocks, the lineages and the fetch suspension flag as input for a state hash. From feature level 2
+    /// on, also the level and the limits, which can then change.
     pub(crate) fn clock(&self) -> impl Iterator<Item = u64> {
         let lineages = self.lineages.iter().map(|lineage| lineage.0);
         let limits = Limit::ALL.into_iter().map(|limit| self.limit(limit));
@@ -135,15 +134,16 @@ impl HistoryMetadata {
     }
 }
 
-/// The modules and the engine of a history, as changed by activations and upgrades.
+/// The modules that have been active, and the current wasm engine.
 ///
-/// Invariant: the first span starts at the beginning, the positions ascend, and adjacent spans have different modules.
+/// Invariant: the first span starts at [`Position::default`], and positions ascend. Adjacent spans have different
+/// modules, except across the gap that [`SPANS_MAX`] leaves after the first span.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
     modules: Vec<ModuleSpan>,
     engine: String,
-    /// Seeds of the latest activations, erasures and limit changes, including refused ones, to recognise repeated copies of these
-    /// entries.
+    /// Seeds of the latest activations, erasures and limit changes, including rejected ones, oldest first. A repeated
+    /// seed identifies a duplicate entry.
     applied_seeds: Vec<Seed>,
 }
 
@@ -153,7 +153,7 @@ impl History {
         Self { modules: vec![first], engine: genesis.engine.clone(), applied_seeds: Vec::new() }
     }
 
-    /// Checks that the history in an image can have started with `genesis` and reached `position`.
+    /// Validates a history read from an image, which must start with `genesis` and end at or before `position`.
     pub(crate) fn check(&self, genesis: &Genesis, position: Position) -> Result<(), &'static str> {
         let first = ModuleSpan { from: Position::default(), module: genesis.module };
         if self.modules.first() != Some(&first) || self.modules.len() > SPANS_MAX {
@@ -186,8 +186,7 @@ impl History {
         self.modules.last().expect("there is a first one").module
     }
 
-    /// Checks whether the entry with this `seed` may activate `module` in place of `expected`, as far as the
-    /// history can tell.
+    /// Checks that the entry with `seed` isn't a duplicate, that `module` isn't already active, and that `expected` is.
     pub(crate) fn may_activate(
         &self,
         seed: Seed,
@@ -205,12 +204,12 @@ impl History {
         }
     }
 
-    /// Whether an earlier copy of the entry with this seed was applied.
+    /// True if the entry with `seed` is a duplicate of one of the last [`APPLIED_SEEDS_MAX`] recorded entries.
     pub(crate) fn was_applied(&self, seed: Seed) -> bool {
         self.applied_seeds.contains(&seed)
     }
 
-    /// Records that the entry with this seed was applied.
+    /// Remembers `seed` for [`Self::was_applied`], evicting the oldest seed at the limit.
     pub(crate) fn record_applied(&mut self, seed: Seed) {
         if !self.was_applied(seed) {
             if self.applied_seeds.len() == APPLIED_SEEDS_MAX {
@@ -220,8 +219,9 @@ impl History {
         }
     }
 
-    /// Makes `module` the active one from `from` on. Tools replace a module without an entry, possibly at the position
-    /// of the last activation. The module of that activation has then executed nothing, and is forgotten.
+    /// Records `module` as active from position `from`. Offline tools swap without a log entry, possibly at the
+    /// position of the last activation. That activation's span is then removed, because its module has executed
+    /// nothing.
     pub(crate) fn set_active(&mut self, from: Position, module: ModuleHash) {
         if self.modules.len() > 1 {
             self.modules.pop_if(|span| span.from == from);
@@ -242,8 +242,8 @@ impl History {
         &self.engine
     }
 
-    /// Replaces the engine `from` by `to`. Returns false if that is invalid, for example because the entry is a
-    /// repeated copy.
+    /// Compare-and-swap on the wasm engine fingerprint. Returns false if `from` isn't current, as for a duplicate
+    /// entry, or if `to` is unchanged, empty or too long.
     pub(crate) fn upgrade(&mut self, from: &str, to: &str) -> bool {
         let good = self.engine == from && from != to && !to.is_empty() && to.len() <= ENGINE_BYTES_MAX;
         if good {
@@ -252,7 +252,6 @@ impl History {
         good
     }
 
-    /// Returns a hash of the history. Equal histories have equal hashes.
     pub(crate) fn hash(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64(&replicator_types::codec::encode(self))
     }

@@ -1,10 +1,8 @@
-//! Images: a replica's complete state at one log position (`docs/formats.md`).
+//! Images: snapshots of the whole state machine at one log position (`docs/formats.md`).
 //!
-//! An [`Image`] is taken between two entries, in a few milliseconds. Any thread can write it while the machine
-//! continues: the memory comes from the frozen shadow (`runtime/src/shadow.rs`), and unchanged parts of the session table and
-//! the retained pushes are shared. A machine restored from an image is equal to the original in everything that affects
-//! results: memory, globals, sessions with their outcomes, pushes, time and digest. The restore doesn't run any code of
-//! the module.
+//! Taking an [`Image`] between two entries costs a few milliseconds. Any thread can then write it out while further
+//! entries are applied, because the memory (`runtime/src/shadow.rs`) and the tables are shared copy-on-write. A
+//! restored state machine equals the original in everything that affects results. Restoring runs no module code.
 //!
 //! Equal states have byte-identical images.
 
@@ -31,10 +29,10 @@ pub(crate) mod reading;
 
 pub use reading::{ImageChecker, image_time_us};
 
-/// A machine's state at one position, which any thread can write.
+/// A copy-on-write snapshot of a state machine at one log position, which any thread can write out.
 ///
-/// Until the image is written or dropped, the machine copies whatever changes and isn't written yet: at most the whole
-/// memory. A machine can have only one image at a time.
+/// Until the image is written or dropped, the state machine copies data that it changes before the image has written
+/// it: at worst the whole memory. A state machine has at most one image at a time.
 #[derive(Debug)]
 pub struct Image {
     pub(crate) head: Head,
@@ -44,11 +42,11 @@ pub struct Image {
     pub(crate) pushes: RetainedPushes,
     pub(crate) memory: FrozenMemory,
     pub(crate) module: Arc<CompiledModule>,
-    /// Lets the machine detect whether this image still exists.
+    /// The state machine holds a `Weak` to this, to detect whether the image still exists.
     pub(crate) marker: Arc<()>,
 }
 
-/// Facts about a written image.
+/// Position, checksum and sizes of a written image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageSummary {
     /// Log position of the state.
@@ -57,12 +55,12 @@ pub struct ImageSummary {
     pub digest: Digest,
     /// Size of the image in bytes.
     pub bytes: u64,
-    /// The last 16 bytes of the image: the xxh3-128 of all bytes before them. It is equal for equal states. It detects
-    /// accidental damage, but not deliberate changes.
+    /// The image's last 16 bytes: the xxh3-128 of all preceding bytes. Equal for equal states. Detects accidental
+    /// corruption, but not tampering.
     pub content_hash: u128,
     /// Size of the module's memory in bytes, including zeros.
     pub memory_bytes: u64,
-    /// Number of 4 KiB pages in the image: all pages that aren't zero.
+    /// Number of 4 KiB memory pages in the image, which omits all-zero pages.
     pub pages: u64,
     pub sessions: u64,
     pub pushes: u64,
@@ -71,7 +69,7 @@ pub struct ImageSummary {
 /// Why no image can be taken now.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageUnavailable {
-    /// The previous image of this machine still exists.
+    /// The state machine's previous [`Image`] still exists.
     #[error("an image of this state machine is being written already; wait for it, or drop it")]
     AnotherLives,
     /// There is no genesis entry yet, and so no state.
@@ -81,7 +79,7 @@ pub enum ImageUnavailable {
     Halt(#[from] Halt),
 }
 
-/// The first frame of an image: all values of fixed size, and the sizes of everything else.
+/// The first frame of an image: all state except the memory and the tables, of which it holds only the sizes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) position: Position,
@@ -89,6 +87,7 @@ pub(crate) struct Head {
     pub(crate) metadata: HistoryMetadata,
     pub(crate) memory_bytes: u64,
     pub(crate) globals: Vec<GlobalBits>,
+    /// Address of the module's input buffer.
     pub(crate) input: u64,
     pub(crate) sessions: u64,
     pub(crate) pushes: u64,
@@ -104,14 +103,17 @@ impl Format for Head {
     const VERSION: u8 = IMAGE_VERSION_MIN;
 }
 
-/// The additional fields from version 3 on: the feature level, and the limit `kept_reply_bytes`. From version 4 on, the
-/// numbers of logins and of pending fetches follow, and from version 6 on the last erasure. From version 7 on, a last
-/// byte 1 says that fetches are held.
+/// The fields appended to the head from format version 3 on: the feature level, and the `kept_reply_bytes` limit. Later
+/// versions append more:
+///
+/// - 4: the numbers of logins and of pending fetches
+/// - 6: the last erasure
+/// - 7: a final byte 1, only if the sending of fetches is suspended
 type HeadExtension = (u8, u64);
 
 impl Head {
-    /// Returns the format version of the image. Each feature level has another one, so that programs that don't know
-    /// the level refuse the image.
+    /// Returns the image's format version, `feature level + 1`. So a binary that doesn't support the level rejects the
+    /// image.
     pub(crate) fn version(&self) -> u8 {
         (self.metadata.level + 1).clamp(IMAGE_VERSION_MIN, IMAGE_VERSION)
     }
@@ -147,7 +149,7 @@ impl Head {
         })
     }
 
-    /// Decodes a head without the optional last byte. Fails if any byte is left over.
+    /// Decodes a head without the optional final byte for `holds_fetches`. Fails on trailing bytes.
     fn decode_fields(bytes: &[u8]) -> Result<Self, CodecError> {
         let (mut head, extension, logins, fetches): (Self, HeadExtension, u64, u64) = match bytes.split_first() {
             Some((6..=IMAGE_VERSION, body)) => {
@@ -170,7 +172,7 @@ impl Head {
 }
 
 impl Image {
-    /// Returns the log position of the state. Continue with the entries after it.
+    /// Returns the position of the last log entry that the image includes.
     #[must_use]
     pub const fn position(&self) -> Position {
         self.head.position
@@ -188,7 +190,7 @@ impl Image {
         self.head.metadata.history.active()
     }
 
-    /// Returns the fingerprint of the wasm engine that a program needs to restore the image.
+    /// Returns the fingerprint of the wasm engine that a binary needs to restore the image.
     #[must_use]
     pub fn engine(&self) -> &str {
         self.head.metadata.history.engine()
@@ -200,19 +202,19 @@ impl Image {
         ImageChecker { module: Arc::clone(&self.module) }
     }
 
-    /// Writes the image in pieces of up to 1 MiB, while the machine can continue. If `out` fails or panics, the image
-    /// is dropped. Flushing and syncing is up to the caller.
+    /// Streams the image to `out`, one frame per write, while the state machine keeps running. A frame has at most
+    /// about 1 MiB, unless it holds a larger record. The caller must flush and fsync.
     ///
     /// # Errors
     /// The first error of `out`.
     pub fn write_to(self, out: &mut dyn io::Write) -> io::Result<ImageSummary> {
-        // Drop this image's marker last, in every case, because the machine may take another image as soon as it is
-        // gone.
+        // Bind the marker first, so that it is dropped after the data, also on an error or a panic. The state machine
+        // may take another image as soon as the marker is gone.
         let Self { marker: _marker, memory, pushes, fetches, logins, sessions, head, module: _ } = self;
         let mut frames = FrameWriter::new(out, head.version())?;
         frames.record(FrameKind::Head, |bytes| bytes.extend_from_slice(&head.encode()))?;
-        // Write the sessions first, because the machine copies every part of the table that changes while the image
-        // refers to it.
+        // Write the sessions early, because the state machine must copy every shard that it changes while the image
+        // holds the table.
         sessions.write(&mut frames)?;
         logins.write(&mut frames)?;
         fetches.write(&mut frames)?;

@@ -1,19 +1,19 @@
 //! The deterministic part of replicator: turns log entries into outcomes.
 //!
-//! A [`Machine`] holds one application (a wasm32 module, `docs/reference/guest-abi.md`), the session table, the logins of
-//! browsers, the pending fetches, the retained pushes and the running digest. Two machines that applied the same
-//! entries at the same positions are equal in all of these, bit for bit. If a machine can't compute the same result as
-//! the others, the node stops applying ([`Halt`]); such a failure never becomes a logged result. This crate uses no
-//! network, clock, random numbers or files: time and entropy come with the entries, and modules through
-//! [`ModuleSource`].
+//! A [`Machine`] holds one application (a wasm32 module, `docs/reference/guest-abi.md`), the session table, browser
+//! logins, pending fetches (outgoing HTTP requests), retained pushes (messages to subscribers) and the running digest.
+//! Two state machines that applied the same entries at the same positions are bit-identical in all of these. A replica
+//! that can't compute the same result as the others stops applying ([`Halt`]); such a failure never becomes an outcome.
+//! This crate uses no network, clock, random numbers or files: time and entropy come with the entries, and modules
+//! through [`ModuleSource`].
 //!
 //! ```text
-//! Entry ──▶ machine ──▶ sessions (once only) ──▶ the runtime's Application ──▶ Outcome, pushes, digest
+//! Entry ──▶ machine ──▶ sessions (deduplication) ──▶ the runtime's Application ──▶ Outcome, pushes, digest
 //! ```
 //!
-//! The crates above this one get what they need of `module` and `runtime` from here.
+//! This crate re-exports the items of `module` and `runtime` that its dependents need.
 //!
-//! A machine lives on one thread, whose stack must have [`apply_stack_bytes`].
+//! A state machine runs on a single thread, which needs a stack of [`apply_stack_bytes`].
 
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,8 @@
-//! The logins of browsers: which user each belongs to, and when it ends.
+//! The replicated table of browser logins, each with its user and expiry time.
 //!
-//! A browser proves its login with a secret. The log, images and this table have only the secret's SHA-256. A login
-//! ends when its time is over, when the user logs out, or when it is evicted: the number of logins is limited, and at
-//! the limit each new login evicts the one that would end first.
+//! A browser authenticates with a secret, of which the log, images and this table store only the SHA-256. A login ends
+//! by expiry, logout or eviction. At the per-user or global limit, a new login evicts the record that would expire
+//! first.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,16 +14,16 @@ use crate::shared_map::SharedMap;
 
 mod encoding;
 
-/// Maximum number of logins of a user.
+/// Maximum number of logins per user.
 pub const USER_LOGINS_MAX: usize = 20;
-/// Maximum number of logins of all users together. They take about 30 MB of memory, and 10 MB of each image.
+/// Maximum total number of logins, including tombstones. A full table takes about 30 MB of memory, and 10 MB per image.
 pub const LOGINS_MAX: usize = 100_000;
 
-/// How long the tombstone of a login is kept after the log-out. Until then, a late copy of the log entry that began the
-/// login can't begin it again.
+/// Lifetime of the tombstone that a logout leaves. The tombstone keeps a delayed duplicate of the `LogIn` entry from
+/// reviving the login.
 const ENDED_KEPT_US: i64 = 60_000_000;
 
-/// The logins that a log-out ends.
+/// Selects the logins that a logout ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogOut {
     /// Ends one login.
@@ -32,12 +32,12 @@ pub enum LogOut {
     AllOf(User),
 }
 
-/// A login, or the tombstone of one that was ended by a log-out.
+/// A browser login, or the tombstone left by its logout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Login {
-    /// The user who has logged in. None in a tombstone.
+    /// `None` in a tombstone.
     user: Option<Arc<User>>,
-    /// Log time at which the login ends, or the tombstone is removed.
+    /// Log time at which the login or tombstone expires.
     ends_us: i64,
 }
 
@@ -48,7 +48,7 @@ impl Login {
         self.user.as_deref().filter(|_| now_us < self.ends_us)
     }
 
-    /// Returns a hash of the login, as a part of the table's fingerprint.
+    /// Returns this login's term in the table's fingerprint sum.
     fn fingerprint(&self, hash: &LoginHash) -> u64 {
         let mut bytes = Vec::with_capacity(128);
         self.encode(hash, &mut bytes);
@@ -56,12 +56,12 @@ impl Login {
     }
 }
 
-/// All logins, ordered by hash. A clone is a snapshot for another thread, and costs only a pointer.
+/// All logins, ordered by the hash of their secret. A clone is an O(1) copy-on-write snapshot.
 #[derive(Debug, Clone, Default)]
 pub struct LoginTable(SharedMap<LoginHash, Login>);
 
 impl LoginTable {
-    /// Returns the login with this hash, which may be over.
+    /// Looks up a login by the hash of its secret. It may be expired or a tombstone: check with [`Login::user_at`].
     #[must_use]
     pub fn get(&self, hash: &LoginHash) -> Option<&Login> {
         self.0.get(hash)
@@ -72,13 +72,13 @@ impl LoginTable {
     }
 }
 
-/// The table of a machine, with the indexes that find the logins to end.
+/// The state machine's login table, with secondary indexes for expiry, eviction and logout.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
     pub(crate) table: LoginTable,
     by_end: BTreeSet<(i64, LoginHash)>,
     by_user: BTreeSet<(Arc<User>, i64, LoginHash)>,
-    /// The sum of the fingerprints of all logins.
+    /// Wrapping sum of the fingerprints of all records, maintained incrementally.
     fingerprint: u64,
 }
 
@@ -87,7 +87,7 @@ impl Logins {
         self.by_end.len()
     }
 
-    /// Adds a login. A repeated copy of the same log entry has no effect.
+    /// Adds a login, evicting another if a limit is reached. A no-op if `hash` already has a login or a tombstone.
     pub(crate) fn log_in(&mut self, hash: LoginHash, user: &User, ends_us: i64) {
         if self.table.get(&hash).is_some() {
             return;
@@ -105,7 +105,7 @@ impl Logins {
         self.insert(hash, Login { user: Some(user), ends_us });
     }
 
-    /// Ends logins, and returns their number.
+    /// Replaces the selected logins by tombstones, and returns how many it replaced.
     pub(crate) fn log_out(&mut self, which: &LogOut, now_us: i64) -> u32 {
         let ended = match which {
             LogOut::Login(hash) => vec![*hash],
@@ -122,7 +122,7 @@ impl Logins {
         count
     }
 
-    /// Removes all logins whose time is over.
+    /// Removes the logins and tombstones that have expired at `now_us`.
     pub(crate) fn expire(&mut self, now_us: i64) {
         while let Some((ends_us, hash)) = self.by_end.first().copied()
             && ends_us <= now_us
@@ -131,7 +131,7 @@ impl Logins {
         }
     }
 
-    /// Moves the end of each login back by as much as log time was set back, so that none lasts longer.
+    /// Moves every expiry time back by `by_us`, so that rewinding log time doesn't prolong any login.
     pub(crate) fn set_back(&mut self, by_us: u64) {
         let earlier = std::mem::take(self);
         for (hash, Login { user, ends_us }) in earlier.table.iter() {
@@ -139,17 +139,17 @@ impl Logins {
         }
     }
 
-    /// Returns a number that identifies the content of the table, without reading it. None if the table is empty.
+    /// Returns a hash of the table in O(1), or `None` if the table is empty.
     pub(crate) fn fingerprint(&self) -> Option<u64> {
         (self.len() > 0).then_some(self.fingerprint)
     }
 
-    /// Returns the same number as [`Self::fingerprint`], but reads the whole table.
+    /// Recomputes [`Self::fingerprint`] by scanning the table.
     pub(crate) fn hash(&self) -> Option<u64> {
         self.table.iter().map(|(hash, login)| login.fingerprint(hash)).reduce(u64::wrapping_add)
     }
 
-    /// Returns the logins of a user. The one that ends first is the first.
+    /// Returns the logins of `user`, earliest expiry first.
     fn of_user(&self, user: &Arc<User>) -> Vec<LoginHash> {
         let from = (user.clone(), i64::MIN, LoginHash::default());
         self.by_user.range(from..).take_while(|(other, ..)| other == user).map(|(.., hash)| *hash).collect()

@@ -1,10 +1,11 @@
-//! Retains the latest pushes for returning subscribers (safety rule 23).
+//! Retains the latest pushes (messages from the module to subscribers), so that a subscriber can resume after a
+//! disconnect (safety rule 23).
 //!
-//! They are replicated state: which pushes are retained depends only on the log, so a cursor is valid at any replica.
-//! The oldest pushes are dropped to make room for new ones. A cursor before a dropped push has expired.
+//! Retention depends only on the log, so a cursor is valid at any replica. At the size limit the oldest pushes are
+//! evicted, and cursors before an evicted push expire.
 //!
-//! The pushes are stored in chunks, and only the last chunk changes. So a snapshot for an image copies only a pointer
-//! per chunk. While the snapshot exists, the next push copies the last chunk once.
+//! The pushes are stored in copy-on-write chunks, so a snapshot for an image costs one pointer per chunk. While a
+//! snapshot exists, only the last chunk is ever copied, and only once.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -22,10 +23,10 @@ const CHUNK_PUSHES: usize = 512;
 /// Size at which a chunk is full. Each push counts with its payload and [`PUSH_OVERHEAD_BYTES`].
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// The position of a push in the history: the entry, and the push's ordinal in it.
+/// The position of a push: its log entry, and its ordinal within that entry.
 ///
-/// As `after` of [`crate::Machine::pushes_after`], it is the last push that was received. The default is before all
-/// pushes.
+/// A subscriber passes the cursor of its last received push to [`crate::Machine::pushes_after`]. The default cursor
+/// precedes all pushes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct PushCursor {
     /// Log index of the entry that caused the push.
@@ -45,16 +46,15 @@ impl PushCursor {
 /// A push with its position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainedPush {
-    /// Position of the push.
     pub cursor: PushCursor,
     pub push: Push,
 }
 
-/// Some pushes after the cursor are no longer retained. The subscriber has missed them, and has to read the state.
+/// Error: some pushes after a subscriber's cursor were evicted. The subscriber must re-read the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("pushes after the cursor are no longer kept, up to entry {} push {}; read the state anew", trimmed.index, trimmed.ordinal)]
 pub struct CursorExpired {
-    /// The last dropped push. Cursors at or after it are valid.
+    /// The last evicted push. Cursors at or after it are valid.
     pub trimmed: PushCursor,
 }
 
@@ -67,13 +67,13 @@ pub(crate) struct RetainedPushes {
     chunks: VecDeque<Arc<Vec<RetainedPush>>>,
     /// Total size of the pushes in the last chunk.
     newest_bytes: u64,
-    /// How many pushes of the first chunk were dropped. Their payloads may be freed. Invariant: fewer than the chunk
-    /// contains, or 0 without chunks.
+    /// Number of evicted pushes at the front of the first chunk. Their payloads may already be freed. Invariant: less
+    /// than that chunk's length, or 0 if there are no chunks.
     dropped: usize,
     len: usize,
     bytes: u64,
     bytes_max: u64,
-    /// The last dropped push, if there is one.
+    /// Cursor of the last evicted push, if any.
     pub(crate) trimmed: Option<PushCursor>,
 }
 
@@ -82,8 +82,8 @@ impl RetainedPushes {
         Self { chunks: VecDeque::new(), newest_bytes: 0, dropped: 0, len: 0, bytes: 0, bytes_max, trimmed: None }
     }
 
-    /// Adds the pushes of the entry at `index`, and drops the oldest ones beyond the limit. `level` is the cluster's
-    /// feature level.
+    /// Appends the pushes of the entry at `index`, then evicts down to the size limit. Skips [`StatePart`] reports if
+    /// the feature `level` supports them.
     #[inline]
     pub(crate) fn keep(&mut self, index: LogIndex, pushes: &[Push], level: u8) {
         let is_retained = |push| !Rules::at(level).knows_parts || StatePart::named_by(push).is_none();
@@ -93,7 +93,7 @@ impl RetainedPushes {
         self.limit_to(self.bytes_max);
     }
 
-    /// Changes the limit on the total size of the pushes, and drops the oldest ones beyond it.
+    /// Sets the size limit, and evicts the oldest pushes until the rest fit.
     pub(crate) fn limit_to(&mut self, bytes_max: u64) {
         self.bytes_max = bytes_max;
         while self.bytes > self.bytes_max {
@@ -101,14 +101,14 @@ impl RetainedPushes {
         }
     }
 
-    /// Drops the pushes of entries before `index`.
+    /// Evicts the pushes of entries before `index`.
     pub(crate) fn drop_before(&mut self, index: LogIndex) {
         while self.iter().next().is_some_and(|oldest| oldest.cursor.index < index) {
             self.drop_oldest();
         }
     }
 
-    /// Returns the total size of the retained pushes, as it counts towards the limit.
+    /// Returns the total size of the retained pushes, including [`PUSH_OVERHEAD_BYTES`] for each.
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -128,7 +128,7 @@ impl RetainedPushes {
                 self.newest_bytes += cost;
             }
             full => {
-                // The new chunk will probably get as many pushes as the last one.
+                // Preallocate for as many pushes as the previous chunk holds.
                 let mut next = Vec::with_capacity(full.map_or(1, |full| full.len()));
                 next.push(push);
                 self.chunks.push_back(Arc::new(next));
@@ -139,8 +139,8 @@ impl RetainedPushes {
 
     fn drop_oldest(&mut self) {
         let oldest = self.chunks.front_mut().expect("what has bytes has a chunk");
-        // Free the payload at once if no snapshot shares the chunk. Allocators are fastest if each allocation is
-        // matched by a free.
+        // Free the payload now unless a snapshot shares the chunk. Allocators are fastest when allocations and frees
+        // alternate.
         let payload = Arc::get_mut(oldest).map(|own| std::mem::take(&mut own[self.dropped].push.payload));
         let RetainedPush { cursor, push } = &oldest[self.dropped];
         self.bytes -= cost(payload.as_ref().unwrap_or(&push.payload));
@@ -161,8 +161,8 @@ impl RetainedPushes {
         if let Some(trimmed) = self.trimmed.filter(|&trimmed| after < trimmed) {
             return Err(CursorExpired { trimmed });
         }
-        // Skip whole chunks by comparing their last push. Dropped pushes of the first chunk are before any valid
-        // cursor.
+        // Binary search for the first chunk that ends after the cursor. Evicted pushes in the first chunk are at or
+        // before any valid cursor, so they are skipped too.
         let is_past = |push: &RetainedPush| push.cursor <= after;
         let first = self.chunks.partition_point(|chunk| chunk.last().is_none_or(is_past));
         let pushes = self.chunks.range(first..).flat_map(|chunk| chunk.iter());
@@ -173,8 +173,8 @@ impl RetainedPushes {
         self.len
     }
 
-    /// Returns numbers that identify which pushes are retained. Their content needn't be included, because the running
-    /// digest covers it.
+    /// Returns a cheap summary of which pushes are retained, for checkpoints. The running digest already covers their
+    /// contents.
     pub(crate) fn fingerprint(&self) -> [u64; 4] {
         let trimmed = self.trimmed.unwrap_or_default();
         [self.len as u64, self.bytes, trimmed.index.0, trimmed.ordinal.into()]

@@ -1,21 +1,19 @@
-//! The session table: each request of a session is executed at most once, and all its answers are equal (safety rules
-//! 13 and 14).
+//! The session table, which deduplicates client requests: each request executes at most once, and every retry gets the
+//! same outcome (safety rules 13 and 14).
 //!
 //! ```text
 //!   sequence   1 ... floor-1 | floor ............ last | last+1      | last+2 ...
-//!   answer     STALE         | the stored outcome,     | executes,   | GAP
+//!   result     STALE         | the stored outcome,     | executes,   | GAP
 //!                            | or REUSED               | WINDOW_FULL |
 //! ```
 //!
-//! A refused request changes nothing, not even `floor`. The exception is a request whose reply exceeds the limit on the
-//! replies of all sessions: it is refused only after it was admitted. An executed or repeated request raises `floor` to
-//! its `acked_below`, but at most to `last + 1`, and extends the session's life.
+//! An executed or duplicate request raises `floor` to `min(acked_below, last + 1)`, and restarts the session's time to
+//! live. A rejected request changes nothing, except with `RepliesFull`, which is detected only after admission.
 //!
-//! Each session stores at most `session_window` outcomes. Its window is also full if its stored replies reach
-//! `output_bytes`, so that a session can't exhaust the memory of all nodes.
+//! A session's window is full at `session_window` stored outcomes, or at `output_bytes` of stored replies. So one
+//! session can't exhaust the memory of all replicas.
 //!
-//! The table consists of many parts, which a snapshot for an image shares. A part that changes while the snapshot
-//! exists is copied first.
+//! The table is split into copy-on-write shards, which makes snapshots for images cheap.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -35,18 +33,18 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_128};
 
 mod encoding;
 
-/// Overhead that each stored outcome counts in addition to its reply: its place in the session's queue, the queue's
-/// spare capacity, and the allocations of the reply.
+/// Bytes counted per stored outcome on top of its reply: its queue slot, the queue's spare capacity, and the reply's
+/// allocations.
 const OUTCOME_OVERHEAD_BYTES: u64 = 256;
 
-/// Bytes of replies that each session may store even if the limit for all sessions is exhausted. So a client that
-/// doesn't acknowledge long replies can't lock out others.
+/// Per-session allowance of reply bytes, available even when the budget for all sessions is exhausted. It keeps a
+/// client that doesn't acknowledge long replies from locking out other clients.
 pub(crate) const OWN_REPLY_BYTES: u64 = 4 << 10;
 
-/// Stands for the hash of a request whose result was erased.
+/// Sentinel `request_hash` of a stored outcome whose result was erased.
 const ERASED: u128 = 0;
 
-/// How much one session stores, or several together.
+/// Size of the stored outcomes of one session, or the sum over several sessions.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StoredSize {
     /// Total size of the replies and trap messages.
@@ -55,7 +53,7 @@ pub(crate) struct StoredSize {
 }
 
 impl StoredSize {
-    /// Returns how much counts towards the limit `kept_reply_bytes` at this feature level.
+    /// Returns the bytes that count against the `kept_reply_bytes` limit at feature `level`.
     #[inline]
     pub(crate) const fn counted_bytes(self, level: u8) -> u64 {
         self.result_bytes + if Rules::at(level).counts_overhead { self.outcomes * OUTCOME_OVERHEAD_BYTES } else { 0 }
@@ -78,7 +76,8 @@ impl Sub for StoredSize {
     }
 }
 
-/// The outcome of an executed request, and the hash of the request.
+/// The outcome of an executed request. `request_hash` tells a retry from a different request with the same sequence
+/// number.
 #[derive(Debug, Clone)]
 struct StoredOutcome {
     request_hash: u128,
@@ -90,19 +89,19 @@ struct StoredOutcome {
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
     ttl_us: u64,
-    /// Time of the session clock at which the session expires.
+    /// Expiry time, on the session clock.
     deadline_us: u64,
-    /// The lowest sequence number whose outcome is still stored. At least 1.
+    /// Sequence number of the first element of `outcomes`. All lower numbers are acknowledged. At least 1.
     floor: u64,
     /// The outcomes from `floor` to the last executed request, without gaps. Invariant: at most `session_window`.
     outcomes: VecDeque<StoredOutcome>,
     /// Total size of the replies and trap messages in `outcomes`.
     result_bytes: u64,
-    /// Whether a node executes requests of many callers in this session. They reach the module without a session.
+    /// True if a node reuses this session for many callers. The module sees their requests as sessionless.
     pub(crate) is_shared: bool,
 }
 
-/// Flag that marks a shared session. In hashes and images it is the highest bit of the number of stored outcomes.
+/// Flag bit for a shared session, stored in the outcome count in hashes and images.
 const SHARED: u32 = 1 << 31;
 
 impl Session {
@@ -122,11 +121,11 @@ impl Session {
         self.floor - 1 + self.outcomes.len() as u64
     }
 
-    /// Decides what to do with a request. Unless it is refused, drops acknowledged outcomes and extends the session's
-    /// life.
+    /// Checks a request against the session's sequence numbers and window. Unless the request is rejected, drops the
+    /// acknowledged outcomes and restarts the time to live.
     ///
-    /// If the request must be executed, returns its hash, which [`Session::store`] needs to recognize repetitions.
-    /// Otherwise returns the stored outcome or a refusal.
+    /// Returns `Ok` with the request's hash if the caller must execute the request and then call [`Session::store`].
+    /// Returns `Err` with a duplicate's stored outcome, or with a rejection.
     #[inline]
     pub(crate) fn admit(
         &mut self,
@@ -147,8 +146,8 @@ impl Session {
         let hash = xxh3_128(request);
         if sequence.0 <= last && !is_planted("repeated-request") {
             let stored = &self.outcomes[(sequence.0 - self.floor) as usize];
-            // The request was executed, and its result is lost. Clients know that case from expired sessions. After any
-            // other refusal they could send the request again under a new number.
+            // The request was executed, but its result was erased. `SessionExpired` tells the client that the outcome
+            // is unknown. After any other rejection, it might resend the request under a new sequence number.
             if stored.request_hash == ERASED {
                 return Err(Outcome::Refused(RequestRefusal::SessionExpired));
             }
@@ -181,7 +180,7 @@ impl Session {
             self.result_bytes -= dropped.result.bytes() as u64;
             self.floor += 1;
         }
-        // No limit counts the capacity of a window that was full once.
+        // Release spare capacity, which no limit would count after a full window has drained.
         let needed = self.outcomes.len() + 1;
         if self.outcomes.capacity() > 3 * needed {
             self.outcomes.shrink_to(2 * needed);
@@ -189,7 +188,7 @@ impl Session {
         self.extend_deadline(clock_us);
     }
 
-    /// Stores the outcome of the request that was admitted last.
+    /// Stores the outcome of the request just admitted, under sequence number `last + 1`.
     #[inline]
     pub(crate) fn store(&mut self, request_hash: u128, result: RequestResult, position: Position, digest: Digest) {
         self.result_bytes += result.bytes() as u64;
@@ -204,25 +203,24 @@ impl Session {
     }
 }
 
-/// A session that was silent for this long counts as abandoned, regardless of its time to live: half an hour. Clients
-/// that keep a session alive send a message at least every ten minutes.
+/// Idle time (30 minutes) after which a session counts as abandoned, even if its time to live is longer. Active clients
+/// send a keep-alive at least every ten minutes.
 const ABANDONED_AFTER_US: u64 = 1_800_000_000;
 
 type Table = HashMap<SessionId, Session, BuildHasherDefault<IdHasher>>;
 
-/// Number of parts of the session table. A part that changes while a snapshot exists is copied first, so each should
-/// have few sessions, to keep that delay short. But parts with only one session would take up more of the processor's
-/// cache than the sessions themselves.
+/// Number of copy-on-write shards in the session table. More shards shorten the pause for copying one while a snapshot
+/// exists. But with about one session per shard, the shards would use more CPU cache than the sessions.
 const TABLE_PARTS: usize = 1 << 8;
 
-/// All open sessions. A clone is a snapshot for another thread, and costs only a pointer per part.
+/// All open sessions. A clone is a copy-on-write snapshot, and costs one pointer per shard.
 ///
-/// Hash tables have no order, so code whose result depends on an order sorts the ids first.
+/// Hash table order is arbitrary, so order-dependent code must sort by id to stay deterministic.
 #[derive(Debug, Clone)]
 pub(crate) struct Sessions {
     parts: Vec<Arc<Table>>,
     len: usize,
-    /// What all sessions store together. Whoever changes a session's outcomes must update it.
+    /// Sum of [`Session::stored`] over all sessions. Code that changes a session's outcomes must update it.
     pub(crate) stored: StoredSize,
 }
 
@@ -246,7 +244,7 @@ impl Sessions {
         self.part_mut(id).get_mut(id)
     }
 
-    /// Returns a session, and what all sessions store together, which the caller must update if it changes the
+    /// Returns a session together with the table's `stored` total, which the caller must update if it changes the
     /// session's outcomes.
     #[inline]
     pub(crate) fn get_mut_with_sum(&mut self, id: &SessionId) -> Option<(&mut Session, &mut StoredSize)> {
@@ -274,7 +272,6 @@ impl Sessions {
         self.len += 1;
     }
 
-    /// Closes a session, and returns it if it existed.
     pub(crate) fn close(&mut self, id: &SessionId) -> Option<Session> {
         let closed = self.part_mut(id).remove(id)?;
         self.len -= 1;
@@ -282,7 +279,7 @@ impl Sessions {
         Some(closed)
     }
 
-    /// Extends the life of every session to at least `ttl_us` from now on.
+    /// Raises every session's time to live to at least `ttl_us`, and its deadline to at least `clock_us + ttl_us`.
     pub(crate) fn extend_deadlines(&mut self, ttl_us: u64, clock_us: u64) {
         let deadline_us = clock_us.saturating_add(ttl_us);
         for session in self.parts.iter_mut().flat_map(|part| Arc::make_mut(part).values_mut()) {
@@ -291,7 +288,7 @@ impl Sessions {
         }
     }
 
-    /// Erases the stored results of entries before `index`. Their sequence numbers stay used.
+    /// Erases the stored results of entries before `index`. The slots stay, so a retry isn't executed again.
     pub(crate) fn erase_results(&mut self, index: LogIndex) {
         for session in self.parts.iter_mut().flat_map(|part| Arc::make_mut(part).values_mut()) {
             for stored in session.outcomes.iter_mut().take_while(|stored| stored.position.index < index) {
@@ -303,7 +300,7 @@ impl Sessions {
         }
     }
 
-    /// Returns the maximum number of outcomes, and the maximum size of replies, that any session stores.
+    /// Returns the largest outcome count of any session, and the largest total of reply bytes of any session.
     pub(crate) fn fullest(&self) -> (u64, u64) {
         let held = self.iter().map(|(_, session)| (session.outcomes.len() as u64, session.result_bytes));
         held.fold((0, 0), |most, held| (most.0.max(held.0), most.1.max(held.1)))
@@ -313,7 +310,6 @@ impl Sessions {
         self.parts.iter().flat_map(|part| part.iter())
     }
 
-    /// Returns all sessions, ordered by id.
     fn sorted(&self) -> Vec<(&SessionId, &Session)> {
         let mut sorted: Vec<_> = self.iter().collect();
         sorted.sort_unstable_by_key(|(id, _)| **id);
@@ -325,17 +321,17 @@ impl Sessions {
         self.find_ids(|session| session.deadline_us <= clock_us)
     }
 
-    /// Returns up to `max` abandoned sessions, the least recently used ones first. An active client keeps its session
-    /// alive at least three times per time to live: see [`ABANDONED_AFTER_US`].
+    /// Returns up to `max` sessions that have been idle for `min(ABANDONED_AFTER_US, 2/3 * ttl)`, least recently used
+    /// first. An active client sends at least three keep-alives per time to live.
     pub(crate) fn find_abandoned(&self, clock_us: u64, max: usize) -> Vec<SessionId> {
         let used = |(id, session): (&SessionId, &Session)| {
             let used_us = session.deadline_us.saturating_sub(session.ttl_us);
             let idle_us = clock_us.saturating_sub(used_us);
             (idle_us >= ABANDONED_AFTER_US.min(session.ttl_us / 3 * 2)).then_some((used_us, *id))
         };
-        let mut forgotten: Vec<(u64, SessionId)> = self.iter().filter_map(used).collect();
-        forgotten.sort_unstable();
-        forgotten.into_iter().take(max).map(|(_, id)| id).collect()
+        let mut abandoned: Vec<(u64, SessionId)> = self.iter().filter_map(used).collect();
+        abandoned.sort_unstable();
+        abandoned.into_iter().take(max).map(|(_, id)| id).collect()
     }
 
     /// Returns the shared sessions that store more than [`OWN_REPLY_BYTES`], ordered by id.
@@ -354,8 +350,8 @@ impl Sessions {
         self.sorted().into_iter().map(|(id, _)| *id).collect()
     }
 
-    /// Returns a number that identifies the table's content without hashing all outcomes. For each session it includes
-    /// the progress and the digest of the last outcome, which depends on all earlier results. Takes 30 ns per session.
+    /// Returns a cheap, order-independent hash of the table for checkpoints. Covers each session's counters and its
+    /// last outcome, whose running digest depends on all earlier results. Takes 30 ns per session.
     pub(crate) fn fingerprint(&self) -> u64 {
         let each = self.iter().map(|(id, session)| {
             let last = session.outcomes.back().map(|last| (last.request_hash, last.position.index.0, last.digest.0));
@@ -373,7 +369,7 @@ impl Sessions {
         each.fold(0, u64::wrapping_add)
     }
 
-    /// Returns the hash of the whole table, in the order of the ids.
+    /// Hashes all sessions and all their stored outcomes, in id order.
     pub(crate) fn hash(&self) -> u64 {
         let mut hasher = Xxh3Default::new();
         for (id, session) in self.sorted() {
@@ -413,14 +409,14 @@ impl Session {
     }
 }
 
-/// Returns the part of the table for an id, from two of its random bytes.
+/// Returns the shard index for `id`, taken from the id's pseudorandom bytes.
 #[inline]
 fn part_of(id: &SessionId) -> usize {
     usize::from(u16::from_le_bytes([id.0[12], id.0[13]])) % TABLE_PARTS
 }
 
-/// Uses the last 8 bytes of an id as its hash. They come from a proposer's cryptographic generator, so clients can't
-/// choose ids that collide.
+/// Uses the last 8 bytes of a session id as its hash. They derive from the proposer's random seed, so clients can't
+/// choose colliding ids.
 #[derive(Debug, Default)]
 struct IdHasher(u64);
 

@@ -1,13 +1,13 @@
-//! A map that other threads can read while the machine changes it.
+//! A copy-on-write map, whose snapshots other threads can read while the state machine changes the original.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use replicator_types::{FetchId, LoginHash};
 
-/// Number of parts of a map. Entries are distributed by the first byte of their key.
+/// Number of shards. A key's first byte selects its shard.
 const PARTS: usize = 256;
 
-/// A key whose first byte is random.
+/// A key whose first byte is uniformly distributed, and is the most significant for `Ord`.
 pub(crate) trait RandomKey: Copy + Ord {
     fn first_byte(&self) -> u8;
 }
@@ -24,8 +24,8 @@ impl RandomKey for FetchId {
     }
 }
 
-/// A map in parts, ordered by key. A clone is a snapshot for another thread, and costs only a pointer. The first change
-/// of a part that a snapshot shares copies this part.
+/// A sharded map, ordered by key. A clone is an O(1) snapshot. The first write to a shard that a snapshot shares copies
+/// that shard.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedMap<K, V>(Arc<Vec<Arc<BTreeMap<K, V>>>>);
 
@@ -50,7 +50,7 @@ impl<K: RandomKey, V: Clone> SharedMap<K, V> {
     }
 
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
-        // Don't copy a shared part for a key that isn't there.
+        // Avoid copying a shared shard for an absent key.
         self.get(key)?;
         self.part_mut(key).remove(key)
     }

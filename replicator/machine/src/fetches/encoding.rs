@@ -8,7 +8,7 @@ use replicator_types::{FetchId, LogIndex};
 use super::{FetchMark, PendingFetch, PendingFetches};
 use crate::frames::{FrameKind, FrameWriter, ImageError, Records};
 
-/// Set in a record's ordinal if a mark follows the request. So a fetch without a mark has the same record and the same
+/// Flag bit in a record's ordinal: a mark follows the request. An unmarked fetch thus has the same record and
 /// fingerprint at all feature levels.
 const HAS_MARK: u32 = 1 << 31;
 

@@ -1,4 +1,4 @@
-//! The reasons why an image can't be read.
+//! Errors from reading an image (a state machine snapshot).
 
 use std::io;
 
@@ -6,18 +6,16 @@ use replicator_runtime::{Halt, RestoreError};
 
 use super::IMAGE_VERSION;
 
-/// Why a machine can't be restored from an image.
+/// Why a state machine can't be restored from an image.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    /// Reading the image has failed.
+    /// The underlying reader failed.
     #[error("the image can't be read, at byte {offset}: {source}")]
     Read {
         /// Offset at which the read failed.
         offset: u64,
-        /// The error of the reader.
         source: io::Error,
     },
-    /// The image is truncated.
     #[error("the image is cut off at byte {offset}; fetch it again, or take another one")]
     Truncated {
         /// Offset at which the image ends.
@@ -25,15 +23,12 @@ pub enum ImageError {
     },
     #[error("this is no image: its first bytes are not those of one")]
     NotAnImage,
-    /// Another version of replicator wrote the image, in an unknown format.
+    /// The image has a format version that this binary doesn't support.
     #[error(
         "image format version {found}, this program reads versions up to {IMAGE_VERSION}; use the program that wrote it"
     )]
-    Version {
-        /// The format version of the image.
-        found: u8,
-    },
-    /// The image contains an invalid value.
+    Version { found: u8 },
+    /// The image violates the format.
     #[error("the image has an invalid value, which ends at byte {offset}: {what}")]
     Malformed {
         /// Offset up to which the image was read.
@@ -41,18 +36,18 @@ pub enum ImageError {
         /// Description of the invalid value.
         what: String,
     },
-    /// The content doesn't match its hash.
+    /// The image is corrupt: its content doesn't match its checksum.
     #[error(
         "the image is damaged: its content hash is {found:032x}, it was written with {written:032x}; fetch it again"
     )]
     Damaged {
-        /// The hash in the image.
+        /// The checksum stored in the image.
         written: u128,
-        /// The hash of the content.
+        /// The checksum computed from the content.
         found: u128,
     },
-    /// The image seems valid, but this program or node can't continue from it: the engine differs, the module is
-    /// missing, or there is too little memory.
+    /// The image seems valid, but this node can't run it: for example, the wasm engine differs, the module is missing,
+    /// or memory is short.
     #[error(transparent)]
     Refused(#[from] Halt),
 }

@@ -10,7 +10,7 @@ use replicator_runtime::{CHUNK_BYTES, FrozenMemory, grant_to_image, is_zero};
 use crate::frames::{FrameKind, FrameReader, FrameWriter, ImageError};
 
 const RUN_PAGES: usize = 256;
-/// Size of the page number with which a run begins.
+/// Size of the `u32` page number that starts a run's frame.
 const NUMBER_BYTES: usize = 4;
 
 /// Writes all pages that aren't all zeros, and returns their number.
@@ -36,8 +36,9 @@ pub(super) fn write(mut memory: FrozenMemory, frames: &mut FrameWriter<'_>) -> i
     Ok(count)
 }
 
-/// Reads the runs of a memory of `memory_bytes` bytes into `memory`, which must be all zeros. Without it, only checks
-/// them. Begins with the frame whose header was read last, and stops at the header of the end frame.
+/// Reads the page runs of a memory of `memory_bytes` into `memory`, which must be zeroed. If `memory` is `None`, only
+/// validates them. Rejects non-canonical encodings. Starts at the current frame, and stops after the end frame's
+/// header.
 pub(super) fn read(
     frames: &mut FrameReader<'_>,
     memory_bytes: u64,
@@ -57,15 +58,15 @@ pub(super) fn read(
         if (first > 0 && first == least && !first.is_multiple_of(RUN_PAGES)) || first % RUN_PAGES + pages > RUN_PAGES {
             return Err(frames.malformed(format!("a run of pages that isn't cut where it should be, at page {first}")));
         }
-        let place = first * PAGE_BYTES..(first + pages) * PAGE_BYTES;
-        if place.end as u64 > memory_bytes {
+        let run_range = first * PAGE_BYTES..(first + pages) * PAGE_BYTES;
+        if run_range.end as u64 > memory_bytes {
             return Err(frames.malformed(format!("page {first} and so on, beyond the memory")));
         }
         let run = if let Some(memory) = &mut memory {
-            grant_to_image(place.len())?;
-            &mut memory[place]
+            grant_to_image(run_range.len())?;
+            &mut memory[run_range]
         } else {
-            scratch.resize(place.len(), 0);
+            scratch.resize(run_range.len(), 0);
             &mut scratch[..]
         };
         frames.exact(run)?;

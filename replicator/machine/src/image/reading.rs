@@ -1,7 +1,8 @@
-//! Restores the parts of a machine from an image, or only checks that this is possible.
+//! Restores a state machine's components from an image, or only verifies that the image can be restored.
 //!
-//! The reader checks the format, and never compares sessions, fetches or pushes with the cluster's limits. These decide
-//! what the machine adds to its state, and may have been lowered since. Refusing the result would stop all replicas.
+//! The reader validates the format, but never checks sessions, fetches or pushes against the cluster's limits. The
+//! limits govern only what is added to the state, and may have been lowered since. Rejecting such a state would stop
+//! all replicas.
 
 use std::{io::Read, sync::Arc};
 
@@ -20,7 +21,7 @@ use crate::{
 /// Maximum payload size of the first frame: the application's configuration, and the other fields.
 const HEAD_BYTES_MAX: usize = REQUEST_BYTES_MAX as usize + (128 << 10);
 
-/// The parts of a machine that an image has records for.
+/// The tables that an image stores as records.
 pub(crate) struct Tables {
     pub(crate) sessions: Sessions,
     pub(crate) logins: Logins,
@@ -28,7 +29,7 @@ pub(crate) struct Tables {
     pub(crate) pushes: RetainedPushes,
 }
 
-/// Reads a complete image. `prepare` checks the engine, and provides the module.
+/// Reads a whole image. `prepare` must check the wasm engine, and return the compiled active module.
 pub(crate) fn read(
     input: &mut dyn Read,
     prepare: impl FnOnce(&Head) -> Result<Arc<CompiledModule>, Halt>,
@@ -43,18 +44,19 @@ pub(crate) fn read(
     Ok((head, tables, application))
 }
 
-/// Checks that this program can restore a written image. It comes from [`Image::checker`](super::Image::checker).
+/// Verifies that this binary can restore an image that it has written. Created by
+/// [`Image::checker`](super::Image::checker).
 #[derive(Debug)]
 pub struct ImageChecker {
     pub(super) module: Arc<CompiledModule>,
 }
 
 impl ImageChecker {
-    /// Reads the image to its end like [`Machine::from_image`](crate::Machine::from_image), but drops each record at
-    /// once, and so needs little memory. Accepts an image for another engine.
+    /// Reads the whole image like [`Machine::from_image`](crate::Machine::from_image), but discards each record, and so
+    /// needs little memory. Doesn't check the wasm engine.
     ///
     /// # Errors
-    /// If no machine could be restored from the image.
+    /// If the image can't be restored.
     pub fn check(self, image: &mut dyn Read) -> Result<(), ImageError> {
         let mut frames = FrameReader::new(image)?;
         let head = read_head(&mut frames)?;
@@ -69,7 +71,7 @@ impl ImageChecker {
 /// Returns the log time of an image's state. Reads only the image's head.
 ///
 /// # Errors
-/// If the head is damaged, or has an unknown version.
+/// If the head is malformed or has an unknown version. The image's checksum isn't verified.
 pub fn image_time_us(image: &mut dyn Read) -> Result<i64, ImageError> {
     Ok(read_head(&mut FrameReader::new(image)?)?.metadata.time_us)
 }

@@ -26,7 +26,7 @@ impl LoginTable {
 }
 
 impl Login {
-    /// Reads the rest of a login, after its hash.
+    /// Reads the fields that follow a login's hash. An empty user name denotes a tombstone.
     fn read(records: &mut Records<'_, '_>) -> Result<Self, ImageError> {
         let ends_us = records.array().map(i64::from_le_bytes)?;
         let name = records.bytes()?.to_vec();

@@ -1,12 +1,13 @@
-//! Checkpoints: the log positions at which replicas compare their states, and not only their answers (safety rule 20).
+//! Checkpoints: the log positions at which replicas compare state hashes, in addition to running digests (safety rule
+//! 20).
 //!
-//! The running digest covers every answer and push. State that a module has written but not yet returned is only in its
-//! memory. So at a checkpoint a replica hashes whatever is cheap to read: the sum over the memory's pages
-//! (`runtime/src/page_sums.rs`), the globals, a few numbers of each session, the number of retained pushes, the clocks, and
-//! the history of modules. This takes a rollback copy, which would be due soon anyway. [`crate::Machine::state_hash`]
-//! reads every byte instead, and is for operators.
+//! The running digest covers outcomes and pushes, but not state that the module has written and not yet returned. So a
+//! checkpoint also hashes whatever is cheap to read: an incremental checksum of the memory
+//! (`runtime/src/page_sums.rs`), the globals, the metadata, and fingerprints of the sessions, logins, fetches and
+//! pushes. This refreshes the rollback copy of the memory, which would be due soon anyway.
+//! [`crate::Machine::state_hash`] reads every byte instead, and is for operators.
 //!
-//! The log alone decides where checkpoints are, so all replicas have the same ones.
+//! The log alone determines the checkpoint positions, so all replicas agree on them.
 
 use replicator_runtime::Halt;
 use replicator_types::{Digest, LogIndex, Position};
@@ -14,21 +15,21 @@ use replicator_types::{Digest, LogIndex, Position};
 use super::{Machine, record_halt, survey::hash_of};
 use crate::entry::{Command, Entry};
 
-/// Replicas compare their states (a checkpoint) at every multiple of this log index: 37 times a second at 150,000
-/// entries a second.
+/// Replicas compare state hashes at every log index that is a multiple of this: 37 times a second at 150,000 entries a
+/// second.
 pub const CHECKPOINT_ENTRIES: u64 = 4_096;
 
-/// Up to this number of open sessions, the hash at every checkpoint includes them.
+/// With at most this many open sessions, every checkpoint hashes the session table.
 const SESSIONS_MAX: usize = 16 << 10;
 /// With more than [`SESSIONS_MAX`] open sessions, only checkpoints at multiples of this log index cover them, because
 /// reading 2^20 sessions takes some 50 ms.
 const SESSIONS_ENTRIES: u64 = 256 * CHECKPOINT_ENTRIES;
 
-/// Whether replicas compare their states (a checkpoint) after the entry at `index`. `entry` is None for entries of the
-/// replication strategy itself.
+/// True if replicas compare state hashes after the entry at `index`. `entry` is `None` for the replication strategy's
+/// own entries.
 ///
-/// Ticks have a checkpoint too, so that a cluster with sessions but little load compares itself every second. So do
-/// activations, which replace the whole state.
+/// Ticks are checkpoints, so that a lightly loaded cluster still compares regularly. Activations are checkpoints
+/// because they rebuild the module's whole state.
 #[must_use]
 pub fn is_checkpoint(index: LogIndex, entry: Option<&Entry>) -> bool {
     let is_one = |entry: &Entry| matches!(entry.command, Command::Tick | Command::Activate { .. });
@@ -36,13 +37,14 @@ pub fn is_checkpoint(index: LogIndex, entry: Option<&Entry>) -> bool {
 }
 
 impl Machine {
-    /// Returns a hash of the state that covers what is cheap to read: the pages written since the last checkpoint
-    /// instead of the whole memory. None before the genesis entry.
+    /// Returns a cheap hash of the state, for comparison between replicas. It covers the whole memory, but rehashes
+    /// only dirty pages. `None` before the genesis entry.
     ///
-    /// Equal states have equal hashes, however they came about. Call it only where [`is_checkpoint`] is true.
+    /// Equal states have equal hashes, whether replayed or restored from an image. Call it only where [`is_checkpoint`]
+    /// is true.
     ///
     /// # Errors
-    /// If this node must stop applying.
+    /// If the state machine halts or has halted.
     pub fn checkpoint(&mut self) -> Result<Option<Digest>, Halt> {
         self.check_not_halted()?;
         let (Some(state), Some(Position { epoch, index })) = (&mut self.state, self.applied) else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! Erases the traces of data that the module has deleted: in its freed memory and its buffers, in stored replies, and in
+//! Erases the remnants of data that the module has deleted: in its freed memory and buffers, in stored replies, and in
 //! retained pushes.
 
 use replicator_module::{activation::ActivationRefusal, outcome::Outcome};
@@ -9,8 +9,8 @@ use super::{Machine, State};
 use crate::history::Erasure;
 
 impl State {
-    /// Lets a new instance of the module take over its logical state, and drops the replies and pushes of entries
-    /// `before` this index. If the module fails to take over its own state, nothing changes.
+    /// Moves the module's logical state into a fresh instance, then drops the stored replies and retained pushes of
+    /// entries before the index `before`. If the swap is rejected, nothing is erased.
     pub(super) fn erase(&mut self, at: Position, seed: Seed, before: LogIndex) -> Result<Outcome, Halt> {
         if self.metadata.history.was_applied(seed) {
             return Ok(Outcome::ActivationRefused(ActivationRefusal::Repeated));

@@ -11,7 +11,7 @@ use super::{Machine, State};
 use crate::history::HistoryMetadata;
 
 impl State {
-    /// Raises the cluster's feature level. Halts if this program doesn't support the new level.
+    /// Raises the cluster's feature level to at least `level`. Halts if this binary doesn't support `level`.
     pub(super) fn raise_level(&mut self, level: u8) -> Result<Outcome, Halt> {
         if level > FEATURE_LEVEL {
             return Err(Halt::FeatureLevel { needed: level, known: FEATURE_LEVEL });
@@ -34,8 +34,9 @@ impl State {
         }
     }
 
-    /// Returns the history's metadata with the changed limits, or an error if a limit would be below its current use.
-    /// `seed` is that of the log entry, if there is one yet.
+    /// Validates `changes`, and returns a copy of the metadata with the new limits. Rejects a feature level below 2, a
+    /// duplicate entry, a value out of range, and a limit lowered below its current use. `seed` is the log entry's
+    /// seed, or `None` for a dry run.
     pub(super) fn changed_limits(
         &self,
         seed: Option<Seed>,
@@ -59,7 +60,7 @@ impl State {
         changed.genesis.limits.validate()?;
         for LimitUse { limit, value: before, used } in self.limits_in_use() {
             let value = changed.limit(limit);
-            // Retained pushes always fill their limit, so lowering it is allowed. It drops the oldest pushes.
+            // Retained pushes normally fill their limit, so lowering it is allowed, and evicts the oldest pushes.
             let is_lowered = value < before && limit != Limit::RetainedPushBytes;
             if let Some(used) = used.filter(|used| is_lowered && *used > value) {
                 return Err(LimitsRefusal::InUse { limit, value, used });
@@ -73,10 +74,11 @@ impl State {
         if limits.request_bytes == before.request_bytes {
             self.application.set_limits(limits)?;
         } else {
-            // An instance can't change its input buffer. So a new instance takes over the state, as at an activation.
+            // An instance can't resize its input buffer, so swap the state into a new instance of the same module.
             let module = self.application.compiled_module();
             self.application.activate(changed.swap(module, changed.level, self.setup(seed)))?;
         }
+        // Longer ticks advance the session clock in larger steps, so raise short sessions to the new minimum.
         if limits.tick_us > before.tick_us {
             self.sessions.extend_deadlines(limits.tick_us * SESSION_TTL_TICKS_MIN, self.metadata.clock_us);
         }
@@ -111,8 +113,8 @@ impl State {
         ]
     }
 
-    /// Returns the use of the limit `kept_reply_bytes`, which applies to the stored replies and to the pending fetches
-    /// separately.
+    /// Returns the use of the `kept_reply_bytes` limit. It applies separately to stored replies and to pending fetches,
+    /// so the larger total counts.
     fn kept_bytes(&self) -> u64 {
         self.sessions.stored.counted_bytes(self.metadata.level).max(self.fetches.bytes())
     }

@@ -1,9 +1,9 @@
-//! Answers queries: at once, or on another thread if they are long.
+//! Runs read-only queries: brief ones in place, long ones detached on another thread.
 //!
-//! For the module, a query comes from a user and a session, or from session 0. It has the applied index, the log time,
-//! sequence number 0 and a seed of zeros. The caller checks whether the session is open, with [`Machine::has_session`].
+//! The module sees the query's user and session (0 if there is none), the applied position, the log time, sequence
+//! number 0 and an all-zero seed. The caller must check that the session is open ([`Machine::has_session`]).
 //!
-//! No query halts the machine: if this host fails, the outcome is a trap.
+//! A query never halts the state machine: a host failure is reported as a trap.
 
 use std::sync::{Arc, Weak};
 
@@ -13,7 +13,7 @@ use replicator_types::{Seed, SessionId, User};
 
 use super::Machine;
 
-/// Answers brief queries on one thread. The machine can't change while this exists.
+/// Runs queries with a small fuel budget on one thread. Borrows the state machine, so no entry is applied meanwhile.
 pub struct BriefQueries<'a> {
     runner: QueryRunner<'a>,
     terms: QueryTerms,
@@ -21,10 +21,10 @@ pub struct BriefQueries<'a> {
 }
 
 impl BriefQueries<'_> {
-    /// Answers a query like [`Machine::query_as`], at the time `earliest_us` if the log's is earlier.
+    /// Runs a query like [`Machine::query_as`], at the time `max(log time, earliest_us)`.
     ///
-    /// Returns None if the query is long: it uses much fuel, or more stack or memory than a helper has.
-    /// [`Machine::detach_query`] can then start it again.
+    /// Returns `None` if the query exceeds the fuel budget for brief queries, or a helper thread's stack or memory. The
+    /// caller can then restart it with [`Machine::detach_query`].
     pub fn query(
         &mut self,
         user: Option<&User>,
@@ -39,7 +39,7 @@ impl BriefQueries<'_> {
     }
 }
 
-/// What all queries of one state have in common.
+/// The call context and size limit shared by all queries on the same state.
 #[derive(Clone, Copy)]
 struct QueryTerms {
     context: Context,
@@ -58,7 +58,7 @@ impl QueryTerms {
 }
 
 impl Machine {
-    /// Answers a query from the state at [`Machine::applied`], without changing it.
+    /// Runs a read-only query on the state at [`Machine::applied`].
     ///
     /// # Errors
     /// If the machine has halted.
@@ -75,7 +75,7 @@ impl Machine {
         })
     }
 
-    /// Answers a query of an anonymous caller, like [`Machine::query_as`].
+    /// Like [`Machine::query_as`], for an anonymous caller.
     ///
     /// # Errors
     /// If the machine has halted.
@@ -83,10 +83,12 @@ impl Machine {
         self.query_as(None, session, request)
     }
 
-    /// Prepares brief queries for this thread, which gets the first element, and for up to `threads - 1` others.
+    /// Returns up to `threads` query runners. The first is for the current thread, and the others are for helper
+    /// threads.
     ///
     /// # Errors
-    /// If the machine has halted. The inner error is the outcome for the next query, which can't be run now.
+    /// The outer error if the machine has halted. The inner error if no query can run now: it is the outcome to report
+    /// for the next query.
     pub fn brief_queries(&mut self, threads: usize) -> Result<Result<Vec<BriefQueries<'_>>, QueryOutcome>, Halt> {
         self.check_not_halted()?;
         Ok(self.query_terms().map_err(QueryOutcome::Refused).and_then(|(application, terms)| {
@@ -95,8 +97,8 @@ impl Machine {
         }))
     }
 
-    /// Prepares a query for another thread. Its outcome is the one that [`Machine::query_as`] would have now, but
-    /// at the time `earliest_us` if the log's is earlier.
+    /// Prepares a query to run on another thread. It sees the current state, as [`Machine::query_as`] would, at the
+    /// time `max(log time, earliest_us)`.
     ///
     /// # Errors
     /// If the machine has halted.
@@ -114,14 +116,15 @@ impl Machine {
         })
     }
 
-    /// Returns a reference that is valid as long as this machine exists. A machine may be dropped because its state is
-    /// wrong, and the outcomes of its detached queries must then be dropped too.
+    /// Returns a handle that can be upgraded until this state machine is dropped. A state machine may be dropped
+    /// because it has diverged, and the results of its detached queries must then be discarded.
     #[must_use]
     pub fn lifetime(&self) -> Weak<()> {
         Arc::downgrade(&self.lifetime)
     }
 
-    /// Drops the module's instance for queries, after a panic has interrupted one. The next query gets a new instance.
+    /// Discards the module instance for queries, after a host panic has interrupted a query. The next query gets a new
+    /// instance.
     pub fn drop_query_instance(&mut self) {
         self.state.iter_mut().for_each(|state| state.application.drop_query_instance());
     }

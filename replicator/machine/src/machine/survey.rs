@@ -1,4 +1,4 @@
-//! Hashes the parts of a machine's whole state, to compare two replicas or two moments.
+//! Full hashes of the state, by component, to locate a difference between two replicas or two points in time.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Machine;
 
-/// One hash for each part of the state, to see which part differs.
+/// One hash per component of the state, to show which component differs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StatePartHashes {
     /// Hash of the module's memory and its size.
@@ -19,7 +19,7 @@ pub struct StatePartHashes {
     pub pushes: u64,
     /// Hash of log time, session clock and lineages. From feature level 2 on, it includes the level and the limits.
     pub clock: u64,
-    /// Hash of the list of modules that were active so far, and of the current wasm engine.
+    /// Hash of the module history, the current wasm engine, and the seeds kept to deduplicate operators' commands.
     pub history: u64,
     /// Hash of the running digest and the applied position.
     pub digest: u64,
@@ -35,7 +35,7 @@ impl StatePartHashes {
 /// The page size for the hashes in [`StateHashes::pages`].
 pub const SURVEY_PAGE_BYTES: usize = 4 << 10;
 
-/// Hashes of a machine's whole state at one position, fine enough to locate a difference.
+/// Fine-grained hashes of the whole state at one log position, to locate a divergence.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StateHashes {
     pub position: Option<Position>,
@@ -54,15 +54,14 @@ pub struct StateHashes {
 }
 
 impl Machine {
-    /// The hash of the whole state: memory, globals, session table, retained pushes, time, running digest and applied
-    /// position.
+    /// Returns a single hash of the state, which combines all [`StatePartHashes`].
     ///
     /// Reads the whole state, which takes some 100 ms for each GiB.
     pub fn state_hash(&mut self) -> Digest {
         self.state_parts().hash()
     }
 
-    /// Hashes each part of the state. Reads all of it.
+    /// Hashes each component of the state. Reads the whole state.
     pub fn state_parts(&mut self) -> StatePartHashes {
         let Position { epoch, index } = self.applied.unwrap_or_default();
         let digest = hash_of(&[self.digest.get().0, self.applied.is_some().into(), epoch.0, index.0]);
@@ -85,7 +84,7 @@ impl Machine {
         }
     }
 
-    /// Hashes the state page by page and session by session. Reads all of it.
+    /// Hashes each memory page and each session separately. Reads the whole state.
     pub fn hash_state_pages(&mut self) -> StateHashes {
         let parts = self.state_parts();
         let mut survey = StateHashes {

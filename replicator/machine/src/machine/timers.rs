@@ -1,7 +1,7 @@
-//! Runs the module's timers, each in a call of its own, and gives the module the answers to its fetches.
+//! Runs the module's due timers, each in a separate call, and delivers fetch (HTTP) responses to the module.
 //!
-//! A timer that traps or refuses is undone alone. The host then tells the module, which puts the timer off or drops it,
-//! so that a failing timer doesn't delay the others.
+//! A timer that traps or refuses is rolled back on its own. The host then notifies the module, which postpones or drops
+//! the timer, so that it doesn't block the other timers.
 
 use bytes::Bytes;
 use replicator_module::{
@@ -13,26 +13,27 @@ use replicator_types::{FetchId, ModuleHash, Sequence, SessionId};
 
 use super::State;
 
-/// Maximum number of timers that an entry runs. The next tick runs the others.
+/// Maximum number of timers run per log entry. The rest wait for the next tick.
 const TIMERS_MAX: u64 = 1_000;
 
-/// Part of `apply_fuel` that a failed timer counts in addition to its own fuel, for the rollback.
+/// A failed timer is charged `apply_fuel / ROLLBACK_FUEL_DIVISOR` for its rollback, on top of the fuel that it used.
 const ROLLBACK_FUEL_DIVISOR: u64 = 1_000;
-/// Part of `apply_fuel` that a failed timer counts instead if its own fuel isn't known exactly.
+/// A failed timer whose trap has an inexact fuel count is charged `apply_fuel / INEXACT_FUEL_DIVISOR`, because replicas
+/// must agree on the charge.
 const INEXACT_FUEL_DIVISOR: u64 = 100;
 
-/// How long a costly timer is reported.
+/// How long a [`CostlyTimer`] stays in status reports: one day.
 const COSTLY_FOR_US: u64 = 86_400_000_000;
 
-/// A timer that has succeeded with more than half of its fuel. If its work grows, it will fail.
+/// A timer that succeeded, but used more than half of `apply_fuel`. It will fail if its work keeps growing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CostlyTimer {
-    /// The module's description of the timer. It may have users' data.
+    /// The module's description of the timer. May contain user data.
     pub description: Bytes,
-    /// The share of `apply_fuel` that the timer has used.
+    /// Percentage of `apply_fuel` that the timer used.
     pub percent: u64,
     time_us: i64,
-    /// The active module and `apply_fuel` at that time.
+    /// The active module and `apply_fuel` when the timer ran.
     conditions: (ModuleHash, u64),
 }
 
@@ -41,13 +42,14 @@ impl State {
         (self.metadata.history.active(), self.metadata.genesis.limits.apply_fuel)
     }
 
-    /// Returns the last costly timer of the last day, unless the module or its fuel has changed since.
+    /// Returns the last costly timer, unless it is over a day old, or the module or `apply_fuel` has changed since.
     pub(super) fn recent_costly_timer(&self) -> Option<CostlyTimer> {
         let timer = self.costly_timer.as_ref().filter(|timer| timer.conditions == self.fuel_conditions());
         timer.filter(|timer| timer.time_us.abs_diff(self.metadata.time_us) < COSTLY_FOR_US).cloned()
     }
 
-    /// Runs the timers that are due. Stops when they have used as much fuel or output as a request may use.
+    /// Runs due timers, up to [`TIMERS_MAX`]. Stops early once they have used `apply_fuel` in total, or
+    /// [`Self::is_output_full`] is true.
     pub(super) fn run_timers(&mut self, context: Context, applied: &mut AppliedEntry) -> Result<(), Halt> {
         let fuel_max = self.metadata.genesis.limits.apply_fuel;
         let mut fuel = 0;
@@ -78,15 +80,16 @@ impl State {
         Ok(())
     }
 
-    /// Tells the module why its last timer was undone. Returns false if the module traps again. It then still has the
-    /// same timer, which the next tick runs again.
+    /// Passes the trap message of a rolled-back timer to the module. Returns false if that call traps too. The timer
+    /// then stays due, and the next tick retries it.
     fn report_failed_timer(&mut self, context: Context, trap: &Trap, applied: &mut AppliedEntry) -> Result<bool, Halt> {
         let fits = trap.message.floor_char_boundary(self.metadata.genesis.limits.request_bytes as usize);
         let reason = Bytes::copy_from_slice(&trap.message.as_bytes()[..fits]);
         Ok(self.call_module(Context { kind: CallKind::TimerFailed, ..context }, &reason, applied)?.is_ok())
     }
 
-    /// Ends a fetch. The module gets the answer, which usually makes a timer due, so this also runs timers.
+    /// Completes a pending fetch, and passes `answer` to the module. Then runs the due timers, because a response
+    /// usually makes one due.
     pub(super) fn answer_fetch(
         &mut self,
         context: Context,
@@ -101,12 +104,12 @@ impl State {
             return Ok(Outcome::FetchAnswered { was_pending: false }.into());
         };
         let mut applied = AppliedEntry::from(Outcome::FetchAnswered { was_pending: true });
-        // After a swap, the active module may be one without timers. It can't take the answer.
+        // After a swap, the active module may not support timers and fetches. The response is then dropped.
         if self.application.has_timers() {
             let answered = Context { kind: CallKind::Answer, client: SessionId(fetch.token), ..context };
             if self.call_module(answered, answer, &mut applied)?.is_err() {
-                // Probably the answer doesn't fit the module's memory. So at least tell the module that the fetch has
-                // ended.
+                // The response probably didn't fit in the module's memory. Retry with an empty payload, so that the
+                // module at least learns that the fetch has ended.
                 self.call_module(answered, &Bytes::new(), &mut applied).map(drop)?;
             }
             self.run_timers(context, &mut applied)?;

@@ -10,8 +10,8 @@ use super::{PushCursor, RetainedPush, RetainedPushes};
 use crate::frames::{FrameKind, FrameWriter, ImageError, Records};
 
 impl RetainedPushes {
-    /// Reads `count` pushes, and passes each to `keep`. They must all come after `trimmed`, the last push that was
-    /// dropped.
+    /// Reads `count` pushes, and passes each to `keep`. Their cursors must be greater than `trimmed`, the last evicted
+    /// push.
     pub(crate) fn read(
         records: &mut Records<'_, '_>,
         count: u64,

@@ -15,7 +15,7 @@ use replicator_types::{Digest, Position, SessionId, codec, is_planted};
 use super::{SHARED, Session, Sessions, StoredOutcome};
 use crate::frames::{FrameKind, FrameWriter, ImageError, Records};
 
-/// Tag of an outcome that is a reply. The tag of a trap is 1 plus the number of its kind.
+/// Tag of a stored reply. A trap has the tag `1 + kind as u8`.
 const REPLY: u8 = 0;
 
 impl Sessions {
@@ -45,7 +45,7 @@ impl Sessions {
 }
 
 impl Session {
-    /// Reads the rest of a session, after its id.
+    /// Reads a session's fields and outcomes. The caller has already read `id`.
     fn read(id: SessionId, records: &mut Records<'_, '_>, limits: &Limits) -> Result<Self, ImageError> {
         let (ttl_us, deadline_us, floor) = (records.u64()?, records.u64()?, records.u64()?);
         let (count, is_shared) = match records.u32()? {
