@@ -1,20 +1,21 @@
-//! Defines which callers may use each method. docs/operations/security.md has the same table, and a test compares the two.
+//! Access levels of the gRPC methods and HTTP paths. A test compares them with the table in
+//! `docs/operations/security.md`.
 
 use replicator_tls::Role;
 use tonic::codegen::http::Request;
 
-/// Marks a request that isn't a gRPC call.
+/// Request extension that marks a plain HTTP request, as opposed to a gRPC call.
 #[derive(Debug, Clone, Copy)]
 pub struct PlainHttp;
 
-/// Who may call a method, from the least to the most restrictive level. Each level also admits the callers of the
-/// stricter ones. Nodes are the exception: they may call only the methods for nodes and for everybody.
+/// Who may call a method. From `Everybody` to `Operators`, each level also admits the callers of the later levels. Node
+/// certificates are separate: only `Nodes` and `Everybody` admit them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccessLevel {
     Everybody,
-    /// Lets users call the method, and also anonymous callers if `public = true` in the configuration.
+    /// Like `Users`, but also admits anonymous callers if the configuration has `public = true`.
     Public,
-    /// Lets holders of certificates call the method, and users who have logged in with an OpenID Connect provider.
+    /// Admits client and operator certificates, and users authenticated by an OpenID Connect provider.
     Users,
     Clients,
     Operators,
@@ -22,7 +23,7 @@ pub enum AccessLevel {
 }
 
 impl AccessLevel {
-    /// Whether a caller whose certificate has this role is admitted.
+    /// True if this level admits a caller whose certificate has `role`.
     pub fn lets_in(self, role: Option<Role>) -> bool {
         match self {
             Self::Everybody => true,
@@ -32,13 +33,13 @@ impl AccessLevel {
         }
     }
 
-    /// Whether users without a certificate are admitted, if an OpenID Connect provider has identified them.
+    /// True if this level admits users without a certificate, once an OpenID Connect provider has authenticated them.
     pub const fn lets_users_in(self) -> bool {
         matches!(self, Self::Everybody | Self::Public | Self::Users)
     }
 }
 
-/// The access levels of gRPC methods. Nobody may use other methods.
+/// Access level of each gRPC method. Unlisted methods are denied to all callers.
 pub const METHODS: [(&str, AccessLevel); 48] = [
     ("/replicator.v1.ReplicatorService/OpenSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/CloseSession", AccessLevel::Public),
@@ -50,7 +51,7 @@ pub const METHODS: [(&str, AccessLevel); 48] = [
     ("/replicator.v1.ReplicatorService/Subscribe", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/Watch", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/DescribeApplication", AccessLevel::Public),
-    // Clients that compare the answers of replicas use this to find the nodes.
+    // Clients that compare the responses of several replicas discover the nodes through `Status`.
     ("/replicator.v1.AdminService/Status", AccessLevel::Clients),
     ("/replicator.v1.AdminService/ListConnections", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ListMetrics", AccessLevel::Operators),
@@ -92,8 +93,8 @@ pub const METHODS: [(&str, AccessLevel); 48] = [
     ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", AccessLevel::Clients),
 ];
 
-/// The access levels of the HTTP API's paths, by their first two segments. The API answers 404 to other paths below
-/// `/v1`. All remaining paths are files of the module's web page, which are for everybody.
+/// Access level of each HTTP API path, keyed by its first two segments. Other paths under `/v1` return 404. All
+/// remaining paths serve the module's web page, and are open to everybody.
 const PATHS: [(&str, AccessLevel); 9] = [
     ("/v1/call", AccessLevel::Public),
     ("/v1/query", AccessLevel::Public),
@@ -106,10 +107,10 @@ const PATHS: [(&str, AccessLevel); 9] = [
     ("/v1/user", AccessLevel::Public),
 ];
 
-/// A path of the HTTP API that [`PATHS`] lists.
+/// A request path that matches an endpoint of the HTTP API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ApiPath<'a> {
-    /// The path's entry in the table, such as `/v1/call`.
+    /// The endpoint, such as `/v1/call`.
     pub name: &'static str,
     /// The path after `name`, without the slash between them.
     pub rest: &'a str,
@@ -117,8 +118,8 @@ pub struct ApiPath<'a> {
 }
 
 impl<'a> ApiPath<'a> {
-    /// Finds a path in the table. The HTTP API routes requests by this result, so a path can't be answered under
-    /// another access level than its own, however many slashes a caller adds.
+    /// Matches `path` against `PATHS`. Routing and access control both use this result, so extra slashes can't make a
+    /// request reach an endpoint under another access level.
     pub fn of(path: &'a str) -> Option<Self> {
         let path = path.trim_matches('/');
         PATHS.iter().find_map(|&(name, level)| {
@@ -129,8 +130,8 @@ impl<'a> ApiPath<'a> {
     }
 }
 
-/// Returns the method or path of a request as its table names it, and its access level. The level is None for an
-/// unknown gRPC method, which nobody may call.
+/// Returns the name of the gRPC method or HTTP endpoint that `request` targets, and its access level. The level is
+/// `None` for an unknown gRPC method, which must be denied.
 pub fn method_access<B>(request: &Request<B>) -> (&str, Option<AccessLevel>) {
     let path = request.uri().path();
     if request.extensions().get::<PlainHttp>().is_none() {

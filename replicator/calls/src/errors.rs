@@ -1,4 +1,4 @@
-//! The table that maps errors to what clients get: code, reason, message and details.
+//! Maps internal errors to client errors: gRPC code, reason, message and details.
 
 use bytes::Bytes;
 use replicator_machine::{RequestRefusal, RequestResult, Trap, TrapKind};
@@ -9,8 +9,7 @@ use tonic::Code;
 
 use super::{millis, refusals};
 
-/// Creates an error without details. Calls with a single response return it as a [`tonic::Status`], and streams as a
-/// result.
+/// Creates an error without details. Unary calls return it as a [`tonic::Status`], and streams as a per-request result.
 pub fn new(code: Code, reason: Reason, message: String) -> pb::Error {
     pb::Error { code: code.into(), reason: reason.into(), message, ..pb::Error::default() }
 }
@@ -19,7 +18,7 @@ pub fn invalid_argument(message: impl Into<String>) -> pb::Error {
     new(Code::InvalidArgument, Reason::InvalidRequest, message.into())
 }
 
-/// Converts an error for clients, without details such as the primary's address. Also counts it.
+/// Converts `error` for clients, without details such as the primary's address, and counts it in [`refusals`].
 pub fn error_without_details(error: &NodeError) -> pb::Error {
     let (code, reason) = code_and_reason(error);
     refusals::count(error, reason);
@@ -27,7 +26,8 @@ pub fn error_without_details(error: &NodeError) -> pb::Error {
     pb::Error { retry_after_ms, ..new(code, reason, message(error)) }
 }
 
-/// Converts an error of `node` for clients, with details: the session's last sequence number, or the primary's address.
+/// Like [`error_without_details`], but adds the session's last sequence number to a sequence or window error, and the
+/// primary's address to an `Unavailable` error.
 pub fn error_with_details(node: &Node, error: NodeError) -> pb::Error {
     let mut converted = error_without_details(&error);
     if let NodeError::Refused(
@@ -45,7 +45,7 @@ pub fn error_with_details(node: &Node, error: NodeError) -> pb::Error {
     converted
 }
 
-/// Converts the reason why a module wasn't stored.
+/// Converts a failure to store a module into a client error.
 pub fn of_store(error: &StoreModuleError) -> pb::Error {
     let (code, reason) = match error {
         StoreModuleError::Refused(_) => (Code::InvalidArgument, Reason::ModuleRefused),
@@ -57,7 +57,7 @@ pub fn of_store(error: &StoreModuleError) -> pb::Error {
     new(code, reason, error.to_string())
 }
 
-/// Converts the reason why a module wasn't activated.
+/// Converts a failure to activate a module into a client error.
 pub fn of_activation(node: &Node, error: ActivateError) -> pb::Error {
     let words = error.to_string();
     let (code, reason, log_index) = match error {
@@ -75,7 +75,7 @@ pub fn of_activation(node: &Node, error: ActivateError) -> pb::Error {
     pb::Error { log_index, ..new(code, reason, words) }
 }
 
-/// Converts the reason why a module wasn't removed.
+/// Converts a failure to remove a module into a client error.
 pub fn of_removal(node: &Node, error: RemoveModuleError) -> pb::Error {
     let words = error.to_string();
     match error {
@@ -114,8 +114,8 @@ fn code_and_reason(error: &NodeError) -> (Code, Reason) {
     }
 }
 
-/// Describes an error for clients. They can't change limits, so the message doesn't name any: docs/operations/trouble.md tells
-/// operators what to do.
+/// Returns the error text for clients. It omits advice on raising limits, which only operators can do
+/// (`docs/operations/trouble.md`).
 fn message(error: &NodeError) -> String {
     match error {
         NodeError::QueryTrapped(trap) if trap.kind == TrapKind::OutOfFuel => too_expensive("query"),
@@ -126,7 +126,8 @@ fn message(error: &NodeError) -> String {
     }
 }
 
-/// The advice is to split the work, and not to do less of it, which would weaken a password hash.
+/// Returns the out-of-fuel message. It advises splitting the work rather than reducing it, which could lead authors to
+/// weaken a password hash.
 fn too_expensive(call: &str) -> String {
     format!(
         "the {call} needs more computing time than one {call} may use, and had no effect; split the work into several \
@@ -144,8 +145,8 @@ fn trap_message(trap: &Trap) -> String {
     }
 }
 
-/// Converts the outcome of a request for the client. A trap becomes an error, unless the module trapped on purpose to
-/// undo a refused request. Then its answer is returned like a reply.
+/// Converts a request's outcome for the client. A trap becomes an error, unless it is a refusal (a deliberate trap that
+/// rejects the request). A refusal's payload is returned as a normal response.
 pub fn response(node: &Node, executed: Result<ExecutedRequest, NodeError>) -> Result<pb::ExecuteResponse, pb::Error> {
     let executed = executed.map_err(|error| error_with_details(node, error))?;
     let (log_index, state_digest) = (executed.position.index.0, executed.digest.0);
@@ -153,7 +154,7 @@ pub fn response(node: &Node, executed: Result<ExecutedRequest, NodeError>) -> Re
         RequestResult::Reply(response) => response,
         RequestResult::Trap(trap) => match trap.answer() {
             Some(answer) => Bytes::copy_from_slice(answer.as_bytes()),
-            // A repeated request gets the same error, because a trap is a stored outcome.
+            // A retry gets the same error, because the session stores the trap as the request's outcome.
             None => {
                 refusals::count_trap(trap.kind);
                 let error = new(Code::Aborted, Reason::ModuleTrapped, trap_message(&trap));
@@ -163,6 +164,7 @@ pub fn response(node: &Node, executed: Result<ExecutedRequest, NodeError>) -> Re
     };
     let (epoch, node_id) = (executed.position.epoch.0, node.config().name.to_string());
     let mut answer = pb::ExecuteResponse { response, log_index, epoch, node_id, state_digest };
+    // Fault injection for tests: imitate a replica that returns a wrong response.
     if let Some(other) = node.environment.faults.as_ref().and_then(|faults| faults.replace_response(&answer.response)) {
         (answer.response, answer.state_digest) = (other.into(), !state_digest);
     }

@@ -1,5 +1,5 @@
-//! What the gRPC services and the HTTP API of a node have in common: who may call what, streams of requests, queries and
-//! events, the memory that they may take, deadlines, and errors.
+//! Code shared by a node's gRPC services and its HTTP API: access levels, streaming of requests, queries and events,
+//! memory accounting, deadlines, and error mapping.
 
 pub mod access;
 pub mod errors;
@@ -16,35 +16,35 @@ use replicator_node::{CurrentState, Node, NodeError};
 use replicator_types::SessionId;
 use tonic::{Status, codegen::http::HeaderMap};
 
-/// The largest message from a client: a request of the maximum size, a batch of smaller ones, or the founding of a
-/// cluster.
+/// Maximum size of a client's message. It must fit a maximum-size request, a batch of smaller requests, or a cluster
+/// bootstrap.
 pub const CLIENT_MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// The time limit of a call whose caller doesn't set one. Where a caller can't set one for a write, in streams and
-/// logins, the measured time of a write is added.
+/// Default timeout of a call. For writes whose caller can't set a timeout (in streams and logins), the estimated write
+/// latency is added.
 pub const DEADLINE: Duration = Duration::from_secs(10);
-/// The longest time limit that a caller can set.
+/// Upper bound on a caller-supplied timeout.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
-/// Returns the state for a decision about a caller, once the node has caught up.
+/// Waits until the node has caught up, and returns the state on which to base authorization decisions (safety rule 24).
 pub async fn current_state(node: &Node, deadline: Instant) -> Result<CurrentState, Status> {
     node.requests.current(deadline).await.map_err(|error| errors::error_with_details(node, error).into())
 }
 
-/// Returns the deadline of a call: the caller's `grpc-timeout` from now, but at most [`DEADLINE_MAX`], or [`DEADLINE`]
-/// if the caller sets none.
+/// Returns a call's deadline: `now + min(0.9 * grpc-timeout, DEADLINE_MAX)`, or [`DEADLINE`] from now if the caller set
+/// no timeout.
 pub fn deadline<T>(request: &tonic::Request<T>) -> Instant {
     deadline_in(request.metadata().as_ref())
 }
 
-/// [`deadline`] of a call with these headers.
+/// Like [`deadline`], but takes the call's headers.
 pub fn deadline_in(headers: &HeaderMap) -> Instant {
     let asked = grpc_timeout(headers);
-    // The call ends slightly before the caller's own timeout, so that the caller receives this node's error instead.
+    // Expire 10 % early, so that the caller receives this node's error before its own timeout fires.
     let within = asked.map_or(DEADLINE, |asked| asked.saturating_sub(asked / 10).min(DEADLINE_MAX));
     Instant::now() + within
 }
 
-/// Returns the timeout that the caller has set.
+/// Returns the `grpc-timeout` header's value, or `None` if it is absent or malformed.
 pub fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     headers.get("grpc-timeout").and_then(|value| parse_timeout(value.to_str().ok()?))
 }
@@ -78,7 +78,7 @@ pub fn session(bytes: &[u8]) -> Result<SessionId, NodeError> {
     bytes.try_into().map_err(malformed)
 }
 
-/// Parses an optional session id. Empty means None.
+/// Parses an optional session id. An empty slice gives `None`.
 pub fn session_if_any(bytes: &[u8]) -> Result<Option<SessionId>, NodeError> {
     if bytes.is_empty() { Ok(None) } else { session(bytes).map(Some) }
 }

@@ -1,4 +1,4 @@
-//! Implements the gRPC method `Watch`, which streams the results of live queries.
+//! Implements the gRPC method `Watch`, which streams a query's result again whenever it changes (a *live query*).
 
 use std::{
     sync::Arc,
@@ -16,7 +16,7 @@ use super::{errors, query::query_response, session_if_any, subscribe::cut_off};
 
 /// Maximum number of queries in one stream.
 pub const QUERIES_MAX: usize = 1_000;
-/// Interval of messages on an idle stream. A client that receives nothing for longer switches to another node.
+/// Interval of heartbeats on an idle stream. A client that receives nothing for longer fails over to another node.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A query, and the tag of the result that the client already has.
@@ -27,8 +27,8 @@ fn tag_in(bytes: &[u8]) -> Result<Option<ResultTag>, NodeError> {
     if bytes.is_empty() { Ok(None) } else { bytes.try_into().map(Some).map_err(malformed) }
 }
 
-/// Streams the results of queries, each with the position of its query in `queries`. Ends with an error when this node
-/// can no longer answer.
+/// Registers live queries, and streams their results, each with its query's index in `queries`. Yields an error when
+/// this node can no longer serve them.
 pub async fn results(
     node: &Arc<Node>,
     caller: CallerId,
@@ -58,7 +58,7 @@ pub async fn results(
     Ok(stream::select(stream::select_all(results), lost.into_stream()))
 }
 
-/// Handles a call of `Watch`.
+/// Handles a `Watch` call. While no result changes, sends an empty message every [`HEARTBEAT_INTERVAL`].
 pub async fn watch(
     node: Arc<Node>,
     user: Option<User>,
@@ -78,10 +78,10 @@ pub async fn watch(
         numbers.push(query.number);
     }
     let results = results(&node, caller, queries, deadline).await?;
-    let beats = tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
-    let results = tokio_stream::StreamExt::timeout_repeating(results, beats);
+    let heartbeats = tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
+    let results = tokio_stream::StreamExt::timeout_repeating(results, heartbeats);
     Ok(results.map(move |result| match result {
-        Ok(Ok((place, result))) => Ok(response(&node, numbers[place], result)),
+        Ok(Ok((query_index, result))) => Ok(response(&node, numbers[query_index], result)),
         Ok(Err(error)) => Err(errors::error_with_details(&node, error).into()),
         Err(_) => Ok(pb::WatchResponse::default()),
     }))

@@ -1,7 +1,7 @@
-//! Counts the memory of each call against the limit for all clients ([`replicator_environment::ClientMemory`]).
+//! Accounts each call's memory against the node's limit for all clients ([`replicator_environment::ClientMemory`]).
 //!
-//! A call is refused while its request doesn't fit. A response that doesn't fit ends with an error that says nothing
-//! about the call's effect, like a broken connection.
+//! A call whose request doesn't fit is rejected. A call whose response doesn't fit ends with an error that leaves its
+//! outcome unknown, like a broken connection.
 
 mod messages;
 mod outbox;
@@ -19,32 +19,34 @@ pub use self::messages::WholeMessages;
 pub(crate) use self::outbox::Outbox;
 use crate::errors;
 
-/// A gRPC message begins with a byte that says whether it is compressed, and its length in four bytes.
+/// Size of a gRPC message's prefix: a compression flag byte and a 4-byte length.
 pub const PREFIX_BYTES: usize = 5;
-/// What a call needs for its tasks, its HTTP/2 stream and short messages. An open subscription takes about 22 KiB.
+/// Base memory accounted per call, for its tasks, its HTTP/2 stream and short messages. An open subscription takes
+/// about 22 KiB.
 const CALL_BYTES: usize = 24 << 10;
-/// The same for a frequent call, which the server answers without its general layers.
+/// Replaces [`CALL_BYTES`] for unary `Execute` and `Query` calls, which bypass the server's general middleware.
 const FREQUENT_CALL_BYTES: usize = 8 << 10;
-/// What a header needs besides its name and value.
+/// Memory accounted per header, on top of its name and value.
 const HEADER_BYTES: usize = 128;
-/// How many copies of a request a call holds: as it was received, and as it is passed on.
+/// Number of copies of a request that a call holds: one as received, and one as passed on.
 pub const REQUEST_COPIES: usize = 2;
-/// What a stream needs for each topic or query that it watches, besides the text.
+/// Memory accounted per subscribed topic or live query, on top of its name or payload.
 pub const WATCHED_ITEM_BYTES: usize = 512;
 
-/// The memory that a call holds until its response ends. Each request has it among its extensions.
+/// A call's memory reservation, held until its response ends. Stored in the request's extensions.
 pub type CallMemory = Arc<HeldMemory>;
 
-/// Among the extensions of a response: how its body's memory differs from the size of its parts.
+/// Response extension that corrects the memory accounted for the body, which is normally the size of its chunks.
 #[derive(Debug, Clone, Copy)]
 pub enum BodyMemory {
-    /// The parts take no memory of their own, because the node keeps them for all clients anyway.
+    /// The chunks aren't accounted, because the node keeps them for all clients anyway.
     Shared,
-    /// The body holds this many bytes more.
+    /// The body holds this many bytes in addition to its chunks.
     Extra(usize),
 }
 
-/// Begins to count a call. `is_frequent`: it is a unary call of `Execute` or `Query`.
+/// Reserves the memory for a new call, its URL and its headers. `is_frequent` is true for unary `Execute` and `Query`
+/// calls.
 pub fn begin_call<B>(
     connection: &ConnectionMemory,
     request: &Request<B>,
@@ -56,22 +58,22 @@ pub fn begin_call<B>(
     connection.hold(call + REQUEST_COPIES * url + headers.sum::<usize>()).map(Arc::new)
 }
 
-/// Returns the memory of the call with these extensions.
+/// Returns the call's memory reservation from a request's `extensions`, or a default reservation if there is none.
 pub fn memory_of(extensions: &Extensions) -> CallMemory {
     extensions.get().cloned().unwrap_or_default()
 }
 
-/// The refusal of a request that doesn't fit. The request has had no effect.
+/// Returns the status for a request that was rejected for lack of client memory, and had no effect.
 pub fn overloaded(MemoryFull: MemoryFull) -> Status {
     errors::error_without_details(&NodeError::Overloaded).into()
 }
 
-/// The error that ends a call which may have had an effect.
+/// Returns the status for a call that ran out of client memory after it may have had an effect.
 pub fn interrupted(full: MemoryFull) -> Status {
     Status::unavailable(full.to_string())
 }
 
-/// Whether a request or a response belongs to gRPC or gRPC-Web.
+/// True if `headers` have a gRPC or gRPC-Web content type.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }

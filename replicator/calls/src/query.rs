@@ -1,4 +1,4 @@
-//! Implements the gRPC methods `Query` and `QueryStream`. The latter answers many reads of one client concurrently.
+//! Implements the gRPC methods `Query` and `QueryStream`. `QueryStream` runs many queries of one client concurrently.
 
 use std::{collections::VecDeque, mem, sync::Arc, time::Instant};
 
@@ -17,7 +17,7 @@ use super::{
     stream::{IN_FLIGHT_MAX, RESULTS_MAX, backlog_bytes, messages},
 };
 
-/// Parses a query, and checks that it and its session belong to the cluster's present history.
+/// Parses a query, and checks that the query and its session belong to the cluster's current lineage (history id).
 fn parse(
     node: &Node,
     user: Option<User>,
@@ -37,7 +37,7 @@ fn parse(
     parsed().map_err(|error| errors::error_with_details(node, error))
 }
 
-/// Converts the answer to a query for the client.
+/// Converts a query's result into the response or error for the client.
 pub fn query_response(node: &Node, answered: QueryAnswer) -> Result<pb::QueryResponse, pb::Error> {
     let (response, index) = answered.map_err(|error| errors::error_with_details(node, error))?;
     let other = node.environment.faults.as_ref().and_then(|faults| faults.replace_response(&response));
@@ -46,6 +46,7 @@ pub fn query_response(node: &Node, answered: QueryAnswer) -> Result<pb::QueryRes
     Ok(pb::QueryResponse { response, log_index: index.0, node_id: node.config().name.to_string(), lineage })
 }
 
+/// Handles a unary `Query`: waits until this replica satisfies the requested consistency, then runs the query.
 pub async fn query(
     node: &Node,
     user: Option<User>,
@@ -54,7 +55,8 @@ pub async fn query(
     deadline: Instant,
 ) -> Result<pb::QueryResponse, pb::Error> {
     let (mut read, must_see) = parse(node, user, query)?;
-    // The query may wait for the machine after its call has ended. The copy doesn't keep a larger message in memory.
+    // The query may stay queued after its call has ended, so account for its payload separately. Copy the payload, so
+    // that it doesn't pin a larger message buffer.
     let counted = node.requests.client_memory().count(Bytes::copy_from_slice(&read.request));
     read.request = counted.map_err(|full| errors::error_with_details(node, full.into()))?;
     if must_see == ReadConsistency::Acknowledged {
@@ -68,26 +70,26 @@ pub async fn query(
     query_response(node, answers.pop().expect("one read has one answer"))
 }
 
-/// The most queries in one group. The state machine answers the queries of a group together.
+/// Maximum number of queries submitted to the state machine as one group.
 const GROUP_MAX: usize = 256;
 
-/// What a waiting query needs besides its request.
+/// Memory accounted for a queued query, on top of its payload.
 const QUERY_BYTES: usize = 1 << 10;
 
-/// A group of queries, each with the number that the client gave it.
+/// A batch of queries, each with its client-assigned number.
 type Group = Vec<(u64, QueryRequest)>;
 
-/// Limits the memory for the answers of one stream, because each answer waits until its whole group is answered. The
-/// sizes are estimated from earlier answers.
+/// Memory budget for the responses of one stream's in-flight queries, which are buffered until their whole group
+/// completes. Response sizes are estimated from earlier responses.
 const HELD_BYTES_MAX: usize = 64 << 20;
-/// The assumed size of an answer until a stream has its first one. It is small enough for a full group of queries.
+/// Initial estimate of a response's size, chosen so that one full group fits in [`HELD_BYTES_MAX`].
 const FIRST_BYTES: usize = HELD_BYTES_MAX / GROUP_MAX;
 
-/// A group of queries that this replica can answer now, or an error for each of them.
+/// A group that is ready to run, or an error result for each of its queries.
 type GroupResult = Result<Group, Vec<pb::QueryResult>>;
 
-/// Waits until this replica's state is recent enough for a group of queries. This takes no memory for answers, so any
-/// number of groups may wait.
+/// Waits until this replica satisfies the `must_see` consistency for `queries`. Waiting groups hold no responses, so
+/// they don't count against [`HELD_BYTES_MAX`].
 async fn wait_for_group(node: Arc<Node>, must_see: ReadConsistency, queries: Group) -> GroupResult {
     match node.requests.wait_for_consistency(must_see, node.requests.deadline(DEADLINE)).await {
         Ok(()) => Ok(queries),
@@ -119,16 +121,16 @@ fn response_bytes(result: &pb::QueryResult) -> usize {
     }
 }
 
-/// Counts the memory of a query in a stream, until it is answered.
+/// Accounts a streamed query against the client memory limit, until its payload is dropped.
 fn count_query(memory: &CallMemory, mut query: pb::QueryRequest) -> Result<pb::QueryRequest, MemoryFull> {
     let held = memory.hold_more(QUERY_BYTES + query.request.len())?;
-    // The request may be a small part of a large message, which it would keep in memory.
+    // Copy the payload, because a slice would pin the whole message buffer.
     query.request = held.attach(Bytes::copy_from_slice(&query.request));
     Ok(query)
 }
 
-/// Sorts a message's queries into groups of at most [`GROUP_MAX`]. Queries for an index that this replica hasn't
-/// applied yet get their own group, so that they don't delay others. Returns the groups, and errors for invalid
+/// Splits a message's queries by consistency, into groups of at most [`GROUP_MAX`]. Each query that needs an unapplied
+/// log index gets its own group, so that it doesn't delay the others. Also returns the error results for rejected
 /// queries.
 fn groups(
     node: &Node,
@@ -161,15 +163,16 @@ fn groups(
     (groups, failed)
 }
 
-/// Takes the next queries to answer, while `asked` others are in progress and an answer has about `bytes` bytes. Takes
-/// at least one if no other is in progress.
-fn next_group(waiting: &mut VecDeque<(u64, QueryRequest)>, asked: usize, bytes: usize) -> Option<Group> {
-    let room = (HELD_BYTES_MAX / bytes.max(1)).saturating_sub(asked).max(usize::from(asked == 0));
-    let next: Group = waiting.drain(..room.min(GROUP_MAX).min(waiting.len())).collect();
+/// Dequeues the next group, sized so that its responses and those of the `running` queries fit in [`HELD_BYTES_MAX`],
+/// at an estimated `bytes` each. If no query is running, takes at least one, to guarantee progress.
+fn next_group(waiting: &mut VecDeque<(u64, QueryRequest)>, running: usize, bytes: usize) -> Option<Group> {
+    let capacity = (HELD_BYTES_MAX / bytes.max(1)).saturating_sub(running).max(usize::from(running == 0));
+    let next: Group = waiting.drain(..capacity.min(GROUP_MAX).min(waiting.len())).collect();
     (!next.is_empty()).then_some(next)
 }
 
-/// Answers the queries of a stream.
+/// Serves a `QueryStream` in a spawned task, and returns the response stream. Results may be out of order. `count` is
+/// called with the number of queries in each message.
 pub fn query_all(
     node: Arc<Node>,
     user: Option<User>,
@@ -180,37 +183,39 @@ pub fn query_all(
 ) -> impl Stream<Item = Result<pb::QueryStreamResponse, Status>> + Send {
     let (outgoing, answered) = Outbox::new(memory.clone());
     tokio::spawn(contain_panics(async move {
-        let (mut reaching, mut under_way) = (FuturesUnordered::new(), FuturesUnordered::new());
+        // A query passes through `catching_up` (awaits its consistency), `waiting` (awaits the response budget) and
+        // `in_flight` (runs). `queries` counts all three stages, and `running` the last.
+        let (mut catching_up, mut in_flight) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut waiting: VecDeque<(u64, QueryRequest)> = VecDeque::new();
-        let (mut queries, mut asked, mut bytes) = (0, 0, FIRST_BYTES);
+        let (mut queries, mut running, mut bytes) = (0, 0, FIRST_BYTES);
         let mut open = true;
         while open || queries > 0 {
-            while let Some(group) = next_group(&mut waiting, asked, bytes) {
-                asked += group.len();
-                under_way.push(answer(node.clone(), caller, group));
+            while let Some(group) = next_group(&mut waiting, running, bytes) {
+                running += group.len();
+                in_flight.push(answer(node.clone(), caller, group));
             }
             let mut results = Vec::new();
             tokio::select! {
                 biased;
-                Some(mut batch) = under_way.next() => {
-                    while batch.len() < RESULTS_MAX && let Some(Some(more)) = under_way.next().now_or_never() {
+                Some(mut batch) = in_flight.next() => {
+                    while batch.len() < RESULTS_MAX && let Some(Some(more)) = in_flight.next().now_or_never() {
                         batch.extend(more);
                     }
-                    asked -= batch.len();
-                    // The estimated size of an answer falls slowly, because one short answer may come among long ones.
+                    running -= batch.len();
+                    // Let the size estimate at most halve per batch, because a short response may occur among long
+                    // ones.
                     bytes = batch.iter().map(response_bytes).fold(bytes / 2, usize::max);
                     results = batch;
                 }
-                Some(reached) = reaching.next() => {
-                    // Merges all groups of queries that can be answered now, because the state machine is asked once
-                    // for each group.
+                Some(reached) = catching_up.next() => {
+                    // Merge all groups that are ready, because each group costs one round trip to the state machine.
                     let mut next: Option<GroupResult> = Some(reached);
                     while let Some(reached) = next {
                         match reached {
                             Ok(group) => waiting.extend(group),
                             Err(failed) => results.extend(failed),
                         }
-                        next = reaching.next().now_or_never().flatten();
+                        next = catching_up.next().now_or_never().flatten();
                     }
                 }
                 () = outgoing.closed() => return,
@@ -224,7 +229,7 @@ pub fn query_all(
                         count(message.queries.len());
                         queries += message.queries.len();
                         let (groups, failed) = groups(&node, user.as_ref(), &memory, message.queries);
-                        reaching.extend(groups.into_iter().map(|(must_see, group)| wait_for_group(node.clone(), must_see, group)));
+                        catching_up.extend(groups.into_iter().map(|(must_see, group)| wait_for_group(node.clone(), must_see, group)));
                         results = failed;
                     }
                     Ok(None) => open = false,
@@ -255,16 +260,16 @@ mod tests {
 
     #[test]
     fn query_batches_are_limited_by_response_size() {
-        let asked = |bytes| {
+        let running = |bytes| {
             let reads =
                 (0..1024).map(|number| (number, QueryRequest { session: None, user: None, request: Bytes::new() }));
             let mut waiting: VecDeque<(u64, QueryRequest)> = reads.collect();
-            let mut asked = 0;
-            while let Some(queries) = next_group(&mut waiting, asked, bytes) {
-                asked += queries.len();
+            let mut running = 0;
+            while let Some(queries) = next_group(&mut waiting, running, bytes) {
+                running += queries.len();
             }
-            (asked, waiting.len())
+            (running, waiting.len())
         };
-        assert_eq!([0, 100, 1 << 20, 1 << 30].map(asked), [(1024, 0), (1024, 0), (64, 960), (1, 1023)]);
+        assert_eq!([0, 100, 1 << 20, 1 << 30].map(running), [(1024, 0), (1024, 0), (64, 960), (1, 1023)]);
     }
 }

@@ -1,7 +1,7 @@
-//! Counts the requests that this process has refused, by reason.
+//! Counts the requests that this process has rejected, by reason, for metrics.
 //!
-//! Errors are made in many places, and some reach a client only inside a stream. So each is counted where it is made,
-//! in one table for the whole process, as Prometheus's own clients do.
+//! Errors are created in many places, and some reach a client only inside a stream. So each error is counted where it
+//! is created, in a process-wide table, as Prometheus client libraries do.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use replicator_node::NodeError;
 use replicator_proto::replicator::v1::ErrorReason;
 use tonic::{Code, Status};
 
-/// Reasons without an [`ErrorReason`] of their own.
+/// This and the following labels are reasons that have no [`ErrorReason`] variant.
 const APPLICATION_BUSY: &str = "APPLICATION_BUSY";
 const MEMORY_FULL: &str = "MEMORY_FULL";
 const REPLIES_FULL: &str = "REPLIES_FULL";
@@ -25,10 +25,11 @@ const TOO_MANY_CALLS: &str = "TOO_MANY_CALLS";
 
 static REFUSALS: LazyLock<Mutex<BTreeMap<&'static str, u64>>> = LazyLock::new(|| Mutex::new(zeros()));
 
-/// Each reason with the count 0. Prometheus would miss the first refusal of a series that begins with 1.
+/// Returns the initial table, with each reason at 0. Prometheus would miss the first increment of a series that starts
+/// at 1.
 fn zeros() -> BTreeMap<&'static str, u64> {
     let reasons = (1..).map_while(|number| ErrorReason::try_from(number).ok()).map(ErrorReason::name);
-    // The other reasons that begin like this are for operators.
+    // Apart from traps, the `MODULE_*` reasons occur only in operators' calls.
     let reasons = reasons.filter(|name| !name.starts_with("MODULE_") || *name == ErrorReason::ModuleTrapped.name());
     let others = [APPLICATION_BUSY, MEMORY_FULL, REPLIES_FULL, OUT_OF_FUEL, TOO_MANY_CALLS];
     let denied = [CERTIFICATE_EXPIRED, UNAUTHENTICATED, PERMISSION_DENIED];
@@ -39,12 +40,12 @@ fn add(reason: &'static str) {
     *REFUSALS.lock().unwrap_or_else(PoisonError::into_inner).entry(reason).or_default() += 1;
 }
 
-/// Returns how many requests were refused for each reason.
+/// Returns the number of rejected requests per reason.
 pub fn counts() -> BTreeMap<&'static str, u64> {
     REFUSALS.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-/// Counts an error for a client, which has this reason.
+/// Counts `error` under `reason`, or under a more specific label if there is one.
 pub fn count(error: &NodeError, reason: ErrorReason) {
     match error {
         NodeError::QueryTrapped(trap) => count_trap(trap.kind),
@@ -63,7 +64,7 @@ pub(crate) fn count_trap(kind: TrapKind) {
     });
 }
 
-/// Counts a call that access control has refused.
+/// Counts a call that access control has rejected.
 pub fn count_denied(refused: &Status) {
     add(match refused.code() {
         Code::Unauthenticated if refused.message().ends_with("has expired") => CERTIFICATE_EXPIRED,

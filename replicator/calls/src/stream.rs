@@ -1,5 +1,5 @@
-//! Implements the gRPC method `ExecuteStream`: executes many requests of one client concurrently, and returns the
-//! results as they become known.
+//! Implements the gRPC method `ExecuteStream`, which pipelines many requests of one client, and returns the results as
+//! they complete.
 
 use std::{collections::VecDeque, sync::Arc, time::Instant};
 
@@ -17,21 +17,20 @@ use super::{
     session,
 };
 
-/// How much a client may send on an HTTP/2 stream before the node reads it.
+/// HTTP/2 flow control window of a stream: the bytes that a client may send before the node reads them.
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// The most requests in progress on one stream. Further requests are read from the stream when earlier ones are
-/// finished.
+/// In-flight limit of one stream. At this many unfinished requests or queries, the node stops reading further ones.
 pub(super) const IN_FLIGHT_MAX: usize = 4_096;
-/// The most results in one message.
+/// Maximum number of results per response message.
 pub(super) const RESULTS_MAX: usize = 256;
-/// The most reply bytes in one message, unless a single reply is longer. A message that is too large would end the
-/// stream for all sessions that share it.
+/// Maximum reply bytes per response message, unless a single reply is larger. An oversized message would end the stream
+/// for all sessions that share it.
 const RESULT_BYTES_MAX: usize = 1 << 20;
 
 /// Identifies a request on a stream by its session id and sequence number, as the client sent them.
 type Tag = (Bytes, u64);
 
-/// Parses a request and checks its fields.
+/// Parses and validates an `Execute` request.
 pub fn parse(
     node: &Node,
     user: Option<User>,
@@ -46,8 +45,8 @@ pub fn parse(
     Ok(ExecuteRequest { session, user, caller, sequence, acked_below, request: request.request })
 }
 
-fn result((session_id, sequence): Tag, told: Result<pb::ExecuteResponse, pb::Error>) -> pb::ExecuteResult {
-    let result = match told {
+fn result((session_id, sequence): Tag, outcome: Result<pb::ExecuteResponse, pb::Error>) -> pb::ExecuteResult {
+    let result = match outcome {
         Ok(response) => execute_result::Result::Response(response),
         Err(error) => execute_result::Result::Error(error),
     };
@@ -61,13 +60,13 @@ fn response_bytes(result: &pb::ExecuteResult) -> usize {
     }
 }
 
-/// Returns how much may pile up behind a stalled stream with this many requests in progress: unread requests, and
-/// replies that are too short to be counted one by one.
+/// Returns the worst-case memory behind a stalled stream with `in_flight` requests: a flow control window of unread
+/// requests, plus the replies that are too short to be accounted individually.
 pub(super) const fn backlog_bytes(in_flight: usize) -> usize {
     STREAM_WINDOW_BYTES as usize + in_flight * COUNTED_BYTES_MIN
 }
 
-/// Splits results into messages of limited size. `bytes` returns the size of a result.
+/// Splits `results` into messages within `RESULTS_MAX` and `RESULT_BYTES_MAX`. `bytes` returns a result's size.
 pub fn messages<T>(results: Vec<T>, bytes: impl Fn(&T) -> usize) -> impl Iterator<Item = Vec<T>> {
     let mut results = results.into_iter().peekable();
     std::iter::from_fn(move || {
@@ -85,7 +84,8 @@ pub fn messages<T>(results: Vec<T>, bytes: impl Fn(&T) -> usize) -> impl Iterato
     })
 }
 
-/// Executes the requests of a stream, and returns their results.
+/// Serves an `ExecuteStream` in a spawned task, and returns the response stream. `count` is called with the number of
+/// requests in each message.
 pub fn execute_all(
     node: Arc<Node>,
     user: Option<User>,
@@ -100,7 +100,7 @@ pub fn execute_all(
         let mut queue: VecDeque<pb::ExecuteRequest> = VecDeque::new();
         let (mut open, mut deadline) = (true, Instant::now());
         while open || !queue.is_empty() || !pipeline.is_empty() {
-            let room = IN_FLIGHT_MAX.saturating_sub(pipeline.len());
+            let free_slots = IN_FLIGHT_MAX.saturating_sub(pipeline.len());
             let mut results = Vec::new();
             tokio::select! {
                 biased;
@@ -109,9 +109,9 @@ pub fn execute_all(
                 }
                 // The client has disconnected. Requests that were proposed may still be executed.
                 () = outgoing.closed() => return,
-                () = std::future::ready(()), if room > 0 && !queue.is_empty() => {
-                    let mut good = Vec::with_capacity(queue.len().min(room));
-                    for request in queue.drain(..queue.len().min(room)) {
+                () = std::future::ready(()), if free_slots > 0 && !queue.is_empty() => {
+                    let mut good = Vec::with_capacity(queue.len().min(free_slots));
+                    for request in queue.drain(..queue.len().min(free_slots)) {
                         let tag = (request.session_id.clone(), request.sequence);
                         match parse(&node, user.clone(), caller, request) {
                             Ok(request) => good.push((tag, request)),

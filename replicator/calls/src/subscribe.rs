@@ -1,5 +1,5 @@
-//! Implements the gRPC method `Subscribe`: delivers a module's events after a cursor without gaps, and reports progress
-//! while there are none.
+//! Implements the gRPC method `Subscribe`, which streams the module's events after a cursor, without gaps. Progress
+//! messages advance the cursor between events.
 
 mod delivery;
 
@@ -26,23 +26,23 @@ use super::{
     session_if_any,
 };
 
-/// How often a subscriber gets a progress message, if there was progress.
+/// Interval of progress messages while the applied index advances.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node may be without a primary before it ends its subscriptions, so that clients subscribe at another
-/// node. The measured time of an election is added.
+/// How long a node may lack a primary before it ends its subscriptions and live queries, so that clients fail over. The
+/// estimated duration of an election is added if a quorum is reachable.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
 /// How often to check that a subscriber's session still exists.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How many bytes of events are passed on together, unless the last one is larger.
+/// Target payload size of an event batch. The batch ends with the event that reaches this size.
 const BATCH_BYTES: usize = 32 << 10;
-/// What an event in a batch counts besides its payload.
+/// Memory accounted for an event in a batch, on top of its payload.
 const EVENT_BYTES: usize = 64;
-/// The most topics of one subscription.
+/// Maximum number of topics per subscription.
 pub const TOPICS_MAX: usize = 1_000;
 /// How many copies of a topic's name a stream holds, to label its events and to check its permission.
 const NAME_COPIES: usize = 3;
 
-/// Returns the push target of a topic's events: the first 16 bytes of the SHA-256 of its name (docs/reference/guest-abi.md).
+/// Returns the push recipient for a topic: the first 16 bytes of the SHA-256 of `name` (`docs/reference/guest-abi.md`).
 fn topic_target(name: &str) -> PushTarget {
     let hash = Sha256::digest(name.as_bytes());
     hash[..16].try_into().expect("a SHA-256 has 32 bytes")
@@ -72,9 +72,9 @@ pub async fn subscribe(
     if let Some(client) = client {
         node.requests.check_session(client)?;
     }
-    // Wait until this replica is up to date. The session may have been opened at another node a moment ago, a
-    // subscription to new events must not begin at an outdated position, and without a primary or a working machine no
-    // event would ever come.
+    // Wait as for a linearizable read. The session may just have been opened through another node, a subscription
+    // without a cursor must not start at a stale position, and no events would arrive without a primary or a running
+    // state machine.
     node.requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
     if let Some(client) = client {
         if !node.sessions.has_session(client).await? {
@@ -87,8 +87,8 @@ pub async fn subscribe(
         None => None,
         Some(after) => {
             node.requests.check_lineage(Lineage(after.lineage))?;
-            // A replica that is behind the cursor must wait, instead of starting from a position that it hasn't reached
-            // (safety rule 23).
+            // A replica that is behind the cursor must catch up first, or it would repeat or skip events (safety rule
+            // 23).
             node.requests.wait_for_consistency(ReadConsistency::Index(LogIndex(after.log_index)), deadline).await?;
             Some(push_cursor(after))
         }
@@ -100,7 +100,7 @@ pub async fn subscribe(
     Ok(receiver)
 }
 
-/// Returns the position of a client's cursor. The caller checks the cursor's lineage.
+/// Converts a client's cursor, dropping its lineage (history id). The caller must check the lineage.
 pub const fn push_cursor(cursor: pb::Cursor) -> PushCursor {
     PushCursor { index: LogIndex(cursor.log_index), ordinal: cursor.ordinal }
 }
@@ -109,8 +109,8 @@ const fn client_cursor(lineage: Lineage, at: PushCursor) -> pb::Cursor {
     pb::Cursor { lineage: lineage.0, log_index: at.index.0, ordinal: at.ordinal }
 }
 
-/// Completes when the node has had no primary or no running machine for [`CUT_OFF_AFTER`], so that its subscribers
-/// should use another node.
+/// Completes when the node has had no primary or no running state machine for [`CUT_OFF_AFTER`]. Its subscribers should
+/// then fail over.
 pub(super) async fn cut_off(node: &Node) {
     node.health.wait_until_cut_off(CUT_OFF_AFTER).await;
 }
@@ -118,7 +118,7 @@ pub(super) async fn cut_off(node: &Node) {
 struct SubscriptionStream {
     node: Arc<Node>,
     session: Option<SessionId>,
-    /// The topics' names, by the push targets of their events. The name is empty for events to the session itself.
+    /// Topic name by push recipient. The name is empty for events addressed to the session.
     names: Arc<HashMap<PushTarget, String>>,
     lineage: Lineage,
     events: Outbox<Result<Delivery, Status>>,
@@ -132,7 +132,7 @@ impl SubscriptionStream {
         let mut applied = self.node.requests.applied_index();
         let cut_off = cut_off(&self.node);
         tokio::pin!(cut_off);
-        // Events don't reset this timer. Ephemeral ones don't move the cursor, so they must not suppress progress
+        // Events don't reset this timer: ephemeral events don't advance the cursor, so they must not suppress progress
         // messages.
         let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
         progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -142,17 +142,17 @@ impl SubscriptionStream {
         session_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut expired = false;
         loop {
-            // The applied index must be read before the queue is emptied. Then every event up to this index has been
-            // delivered.
+            // Read the applied index before draining the queue. After the drain, every event up to `reached` has then
+            // been delivered, so it is safe to report as progress.
             let reached = applied.get();
             loop {
                 match begun.take(BATCH_BYTES) {
                     Some(events) if events.is_empty() => break,
                     Some(events) => self.deliver(events, &mut seen).await?,
                     None => {
-                        // The node has ended the subscription, because the subscriber was too slow or the retained
-                        // events didn't all fit into the queue. They are still retained, so a new subscription gets the
-                        // rest.
+                        // The node ended the subscription, because the subscriber was too slow or the backlog didn't
+                        // fit in the queue. Resubscribe to get the rest from the retained events, unless the cursor has
+                        // expired.
                         seen = seen.max(begun.scanned);
                         match self.node.requests.subscribe(self.names.keys().copied().collect(), Some(seen)).await {
                             Ok(again) => begun = again,
@@ -178,7 +178,7 @@ impl SubscriptionStream {
                     heartbeats.reset();
                     self.send_progress(seen).await?;
                 }
-                // Without progress, the last position is repeated.
+                // Without progress, repeat the last cursor as a heartbeat.
                 _ = heartbeats.tick(), if caught_up <= seen => {
                     self.send_progress(seen).await?;
                 }
@@ -205,7 +205,7 @@ impl SubscriptionStream {
         self.send(Err(errors::error_with_details(&self.node, error).into()), 0).await
     }
 
-    /// Returns None if the subscriber has disconnected.
+    /// Queues `message` for the subscriber. Returns `None` if the subscriber has disconnected or was evicted.
     async fn send(&self, message: Result<Delivery, Status>, bytes: usize) -> Option<()> {
         self.events.send(message, bytes, Subscription::BACKLOG_BYTES_MAX).await
     }

@@ -1,4 +1,4 @@
-//! Counts the messages of a gRPC request before they are decoded.
+//! Accounts the memory for a gRPC request's messages before they are decoded.
 
 use std::{
     mem,
@@ -14,23 +14,24 @@ use tonic::{Status, codegen::StdError};
 use super::{CallMemory, PREFIX_BYTES, REQUEST_COPIES, interrupted, overloaded};
 use crate::CLIENT_MESSAGE_BYTES_MAX;
 
-/// What a decoded element of a list needs, although it may have only two bytes in the message.
+/// Memory accounted per top-level protobuf field. A repeated field's element can take two bytes on the wire, but far
+/// more once decoded.
 const FIELD_BYTES: usize = 256;
-/// The fields of shorter messages aren't counted.
+/// Shorter messages aren't scanned, and are accounted as one field.
 const SCANNED_BYTES_MIN: usize = 1 << 10;
 
-/// The body of a gRPC request, in which each frame is a whole message that fits into the memory for clients.
+/// Wraps a gRPC request body, and yields one whole message per frame, after reserving client memory for it.
 pub struct WholeMessages<B> {
     body: Pin<Box<B>>,
     memory: CallMemory,
-    /// Whether the method takes a stream of messages. Then only the largest one counts, because the decoder reuses its
+    /// True for a client-streaming method. Only its largest message is accounted, because the decoder reuses its
     /// buffer.
     is_stream: bool,
-    /// What is counted for the current message, or for the largest one of a stream.
+    /// Bytes reserved for the current message, or for the largest message of a stream.
     counted: usize,
-    /// The beginning of a message whose rest hasn't arrived yet.
+    /// The received part of an incomplete message.
     partial: BytesMut,
-    /// The part of the last frame that wasn't examined yet.
+    /// The unprocessed rest of the last frame from `body`.
     received: Bytes,
     has_ended: bool,
 }
@@ -74,9 +75,9 @@ impl<B> WholeMessages<B> {
         self.partial.extend_from_slice(&self.received.split_to(missing));
     }
 
-    /// Makes sure that at least `bytes` are counted for the current message.
+    /// Grows the reservation for the current message to at least `bytes`.
     fn count(&mut self, bytes: usize) -> Result<(), Status> {
-        // The earlier requests of a stream may have been executed.
+        // A stream's earlier requests may have been executed, so its error must not imply "no effect".
         let refusal = if self.is_stream { interrupted } else { overloaded };
         self.memory.grow(bytes.saturating_sub(self.counted)).map_err(refusal)?;
         self.counted = self.counted.max(bytes);
@@ -90,7 +91,8 @@ fn length_of(bytes: &[u8]) -> Option<usize> {
     Some(PREFIX_BYTES + u32::from_be_bytes(length) as usize)
 }
 
-/// Counts the fields of a message, up to the first malformed one. No request has a list within a field.
+/// Counts a protobuf message's top-level fields, up to the first malformed one. That suffices, because no request type
+/// has a nested repeated field.
 fn count_fields(mut message: &[u8]) -> usize {
     let mut skip = || {
         let (tag, kind) = decode_key(&mut message).ok()?;
@@ -117,7 +119,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>>> Body for WholeMessages<B> {
                 None => self.has_ended = true,
             }
         }
-        // The decoder reports an incomplete message.
+        // Pass on a truncated last message, so that the decoder reports the error.
         let rest = mem::take(&mut self.partial).freeze();
         Poll::Ready((!rest.is_empty()).then(|| Ok(Frame::data(rest))))
     }

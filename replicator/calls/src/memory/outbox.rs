@@ -1,4 +1,5 @@
-//! Passes messages from the task of a stream to its response, and counts what piles up while the client doesn't read.
+//! A bounded queue from a stream's task to its response body. Accounts the memory that accumulates while the client
+//! doesn't read.
 
 use std::{
     pin::pin,
@@ -11,18 +12,18 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::CallMemory;
 
-/// The most messages in the queue.
+/// Capacity of the queue, in messages.
 const MESSAGES_MAX: usize = 16;
-/// With more bytes in the queue, the task waits until the queue is empty.
+/// Once more bytes than this have been queued since the queue was last empty, [`Outbox::send`] waits for it to drain.
 const QUEUED_BYTES_MAX: usize = 64 << 10;
-/// A stream whose task waits for this long is stalled. Shorter waits aren't counted: they occur when one event is sent
-/// to many subscribers, which share its memory.
+/// A stream counts as stalled once a send has blocked for this long. Shorter waits aren't accounted: they occur when an
+/// event fans out to many subscribers, which share its memory.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// The sending end of a stream's queue.
 pub(crate) struct Outbox<T> {
     sender: mpsc::Sender<T>,
-    /// The size of the messages that were sent since the queue was last empty.
+    /// Total size of the messages queued since the queue was last empty.
     queued_bytes: AtomicUsize,
     memory: CallMemory,
 }
@@ -33,8 +34,9 @@ impl<T> Outbox<T> {
         (Self { sender, queued_bytes: AtomicUsize::new(0), memory }, ReceiverStream::new(receiver))
     }
 
-    /// Sends a message of `bytes` bytes. `backlog_bytes` is how much may pile up elsewhere while the task waits. Returns
-    /// None if the client has disconnected, or is disconnected because a stalled stream doesn't fit into the memory.
+    /// Queues a `message` of size `bytes`, with backpressure. If the stream stalls, reserves client memory for the
+    /// queue plus `backlog_bytes`, the most that can accumulate elsewhere meanwhile. Returns `None` if the client has
+    /// disconnected, or if that reservation fails, which closes the connection.
     pub(crate) async fn send(&self, message: T, bytes: usize, backlog_bytes: usize) -> Option<()> {
         let is_empty = self.sender.capacity() == MESSAGES_MAX;
         let queued_bytes = bytes + if is_empty { 0 } else { self.queued_bytes.load(Relaxed) };
@@ -49,7 +51,8 @@ impl<T> Outbox<T> {
         if let Ok(sent) = timeout(STALLED_AFTER, &mut sent).await {
             return sent;
         }
-        // Ending the task wouldn't free the queue, which belongs to the response.
+        // If the reservation fails, close the connection. Ending only the task wouldn't free the queue, which the
+        // response body owns.
         let held = self.memory.hold_more(queued_bytes + backlog_bytes);
         let _held = held.inspect_err(|_| self.memory.evict_connection()).ok()?;
         sent.await

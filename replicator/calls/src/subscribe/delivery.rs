@@ -1,4 +1,4 @@
-//! What a subscription delivers: events in batches, which each protocol turns into its own messages.
+//! Protocol-independent items of a subscription stream, which gRPC and HTTP each encode as their own messages.
 
 use std::{borrow::Cow, collections::HashMap, mem, sync::Arc};
 
@@ -13,25 +13,25 @@ use super::client_cursor;
 
 pub enum Delivery {
     Events(EventBatch),
-    /// There are no more events up to this position.
+    /// All events up to this cursor have been delivered.
     Progress(pb::Cursor),
 }
 
-/// Events that were ready together, in order.
+/// Consecutive events of one subscription, in delivery order.
 pub struct EventBatch {
     pub(super) lineage: Lineage,
-    /// The topics' names, by the push targets of their events.
+    /// Topic name by push recipient.
     pub(super) names: Arc<HashMap<PushTarget, String>>,
     pub(super) events: Vec<Arc<SubscriptionEvent>>,
 }
 
 impl EventBatch {
-    /// Returns the event with this number, from 0.
+    /// Returns the event at the zero-based index `number`.
     pub fn get(&self, number: usize) -> Option<Event<'_>> {
         Some(Event { batch: self, shared: self.events.get(number)? })
     }
 
-    /// Removes the events that aren't `wanted`.
+    /// Keeps only the events for which `wanted` returns true.
     pub fn retain(&mut self, wanted: impl Fn(Event<'_>) -> bool) {
         let mut events = mem::take(&mut self.events);
         events.retain(|shared| wanted(Event { batch: self, shared }));
@@ -39,7 +39,7 @@ impl EventBatch {
     }
 }
 
-/// An event in a batch.
+/// A borrowed event of an [`EventBatch`].
 #[derive(Clone, Copy)]
 pub struct Event<'a> {
     batch: &'a EventBatch,
@@ -52,12 +52,13 @@ impl<'a> Event<'a> {
         self.batch.names.get(&self.shared.push.to).map_or("", String::as_str)
     }
 
-    /// Returns the event's position. None for an ephemeral event.
+    /// Returns the event's cursor, or `None` for an ephemeral event (one from a query, which isn't retained).
     pub fn cursor(self) -> Option<PushCursor> {
         self.shared.cursor
     }
 
-    /// Returns the event as text. `write` is called only for the first subscriber that needs the form with this number.
+    /// Returns the event encoded by `write`. The text is cached per `form` (an encoding's index) for all subscribers,
+    /// if the client memory limit allows.
     pub fn text(self, form: usize, write: impl FnOnce(pb::SubscribeResponse) -> String) -> Cow<'a, str> {
         self.shared.text(form, || write(self.response()))
     }
@@ -72,8 +73,8 @@ impl<'a> Event<'a> {
     }
 }
 
-/// Returns the messages of the gRPC method `Subscribe`. Those of a batch are ready together, so tonic sends them in one
-/// frame. The batch keeps its payloads counted until the last message is taken.
+/// Flattens `deliveries` into `Subscribe` responses. A batch's messages are ready at once, so tonic can coalesce them
+/// into one frame. The batch's payloads stay accounted until its last message is taken.
 pub fn responses(
     deliveries: impl Stream<Item = Result<Delivery, Status>>,
 ) -> impl Stream<Item = Result<pb::SubscribeResponse, Status>> {
