@@ -1,7 +1,6 @@
-//! Sends HTTP requests to servers outside the cluster, such as identity providers and payment services.
+//! HTTP client for servers outside the cluster, such as identity providers and payment services.
 //!
-//! hyper-util's client speaks HTTP/1.1, and keeps connections open. No error contains a URL or a header, because these
-//! may have secrets.
+//! Wraps hyper-util's pooled HTTP/1.1 client. Errors never contain a URL or a header, which may hold secrets.
 
 mod connector;
 mod progress;
@@ -29,16 +28,16 @@ use self::{
     progress::{Progress, RequestBody},
 };
 
-/// How long an unused connection stays open. Apache and Node.js close theirs after five seconds, and a request that is
-/// sent just then is lost.
+/// Idle timeout of pooled connections. Apache and Node.js close idle connections after five seconds, and a request that
+/// races with the close is lost.
 const IDLE_MAX: Duration = Duration::from_secs(4);
 
-/// Why a request to a web server has no answer.
+/// The reason why an outgoing HTTP request got no usable response.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
 pub struct WebError {
     pub(crate) why: String,
-    /// Whether another attempt would fail too.
+    /// True if a retry would fail too.
     pub(crate) is_final: bool,
     /// False if no byte of the request has left this node.
     pub(crate) may_have_arrived: bool,
@@ -50,7 +49,7 @@ impl WebError {
         Self { why: why.into(), is_final: true, may_have_arrived: false }
     }
 
-    /// Describes `error` with its causes, which hyper leaves out of its texts.
+    /// Formats `error` with its chain of sources, which hyper omits from its messages.
     fn caused_by(error: &(dyn Error + 'static), may_have_arrived: bool) -> Self {
         let causes: Vec<_> =
             iter::successors(Some(error), |error| (*error).source()).map(ToString::to_string).collect();
@@ -63,8 +62,8 @@ impl WebError {
     }
 }
 
-/// A pool of connections to web servers. All of them have passed the same check of addresses, so callers with different
-/// rules need different clients.
+/// An HTTP client with a connection pool. Addresses are checked only when connecting, so callers with different address
+/// rules need separate clients.
 pub struct WebClient(Client<Connector, RequestBody>);
 
 impl WebClient {
@@ -89,11 +88,11 @@ impl WebClient {
         Self(builder.build(Connector { network, proxy, trust, may_connect: Arc::new(may_connect) }))
     }
 
-    /// Sends a request, and returns the answer, whatever its status is. Redirects aren't followed. The answer is
-    /// decompressed, unless the request has its own `Accept-Encoding`.
+    /// Sends `request` and returns the response, whatever its status. Doesn't follow redirects. Requests and
+    /// decompresses gzip, unless `request` has an `Accept-Encoding` or `Range` header.
     ///
     /// # Errors
-    /// If there is no complete answer within `time_max`, or its body has more than `body_bytes_max` bytes.
+    /// If no complete response arrives within `time_max`, or its body exceeds `body_bytes_max`.
     pub async fn send(
         &self,
         request: Request<Bytes>,
@@ -103,10 +102,10 @@ impl WebClient {
         self.send_within(request, time_max, Progress::ignored(), body_bytes_max).await
     }
 
-    /// Like [`Self::send`], but takes any time, as long as the request or the answer makes progress.
+    /// Like [`Self::send`], but with no overall timeout, as long as the upload or download makes progress.
     ///
     /// # Errors
-    /// If nothing is sent or received for `stall_timeout`, or the answer's body has more than `body_bytes_max` bytes.
+    /// If nothing is sent or received for `stall_timeout`, or the response body exceeds `body_bytes_max`.
     pub async fn transfer(
         &self,
         request: Request<Bytes>,
@@ -128,7 +127,7 @@ impl WebClient {
             request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
         let headers = request.headers_mut();
-        // Firewalls in front of some servers refuse requests without `User-Agent`.
+        // Some web application firewalls reject requests without `User-Agent`.
         headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("replicator"));
         // A range of a compressed body can't be decompressed.
         let asks_for_gzip = !headers.contains_key(ACCEPT_ENCODING) && !headers.contains_key(RANGE);
@@ -168,7 +167,7 @@ impl WebClient {
     }
 }
 
-/// Decompresses a response if it is in gzip.
+/// Decompresses a gzip-encoded response to at most `bytes_max` bytes. Returns other responses unchanged.
 fn decompress(response: Response<Bytes>, bytes_max: usize) -> Result<Response<Bytes>, WebError> {
     let encoding = response.headers().get(CONTENT_ENCODING).map(|value| value.as_bytes().to_ascii_lowercase());
     if response.body().is_empty() || !matches!(encoding.as_deref(), Some(b"gzip" | b"x-gzip")) {
@@ -184,8 +183,8 @@ fn decompress(response: Response<Bytes>, bytes_max: usize) -> Result<Response<By
     Ok(Response::from_parts(head, body.into()))
 }
 
-/// Parses the URL of a web server, which may be relative to `base`. Encodes what HTTP doesn't allow in it, and drops
-/// what isn't sent: the user, the password and the fragment.
+/// Parses an HTTP(S) URL, which may be relative to `base`. Percent-encodes invalid characters, and drops the user,
+/// password and fragment.
 pub(crate) fn parse_url(text: &str, base: Option<&Url>) -> Result<Url, WebError> {
     let not_web = || WebError::invalid("a URL begins with http:// or https://, and names a host");
     let mut url = Url::options().base_url(base).parse(text).map_err(|error| match error {

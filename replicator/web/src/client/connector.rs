@@ -22,12 +22,13 @@ use replicator_node::config::Proxy;
 use replicator_tls::WebTrust;
 use tower::{Service, service_fn};
 
-/// How long it may take to open a connection, with the handshakes of the proxy and of TLS.
+/// Timeout for opening a connection, including the proxy and TLS handshakes.
 const CONNECT_MAX: Duration = Duration::from_secs(30);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// A connection to a web server. It differs from [`Io`] only so that this crate may implement [`Connection`] for it.
+/// A connection to a web server. Aliases [`Io`], because the orphan rule forbids implementing [`Connection`] for
+/// `Box<dyn Io>`.
 pub(super) trait WebIo: Io {}
 
 impl<T: Io> WebIo for T {}
@@ -67,7 +68,7 @@ impl Connector {
         let stream = match self.proxy.choose(host, has_tls(&server))? {
             None => self.network.connect_to_web(host, port, &*self.may_connect).await?,
             Some(proxy) => {
-                // The proxy resolves names, so only a host that is an address can be checked here.
+                // The proxy resolves host names, so only IP literals and `localhost` can be checked here.
                 let is_local = host.trim_end_matches('.') == "localhost";
                 let address = if is_local { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() };
                 if let Some(address) = address.filter(|address| !(self.may_connect)(*address)) {
@@ -79,7 +80,7 @@ impl Connector {
         secure(&server, stream, &self.trust).await
     }
 
-    /// Asks a proxy for a connection to `server`, by the method CONNECT.
+    /// Opens a tunnel to `server` through `proxy`, with HTTP CONNECT.
     async fn open_tunnel(&self, proxy: Uri, server: Uri) -> Result<Box<dyn Io>, BoxError> {
         let (host, port) = host_and_port(&proxy);
         let stream = self.network.connect_to_web(host, port, &|_| true).await;
@@ -96,7 +97,7 @@ impl Connector {
     }
 }
 
-/// Starts TLS on a connection, if `server` asks for it.
+/// Performs the TLS handshake on `stream` if the scheme of `server` is `https`.
 async fn secure(server: &Uri, stream: Box<dyn Io>, trust: &WebTrust) -> Result<Box<dyn WebIo>, BoxError> {
     if !has_tls(server) {
         return Ok(Box::new(stream));

@@ -1,4 +1,4 @@
-//! Tells a slow transfer from one that has stalled.
+//! Distinguishes a slow transfer from a stalled transfer.
 
 use std::{
     convert::Infallible,
@@ -12,7 +12,8 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use tokio::{sync::Notify, time::timeout};
 
-/// How much of a watched request's body hyper gets at once. It queues 16 frames, and asks for more as they are written.
+/// Frame size of a request body whose progress is watched. hyper buffers 16 frames and polls for more as it writes
+/// them, so small frames make polling track the upload.
 const FRAME_BYTES: usize = 4 << 10;
 
 /// Restarts the timeout of a request whenever bytes are sent or received.
@@ -35,7 +36,7 @@ impl Progress {
         }
     }
 
-    /// Runs `work`. Returns None once `time_max` has passed without a report.
+    /// Runs `work`. Returns None if `time_max` passes without a call of [`Self::report`].
     pub(super) async fn timeout<T>(&self, time_max: Duration, work: impl Future<Output = T>) -> Option<T> {
         let Some(reports) = &self.0 else { return timeout(time_max, work).await.ok() };
         let stalled = async { while timeout(time_max, reports.notified()).await.is_ok() {} };
@@ -47,9 +48,9 @@ impl Progress {
     }
 }
 
-/// The body of a request, which reports progress as the connection takes it.
+/// A request body that reports progress whenever hyper polls it.
 pub(super) struct RequestBody {
-    /// The bytes that the connection hasn't taken yet.
+    /// The bytes that hyper hasn't polled yet.
     pub(super) rest: Bytes,
     pub(super) progress: Progress,
 }

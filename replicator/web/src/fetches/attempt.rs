@@ -1,4 +1,4 @@
-//! One attempt to get an answer: checks where the request goes, sends it, and follows redirects.
+//! A single attempt of a fetch: checks the destination, sends the request, and follows redirects.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,10 +18,11 @@ use crate::{
     credentials::Credentials,
 };
 
-/// How many redirects of one request are followed.
+/// Maximum number of redirects per attempt.
 const REDIRECTS_MAX: usize = 5;
 
-/// The configured hosts. Each has its own client, so no request gets a connection that only another entry allows.
+/// The configured `[[fetch_host]]` entries. Each has its own client, so that a request never reuses a connection that
+/// only another entry allows.
 pub(super) struct Hosts(pub(super) Vec<(Arc<FetchHost>, WebClient)>);
 
 impl Hosts {
@@ -33,19 +34,20 @@ impl Hosts {
         Self(hosts.into_iter().map(with_client).collect())
     }
 
-    /// Returns the index of the entry that allows requests to `url`.
+    /// Returns the index of the first `[[fetch_host]]` entry that matches `url`.
     pub(super) fn find(&self, url: &Url) -> Result<usize, WebError> {
         let (name, port) = host_of(url);
         let index = self.0.iter().position(|(host, _)| host.host.includes(name, port));
         index.ok_or_else(|| WebError::invalid(format!("the configuration has no [[fetch_host]] for {name}:{port}")))
     }
 
-    /// Checks that this node could send a request: it allows the host, and has the secrets.
+    /// Checks, without sending `request`, that its host is configured and its secrets are readable.
     pub(super) async fn check(&self, request: &FetchRequest) -> Result<(), WebError> {
         self.fill_in(self.find(&request.server()?)?, request, String::new()).await.map(drop)
     }
 
-    /// Fills in `key`, and the secrets of the entry with this `index`.
+    /// Builds the HTTP request with the idempotency `key` and the secrets of entry `index`. Reads the secrets on a
+    /// blocking thread.
     async fn fill_in(&self, index: usize, request: &FetchRequest, key: String) -> Result<Request<Bytes>, WebError> {
         let (own, host) = (request.clone(), self.0[index].0.clone());
         let filled = tokio::task::spawn_blocking(move || catch_panic(|| own.fill_in(&host, &key))).await;
@@ -54,7 +56,8 @@ impl Hosts {
         filled.map_err(|panicked| WebError::invalid(panicked.to_string()))?
     }
 
-    /// Sends a request, and returns the answer, whatever its status is. Follows redirects of GET and HEAD.
+    /// Sends `request` once, and returns the response, whatever its status. Follows redirects of GET and HEAD, unless
+    /// the request is at-most-once.
     pub(super) async fn attempt(
         &self,
         request: &FetchRequest,
@@ -63,7 +66,7 @@ impl Hosts {
         body_bytes_max: usize,
     ) -> Result<Response<Bytes>, WebError> {
         let (began, mut index) = (Instant::now(), self.find(&request.server()?)?);
-        // The server may have acted on a request that it redirects, whatever the next server answers.
+        // A server may have acted on a request that it redirects, whatever the redirect's target responds.
         let follows_redirects = matches!(request.method, Method::GET | Method::HEAD) && !request.is_at_most_once;
         let hides_secrets = !request.gets_repeated_secrets;
         let mut request = self.fill_in(index, request, key).await?;
@@ -88,7 +91,7 @@ impl Hosts {
     }
 }
 
-/// Overwrites the `secrets` of a request where the server has repeated them, because the response is logged.
+/// Redacts the request's `secrets` wherever the server has echoed them, because the response enters the replicated log.
 fn overwrite_secrets(mut response: Response<Bytes>, secrets: &[String], host: Option<&str>) -> Response<Bytes> {
     let (credentials, mut is_changed) = (Credentials::in_answer(secrets), false);
     let mut overwrite = |bytes: &[u8]| credentials.overwrite(bytes).inspect(|_| is_changed = true);
@@ -108,14 +111,15 @@ fn overwrite_secrets(mut response: Response<Bytes>, secrets: &[String], host: Op
     response
 }
 
-/// Returns the host and port of a URL, as the configuration names them.
+/// Returns the host and port of `url`, without IPv6 brackets or a trailing dot, for matching against the configuration.
 pub(super) fn host_of(url: &Url) -> (&str, u16) {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     (host.strip_suffix('.').unwrap_or(host), url.port_or_known_default().unwrap_or_default())
 }
 
-/// Makes `request` follow a redirect to `location`, and returns its new URL. Another host gets no secrets, no cookies
-/// and no body, and neither does the same one with another scheme or port.
+/// Points `request` at `location`, and returns the new URL. A cross-origin redirect drops the body, cookies,
+/// `Authorization` and headers with secrets. It fails if `location` contains a secret, unless it only upgrades to
+/// HTTPS.
 fn redirect(request: &mut Request<Bytes>, location: &str) -> Result<Url, WebError> {
     let before = parse_url(&request.uri().to_string(), None)?;
     let url = parse_url(location, Some(&before))?;

@@ -1,5 +1,5 @@
-//! Makes the HTTP request that is sent from the one that a module has written: fills in the secrets of the host, and the
-//! key that stays the same over all attempts.
+//! Builds the outgoing HTTP request from a module's fetch: substitutes the host's secrets for placeholders, and adds
+//! the idempotency key.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -17,24 +17,25 @@ use crate::{
     credentials::ENCODED_IN_FETCH,
 };
 
-/// The header by which a server recognises the repetition of a request.
+/// The header by which a server recognises a retry.
 const KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 /// The beginning of a placeholder such as `{secret:sms}`.
 const PLACEHOLDER: &str = "{secret:";
 
 impl From<SecretError> for WebError {
     fn from(error: SecretError) -> Self {
-        // A file that can't be read may be about to be replaced.
+        // Retry if the file is unreadable: the secret may be in the middle of a rotation.
         Self { is_final: !matches!(error, SecretError::Unreadable { .. }), ..Self::invalid(error.to_string()) }
     }
 }
 
-/// The secrets that a request contains, as its extension.
+/// Request extension that lists the secrets substituted into the request.
 #[derive(Clone, Default)]
 pub(super) struct FilledSecrets(pub(super) Vec<String>);
 
 impl FilledSecrets {
-    /// Whether a URL contains one of the secrets, also as a part of another URL in a parameter.
+    /// Returns true if `url` contains one of the secrets, under up to three layers of percent-encoding (as in nested
+    /// URLs).
     pub(super) fn appear_in(&self, url: &str) -> bool {
         let decode = |text: &String| Some(percent_decode_str(text).decode_utf8_lossy().into_owned());
         let mut forms = std::iter::successors(Some(url.to_owned()), decode).take(4);
@@ -42,10 +43,10 @@ impl FilledSecrets {
     }
 }
 
-/// Takes the user and the password out of a URL: `https://ann:pw@a.example/` becomes `https://a.example/` and `ann:pw`.
+/// Splits the userinfo off a URL: `https://ann:pw@a.example/` becomes `https://a.example/` and `ann:pw`.
 ///
-/// It finds them where the URL Standard does. [`Url`] would encode them, and then a placeholder would look like a text
-/// that the module has escaped.
+/// Follows the URL Standard, but avoids [`Url`], which would percent-encode the userinfo. A placeholder would then be
+/// indistinguishable from text that the module has escaped.
 fn take_user(url: &str) -> (String, &str) {
     let rest = url.split_once(':').map_or("", |(_, rest)| rest).trim_start_matches(['/', '\\', '\t', '\r']);
     match rest.split(['/', '\\', '?', '#']).next().unwrap_or_default().rfind('@') {
@@ -54,13 +55,14 @@ fn take_user(url: &str) -> (String, &str) {
     }
 }
 
-/// Whether the value of `Authorization` has a placeholder inside the Base64 of basic authentication.
+/// Returns true if an `Authorization` value has a placeholder inside its base64-encoded Basic credentials.
 fn hides_placeholder(authorization: &str) -> bool {
     let decoded = BASE64_STANDARD.decode(authorization.rsplit(' ').next().unwrap_or_default());
     decoded.is_ok_and(|user| String::from_utf8_lossy(&user).contains(PLACEHOLDER))
 }
 
-/// An encoded placeholder isn't filled in, as no module would have recognised it in a user's text.
+/// Returns the error for an encoded placeholder. These are never substituted, because a module wouldn't detect them in
+/// user input.
 fn hidden_placeholder() -> WebError {
     WebError::invalid(
         "the user or password has an encoded placeholder, which gets no secret; write the URL as \
@@ -69,21 +71,22 @@ fn hidden_placeholder() -> WebError {
 }
 
 impl FetchRequest {
-    /// Returns the URL without secrets, which says where the request goes.
+    /// Parses the URL without substituting secrets, to determine the destination.
     pub(super) fn server(&self) -> Result<Url, WebError> {
         parse_url(&self.url, None)
     }
 
-    /// Returns the idempotency key that the server gets: the module's, or else `default`, except for GET and HEAD.
+    /// Returns the idempotency key to send: the module's own header if set, or else `default`. GET and HEAD get no
+    /// default.
     pub(super) fn key<'a>(&'a self, default: &'a str) -> Option<&'a str> {
         let own = self.headers.iter().find(|(name, _)| *name == KEY_HEADER).map(|(_, key)| key.as_str());
         own.or_else(|| (!matches!(self.method, Method::GET | Method::HEAD)).then_some(default))
     }
 
-    /// Fills in the secrets of `host`, and marks the headers that have one as sensitive. `key` tells the server that
-    /// repetitions are the same request. Reads files.
+    /// Builds the HTTP request with the secrets of `host`, and marks headers with secrets as sensitive. `key` is the
+    /// default idempotency key. Blocks on reading secret files.
     pub(super) fn fill_in(&self, host: &FetchHost, key: &str) -> Result<Request<Bytes>, WebError> {
-        // The message doesn't quote the request, because that contains secrets by now.
+        // The error must not quote the request, which contains secrets by then.
         let invalid = || WebError::invalid("the URL or a header isn't valid HTTP");
         let header = |name| self.headers.iter().find(|(own, _)| *own == name).map(|(_, value)| value.as_str());
         let (url, user) = take_user(&self.url);
@@ -121,7 +124,7 @@ impl FetchRequest {
     }
 }
 
-/// Returns the function that escapes a secret in a body of this type.
+/// Returns the function that escapes a secret for a body of type `content_type`.
 fn escaping_for(content_type: &str) -> fn(&str) -> String {
     match content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().as_str() {
         "application/x-www-form-urlencoded" => encode,
@@ -137,7 +140,7 @@ fn encode(secret: &str) -> String {
     utf8_percent_encode(secret, ENCODED_IN_FETCH).to_string()
 }
 
-/// Fills the secrets of a host into the parts of one request.
+/// Substitutes a host's secrets into the parts of one request, and records which secrets it used.
 struct Filler<'a> {
     host: &'a FetchHost,
     has_tls: bool,
@@ -145,7 +148,7 @@ struct Filler<'a> {
 }
 
 impl Filler<'_> {
-    /// Fills in the path and the parameters of a URL.
+    /// Substitutes percent-encoded secrets into the path and the query parameters of `url`.
     fn fill_url(&mut self, url: &str) -> Result<String, SecretError> {
         let (path, query) = url.split_at(url.find('?').map_or(url.len(), |at| at + 1));
         let mut filled = self.fill(path, &SecretPlace::Path, encode)?;
@@ -156,7 +159,8 @@ impl Filler<'_> {
         Ok(filled)
     }
 
-    /// Returns `USER:PASSWORD` for this part of a URL. None if both are empty.
+    /// Converts a URL's userinfo to the decoded `USER:PASSWORD` for Basic authentication, with secrets substituted.
+    /// Returns None if both are empty.
     fn fill_user(&mut self, user: &str) -> Result<Option<Vec<u8>>, WebError> {
         let decode = |text: &str| percent_decode_str(&text.replace(['\t', '\r'], "")).collect::<Vec<u8>>();
         if String::from_utf8_lossy(&decode(user)).matches(PLACEHOLDER).count() > user.matches(PLACEHOLDER).count() {
@@ -172,8 +176,8 @@ impl Filler<'_> {
         Ok((filled != b":").then_some(filled))
     }
 
-    /// Replaces each placeholder by the host's secret of this name, if the host allows secrets in `place`. A
-    /// placeholder without a name stands for the text `{secret:`.
+    /// Replaces each `{secret:NAME}` in `text` with the encoded secret, if the host allows secrets in `place`.
+    /// `{secret:}` is the escape for a literal `{secret:`.
     fn fill(&mut self, text: &str, place: &SecretPlace, encode: fn(&str) -> String) -> Result<String, SecretError> {
         let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
         while let Some((before, after)) = rest.split_once(PLACEHOLDER)

@@ -1,5 +1,5 @@
-//! The text format in which modules write requests, and nodes write answers: lines `name: value`, an empty line, and the
-//! body. docs/reference/guest-abi.md specifies it.
+//! The text format of a module's fetch requests and their results: `name: value` lines, an empty line, and the body.
+//! Specified in docs/reference/guest-abi.md.
 
 use std::{str, time::Duration};
 
@@ -9,32 +9,32 @@ use hyper::{
     header::{CONNECTION, CONTENT_LENGTH, EXPECT, HOST, HeaderName, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
 };
 
-/// How long the cluster tries to get an answer, unless the request has a line `:timeout-ms`.
+/// Default timeout of a fetch. A `:timeout-ms` line overrides it.
 const TIMEOUT: Duration = Duration::from_mins(10);
-/// Headers that belong to the connection, so a module can't set them.
+/// Connection-level headers, which a module may not set.
 const OWN_HEADERS: [HeaderName; 8] =
     [CONNECTION, CONTENT_LENGTH, EXPECT, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE];
 
-/// An HTTP request, as the module has written it: secrets aren't filled in.
+/// A fetch as the module wrote it, with placeholders instead of secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FetchRequest {
     pub(super) method: Method,
     pub(super) url: String,
     pub(super) headers: Vec<(HeaderName, String)>,
     pub(super) body: Bytes,
-    /// How long the attempts and the pauses between them may take. Waiting for a turn doesn't count.
+    /// Total time for all attempts and the backoff between them. Time queued for a slot doesn't count.
     pub(super) timeout: Duration,
-    /// Whether the body has placeholders for secrets too. If users could write into such a body, they could get the
-    /// secrets.
+    /// True if placeholders in the body are replaced too. Opt-in, because users who can write into such a body could
+    /// extract the secrets.
     pub(super) has_secrets_in_body: bool,
-    /// Whether the request must not be repeated once it may have arrived.
+    /// True if the request must not be retried once it may have reached the server.
     pub(super) is_at_most_once: bool,
-    /// Whether the module gets the secrets that the server repeats in its answer ([`crate::credentials`]).
+    /// True if secrets that the server echoes in its response are not redacted ([`crate::credentials`]).
     pub(super) gets_repeated_secrets: bool,
 }
 
 impl FetchRequest {
-    /// Reads a request. Returns the reason if it isn't valid.
+    /// Parses a request. The error is the reason why the request is invalid.
     pub(super) fn parse(request: &Bytes) -> Result<Self, String> {
         let end = request.windows(2).position(|bytes| bytes == b"\n\n").ok_or("the request has no empty line")?;
         let head = str::from_utf8(&request[..end]).map_err(|_| "the request's head isn't UTF-8")?;
@@ -49,13 +49,13 @@ impl FetchRequest {
             gets_repeated_secrets: false,
         };
         for line in head.split('\n') {
-            // The names that begin with a colon are the format's own.
+            // Pseudo-headers such as `:url` start with a colon, so skip the first character.
             let colon = line.char_indices().skip(1).find(|(_, c)| *c == ':').map(|(at, _)| at);
             let (name, value) = colon.map(|at| (&line[..at], line[at + 1..].trim())).ok_or("a line has no colon")?;
             let wrong = || format!("{name}: {value:?} isn't valid");
             match name {
                 ":method" => parsed.method = value.parse().map_err(|_| wrong())?,
-                // For the URL Standard, the spaces of Unicode are a part of the URL.
+                // Trim only ASCII whitespace: in the URL Standard, Unicode spaces are part of the URL.
                 ":url" => line[name.len() + 1..].trim_ascii().clone_into(&mut parsed.url),
                 ":error" => return Err(value.to_owned()),
                 ":timeout-ms" => parsed.timeout = Duration::from_millis(value.parse().map_err(|_| wrong())?),
@@ -75,7 +75,7 @@ impl FetchRequest {
     }
 }
 
-/// Writes a server's response as the answer for the module.
+/// Encodes a server's response as the fetch's result.
 pub(super) fn encode_response(response: &Response<Bytes>) -> Bytes {
     let mut answer = format!(":status: {}\n", response.status().as_u16()).into_bytes();
     for (name, value) in response.headers() {
@@ -87,7 +87,7 @@ pub(super) fn encode_response(response: &Response<Bytes>) -> Bytes {
     answer.into()
 }
 
-/// Writes the answer for the module if there is no response.
+/// Encodes the result of a fetch that got no response.
 pub(super) fn encode_error(why: &str, may_have_arrived: bool) -> Bytes {
     let fate = if may_have_arrived { "may have arrived" } else { "wasn't delivered\n:arrived: no" };
     format!(":error: {}; the request {fate}\n\n", why.replace(char::is_control, " ")).into()

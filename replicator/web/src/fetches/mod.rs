@@ -1,15 +1,14 @@
-//! Makes the HTTP requests that the module has asked for.
+//! Executes *fetches*: the HTTP requests that the cluster makes for the module.
 //!
-//! The machine keeps the requests that have no answer yet, on every replica (`replicator-machine`, `fetches.rs`). The
-//! primary sends them, and proposes each answer as a log entry. If the primary changes, the next one sends all pending
-//! requests again, with the same idempotency keys. So a server may get a request several times, but the module gets one
-//! answer.
+//! Pending fetches are part of the replicated state (`replicator-machine`, `fetches.rs`). The primary sends them, and
+//! proposes each result as a log entry. After a failover, the new primary resends all pending fetches with the same
+//! idempotency keys. So a server may receive a request several times, but the module gets exactly one result.
 //!
-//! A request that is to be sent at most once is marked in the log before each attempt, and the mark is taken back if
-//! the attempt has certainly had no effect. A new primary answers a marked request with an error, and sends the others.
+//! An at-most-once fetch is marked as sent in the log before each attempt, and unmarked if the attempt certainly had no
+//! effect. A new primary fails marked fetches instead of resending them.
 //!
-//! A request to a host that the node doesn't allow fails at once, unless it comes from a recovery or restore. A backup
-//! has neither hosts nor secrets, so such a request is *blocked*: it waits for a primary that has them.
+//! A fetch to a host that isn't configured fails immediately, unless the fetch comes from a recovery or restore. A
+//! backup contains neither hosts nor secrets, so such a fetch is *blocked*: it waits for a primary that has them.
 
 mod attempt;
 mod filling;
@@ -41,14 +40,14 @@ use self::{
     sending::{FetchProgress, Sender},
 };
 
-/// Pause before the next attempt to log an answer.
+/// Delay before retrying a failed log write, or a failed wait for this replica to catch up.
 const LOG_AGAIN: Duration = Duration::from_millis(100);
-/// The age from which on a failing request is a problem that `status` reports.
+/// Age above which `status` reports a failing fetch as a problem.
 const SLOW: Duration = Duration::from_mins(1);
-/// How much of a request's body operators see.
+/// Length of the body prefix in a [`ListedFetch`].
 const LISTED_BODY_BYTES: usize = 200;
 
-/// Sends the requests of the module while this node is the primary.
+/// Sends the module's outgoing HTTP requests (fetches) while this node is the primary.
 pub struct Fetches {
     sender: Sender,
     environment: Environment,
@@ -56,31 +55,32 @@ pub struct Fetches {
     queue: Arc<FetchQueue>,
 }
 
-/// A request without an answer, as operators see it.
+/// A pending fetch, as listed for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedFetch {
     pub id: FetchId,
-    /// The log entry that began the request.
+    /// The index of the log entry that started the fetch.
     pub index: LogIndex,
-    /// Time since the request began.
+    /// Time since the fetch started.
     pub age: Duration,
     pub method: String,
-    /// The URL without its secrets.
+    /// The URL, with placeholders instead of secrets.
     pub url: String,
-    /// The beginning of the body, without its secrets.
+    /// A prefix of the body, with placeholders instead of secrets.
     pub body: String,
     /// The idempotency key that the server gets. Empty if there is none.
     pub key: String,
-    /// In a service, the timer that gets the answer.
+    /// In a service, the id of the timer that receives the result.
     pub timer_id: u64,
-    /// How many attempts have failed. Only the primary knows this.
+    /// The number of failed attempts. Known only on the primary.
     pub failed_attempts: u32,
     /// Why the last attempt failed, or why the request is blocked.
     pub failure: String,
-    /// Whether the request stays held after a release, because this node can't send it.
+    /// True if this node lacks the fetch's host or secret, so that the fetch stays pending even after the hold that
+    /// follows a restore is released.
     pub is_blocked: bool,
-    /// Whether the request is to be sent at most once, and may have been sent before a recovery or restore. The module
-    /// then gets an error instead of another attempt.
+    /// True for an at-most-once fetch that may have been sent before a recovery or restore. The module gets an error
+    /// instead of a retry.
     pub is_unrepeatable: bool,
 }
 
@@ -95,7 +95,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Fetches {
-    /// Sends all pending requests whenever the node is the primary, until the process ends.
+    /// Spawns the task that sends pending fetches whenever `node` is the primary.
     pub fn start(node: &Node) -> Arc<Self> {
         let sender = Sender::new(node.config().fetch_hosts.clone(), node.environment.clone());
         let (requests, queue) = (node.requests.clone(), node.fetches.clone());
@@ -114,9 +114,11 @@ impl Fetches {
         }
     }
 
-    /// Sends each pending request, and stops when it is answered or given up. Dropping the future stops all of them.
+    /// Runs one task per pending fetch, and aborts it when the fetch is no longer pending. Returns when the apply loop
+    /// ends. Dropping the future aborts all tasks.
     async fn send_pending(self: &Arc<Self>) {
-        // The last primary may have logged answers that this replica hasn't applied yet.
+        // The previous primary may have logged results that this replica hasn't applied yet. Don't resend those
+        // fetches.
         while let Err(error) = self.queue.catch_up().await {
             tracing::debug!(%error, "pending requests of the module have to wait");
             tokio::time::sleep(LOG_AGAIN).await;
@@ -124,6 +126,7 @@ impl Fetches {
         self.queue.apply_own_log().await;
         let mut changes = self.queue.watch();
         let (mut tasks, mut handles) = (JoinSet::new(), HashMap::<FetchId, AbortHandle>::new());
+        // The previous primary may already have sent the fetches that are pending now.
         let last_taken_over = self.queue.pending().iter().map(|(_, fetch)| fetch.index).max();
         while let Some(pending) = changes.next().await {
             let began = Instant::now();
@@ -142,14 +145,15 @@ impl Fetches {
                 let task = tasks.spawn(self.clone().carry_out(*id, fetch.clone(), is_taken_over));
                 handles.insert(*id, task);
             }
-            // With very many pending requests, don't go through all of them for each batch of entries.
+            // Each pass scans all pending fetches, so limit scanning to about a tenth of the time.
             tokio::time::sleep(10 * began.elapsed()).await;
         }
     }
 
-    /// Sends one request until there is an answer, and logs it.
+    /// Sends one fetch, with retries, and logs its result. `is_taken_over` means that an earlier primary may have sent
+    /// it.
     async fn carry_out(self: Arc<Self>, id: FetchId, fetch: PendingFetch, is_taken_over: bool) {
-        // Otherwise a request that causes a panic would end one primary after the other.
+        // Contain panics, or a fetch that causes a panic would crash each new primary in turn.
         let sending = AssertUnwindSafe(self.send(id, &fetch, is_taken_over)).catch_unwind();
         let panicked =
             |_| (encode_error("the node's program panicked, which is a bug; its log says where", true), None);
@@ -157,7 +161,7 @@ impl Fetches {
         self.log_answer(id, answer).await;
     }
 
-    /// Returns the answer to a request for the module, like [`Sender::send`].
+    /// Parses and sends a fetch, and returns its encoded result, like [`Sender::send`].
     async fn send(&self, id: FetchId, fetch: &PendingFetch, is_taken_over: bool) -> (Bytes, Option<Turn<'_>>) {
         let mut request = match FetchRequest::parse(&fetch.request) {
             Ok(request) => request,
@@ -184,7 +188,8 @@ impl Fetches {
         self.sender.send(id, &request, may_have_arrived, &mark_sent, body_bytes_max).await
     }
 
-    /// Replaces the `mark` of a request, here and in the log. Returns false if the log has another one.
+    /// Replaces `mark` with a new random mark, locally and by a compare-and-set in the log. Returns false if the
+    /// compare-and-set fails. Retries after errors.
     async fn log_mark(&self, fetch: FetchId, mark: &Mutex<FetchMark>, is_sent: bool) -> bool {
         let to = FetchMark::new(is_sent, u64::from_le_bytes(self.environment.random()));
         let from = std::mem::replace(&mut *lock(mark), to);
@@ -197,6 +202,7 @@ impl Fetches {
         }
     }
 
+    /// Logs a fetch's result, retrying until that succeeds. If the state machine rejects it, logs an error instead.
     async fn log_answer(&self, fetch: FetchId, mut answer: Bytes) {
         loop {
             match self.queue.answer(fetch, answer.clone()).await {
@@ -210,10 +216,10 @@ impl Fetches {
         }
     }
 
-    /// Ends a request without an answer. The module gets an error. Returns false if the request isn't pending.
+    /// Cancels a fetch, by logging an error as its result. Returns false if the fetch isn't pending.
     ///
     /// # Errors
-    /// If the log takes no entry.
+    /// If this replica can't catch up, or the entry can't be committed.
     pub async fn give_up(&self, fetch: FetchId) -> Result<bool, NodeError> {
         self.queue.catch_up().await?;
         if self.queue.pending().get(&fetch).is_none() {
@@ -222,7 +228,7 @@ impl Fetches {
         self.queue.answer(fetch, encode_error("an operator has given the request up", true)).await
     }
 
-    /// Lists all requests without an answer, the oldest first.
+    /// Lists all pending fetches, oldest first.
     pub async fn list(&self) -> Vec<ListedFetch> {
         let (pending, mut progress) = (self.queue.pending(), self.sender.progress());
         let mut ordered: Vec<_> = pending.iter().collect();
@@ -237,7 +243,8 @@ impl Fetches {
     async fn describe(&self, id: FetchId, fetch: &PendingFetch, mut progress: FetchProgress) -> ListedFetch {
         let (request, default_key) = (FetchRequest::parse(&fetch.request).ok(), id.to_string());
         let request = request.as_ref();
-        // The sender sees no request during a hold, but the operator should learn of a missing host before the release.
+        // During a hold no fetch reaches the sender. Check here, so that the operator sees a missing host before the
+        // release.
         if let Some(request) = request.filter(|_| self.queue.is_held())
             && let Err(error) = self.sender.hosts.check(request).await
         {
@@ -261,22 +268,22 @@ impl Fetches {
         }
     }
 
-    /// Returns what became of the attempts to reach each configured host since the start.
+    /// Returns the metrics of each `[[fetch_host]]` since the node started.
     pub fn host_metrics(&self) -> impl Iterator<Item = (String, FetchHostMetrics)> {
         self.sender.hosts.0.iter().map(|(host, _)| host.host.to_string()).zip(self.sender.metrics())
     }
 
-    /// Returns the age of the oldest request without an answer.
+    /// Returns the age of the oldest pending fetch.
     #[must_use]
     pub fn oldest_age(&self) -> Option<Duration> {
         let pending = self.queue.pending();
         pending.iter().map(|(_, fetch)| fetch.began_us).min().map(|began_us| self.queue.age(began_us))
     }
 
-    /// Describes the requests that are held, or fail for long. None if there are none.
+    /// Returns a message for operators if fetches are held or blocked, or have been failing for longer than `SLOW`.
     pub fn describe_problem(&self) -> Option<String> {
         let pending = self.queue.pending();
-        // Every restore without hosts may hold requests, also that of a module that never makes any.
+        // Any restore without hosts may start a hold, even if the module never fetches. Don't report that case.
         if self.queue.is_held() && !(pending.is_empty() && self.sender.hosts.0.is_empty()) {
             return Some("requests to other servers are held since a restore; see `replicator fetches`".to_owned());
         }
@@ -286,7 +293,7 @@ impl Fetches {
                            see `replicator fetches`";
             return Some(problem.to_owned());
         }
-        // In a long queue, an old request may have been refused just once.
+        // Ignore fetches with a single failure: they may be old only because their queue is long.
         let failing = progress.into_iter().filter(|(_, progress)| progress.attempts > 1);
         let failing = failing.filter_map(|(id, _)| Some(self.queue.age(pending.get(&id)?.began_us)));
         let slow: Vec<Duration> = failing.filter(|age| *age > SLOW).collect();

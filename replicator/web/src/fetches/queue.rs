@@ -1,8 +1,8 @@
-//! Decides when it is a request's turn: waits for a slot, and paces the requests to a host that answers 429.
+//! Per-host queues for fetches: waits for a slot, and paces requests to a host that has responded with 429.
 //!
-//! After a 429, no request to that host starts until `Retry-After` is over. Then they start evenly, a little slower
-//! than the host has taken them in the second before. As in TCP's CUBIC, the rate stays there for a while, and then
-//! rises faster and faster, until the host refuses again or the limit is forgotten.
+//! After a 429, no request to that host starts until `Retry-After` has passed. Requests are then evenly spaced,
+//! slightly below the rate that the host accepted in the preceding second. As in TCP CUBIC, the rate plateaus and then
+//! grows ever faster, until the next 429 or until it reaches `RATE_MAX`.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,15 +17,16 @@ use super::{
     slots::{HostShare, Slot, Slots},
 };
 
-/// How long a 429 stops the other requests to its host at most. The limit may apply to one recipient only.
+/// Maximum time for which a 429 pauses other requests to its host. Capped, because the server's rate limit may apply to
+/// only one recipient.
 const PAUSE_MAX: Duration = Duration::from_mins(1);
-/// The time over which the rate of a host is measured, and the shortest pause.
+/// The window over which a host's rate is measured, and the minimum pause after a 429.
 const SECOND: Duration = Duration::from_secs(1);
-/// The share of the measured rate at which requests start after a pause.
+/// The fraction of the measured rate at which requests resume after a pause.
 const RATE_SHARE: f64 = 0.8;
-/// After how many seconds without a 429 that rate has doubled.
+/// Seconds after a pause at which the rate has doubled: `rate(t) = rate * 2^((t / DOUBLING_S)^3)`.
 const DOUBLING_S: f64 = 20.0;
-/// From how many requests a second on a host counts as unlimited again.
+/// Rate, in requests per second, at which pacing of a host ends.
 const RATE_MAX: f64 = 10_000.0;
 
 /// The queues of all hosts.
@@ -36,12 +37,12 @@ pub(super) struct Queues {
 
 struct HostQueue {
     share: Arc<HostShare>,
-    /// Held by the request that starts next. The others wait for it, in their order.
+    /// Held by the request at the head of the queue. The mutex is fair, so requests start in FIFO order.
     front: tokio::sync::Mutex<()>,
     pace: Mutex<Pace>,
 }
 
-/// Permits one request to be sent.
+/// A permit to send one request. Holds a slot until dropped.
 pub(super) struct Turn<'a> {
     host: Arc<HostQueue>,
     pub(super) slot: Slot<'a>,
@@ -52,7 +53,8 @@ impl Queues {
         Self { slots: Slots::default(), hosts: Mutex::default() }
     }
 
-    /// Waits until a request may be sent. `is_named` says that the configuration has the host's name, not a pattern.
+    /// Waits until the host's pacing and a free slot allow a request. `is_named` is true if the configuration names the
+    /// host exactly, and not by a wildcard.
     pub(super) async fn wait_for_turn(&self, (name, port): (&str, u16), is_named: bool) -> Turn<'_> {
         let host = self.host((name.to_owned(), port), is_named);
         let _front = host.front.lock().await;
@@ -70,7 +72,8 @@ impl Queues {
         }
     }
 
-    /// Returns the queue of a host. Forgets hosts that have no requests, no limit and no recent eviction.
+    /// Returns or creates a host's queue. Before creating a queue, drops those without requests, rate limit or recent
+    /// eviction.
     fn host(&self, key: (String, u16), is_named: bool) -> Arc<HostQueue> {
         let (mut hosts, now) = (lock(&self.hosts), Instant::now());
         if !hosts.contains_key(&key) {
@@ -85,16 +88,17 @@ impl Queues {
 }
 
 impl Turn<'_> {
-    /// Slows all requests to the host, which has answered this one with 429, and perhaps asked for a `pause`.
+    /// Throttles all requests to the host after a 429. `pause` is the response's `Retry-After`, if any.
     pub(super) fn slow_down(&self, pause: Option<Duration>) {
         lock(&self.host.pace).slow_down(Instant::now(), pause.unwrap_or_default().clamp(SECOND, PAUSE_MAX));
     }
 }
 
-/// How fast requests to one host may start.
+/// The pacing state of one host.
 #[derive(Default)]
 struct Pace {
-    /// When the requests of the last second started, without as many as the host has refused.
+    /// Start times of the requests within a second of the latest start. Each 429 removes one, so that the length
+    /// estimates the accepted rate.
     starts: VecDeque<Instant>,
     limit: Option<RateLimit>,
 }
@@ -102,15 +106,15 @@ struct Pace {
 #[derive(Clone, Copy)]
 struct RateLimit {
     paused_until: Instant,
-    /// Requests a second after the pause, at least 1.
+    /// Requests per second when the pause ends, at least 1.
     rate: f64,
-    /// Whether `rate` was measured without pacing. It may be far too low, as when another node has just used up the
-    /// host's quota, so it doubles every second.
+    /// True if `rate` was measured without pacing. It may then be far too low, for example if another node has just
+    /// used up the host's quota, so it doubles every second.
     is_guess: bool,
 }
 
 impl Pace {
-    /// Returns how many requests may start in a second. None if there is no limit.
+    /// Returns the current limit in requests per second, or None if the host isn't paced.
     fn rate(&self, now: Instant) -> Option<f64> {
         let RateLimit { paused_until, rate, is_guess } = self.limit?;
         let seconds = now.saturating_duration_since(paused_until).as_secs_f64();
@@ -135,7 +139,7 @@ impl Pace {
     fn slow_down(&mut self, now: Instant, pause: Duration) {
         self.starts.pop_front();
         let (paused_until, is_guess) = match self.limit {
-            // This request was on its way when the pause began.
+            // The rejected request was already in flight when the pause began.
             Some(limit) if now < limit.paused_until => (limit.paused_until.max(now + pause), limit.is_guess),
             _ => (now + pause, self.rate(now).is_none()),
         };

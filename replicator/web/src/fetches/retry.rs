@@ -1,4 +1,4 @@
-//! Decides whether and when a request is repeated.
+//! The retry policy of fetches.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,28 +9,28 @@ use hyper::{
 
 use crate::client::WebError;
 
-/// The pause after the first attempt. It doubles with each further one.
+/// Backoff after the first attempt, before jitter. Doubles with each attempt, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_mins(2);
-/// How many times the status 409 is taken for "still working on the first copy of this request".
+/// Maximum number of retries after a 409, which may mean that the server is still processing an earlier attempt.
 const CONFLICTS_MAX: u32 = 5;
 
-/// The attempts of one request so far.
+/// The retry state of one fetch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Attempts {
     pub(super) count: u32,
-    /// Whether the server may have acted on a copy of the request, or may still be working on one.
+    /// True if the server may have acted on an attempt, or may still be processing it.
     pub(super) may_have_arrived: bool,
     pub(super) conflicts: u32,
 }
 
 impl Attempts {
-    /// Counts an attempt. Returns whether another one might have a better result.
+    /// Records an attempt's result. Returns true if a retry might succeed.
     pub(super) fn record<T>(&mut self, attempted: &Result<Response<T>, WebError>) -> bool {
         self.count += 1;
         let (is_retryable, may_have_arrived) = match attempted.as_ref().map(Response::status) {
             Err(error) => (!error.is_final, error.may_have_arrived),
-            // By these, the server says that it has done nothing.
+            // These statuses mean that the server didn't process the request.
             Ok(StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS) => (true, false),
             Ok(StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED) => (false, true),
             Ok(StatusCode::CONFLICT) if self.may_have_arrived => {
@@ -43,16 +43,16 @@ impl Attempts {
         is_retryable
     }
 
-    /// Returns the pause before the next attempt: what the server has `asked` for, or a random time that grows with the
-    /// number of attempts. So servers aren't flooded when they return.
+    /// Returns the delay before the next attempt: `asked` (from `Retry-After`), but at least `PAUSE_MIN`, or else
+    /// exponential backoff with ±50% jitter, so that a recovering server isn't flooded.
     pub(super) fn pause(&self, asked: Option<Duration>, random: u32) -> Duration {
         let pause = PAUSE_MIN.saturating_mul(1 << self.count.saturating_sub(1).min(10)).min(PAUSE_MAX);
         asked.map_or(pause.mul_f64(0.5 + f64::from(random) / f64::from(u32::MAX)), |asked| asked.max(PAUSE_MIN))
     }
 }
 
-/// Returns the pause that a response asks for by `Retry-After`. A date is compared with the response's own `Date` if it
-/// has one, because the server's clock may differ from `now`.
+/// Parses a response's `Retry-After`. A date is taken relative to the response's `Date` header, if any, because the
+/// server's clock may differ from `now`.
 pub(super) fn asked_pause<T>(response: &Response<T>, now: SystemTime) -> Option<Duration> {
     let header = |name| response.headers().get(name)?.to_str().ok();
     let date = |name| httpdate::parse_http_date(header(name)?).ok();

@@ -1,4 +1,4 @@
-//! Sends a request until it is answered, or its time is over.
+//! The retry loop of a fetch, with per-host metrics.
 
 use std::{
     collections::HashMap,
@@ -24,44 +24,45 @@ use super::{
 };
 use crate::client::WebError;
 
-/// How much of a request's time must be left for another attempt.
+/// Minimum remaining time for which a retry is started.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
-/// How long an attempt keeps its slot although other hosts get none.
+/// Minimum time that an attempt holds its slot before it can be evicted for another host.
 const EVICTION_GRACE: Duration = Duration::from_secs(10);
-/// Replaces [`EVICTION_GRACE`] for a request that can't be repeated after an eviction. By then an attempt without a
-/// connection has ended, and is known not to have arrived.
+/// [`EVICTION_GRACE`] for at-most-once requests, which can't be retried after an eviction. Exceeds the connect timeout,
+/// so that an attempt that can't connect fails first, and is known not to have arrived.
 const EVICTION_GRACE_AT_MOST_ONCE: Duration = Duration::from_secs(31);
-/// How often the log reports failures of the hosts of one `[[fetch_host]]`, or hosts without one. The module chooses the
-/// hosts, so without a limit it could fill the log.
+/// Minimum interval between log messages about one `[[fetch_host]]`, or about unconfigured hosts. Without it, a module
+/// could flood the node's log.
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
-/// Pause before a blocked request is checked again, because the file of its secret may have appeared.
+/// Interval at which a blocked fetch is rechecked, in case its secret file has become readable.
 const CHECK_AGAIN: Duration = Duration::from_secs(5);
 
-/// What became of the attempts to reach the hosts of one `[[fetch_host]]`.
+/// Metrics of the attempts to the hosts of one `[[fetch_host]]`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct FetchHostMetrics {
-    /// How many attempts got a response that wasn't an error of the server.
+    /// The number of attempts that got a response other than 5xx.
     pub answered: u64,
     pub failed: u64,
     /// How long the attempts took.
     pub took: LatencyHistogram,
-    /// Whether the log says that the hosts fail.
+    /// True if the last log message about these hosts reported a failure.
     is_failing: bool,
     reported_at: Option<Instant>,
 }
 
-/// The attempts so far of a request without an answer.
+/// The status of a pending fetch, for operators.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FetchProgress {
     pub(super) attempts: u32,
     /// Why the last attempt failed.
     pub(super) failure: String,
-    /// Whether the request waits for a host or a secret that this node lacks.
+    /// True if the fetch waits for a host or a secret that this node lacks.
     pub(super) is_blocked: bool,
 }
 
-/// Logs that a request is about to be sent (`true`), or that it hasn't arrived after all (`false`). Returns false if
-/// the log refuses, because another primary may have sent the request.
+/// Callback that marks an at-most-once fetch in the replicated log: `true` before an attempt, `false` after an attempt
+/// that had no effect. Returns false if the mark has changed meanwhile, so that another primary may have sent the
+/// fetch.
 pub(super) type MarkSent<'a> = &'a (dyn Fn(bool) -> BoxFuture<'a, bool> + Sync);
 
 /// The result of one attempt.
@@ -72,13 +73,14 @@ pub(super) struct Sender {
     pub(super) hosts: Hosts,
     environment: Environment,
     queues: Queues,
-    /// The requests that have failed at least once and are sent again, and those that are blocked.
+    /// The status of the fetches that are being retried or are blocked.
     progress: Mutex<HashMap<FetchId, FetchProgress>>,
     /// Metrics of each configured host, in the order of `hosts`.
     metrics: Mutex<Vec<FetchHostMetrics>>,
-    /// When the log last named a host that isn't in the configuration.
+    /// When a fetch to an unconfigured host was last reported in the node's log.
     unlisted_at: Mutex<Option<Instant>>,
-    /// Locked during the check of a restored request. Each check takes a thread, and thousands may be released at once.
+    /// Serializes the checks of restored fetches. Each check needs a blocking thread, and thousands of fetches may be
+    /// released at once.
     checking: tokio::sync::Mutex<()>,
 }
 
@@ -103,7 +105,8 @@ impl Sender {
         lock(&self.metrics).clone()
     }
 
-    /// Waits until this node could send a request. That is never if its configuration would have to change.
+    /// Waits until this node has the host and the secrets for `request`. Never completes if that needs a configuration
+    /// change.
     pub(super) async fn wait_until_allowed(&self, id: FetchId, request: &FetchRequest) {
         let _progress = ProgressGuard { id, sender: self };
         loop {
@@ -118,11 +121,11 @@ impl Sender {
         }
     }
 
-    /// Returns the answer for the module: the result of the last attempt. `may_have_arrived` says that another node may
-    /// have sent the request before. `mark_sent` is called only for a request that is sent at most once.
+    /// Sends `request` with retries, and returns the encoded result of the last attempt. `may_have_arrived` is true if
+    /// an earlier primary may have sent it. `mark_sent` is called only for at-most-once requests.
     ///
-    /// The answer comes with the request's turn. Keep the turn until the answer is logged, so that no more responses
-    /// gather while the log takes no entries.
+    /// Hold the returned [`Turn`] until the result is logged. This backpressure keeps responses from piling up while
+    /// the log is unavailable.
     pub(super) async fn send(
         &self,
         id: FetchId,
@@ -149,12 +152,12 @@ impl Sender {
             }
             let began = Instant::now();
             let pause = {
-                // Many requests may wait for their turn. So only those that are sent have memory for it.
+                // Boxed, so that the many queued fetches don't each reserve memory for this future.
                 let attempted = Box::pin(self.attempt(id, request, &turn, left, body_bytes_max)).await;
                 self.record_attempt(index, host_of(&url).0, began.elapsed(), &attempted);
                 let is_retryable = attempts.record(&attempted);
                 let pause = self.choose_pause(&attempts, &attempted, &turn);
-                // A server can ask for any pause, even one after which there is no time.
+                // Saturating, because `Retry-After` may exceed the remaining time.
                 left = left.saturating_sub(began.elapsed()).saturating_sub(pause);
                 let is_last =
                     !is_retryable || left < ATTEMPT_MIN || request.is_at_most_once && attempts.may_have_arrived;
@@ -176,7 +179,7 @@ impl Sender {
         (encode_error("the primary has changed, or the cluster was recovered, before there was an answer", true), None)
     }
 
-    /// Makes one attempt, which ends early if other hosts need its slot.
+    /// Makes one attempt, which is aborted if its slot is evicted for another host.
     async fn attempt(
         &self,
         id: FetchId,
@@ -206,7 +209,7 @@ impl Sender {
         attempts.pause(asked, u32::from_le_bytes(self.environment.random()))
     }
 
-    /// Counts an attempt for the configured host with this `index`, and logs when it begins or ends to fail.
+    /// Updates the metrics of host entry `index`, and logs when its hosts start or stop failing.
     fn record_attempt(&self, index: usize, host: &str, took: Duration, attempted: &Attempted) {
         let failure = match attempted {
             Ok(response) => response.status().is_server_error().then(|| response.status().to_string()),
@@ -229,7 +232,8 @@ impl Sender {
     }
 }
 
-/// Whether the log may get another report, because the last one is old enough. Then notes the time of the new one.
+/// Rate-limits log messages: returns true, and sets `last` to `now`, if `last` is unset or at least `REPORT_PERIOD`
+/// ago.
 fn is_report_due(last: &mut Option<Instant>, now: Instant) -> bool {
     let is_due = last.is_none_or(|last| now.duration_since(last) >= REPORT_PERIOD);
     if is_due {
@@ -238,7 +242,7 @@ fn is_report_due(last: &mut Option<Instant>, now: Instant) -> bool {
     is_due
 }
 
-/// Forgets the failed attempts of a request when it is no longer sent.
+/// Removes a fetch's [`FetchProgress`] when dropped.
 struct ProgressGuard<'a> {
     id: FetchId,
     sender: &'a Sender,

@@ -1,8 +1,8 @@
-//! Shares a fixed number of slots for requests among any number of hosts, some of which may never answer.
+//! Shares a fixed number of slots for in-flight fetches among any number of hosts, some of which may never respond.
 //!
-//! The more slots a host has, the more it must leave free, so a few hosts can't take all. If many hosts have taken all,
-//! and another one has none, a request that has had no answer for long is evicted. After an eviction the newest waiter
-//! goes first, because those that have piled up are likely to hang too.
+//! The more slots a host holds, the more must remain free for it to get another, so a few hosts can't take all. If many
+//! hosts hold all slots while another host has none, a long-running request is evicted. After an eviction, waiters of
+//! equal rank are served newest first, because the backlog is likely to hang too.
 
 use std::{
     sync::{
@@ -19,32 +19,33 @@ use tokio::{
 
 use super::lock;
 
-/// How many requests are sent at once.
+/// Maximum number of requests in flight.
 const PARALLEL_MAX: usize = 128;
-/// How many requests are sent to one host at once.
+/// Maximum number of requests in flight to one host.
 pub(super) const HOST_PARALLEL_MAX: usize = 16;
-/// How many slots are kept for hosts that have none.
+/// Number of slots reserved for hosts that hold no slot.
 const RESERVED: usize = 32;
-/// How long a request keeps its slot against a host that has itself been evicted. So hosts that are merely slow don't
-/// evict each other for ever.
+/// Minimum time that a request holds its slot before it is evicted for a host that was itself recently evicted. This
+/// keeps hosts that are merely slow from evicting each other forever.
 const LONG_EVICTION_GRACE: Duration = Duration::from_mins(1);
-/// How long an eviction affects the order of waiters.
+/// How long an eviction counts as recent, and so affects the ranking of waiters.
 const EVICTION_MEMORY: Duration = Duration::from_mins(10);
-/// How often a slow request checks whether its slot is needed.
+/// Interval at which a long-running request checks whether it must be evicted.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Slots(Mutex<State>);
 
-/// The facts that rank a host's claim to slots. They change only under the lock of [`Slots`].
+/// The per-host state that ranks a host's claims to slots. Modified only under the lock of [`Slots`].
 pub(super) struct HostShare {
-    /// Whether the configuration has the host's name. Other hosts may be the choice of users, and come second.
+    /// True if the configuration names the host exactly. Hosts that match a wildcard may be chosen by users, and rank
+    /// lower.
     is_named: bool,
     taken: AtomicUsize,
     evicted_at: Mutex<Option<Instant>>,
 }
 
-/// A request's claim to a slot, and then the slot.
+/// Guard for a queued claim, and later for the granted slot. Dropping it cancels the claim or frees the slot.
 pub(super) struct Slot<'a> {
     slots: &'a Slots,
     ticket: u64,
@@ -82,7 +83,7 @@ impl Slots {
 }
 
 impl Slot<'_> {
-    /// Returns when the slot must be given to another host, after `grace` at the earliest.
+    /// Completes when this slot is evicted for another host, after `grace` at the earliest.
     pub(super) async fn wait_for_eviction(&self, grace: Duration) {
         let began = Instant::now();
         sleep(grace).await;
@@ -114,7 +115,8 @@ impl State {
         }
     }
 
-    /// Returns the index of the waiter that gets a slot now.
+    /// Returns the index of the best-ranked waiter, if it may take a slot now. Prefers hosts with fewer slots, then
+    /// hosts without a recent eviction, then exactly named hosts.
     fn choose_waiter(&self) -> Option<usize> {
         let left_free = PARALLEL_MAX.checked_sub(self.holders.len() + 1)?;
         let now = Instant::now();
@@ -126,14 +128,17 @@ impl State {
         (taken == 0 || taken < HOST_PARALLEL_MAX && left_free >= RESERVED + 2 * taken).then_some(at)
     }
 
-    /// Evicts the holder of `ticket` if a host without a slot waits, and no other holder should go first.
+    /// Evicts the holder of `ticket`, which has run for `held`, if a host without slots is waiting and no other holder
+    /// ranks lower. Returns true if it did.
     fn try_evict(&mut self, ticket: u64, held: Duration) -> bool {
         let now = Instant::now();
         let may_evict = |host: &HostShare| host.taken() == 0 && (held >= LONG_EVICTION_GRACE || !host.was_evicted(now));
+        // Each eviction in progress will already free a slot for one waiter.
         let leaving = self.holders.iter().filter(|holder| holder.is_evicted).count();
         if self.waiters.iter().filter(|(waiter, _)| may_evict(&waiter.host)).nth(leaving).is_none() {
             return false;
         }
+        // Evict wildcard hosts before named hosts, and within each group a host's only slot last.
         let rank = |holder: &Claim| (holder.host.is_named, holder.host.taken() == 1);
         let lowest = self.holders.iter().filter(|holder| !holder.is_evicted).map(rank).min();
         let holder = self.holders.iter_mut().find(|holder| holder.ticket == ticket && Some(rank(holder)) == lowest);
