@@ -27,63 +27,65 @@ use tonic::codegen::http::{
 
 use crate::users::{bearer_in, bearer_token, is_own_cookie, is_token_for, login_secret_in};
 
-/// From this length on, a secret is taken to be random. Slack's and Twilio's have exactly so many characters.
+/// Minimum length of a secret that is assumed to be unguessable. Slack's and Twilio's secrets have exactly this length.
 pub(crate) const LONG_SECRET_CHARS: usize = 32;
 /// Shorter secrets aren't searched for, because other data may contain them by chance.
 const SEARCHED_BYTES_MIN: usize = 12;
-/// How many login secrets of one request are searched for. This bounds the work for a request.
+/// Maximum number of login secrets to search for, which bounds the work per request.
 const SEARCHED_LOGINS_MAX: usize = 4;
-/// Longer tokens fit into no header. They aren't parsed, which would take many times their size in memory.
+/// Maximum token length. A longer token fits in no header, and parsing it would take many times its size in memory.
 const TOKEN_BYTES_MAX: usize = 80 << 10;
 /// The length of `{"exp":1}` in base64. No token has shorter claims.
 const CLAIMS_BYTES_MIN: usize = 12;
-/// The characters of a secret that the node encodes in a URL or a form.
+/// The characters that are percent-encoded when a secret is inserted into a fetch's URL or form body.
 pub(crate) const ENCODED_IN_FETCH: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@');
 
-/// The credentials to look for in one message.
+/// Finds and redacts credentials in one HTTP message.
 #[derive(Default)]
 pub(crate) struct Credentials<'a> {
-    /// The known secrets, each also in base64 and as the node writes it in a URL.
+    /// The known secrets, each verbatim, percent-encoded and in base64.
     texts: Vec<String>,
-    /// Whether to look for the tokens of certificates, and for those of `providers`.
+    /// True if JWTs count as credentials: tokens derived from certificates, and tokens issued by `providers`.
     includes_tokens: bool,
     providers: &'a [LoginConfig],
-    /// Whether a bearer token with the form of a login secret counts as one.
+    /// True if a bearer token that has the format of a login secret counts as a credential.
     includes_bearer_secrets: bool,
 }
 
 /// What the node knows about the sender of a webhook.
 pub(crate) struct WebhookSender<'a> {
-    /// The user whom access control has identified.
+    /// The user that access control has authenticated.
     pub(crate) user: Option<&'a User>,
-    /// The secret that has signed the request.
+    /// The secret that verified the request's signature.
     pub(crate) signing_secret: Option<&'a str>,
 }
 
 impl WebhookSender<'_> {
-    /// Whether a certificate or a provider vouches for the user. Anybody can make a login secret.
+    /// Returns true if a certificate or an identity provider vouches for the user. A `login:` user is unverified,
+    /// because anybody can create a login secret.
     pub(crate) fn is_verified(&self) -> bool {
         self.user.is_some_and(|user| !user.as_str().starts_with("login:"))
     }
 }
 
-/// The configuration by which ambiguous credentials are recognised.
+/// The configuration needed to recognise *ambiguous* credentials, which may also be a webhook sender's own tokens.
 pub(crate) struct Configured<'a> {
     pub(crate) providers: &'a [LoginConfig],
-    /// The secrets of all tables `[[webhook]]`.
+    /// The secrets of all `[[webhook]]` tables.
     pub(crate) secrets: Vec<String>,
 }
 
 impl<'a> Credentials<'a> {
-    /// Returns the credentials to look for in the answer of a server that has got these `secrets`.
+    /// Returns the credentials to redact from the response of a server that was sent `secrets`.
     pub(crate) fn in_answer(secrets: &[String]) -> Self {
         let mut credentials = Self::default();
         secrets.iter().for_each(|secret| credentials.add(secret));
         credentials
     }
 
-    /// Returns the credentials to look for in a webhook. Without `configured`, the ambiguous ones are left out.
+    /// Returns the credentials to redact from a webhook. Ambiguous credentials are included only if `configured` is
+    /// given.
     pub(crate) fn in_webhook(
         headers: &HeaderMap,
         sender: &WebhookSender<'_>,
@@ -99,14 +101,16 @@ impl<'a> Credentials<'a> {
         if let Some(Configured { providers, secrets }) = configured {
             (credentials.providers, credentials.includes_bearer_secrets) = (providers, true);
             logins.extend(headers.get_all(AUTHORIZATION).iter().filter_map(bearer_secret));
-            // A method that repeats its request would tell a stranger whether a guess of a short secret is right.
+            // Skip short secrets: if a method echoes its request, redaction would tell an attacker that a guess is
+            // correct.
             let long = secrets.iter().map(String::as_str).filter(|secret| secret.chars().count() >= LONG_SECRET_CHARS);
             let is_public_key = |secret: &str| secret.starts_with("whpk_");
             long.chain(sender.signing_secret)
                 .filter(|secret| !is_public_key(secret))
                 .for_each(|secret| credentials.add(secret));
         }
-        // Whoever repeats a signed request could call a part of it a login secret, and so have that part overwritten.
+        // An attacker who replays a signed request could present part of it as a login secret, to get that part
+        // redacted.
         if sender.signing_secret.is_none() {
             logins.into_iter().take(SEARCHED_LOGINS_MAX).for_each(|secret| credentials.add(secret));
         }
@@ -125,7 +129,8 @@ impl<'a> Credentials<'a> {
         }
     }
 
-    /// Overwrites each credential with as many asterisks, so that lengths and syntax stay. None if there is none.
+    /// Replaces each byte of each credential with `*`, which preserves lengths and syntax. Also finds URL- and
+    /// JSON-escaped credentials. Returns None if there are no credentials.
     pub(crate) fn overwrite(&self, bytes: &[u8]) -> Option<Vec<u8>> {
         let (mut overwritten, mut offset) = (None, 0);
         for chunk in bytes.utf8_chunks() {
@@ -140,7 +145,7 @@ impl<'a> Credentials<'a> {
         overwritten
     }
 
-    /// [`Self::overwrite`] for a text.
+    /// Like [`Self::overwrite`], for a string.
     pub(crate) fn overwrite_text(&self, text: &str) -> Option<String> {
         self.overwrite(text.as_bytes()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     }
@@ -151,8 +156,8 @@ impl<'a> Credentials<'a> {
         secrets.chain(self.find_tokens(text)).collect()
     }
 
-    /// Finds the JSON Web Tokens that are meant for a node, by their claims between two dots. They aren't verified,
-    /// because a token that this node refuses now may be valid later, or at another node.
+    /// Finds the JWTs that are meant for a node, by looking for claims between two dots. Doesn't verify them: a token
+    /// that this node rejects now may be valid later, or on another node.
     fn find_tokens(&self, text: &str) -> Vec<Range<usize>> {
         let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
         let part_end = |dot: usize| dot + 1 + text[dot + 1..].bytes().take_while(is_base64).count();
@@ -161,7 +166,8 @@ impl<'a> Credentials<'a> {
             if claims_end - dot <= CLAIMS_BYTES_MIN || !text[claims_end..].starts_with('.') {
                 return None;
             }
-            // Other text may be joined to the header. A header is no secret, so it stays unless `{"` shows its start.
+            // Other text may directly precede the JWT header. The header isn't secret, so it is redacted only if `eyJ`
+            // (`{"` in base64) marks its start.
             let word = dot - text[..dot].bytes().rev().take_while(is_base64).count();
             let (header, end) = (text[word..dot].find("eyJ").map(|at| word + at), part_end(claims_end));
             let is_for_node = |start| {
@@ -174,15 +180,16 @@ impl<'a> Credentials<'a> {
         text.match_indices('.').take_while(|_| self.includes_tokens).filter_map(|(dot, _)| token_at(dot)).collect()
     }
 
-    /// Returns the headers for a method that gets all of them: those without credentials or cookies.
+    /// Returns `headers` without cookies, `Proxy-Authorization` and headers that contain a credential. For methods that
+    /// receive the raw request.
     pub(crate) fn remove_from(&self, headers: &HeaderMap) -> HeaderMap {
         let lines = headers.iter().filter(|(name, _)| *name != COOKIE && *name != PROXY_AUTHORIZATION);
         let lines = lines.filter(|(name, value)| !self.is_in_header(name, value));
         lines.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
-    /// Returns the headers for a method that takes some as arguments. It may require them, so a header with a
-    /// credential stays, but is empty. The cookies of other applications stay too.
+    /// Returns `headers` with credential-bearing values emptied, for methods that take headers as arguments and may
+    /// require them. Removes login cookies, but keeps other applications' cookies.
     pub(crate) fn empty_in(&self, headers: &HeaderMap) -> HeaderMap {
         let mut headers = headers.clone();
         for (name, value) in &mut headers {
@@ -197,7 +204,7 @@ impl<'a> Credentials<'a> {
         headers
     }
 
-    /// Returns the headers, other than cookies, that a method doesn't get because they have a credential.
+    /// Returns the names of the headers, other than `Cookie`, that contain a credential.
     pub(crate) fn withheld<'h>(&self, headers: &'h HeaderMap) -> impl Iterator<Item = &'h HeaderName> {
         headers.iter().filter(|(name, value)| *name != COOKIE && self.is_in_header(name, value)).map(|(name, _)| name)
     }
@@ -208,7 +215,7 @@ impl<'a> Credentials<'a> {
     }
 }
 
-/// Returns a caller's path for a log message, without the segments that are long enough to be a token.
+/// Makes a request path safe to log, by replacing each segment that is long enough to be a token with `*`.
 #[must_use]
 pub fn loggable_path(path: &str) -> String {
     let is_name = |segment: &str| segment.split('.').all(|word| word.len() < LONG_SECRET_CHARS);
@@ -219,7 +226,7 @@ fn bearer_secret(authorization: &HeaderValue) -> Option<&str> {
     login_secret_in(bearer_in(authorization)?)
 }
 
-/// Returns each `NAME=VALUE` of a header `Cookie`.
+/// Splits a `Cookie` header into its `NAME=VALUE` pairs.
 fn cookies(line: &HeaderValue) -> impl Iterator<Item = &[u8]> {
     line.as_bytes().split(|byte| *byte == b';').map(<[u8]>::trim_ascii)
 }

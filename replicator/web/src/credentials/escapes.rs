@@ -1,9 +1,9 @@
-//! Reads the escapes of URLs and JSON, because each library escapes other characters: `=` may also be written as `%3D`,
-//! `%3d` or `\u003d`. Only escapes of ASCII are read.
+//! Decodes URL and JSON escapes, so that a secret is found however a library has escaped it: `=` may appear as `%3D`,
+//! `%3d` or `\u003d`. Only escapes of ASCII characters are decoded.
 
 use std::{iter, ops::Range};
 
-/// Returns `text` with its escapes replaced. None if it has none.
+/// Returns `text` with its escapes decoded, or None if it has no escapes.
 pub(super) fn unescape(text: &str) -> Option<String> {
     let (mut plain, mut copied) = (String::new(), 0);
     for (range, byte) in escapes(text) {
@@ -14,7 +14,7 @@ pub(super) fn unescape(text: &str) -> Option<String> {
     (copied > 0).then(|| plain + &text[copied..])
 }
 
-/// Converts `ranges` of the result of [`unescape`] to ranges of `text`.
+/// Maps `ranges` in the output of [`unescape`] back to ranges in the original `text`.
 pub(super) fn locate(text: &str, ranges: &mut [Range<usize>]) {
     let mut offsets: Vec<_> = ranges.iter_mut().flat_map(|range| [&mut range.start, &mut range.end]).collect();
     offsets.sort_unstable();
@@ -27,7 +27,7 @@ pub(super) fn locate(text: &str, ranges: &mut [Range<usize>]) {
     }
 }
 
-/// Returns each escape of `text`, with the byte that it stands for.
+/// Yields the byte range and the decoded byte of each escape in `text`.
 fn escapes(text: &str) -> impl Iterator<Item = (Range<usize>, u8)> {
     let hex = |high: u8, low: u8| u8::try_from(char::from(high).to_digit(8)? * 16 + char::from(low).to_digit(16)?).ok();
     let mut end = 0;

@@ -1,7 +1,7 @@
-//! Reads and writes the cookies for logins.
+//! Reads and writes the login cookies.
 //!
-//! Scripts can't read them (`HttpOnly`), requests from other sites' pages don't include them (`SameSite=Lax`), and
-//! browsers send them only to the host that has set them.
+//! All are host-only and `SameSite=Lax`, so cross-site requests other than top-level GET navigations don't carry them.
+//! All but [`Cookie::LoginChange`] are `HttpOnly`.
 
 use std::time::Duration;
 
@@ -9,21 +9,21 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, header::COOKIE};
 
 use crate::site::Site;
 
-/// Maximum length of a cookie's value. Browsers silently ignore cookies whose name and value have more than 4,096 bytes.
+/// Maximum length of a cookie's value. Browsers silently drop a cookie whose name and value exceed 4,096 bytes.
 pub(super) const VALUE_BYTES_MAX: usize = 4_096 - 32;
 
 /// The purpose of a cookie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cookie {
-    /// The browser's login: a secret that a node created, or the token of an OpenID Connect provider.
+    /// The browser's login: a secret that a node created, or an OpenID Connect ID token.
     Login,
-    /// The state of an unfinished login, while the user logs in at an OpenID Connect provider. A browser has one for
-    /// each tab that logs in, and their names end differently.
+    /// The state of a login in progress at an OpenID Connect provider. Concurrent logins in several tabs use different
+    /// name suffixes.
     PendingLogin,
-    /// Changes with each login. Scripts can read it, so a page notices that somebody has logged in or out in another
-    /// tab, or at the provider.
+    /// A value that changes with each login. Scripts can read it, so that a page notices a login or logout in another
+    /// tab.
     LoginChange,
-    /// Says that somebody has logged out in this browser, so the provider must ask who comes next.
+    /// Set at logout, so that the next login makes the provider prompt for an account.
     LoggedOut,
 }
 
@@ -34,16 +34,15 @@ pub(super) struct SentCookie<'a> {
     pub(super) value: &'a str,
 }
 
-/// Returns the prefixes that a cookie's name may have. The first is for new cookies.
+/// Returns the accepted prefixes of cookie names. New cookies get the first.
 ///
-/// Browsers accept the prefixes only over TLS, and `__Host-` only for cookies of all paths and from the host itself, not
-/// from its subdomains.
+/// Browsers accept both prefixes only over TLS, and `__Host-` only on host-only cookies with `Path=/`.
 fn prefixes(site: &Site) -> &'static [&'static str] {
     match (site.has_tls(), site.path.is_empty(), site.always_has_tls) {
         (false, ..) => &[""],
         (true, true, true) => &["__Host-"],
         (true, false, true) => &["__Secure-", "__Host-"],
-        // Earlier versions didn't know that the browser's connection is encrypted.
+        // Also accept unprefixed cookies, which older nodes set if TLS ends at a proxy.
         (true, true, false) => &["__Host-", ""],
         (true, false, false) => &["__Secure-", "__Host-", ""],
     }
@@ -51,13 +50,13 @@ fn prefixes(site: &Site) -> &'static [&'static str] {
 
 /// Returns the cookies of a request that have a value.
 fn cookies_in(headers: &HeaderMap) -> impl Iterator<Item = SentCookie<'_>> {
-    // The cookies of other applications share the header, and may have any bytes.
+    // Split as bytes: other applications' cookies share the header, and may not be UTF-8.
     let pairs = headers.get_all(COOKIE).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim_ascii().split_once('='));
     pairs.map(|(name, value)| SentCookie { name, value }).filter(|cookie| !cookie.value.is_empty())
 }
 
-/// Whether `NAME=VALUE` is a cookie about a finished or unfinished login, at any address of the cluster.
+/// Returns true if the `NAME=VALUE` pair is one of the `replicator-login*` cookies, with any prefix.
 pub(crate) fn is_own_cookie(cookie: &[u8]) -> bool {
     let name = cookie.strip_prefix(b"__Host-").or_else(|| cookie.strip_prefix(b"__Secure-")).unwrap_or(cookie);
     name.starts_with(Cookie::Login.name().as_bytes())
@@ -73,7 +72,7 @@ impl Cookie {
         }
     }
 
-    /// Returns all cookies for this purpose in a request, oldest first.
+    /// Returns all cookies of this kind in a request, in header order, which browsers sort oldest first.
     pub(super) fn find_all<'a>(self, headers: &'a HeaderMap, site: &Site) -> Vec<SentCookie<'a>> {
         let is_mine = |name: &str| {
             prefixes(site)
@@ -84,24 +83,24 @@ impl Cookie {
         cookies_in(headers).filter(|cookie| is_mine(cookie.name)).collect()
     }
 
-    /// Returns the value of the cookie in a request.
+    /// Returns this cookie's value in a request, preferring the strictest name prefix.
     pub(super) fn find<'a>(self, headers: &'a HeaderMap, site: &Site) -> Option<&'a str> {
         let with_prefix =
             |prefix: &&str| cookies_in(headers).find(|cookie| cookie.name.strip_prefix(*prefix) == Some(self.name()));
         prefixes(site).iter().find_map(with_prefix).map(|cookie| cookie.value)
     }
 
-    /// Returns the header that stores a cookie for `age`. `suffix` is the end of its name. Returns None if the value
-    /// can't be in a header.
+    /// Returns the `Set-Cookie` value that stores the cookie for `age`, with `suffix` appended to its name. Returns
+    /// None if `value` is invalid in a header.
     pub(super) fn set(self, suffix: &str, value: &str, age: Duration, site: &Site) -> Option<HeaderValue> {
         let prefix = if self == Self::LoginChange { "" } else { prefixes(site)[0] };
         self.header(&format!("{prefix}{}{suffix}", self.name()), value, age, site)
     }
 
-    /// Returns the headers that delete a cookie.
+    /// Returns the `Set-Cookie` values that delete the cookie `name`.
     pub(super) fn delete(self, name: &str, site: &Site) -> Vec<HeaderValue> {
-        // Earlier versions have set cookies for all paths. The newer path comes last, because `curl` obeys only the last
-        // deletion of a name.
+        // Older nodes set cookies with `Path=/`, so delete both paths. The site's path comes last, because `curl`
+        // honours only the last deletion of a name.
         let everywhere = Site { path: String::new(), ..site.clone() };
         let sites = if site.path.is_empty() { vec![site] } else { vec![&everywhere, site] };
         sites.into_iter().filter_map(|site| self.header(name, "", Duration::ZERO, site)).collect()

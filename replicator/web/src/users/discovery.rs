@@ -1,4 +1,4 @@
-//! Reads how a provider wants to be used from its discovery document (OpenID Connect Discovery 1.0, section 4).
+//! Fetches and caches a provider's discovery document (OpenID Connect Discovery 1.0, section 4).
 
 use std::{
     sync::{Arc, PoisonError},
@@ -19,7 +19,8 @@ const AGE_MAX: Duration = Duration::from_secs(600);
 /// Placeholder for the tenant's id in the `issuer` of Microsoft's discovery document for all tenants.
 const TENANT: &str = "{tenantid}";
 
-/// A provider's discovery document. Providers that give tokens to programs alone leave out both endpoints.
+/// A provider's discovery document. Providers that issue tokens only to programs omit the authorization and token
+/// endpoints.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Discovery {
     issuer: String,
@@ -50,8 +51,8 @@ impl Discovery {
         self.token_endpoint.as_deref().ok_or_else(|| format!("{} gives no tokens to browsers' users", self.issuer))
     }
 
-    /// Returns the ways in which the provider takes a client secret, the best first. It may take each application's
-    /// secret in one of them only.
+    /// Returns the supported ways to send the client secret, preferred first. A given client may be registered for only
+    /// one of them.
     pub(super) fn secret_methods(&self) -> Vec<SecretMethod> {
         let Some(listed) = &self.token_endpoint_auth_methods_supported else { return vec![SecretMethod::Basic] };
         let methods = [("client_secret_basic", SecretMethod::Basic), ("client_secret_post", SecretMethod::Post)];
@@ -62,19 +63,20 @@ impl Discovery {
             .collect()
     }
 
-    /// Whether logins may use PKCE with SHA-256. Providers that don't know PKCE ignore its fields, so only a list without
-    /// this method forbids it.
+    /// Returns true if logins may use PKCE with SHA-256. Providers without PKCE ignore its parameters, so only an
+    /// explicit list that lacks `S256` disables it.
     pub(super) fn permits_pkce(&self) -> bool {
         self.code_challenge_methods_supported.as_ref().is_none_or(|listed| listed.iter().any(|method| method == "S256"))
     }
 
-    /// Checks which provider has sent a browser back (RFC 9207). Another provider could otherwise pass a code on.
+    /// Checks the `iss` parameter of an authorization response, which prevents mix-up attacks by another provider (RFC
+    /// 9207). `iss` may be absent only if this provider doesn't advertise it.
     pub(super) fn is_sender(&self, iss: Option<&str>) -> bool {
         let names_itself = self.authorization_response_iss_parameter_supported.unwrap_or(false);
         iss.map_or(!names_itself, |iss| self.has_issuer(iss))
     }
 
-    /// Whether tokens with this `iss` may be the provider's.
+    /// Returns true if `iss` matches the document's issuer, in which `{tenantid}` is a wildcard.
     pub(super) fn has_issuer(&self, iss: &str) -> bool {
         let is_tenant = |text: &str| !text.is_empty() && text.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
         match self.issuer.split_once(TENANT) {
@@ -87,8 +89,8 @@ impl Discovery {
 }
 
 impl Provider {
-    /// Returns the provider's discovery document, or why it can't be read. One call reads it again when it is old.
-    /// Meanwhile, and if that fails, the older one still counts.
+    /// Returns the cached discovery document or error. Once that is stale, one caller refetches it. The stale document
+    /// stays in use meanwhile, and if the refetch fails.
     pub(super) async fn discovery(&self) -> Result<Arc<Discovery>, String> {
         let discovered = || self.discovered.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((known, read)) = &mut *discovered() {
@@ -96,6 +98,7 @@ impl Provider {
             if read.elapsed() < age_max {
                 return known.clone();
             }
+            // Keeps concurrent callers from refetching too.
             *read = Instant::now();
         }
         let document = self.read_discovery().await.map(Arc::new);

@@ -1,4 +1,4 @@
-//! Reads the documents of OpenID Connect providers: from a file, or by HTTP.
+//! HTTP requests to OpenID Connect providers, and reads of local files with keys or secrets.
 
 use std::{
     io,
@@ -19,25 +19,24 @@ use crate::client::{WebClient, parse_url};
 const TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_MAX: usize = 1 << 20;
 
-/// The operator has chosen the providers, so they may be at any address.
+/// The client for all providers. It may connect to any address, because the operator has configured the providers.
 static CLIENT: LazyLock<WebClient> =
     LazyLock::new(|| WebClient::new(Arc::new(TcpNetwork::default()), Proxy::FromEnvironment, |_| true));
 
 /// A form that is sent to a provider.
 pub(super) struct Form {
     pub(super) fields: String,
-    /// The header with the client secret, if the provider wants it there.
+    /// The `Authorization` value, if the client secret is sent by Basic authentication.
     pub(super) authorization: Option<String>,
 }
 
-/// An HTTP answer.
 pub(super) struct Response {
     pub(super) status: StatusCode,
     pub(super) body: Vec<u8>,
 }
 
 impl Response {
-    /// Describes an answer that isn't a success.
+    /// Formats the status and the first 200 bytes of the body, for an error message.
     pub(super) fn failure(&self) -> String {
         format!("{}: {}", self.status, String::from_utf8_lossy(&self.body[..self.body.len().min(200)]))
     }
@@ -55,12 +54,12 @@ pub(super) async fn read(source: &str) -> Result<Vec<u8>, String> {
     if response.status.is_success() { Ok(response.body) } else { Err(named(response.failure())) }
 }
 
-/// Sends a form to a URL, and returns the answer, whatever its status is.
+/// POSTs `form` to `url`, and returns the response, whatever its status.
 pub(super) async fn post(url: &str, form: Form) -> Result<Response, String> {
     send(url, Some(form.fields), form.authorization).await
 }
 
-/// Reads a URL with a user's access token, and returns the answer, whatever its status is.
+/// GETs `url` with a user's access token, and returns the response, whatever its status.
 pub(super) async fn get_with_token(url: &str, token: &str) -> Result<Response, String> {
     send(url, None, Some(format!("Bearer {token}"))).await
 }

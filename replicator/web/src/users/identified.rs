@@ -1,4 +1,4 @@
-//! Finds the login of a call, before access control decides about the call.
+//! Extracts a call's login from its headers, for access control.
 
 use percent_encoding::percent_decode_str;
 use replicator_node::config::WebhookConfig;
@@ -17,35 +17,35 @@ use crate::{
     browsers::FromPage,
 };
 
-/// The caller of an admitted call. Access control adds this to the extensions of each request that it lets pass.
+/// Request extension that describes the caller. Access control adds it to every request that it admits.
 #[derive(Debug, Clone, Default)]
 pub struct AdmittedCaller {
     pub user: Option<User>,
-    /// Whether the caller was admitted as one of the public, for whom stricter limits apply. There may be a `user` all
-    /// the same, because anybody can get a login secret.
+    /// True if the caller was admitted as a member of the public, with stricter limits. `user` may still be set,
+    /// because anybody can get a login secret.
     pub is_anonymous: bool,
-    /// Whether the caller may do what is only for operators.
+    /// True if the caller may use operator-only methods.
     pub is_operator: bool,
 }
 
-/// Returns the user of an admitted call. None if the caller has shown neither a login nor a certificate.
+/// Returns the user of an admitted call, or None if the caller presented neither a login nor a certificate.
 pub fn user_of(extensions: &Extensions) -> Option<User> {
     extensions.get::<AdmittedCaller>()?.user.clone()
 }
 
-/// Returns the bearer token of a call. None if the header `Authorization` contains something else: browsers may send the
-/// password of a proxy, too (`Basic …`).
+/// Returns a call's bearer token. Ignores other `Authorization` schemes, such as the `Basic` password that a browser
+/// sends for a proxy.
 pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     bearer_in(headers.get(AUTHORIZATION)?)
 }
 
-/// [`bearer_token`] for one line of the header.
+/// Like [`bearer_token`], for a single `Authorization` value.
 pub(crate) fn bearer_in(authorization: &HeaderValue) -> Option<&str> {
     let (scheme, token) = authorization.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Returns the method that a request calls as a webhook. None for all other requests.
+/// Returns `METHOD` for a request to `/v1/webhook/METHOD`, and None for all other requests.
 pub fn webhook_method<B>(request: &Request<B>) -> Option<String> {
     request.extensions().get::<PlainHttp>()?;
     let path = ApiPath::of(request.uri().path()).filter(|path| path.name == "/v1/webhook")?;
@@ -53,21 +53,21 @@ pub fn webhook_method<B>(request: &Request<B>) -> Option<String> {
 }
 
 impl Users {
-    /// Returns the tables `[[webhook]]` for a method. There may be several, for example while a secret is replaced.
+    /// Returns the `[[webhook]]` tables for `method`. There may be several, for example during a secret rotation.
     pub(crate) fn webhooks_of<'a>(&'a self, method: &'a str) -> impl Iterator<Item = &'a WebhookConfig> {
         self.0.config.webhooks.iter().filter(move |webhook| webhook.method == method)
     }
 
-    /// Whether a request is a webhook with a signature that the node checks. Such a request needs no other admission,
-    /// because the HTTP API passes it on only if the signature is valid.
+    /// Returns true for a webhook with a configured signature or challenge header. Access control may admit it without
+    /// a login, because the HTTP API calls the method only after verifying the signature.
     pub fn is_signed_webhook<B>(&self, request: &Request<B>) -> bool {
         let has_header = |webhook: &WebhookConfig| webhook.applies_to(request.headers());
         webhook_method(request).is_some_and(|method| self.webhooks_of(&method).any(has_header))
     }
 
-    /// Finds the login of a call. Ignores logins for methods that are open to everybody, so that a user with an invalid
-    /// login can log in again. Certificates, and tokens made from them, are verified by
-    /// [`ConnectionOrigin::caller`](replicator_environment::ConnectionOrigin::caller).
+    /// Extracts a call's bearer token or login cookie, without verifying it. Returns None for methods that are open to
+    /// everybody, so that a user with an invalid login can log in again. Certificates and tokens derived from them are
+    /// verified by [`ConnectionOrigin::caller`](replicator_environment::ConnectionOrigin::caller).
     pub fn login_of<B>(&self, request: &Request<B>) -> Result<Option<PresentedLogin>, Status> {
         let headers = request.headers();
         let shows_nothing = !headers.contains_key(AUTHORIZATION) && !headers.contains_key(COOKIE);
@@ -79,11 +79,12 @@ impl Users {
         let Some(login) = bearer.or_else(cookie) else { return Ok(None) };
         let is_by_cookie = bearer.is_none();
         let may_change = !matches!(*request.method(), Method::GET | Method::HEAD);
+        // CSRF protection: a cookie authorizes a state-changing request only from an allowed origin.
         if is_by_cookie && may_change && request.extensions().get::<FromPage>().is_none() {
             let why = "a login in a cookie counts only with the header `Origin`, which browsers send: use a token";
             return Err(Status::permission_denied(why));
         }
-        // The senders of webhooks have tokens of their own.
+        // A webhook's sender may use a bearer token of its own, which is no login here.
         let is_optional = is_by_cookie || webhook_method(request).is_some();
         Ok(Some(PresentedLogin { users: self.clone(), login: login.to_owned(), is_by_cookie, is_optional }))
     }

@@ -1,11 +1,11 @@
-//! Creates, verifies and ends the logins of browsers.
+//! Creates, verifies and revokes browser logins.
 //!
-//! A browser's cookie contains one of three kinds of login:
+//! The login cookie holds one of:
 //!
-//! - a secret whose hash the cluster stores, with the user and the end of the login. An OpenID Connect provider has
-//!   identified the user. The size of the cookie doesn't depend on the provider's token, and the login can be ended.
-//! - the provider's token. It is used while the cluster has members that don't know stored logins.
-//! - a *login secret*, whose hash is the user's name. The cluster doesn't store it.
+//! - a *stored login*, for a user that an OpenID Connect provider has authenticated: a secret whose hash the cluster
+//!   stores with the user and the expiry. It is revocable, and its size is independent of the provider's token.
+//! - the provider's ID token, while some cluster members don't support stored logins.
+//! - a *login secret*: a random value whose hash is the user's name. The cluster doesn't store it.
 
 use std::{
     sync::Arc,
@@ -33,11 +33,11 @@ use super::{
 };
 use crate::{DEADLINE, errors, site::Site};
 
-/// The beginning of a cookie with a login that the cluster stores.
+/// Prefix of the cookie value of a stored login.
 const STORED: &str = "stored:";
 /// How often an idle stream checks whether the user's login has ended.
 const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// How long browsers keep a login that the cluster doesn't store. They allow at most 400 days.
+/// Cookie lifetime for a login that the cluster doesn't store. Browsers allow at most 400 days.
 const UNSTORED_AGE: Duration = Duration::from_secs(400 * 24 * 3_600);
 
 /// The login that a call presents. It isn't verified yet.
@@ -45,16 +45,17 @@ pub struct PresentedLogin {
     pub(super) users: Users,
     pub(super) login: String,
     pub(super) is_by_cookie: bool,
-    /// Whether the caller is anonymous if the login isn't valid, instead of being refused.
+    /// True if an invalid login makes the caller anonymous instead of failing the call. Set for cookies and webhooks.
     pub(super) is_optional: bool,
 }
 
 impl PresentedLogin {
-    /// Verifies the login, and returns its user. None if the login has ended, or if nobody can have created it.
+    /// Verifies the login and returns its user. Returns None if a stored login has ended, or the login has no known
+    /// format.
     ///
     /// # Errors
-    /// If a bearer token is invalid, with the reason. A cookie that isn't valid any more is ignored, so that the browser
-    /// can still do what everybody may do.
+    /// If a provider's token is invalid, or a stored login can't be looked up. An invalid token in a cookie or a
+    /// webhook yields None instead, so that the caller keeps anonymous access.
     pub async fn verify(self) -> Result<Option<LoggedIn>, Status> {
         let verified = match self.is_by_cookie {
             true => self.users.verify_cookie(&self.login).await,
@@ -68,13 +69,13 @@ impl PresentedLogin {
 }
 
 impl Users {
-    /// Whether the cluster stores logins. If not, some of its nodes may run an earlier version.
+    /// Returns true if the cluster supports stored logins. Otherwise some nodes may run an older version.
     pub(super) async fn stores_logins(&self) -> Result<bool, Status> {
         let Some(node) = &self.0.node else { return Ok(false) };
         node.requests.supports_logins(Instant::now() + DEADLINE).await.map_err(|error| status(node, error))
     }
 
-    /// Returns the provider of a token. None if this isn't a token of OpenID Connect.
+    /// Returns the provider that `token` names as its issuer, or None if `token` isn't a JWT with an issuer.
     ///
     /// # Errors
     /// If the provider isn't configured.
@@ -87,7 +88,7 @@ impl Users {
         })
     }
 
-    /// Returns the configured provider that issues tokens under this name.
+    /// Returns the configured provider whose tokens have the `iss` claim `issuer`.
     async fn provider_named(&self, issuer: &str) -> Option<&Arc<Provider>> {
         for provider in &self.0.providers {
             if provider.issuer_of_users(issuer).await.is_some() {
@@ -119,17 +120,19 @@ impl Users {
         }
     }
 
-    /// Whether the provider that has identified a user is still in the configuration, and either admits everybody or
-    /// has the same rules as at the login with this secret.
+    /// Returns true if a stored login is still acceptable: the provider of `user` is still configured, and either
+    /// admits everybody or has the same admission rules as when `secret` was issued.
     async fn still_admits(&self, user: &User, secret: &str) -> bool {
         let name = user.as_str().strip_prefix("openid:").and_then(|name| name.split_once('#'));
         let Some((issuer, _)) = name else { return false };
         self.provider_named(issuer).await.is_some_and(|provider| secret.ends_with(&provider.rules_suffix))
     }
 
-    /// Ends a stream when the user's login ends. The browser then connects again, as a stranger.
+    /// Wraps a response `stream` so that it ends when `login` ends or can't be checked. The browser then reconnects
+    /// anonymously.
     ///
-    /// Each part is checked, because a node that catches up applies a logout and later changes at once.
+    /// The login is checked before every frame, because a node that catches up may apply a logout and later changes in
+    /// one batch.
     pub fn end_with_login(&self, login: LoginHash, stream: Body) -> Body {
         let Some(node) = self.0.node.clone() else { return stream };
         let parts = stream::unfold((node, BodyStream::new(stream)), move |(node, mut parts)| async move {
@@ -152,7 +155,8 @@ impl Users {
         }
     }
 
-    /// Logs a browser in, with a provider's token or with a new secret. Returns the user and the cookies to set.
+    /// Logs a browser in with `token` (an ID token or a login secret), or else with a new login secret made from
+    /// `random`. Returns the user and the cookies to set.
     pub(crate) async fn log_in(
         &self,
         token: Option<&str>,
@@ -171,7 +175,7 @@ impl Users {
         Ok((user, cookies(&secret, UNSTORED_AGE, site)?))
     }
 
-    /// Starts the login of a user whom a provider has identified by `token`. Returns the cookies to set.
+    /// Starts the login of a `user` that `provider` has authenticated with `token`. Returns the cookies to set.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if the configuration or the module doesn't admit a user with these claims.
@@ -197,10 +201,10 @@ impl Users {
         cookies(&format!("{STORED}{secret}"), lasts, site)
     }
 
-    /// Ends the login of a browser. Returns the headers that delete its cookies.
+    /// Revokes a browser's stored logins. Returns the `Set-Cookie` values that log the browser out.
     ///
     /// # Errors
-    /// If the cluster can't store the end of the login. The browser must then keep its cookies.
+    /// If the cluster can't commit the logout. The browser must then keep its cookies, so that it can retry.
     pub(crate) async fn log_out(&self, headers: &HeaderMap, site: &Site) -> Result<Vec<HeaderValue>, Status> {
         let sent = Cookie::Login.find_all(headers, site);
         for secret in sent.iter().filter_map(|cookie| cookie.value.strip_prefix(STORED)) {
@@ -216,7 +220,8 @@ impl Users {
         Ok(deleted)
     }
 
-    /// Returns the cookie that makes the provider ask who logs in next, although it still knows the last person.
+    /// Returns the cookie that makes the next login prompt for an account, even if the previous user still has a
+    /// session at the provider. None if no provider is configured.
     pub(crate) fn ask_next_person(&self, site: &Site) -> Option<HeaderValue> {
         Cookie::LoggedOut.set("", "1", UNSTORED_AGE, site).filter(|_| !self.0.providers.is_empty())
     }
@@ -230,7 +235,7 @@ fn status(node: &Node, error: NodeError) -> Status {
     errors::error_with_details(node, error).into()
 }
 
-/// Returns the headers that store a login in the browser.
+/// Returns the `Set-Cookie` values that store `login` in the browser.
 fn cookies(login: &str, age: Duration, site: &Site) -> Result<Vec<HeaderValue>, Status> {
     let invalid = || Status::invalid_argument("the token has characters that no token has");
     let stored = Cookie::Login.set("", login, age, site).ok_or_else(invalid)?;
@@ -245,13 +250,13 @@ fn cookies(login: &str, age: Duration, site: &Site) -> Result<Vec<HeaderValue>, 
     Ok([Some(stored), Cookie::LoginChange.set("", &change, age, site)].into_iter().flatten().collect())
 }
 
-/// Returns the user with this login secret. None if no node can have created the secret.
+/// Returns the user that a login secret identifies, or None unless `secret` is `SECRET_BYTES` bytes in base64url.
 fn secret_user(secret: &str) -> Option<User> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(secret).ok()?;
     (bytes.len() == SECRET_BYTES).then(|| User::of_login(&Sha256::digest(secret).into()))
 }
 
-/// Returns the random part of a login secret or of a stored login. None if `login` has the form of neither.
+/// Returns the random part of a login secret or a stored login, or None if `login` has neither format.
 pub(crate) fn login_secret_in(login: &str) -> Option<&str> {
     let secret = match login.strip_prefix(STORED) {
         Some(stored) => stored.get(..base64::encoded_len(SECRET_BYTES, false)?)?,

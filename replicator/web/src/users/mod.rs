@@ -1,8 +1,7 @@
-//! Identifies the users of the application, and limits anonymous callers.
+//! Authenticates the application's users, and rate-limits anonymous callers.
 //!
-//! A call proves its user by a bearer token or by a login cookie, or else by the certificate of its connection. The log
-//! entry of a request contains only the user's name, so all replicas agree on the user, and the secret stays on this
-//! node.
+//! A call authenticates with a bearer token, a login cookie, or else its connection's client certificate. A request's
+//! log entry contains only the user's name, so all replicas agree on the user, and the credential isn't replicated.
 
 mod cookie;
 mod discovery;
@@ -43,7 +42,7 @@ use crate::{
 /// Length of a login secret in bytes.
 pub(super) const SECRET_BYTES: usize = 32;
 
-/// The rules by which this node identifies users and admits anonymous callers.
+/// Authenticates users and rate-limits anonymous callers. Clones share their state.
 #[derive(Clone)]
 pub struct Users(Arc<Rules>);
 
@@ -53,9 +52,9 @@ struct Rules {
     has_tls: bool,
     anonymous: RateLimit,
     wrong_signatures: RateLimit,
-    /// The node whose cluster stores logins. None if no browser can log in.
+    /// The node through which logins are stored in the cluster. None if created by [`Users::new`].
     node: Option<Arc<Node>>,
-    /// The sessions in which `node` reports logins to the module.
+    /// The sessions in which the module's login method is called.
     sessions: Option<Sessions>,
     application: Application,
 }
@@ -64,21 +63,21 @@ struct Rules {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoggedIn {
     pub user: User,
-    /// Whether an OpenID Connect provider has identified the user. Otherwise the login is a secret that this node has
-    /// created, and anybody can get any number of these.
+    /// True if an OpenID Connect provider has authenticated the user. Otherwise the login is just a random secret, of
+    /// which anybody can get any number.
     pub is_vouched: bool,
-    /// The login, if the cluster stores it and can therefore end it.
+    /// The login's hash, if the cluster stores the login and can therefore revoke it.
     pub stored: Option<LoginHash>,
 }
 
 impl Users {
-    /// Creates the rules for the clients of a node.
+    /// Creates the authenticator for the clients of `node`.
     pub fn of_node(node: &Arc<Node>) -> Self {
         let config = node.config();
         Self::with_node(&config.access, config.tls.is_some(), Some(node.clone()))
     }
 
-    /// Creates rules without a cluster that stores logins.
+    /// Creates an authenticator without a node, which can't store logins.
     pub fn new(config: &AccessConfig, has_tls: bool) -> Self {
         Self::with_node(config, has_tls, None)
     }
@@ -100,7 +99,7 @@ impl Users {
         }))
     }
 
-    /// Returns the address at which a browser has opened the application.
+    /// Returns the application's base URL, as seen by the browser that sent `headers`.
     pub(super) fn site(&self, headers: &HeaderMap) -> Site {
         Site::of(&self.0.config, self.0.has_tls, headers)
     }
@@ -110,18 +109,18 @@ impl Users {
         self.0.config.public
     }
 
-    /// Whether the configuration says `public = false`, and doesn't just have that default.
+    /// Returns true if the configuration sets `public = false` explicitly, and not just by default.
     pub fn forbids_public(&self) -> bool {
         self.0.config.is_public_set && !self.0.config.public
     }
 
-    /// Whether everybody who passes a trusted proxy may use the application, if the node has no TLS.
+    /// Returns true if, on a node without TLS, every caller that comes through a trusted proxy may use the application.
     pub fn leaves_access_to_proxies(&self) -> bool {
         self.0.config.leaves_access_to_proxies()
     }
 
-    /// Whether a connection may come from a trusted proxy, which passes on the calls of others. Without TLS, all other
-    /// callers are operators, so this is also true if the address isn't known.
+    /// Returns true if a connection may come from a trusted proxy. An unknown address counts if any proxy is trusted,
+    /// because without TLS a direct caller is treated as an operator.
     pub fn is_proxied(&self, origin: &ConnectionOrigin) -> bool {
         let trusted = &self.0.config.trusted_proxies;
         match origin.address {
@@ -130,19 +129,21 @@ impl Users {
         }
     }
 
-    /// Returns the network of a caller, by which anonymous callers are told apart.
+    /// Returns the IPv4 address or IPv6 /64 network that identifies an anonymous caller, looking behind trusted
+    /// proxies.
     pub fn network(&self, origin: &ConnectionOrigin, headers: &HeaderMap) -> Option<IpAddr> {
         let from = origin.address?;
         Some(rate::network_of(rate::caller_address(from, headers, &self.0.config.trusted_proxies)))
     }
 
-    /// Returns the limit on a caller's webhooks with wrong or missing signatures. It applies to every kind of caller.
+    /// Returns the caller's rate limit for webhooks with wrong or missing signatures. Authenticated callers have it
+    /// too.
     pub fn wrong_signatures(&self, origin: Option<&ConnectionOrigin>, headers: &HeaderMap) -> WrongSignatures<'_> {
         let address = origin.and_then(|origin| self.network(origin, headers));
         WrongSignatures { limit: &self.0.wrong_signatures, address }
     }
 
-    /// Counts a call of an anonymous caller.
+    /// Charges one call to an anonymous caller's rate limit.
     ///
     /// # Errors
     /// If the caller's address has made too many calls.

@@ -1,7 +1,7 @@
-//! Verifies the tokens of OpenID Connect providers.
+//! Verifies the ID tokens of OpenID Connect providers.
 //!
-//! A token names its issuer and its user. The issuer publishes the keys that verify the token's signature, and replaces
-//! them from time to time. So the keys are read again when a token names an unknown one.
+//! A provider publishes its signing keys as a JSON Web Key Set, and rotates them. So the keys are refetched when a
+//! token names an unknown key.
 
 use std::{
     path::Path,
@@ -29,13 +29,13 @@ use super::{
     verified_tokens::VerifiedTokens,
 };
 
-/// The age at which keys are read again, so that revoked keys don't stay valid.
+/// Age at which the keys are refetched, so that revoked keys stop being accepted.
 const KEYS_AGE_MAX: Duration = Duration::from_secs(600);
-/// The minimum time between two attempts to read the keys, however many tokens name an unknown key, and between two
-/// attempts to read a discovery document that can't be read.
+/// Minimum interval between fetches of the keys, however many tokens name an unknown key. Also the retry interval for a
+/// discovery document that has never been fetched successfully.
 pub(super) const READ_AGAIN: Duration = Duration::from_secs(5);
 const REQUIRED_CLAIMS: [&str; 4] = ["exp", "iss", "aud", "sub"];
-/// The event by which a token of OpenID Connect's back-channel logout differs from that of a login.
+/// The `events` member that distinguishes a back-channel logout token from an ID token.
 const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
 /// A provider's discovery document, or why it can't be read.
@@ -47,19 +47,20 @@ pub(crate) struct Provider {
     /// The [`rules_suffix`] of `config`.
     pub(super) rules_suffix: String,
     keys: Mutex<Keys>,
-    /// Locked while the keys are read, so that only one call reads them at a time.
+    /// Serializes fetches of the keys.
     reading: tokio::sync::Mutex<()>,
-    /// The result of the last attempt to read the provider's discovery document, and when that was.
+    /// The cached discovery document or error, and the time of the last attempt to fetch it.
     pub(super) discovered: Mutex<Option<(DiscoveryResult, Instant)>>,
-    /// Whether the provider has last accepted the client secret as a field of the form.
+    /// True if the token endpoint last accepted the client secret as a form field (`client_secret_post`).
     pub(super) prefers_secret_in_form: AtomicBool,
 }
 
-/// A provider's keys, as they were last read.
+/// The cached signing keys of a provider.
 #[derive(Clone, Default)]
 struct Keys {
     set: Arc<Vec<Jwk>>,
-    /// Replaced with `set`, so that a withdrawn key takes its tokens along.
+    /// The tokens verified with `set`. Reset whenever `set` is replaced, so that tokens of a revoked key become
+    /// invalid.
     verified: Arc<VerifiedTokens>,
     read: Option<Instant>,
     tried: Option<Instant>,
@@ -73,19 +74,19 @@ struct IssuerClaim {
     iss: String,
 }
 
-/// Returns the issuer that a token names. None if it isn't a token of OpenID Connect.
+/// Returns a token's `iss` claim, without verifying the token. None if it isn't a JWT with an issuer.
 pub(super) fn issuer_of(token: &str) -> Option<String> {
     insecure_decode_claims::<IssuerClaim>(token).ok().map(|issued| issued.iss)
 }
 
-/// Whether a token with these claims can log a user in. Providers also send tokens that report events, such as a logout.
+/// Returns true if `claims` include all required claims, and aren't those of a back-channel logout token.
 fn can_log_in(claims: &Claims) -> bool {
     let logout = claims.get("events").and_then(|events| events.get(LOGOUT_EVENT));
     logout.is_none() && REQUIRED_CLAIMS.iter().all(|name| claims.contains_key(*name))
 }
 
-/// Whether a token says that one of the `providers` has issued it for a login to this application. Only the issuers'
-/// hosts are compared, as the path may name a tenant.
+/// Returns true if `token` claims to be an ID token from one of `providers` for this application. Doesn't verify it.
+/// Compares only the issuers' hosts, because the path may name a tenant.
 pub(crate) fn is_token_for(providers: &[LoginConfig], token: &str) -> bool {
     fn host(url: &str) -> &str {
         url.split('/').nth(2).unwrap_or(url)
@@ -129,14 +130,14 @@ impl Provider {
         self.config.lasts
     }
 
-    /// Returns the name of the issuer in the names of the users whose tokens have this `iss`. None if this provider
+    /// Returns the issuer as it appears in user names, for tokens with this `iss` claim. Returns None if this provider
     /// doesn't issue such tokens.
     pub(super) async fn issuer_of_users(&self, iss: &str) -> Option<String> {
         // Google leaves out the scheme in some tokens.
         if iss == self.issuer() || self.issuer().strip_prefix("https://") == Some(iss) {
             return Some(self.issuer().to_owned());
         }
-        // A provider for several tenants names the user's tenant.
+        // A multi-tenant provider puts the user's tenant into `iss`.
         let host = |url: &str| url.split('/').nth(2).map(str::to_owned);
         let may_be_tenant = host(iss).is_some() && host(iss) == host(self.issuer());
         let is_tenant =
@@ -144,7 +145,7 @@ impl Provider {
         is_tenant.then(|| iss.to_owned())
     }
 
-    /// Verifies a token, and returns its user. The error tells the caller why the token is invalid, or why the
+    /// Verifies a bearer token, with caching, and returns its user. The error explains why the token is invalid or the
     /// configuration doesn't admit its user.
     pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<User, String> {
         let known = self.known();
@@ -152,7 +153,7 @@ impl Provider {
             self.renew_old_keys(&known);
             return Ok(user);
         }
-        // Boxed, so that not every call has to reserve its size.
+        // Boxed, so that cache hits don't reserve memory for this future.
         let (user, claims) = Box::pin(self.verify_for(token, None)).await?;
         Profile::of_admitted(&claims, &self.config)?;
         if let Some(expires_s) = claims.get("exp").and_then(|claim| claim.as_u64()) {
@@ -161,8 +162,8 @@ impl Provider {
         Ok(user)
     }
 
-    /// Verifies a token, and returns its user and its claims. With `nonce`, the token must have been issued for the
-    /// login with this nonce.
+    /// Verifies a token, bypassing the cache, and returns its user and claims. If `nonce` is given, the token's `nonce`
+    /// claim must match.
     pub(super) async fn verify_for(
         self: &Arc<Self>,
         token: &str,
@@ -205,7 +206,7 @@ impl Provider {
         Ok((user, claims))
     }
 
-    /// Returns the provider's key with this id. If the key isn't known, reads the provider's keys first.
+    /// Returns the signing key `id`. If the key is unknown, refetches the provider's keys first.
     async fn key(self: &Arc<Self>, id: Option<&str>) -> Result<DecodingKey, String> {
         let known = self.known();
         if let Some(key) = find(&known.set, id) {
@@ -225,7 +226,7 @@ impl Provider {
         })
     }
 
-    /// Starts to read new keys in the background, if the known ones are old.
+    /// Refetches the keys in the background if they are older than `KEYS_AGE_MAX`.
     fn renew_old_keys(self: &Arc<Self>, known: &Keys) {
         if known.read.is_none_or(|read| read.elapsed() > KEYS_AGE_MAX) && is_due(known) {
             let provider = self.clone();
@@ -272,7 +273,7 @@ fn is_due(keys: &Keys) -> bool {
     keys.tried.is_none_or(|tried| tried.elapsed() >= READ_AGAIN)
 }
 
-/// Finds the signing key with this id. For a token without a key id, returns the key if the provider has only one.
+/// Finds the signing key `id`. Without an `id`, succeeds only if there is exactly one signing key.
 fn find(keys: &[Jwk], id: Option<&str>) -> Option<Result<DecodingKey, String>> {
     let mut signing = keys.iter().filter(|key| {
         let is_for_signatures = !matches!(key.common.public_key_use, Some(PublicKeyUse::Encryption));

@@ -1,4 +1,5 @@
-//! What a provider says about a user besides the id, whether that admits the user, and how the module learns of it.
+//! Extracts a user's profile from a provider's claims, applies the admission rules, and passes the profile to the
+//! module.
 
 use std::time::Instant;
 
@@ -17,7 +18,7 @@ const GOOGLE: &str = "https://accounts.google.com";
 /// The claims of a token, or of a provider's endpoint `userinfo`.
 pub(super) type Claims = Map<String, Value>;
 
-/// A user's name, address and groups, in the form that the module gets.
+/// A user's name, email address and groups, as passed to the module.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Profile {
     name: Option<String>,
@@ -27,13 +28,13 @@ pub(super) struct Profile {
 }
 
 impl Profile {
-    /// Reads a user's profile.
+    /// Extracts a user's profile from `claims`, and enforces `allowed_domains` and `allowed_groups`.
     ///
     /// # Errors
     /// If the configuration doesn't admit the user, with the reason.
     pub(super) fn of_admitted(claims: &Claims, config: &LoginConfig) -> Result<Self, String> {
         let text = |name: &str| claims.get(name).and_then(Value::as_str).filter(|text| !text.is_empty());
-        // Apple and Cognito send booleans as text. Microsoft has a claim of its own.
+        // Apple and Cognito send booleans as strings. Microsoft uses `xms_edov` instead of `email_verified`.
         let is_true = |name: &str| claims.get(name) == Some(&Value::Bool(true)) || text(name) == Some("true");
         let groups_claim = config.groups_claim.as_deref().unwrap_or("groups");
         let profile = Self {
@@ -42,7 +43,8 @@ impl Profile {
             is_email_verified: text("email").is_some() && (is_true("email_verified") || is_true("xms_edov")),
             groups: groups(claims, groups_claim),
         };
-        // A private Google account can have a verified address at a company, and keeps it after leaving the company.
+        // For Google, trust only `hd`, the hosted domain: a private account can have a verified company address, and
+        // keeps it after its owner leaves the company.
         let domain = match is_google(config) {
             true => text("hd"),
             false => {
@@ -68,7 +70,8 @@ impl Profile {
     }
 }
 
-/// Returns the groups in a claim. Its name may contain dots, or be a path such as `realm_access.roles`.
+/// Returns the groups in the claim `name`, which is tried as a literal key, and then as a path such as
+/// `realm_access.roles`.
 fn groups(claims: &Claims, name: &str) -> Vec<String> {
     let nested = || {
         let (first, rest) = name.split_once('.')?;
@@ -94,8 +97,8 @@ pub(super) fn extra_scopes(config: &LoginConfig) -> Vec<&str> {
     scopes
 }
 
-/// Returns the end of the secrets of logins that these rules have admitted. It is empty if they admit everybody. A
-/// stored login has no claims, so this is how stricter rules end the logins of before.
+/// Returns a hash of the admission rules, which is appended to the secrets of stored logins. Empty if the rules admit
+/// everybody. Stored logins keep no claims to recheck, so changed rules invalidate them through this suffix.
 pub(super) fn rules_suffix(config: &LoginConfig) -> String {
     if config.allowed_domains.is_empty() && config.allowed_groups.is_empty() {
         return String::new();
@@ -105,8 +108,8 @@ pub(super) fn rules_suffix(config: &LoginConfig) -> String {
 }
 
 impl Users {
-    /// Calls the module's method for logins, if it has one. Its user is `claims:…`, which no caller can be, so the
-    /// module knows that the profile comes from the provider.
+    /// Calls the module's login method with `profile`, if there is such a method. The call runs as the user `claims:…`,
+    /// which no client can authenticate as, so the module can trust the profile.
     ///
     /// # Errors
     /// If the method refuses the user, or can't be called.

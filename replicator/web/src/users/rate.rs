@@ -1,4 +1,4 @@
-//! Limits how often anonymous callers may call, and how many wrong signatures anybody may send, by their addresses.
+//! Per-address rate limits, for anonymous calls and for wrong webhook signatures.
 
 use std::{
     collections::HashMap,
@@ -10,18 +10,17 @@ use std::{
 use replicator_node::config::IpRange;
 use tonic::{Status, codegen::http::HeaderMap};
 
-/// Maximum number of addresses whose calls are counted. If there are more, all counts start again, because a caller
-/// with so many addresses would otherwise lock out everybody else.
+/// Maximum number of tracked addresses. At the limit, expired entries are dropped. If there are none, all are reset, so
+/// that a caller with many addresses can't lock out everybody else.
 const ADDRESSES_MAX: usize = 1 << 16;
-/// How many calls an address may make at once: as many as its rate allows in this time.
+/// The burst size, as a duration: an address may make `rate * BURST` calls at once.
 const BURST: Duration = Duration::from_secs(2);
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
-/// Limits the calls of each address to a rate, with a leaky bucket.
+/// A per-address leaky-bucket rate limiter.
 pub(super) struct RateLimit {
     interval: Duration,
-    /// For each address, the time until which its allowed calls are used up. Addresses without recent calls are
-    /// missing.
+    /// The time at which each address's bucket has drained. A time in the past is equivalent to a missing entry.
     used_until: Mutex<HashMap<IpAddr, Instant>>,
 }
 
@@ -35,7 +34,8 @@ impl RateLimit {
         self.update(address, now, |is_admitted| is_admitted)
     }
 
-    /// Returns whether the address may make a call. Given that, `counts` decides whether the call is counted.
+    /// Returns true if `address` is within its limit. `counts` receives that result, and decides whether to charge the
+    /// call.
     fn update(&self, address: IpAddr, now: Instant, counts: impl FnOnce(bool) -> bool) -> bool {
         let mut used_until = self.used_until.lock().unwrap_or_else(PoisonError::into_inner);
         if used_until.len() >= ADDRESSES_MAX {
@@ -54,7 +54,7 @@ impl RateLimit {
     }
 }
 
-/// The limit on one caller's webhooks with wrong or missing signatures.
+/// One caller's rate limit for webhooks with wrong or missing signatures.
 pub struct WrongSignatures<'a> {
     pub(super) limit: &'a RateLimit,
     /// The caller's address. Without one there is no limit.
@@ -62,10 +62,10 @@ pub struct WrongSignatures<'a> {
 }
 
 impl WrongSignatures<'_> {
-    /// Checks the limit without counting, so that right signatures cost nothing.
+    /// Checks the limit without charging it, so that valid signatures are free.
     ///
     /// # Errors
-    /// If the caller's address has sent too many wrong ones.
+    /// If the caller's address has sent too many wrong signatures.
     pub fn check(&self) -> Result<(), Status> {
         match self.address.filter(|address| !self.limit.update(*address, Instant::now(), |_| false)) {
             Some(address) => {
@@ -75,7 +75,8 @@ impl WrongSignatures<'_> {
         }
     }
 
-    /// Counts a wrong signature. If several threads have passed [`Self::check`] at once, the address waits for each.
+    /// Charges one wrong signature, even beyond the limit, so that requests that passed [`Self::check`] concurrently
+    /// all count.
     pub fn count(&self) {
         if let Some(address) = self.address {
             self.limit.update(address, Instant::now(), |_| true);
@@ -83,8 +84,8 @@ impl WrongSignatures<'_> {
     }
 }
 
-/// Returns the part of an address that identifies a caller. For IPv6, that is the network, because its owner has any
-/// number of addresses.
+/// Returns the part of `address` that identifies a caller: all of an IPv4 address, or the /64 prefix of an IPv6
+/// address, whose owner can use any address in it.
 pub(super) fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -92,17 +93,17 @@ pub(super) fn network_of(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Returns the address of a caller, whose call may have passed trusted proxies.
+/// Returns the caller's address, looking behind trusted proxies.
 ///
-/// Each proxy appends the address of its client to `X-Forwarded-For`. So the caller's address is the last one in this
-/// header that doesn't belong to a trusted proxy. Any addresses before it may be invented by the caller.
+/// Each proxy appends its client's address to `X-Forwarded-For`. So the caller is the last entry that isn't a trusted
+/// proxy. Earlier entries may be forged.
 pub(super) fn caller_address(from: SocketAddr, headers: &HeaderMap, trusted: &[IpRange]) -> IpAddr {
     let is_trusted = |address: IpAddr| trusted.iter().any(|range| range.contains(address));
     let from = from.ip().to_canonical();
     if !is_trusted(from) {
         return from;
     }
-    // Skipping a line that isn't ASCII would let the caller hide the address that the proxy has appended to it.
+    // Decode lossily: skipping a non-ASCII line would let the caller hide the address that the proxy appended to it.
     let lines: Vec<_> =
         headers.get_all(FORWARDED_FOR).iter().map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
     let told = lines.iter().flat_map(|line| line.split(',')).map(|address| parse(address.trim()));

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::credentials::Credentials;
 
-/// The provider's answer: a token, or an error.
+/// The token endpoint's response: tokens, or an error.
 #[derive(Default, Deserialize)]
 struct Redeemed {
     id_token: Option<String>,
@@ -25,17 +25,17 @@ struct Redeemed {
     error_description: Option<String>,
 }
 
-/// The tokens for a code.
+/// The tokens obtained for an authorization code.
 pub(super) struct Tokens {
-    /// The token that identifies the user.
+    /// The ID token.
     pub(super) id: String,
-    /// The token for the provider's endpoint `userinfo`.
+    /// The access token, for the `userinfo` endpoint.
     pub(super) access: Option<String>,
 }
 
 impl Provider {
-    /// Adds what the endpoint `userinfo` says to the claims of a user's token, if the configuration asks for more than
-    /// the id. Many providers put the name, the address and the groups only there.
+    /// Merges the `userinfo` endpoint's claims into `claims`, if the configuration needs extra scopes or groups. Many
+    /// providers return the name, email address and groups only there.
     pub(super) async fn add_userinfo(&self, claims: &mut Claims, tokens: &Tokens) -> Result<(), String> {
         let discovery = self.discovery().await?;
         let (Some(endpoint), Some(token)) = (&discovery.userinfo_endpoint, &tokens.access) else { return Ok(()) };
@@ -48,7 +48,8 @@ impl Provider {
         if more.get("sub") != claims.get("sub") {
             return Err(format!("{endpoint} describes another user"));
         }
-        // The token's claims stay. So if the addresses differ, the other one's verification doesn't count.
+        // The ID token's claims take precedence. So if the email addresses differ, ignore the endpoint's
+        // `email_verified`.
         let has_other_email = claims.get("email").is_some_and(|email| more.get("email") != Some(email));
         for (name, value) in more.into_iter().filter(|(name, _)| !(has_other_email && name == "email_verified")) {
             claims.entry(name).or_insert(value);
@@ -56,7 +57,7 @@ impl Provider {
         Ok(())
     }
 
-    /// Exchanges an authorization code for the user's token. `verifier` proves that the code belongs to this login.
+    /// Exchanges an authorization code for tokens. `verifier` is the PKCE code verifier.
     pub(super) async fn redeem(&self, code: &str, redirect_uri: &str, verifier: &str) -> Result<Tokens, String> {
         let discovery = self.discovery().await?;
         let endpoint = discovery.token_endpoint()?;
@@ -72,8 +73,8 @@ impl Provider {
             methods.reverse();
         }
         let mut answer = None;
-        // Providers that list several methods may accept only one of them from this application. They check the secret
-        // first, so the code is still valid after a refusal.
+        // A provider that lists several methods may accept only one from this client, so try each. Providers check the
+        // secret first, so a rejection doesn't consume the code.
         for method in methods {
             let response = fetch::post(endpoint, self.form_with_secret(method, &secret, &fields)).await?;
             let is_refused = response.status == StatusCode::UNAUTHORIZED || error_in(&response) == "invalid_client";
@@ -88,7 +89,7 @@ impl Provider {
         tokens.map_err(|why| Credentials::in_answer(&[secret]).overwrite_text(&why).unwrap_or(why))
     }
 
-    /// Reads the application's client secret. It is read for each login, because some secrets expire.
+    /// Reads the client secret from its file. Not cached, because some secrets expire and are rotated.
     async fn secret(&self) -> Result<Option<String>, String> {
         let Some(file) = self.secret_file() else { return Ok(None) };
         let secret = fetch::read(&file.display().to_string()).await?;
@@ -97,7 +98,7 @@ impl Provider {
 
     fn form_with_secret(&self, method: SecretMethod, secret: &str, fields: &[(&str, &str)]) -> Form {
         match method {
-            // Both parts are encoded like a form first (RFC 6749, section 2.3.1).
+            // The client id and the secret are form-encoded first (RFC 6749, section 2.3.1).
             SecretMethod::Basic => {
                 let pair = BASE64_STANDARD.encode(format!("{}:{}", encoded(self.client_id()), encoded(secret)));
                 Form { fields: form(fields), authorization: Some(format!("Basic {pair}")) }

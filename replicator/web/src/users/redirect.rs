@@ -1,9 +1,8 @@
-//! Logs people in by sending their browsers to an OpenID Connect provider and back: the authorization code flow with
-//! PKCE (OpenID Connect Core 1.0, section 3.1; RFC 7636).
+//! Browser login through an OpenID Connect provider: the authorization code flow with PKCE (OpenID Connect Core 1.0,
+//! section 3.1; RFC 7636).
 //!
-//! Nodes store nothing during a login, so the browser may return to another node. A cookie contains the secret of the
-//! unfinished login. The values that the provider receives (`state`, `nonce` and the PKCE challenge) are hashes of this
-//! secret.
+//! Nodes keep no state during the flow, so the browser may return to any node. A cookie holds the pending login's
+//! secret, from which `state`, `nonce` and the PKCE verifier are derived by hashing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,12 +23,12 @@ use super::{
 };
 use crate::site::Site;
 
-/// How long a browser remembers an unfinished login.
+/// Lifetime of the cookie of a pending login.
 const PENDING_MAX: Duration = Duration::from_secs(900);
-/// Maximum size of a browser's cookies for unfinished logins. Older ones are deleted, because many proxies refuse
-/// requests with more than 8 KiB of headers.
+/// Maximum total size of a browser's pending-login cookies. Beyond it the oldest are deleted, because many proxies
+/// reject requests with more than 8 KiB of headers.
 const PENDING_BYTES_MAX: usize = 3_000;
-/// Maximum length of the path to open after a login. A longer one is replaced by the start page.
+/// Maximum length of the path to open after a login. A longer path is replaced by `/`.
 const PATH_BYTES_MAX: usize = 1_000;
 
 /// The characters that are encoded in forms and queries.
@@ -38,7 +37,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// The characters that a URL can't contain.
 const INVALID: &AsciiSet = &CONTROLS.add(b' ');
 
-/// An unfinished login. A cookie contains it.
+/// A login in progress at a provider, stored in a cookie as base64url JSON.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PendingLogin {
     secret: String,
@@ -47,14 +46,14 @@ pub(crate) struct PendingLogin {
     then: String,
 }
 
-/// What a login link asks for.
+/// The parameters of a request that starts a login.
 pub(crate) struct LoginLink<'a> {
     /// The issuer of the provider. None means the first provider.
     pub issuer: Option<&'a str>,
     /// The path to open after the login.
     pub then: &'a str,
-    /// The parameter `prompt` for the provider, such as `select_account`: what it asks people who are still logged in
-    /// there (OpenID Connect Core 1.0, section 3.1.2.1).
+    /// The `prompt` parameter, such as `select_account`, which controls what the provider asks a user who still has a
+    /// session there (OpenID Connect Core 1.0, section 3.1.2.1).
     pub(crate) prompt: Option<&'a str>,
 }
 
@@ -65,7 +64,7 @@ pub(crate) struct Redirect {
     pub(crate) cookies: Vec<HeaderValue>,
 }
 
-/// The fields that a provider adds to the URL when it sends a browser back.
+/// The authorization response: the query parameters with which a provider redirects the browser back.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ProviderAnswer<'a> {
     pub code: Option<&'a str>,
@@ -79,18 +78,17 @@ pub(crate) struct ProviderAnswer<'a> {
 #[derive(Debug)]
 pub(crate) struct FailedLogin {
     pub reason: Status,
-    /// The login, if this browser has begun it.
+    /// The pending login, if this browser's cookies contain a match.
     pub pending: Option<PendingLogin>,
 }
 
 impl FailedLogin {
-    /// Whether the provider has identified the person, but the configuration or the module doesn't admit them.
+    /// Returns true if the provider authenticated the user, but the configuration or the module denied access.
     pub(crate) fn is_refusal(&self) -> bool {
         self.pending.is_some() && self.reason.code() == Code::PermissionDenied
     }
 
-    /// Returns the path that the person wanted to open after the login. It is the start page if this browser hasn't begun
-    /// the login.
+    /// Returns the path to open after the login, or `/` if there is no pending login.
     pub(crate) fn then(&self) -> &str {
         self.pending.as_ref().map_or("/", |login| &login.then)
     }
@@ -106,8 +104,8 @@ impl PendingLogin {
         BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(format!("{purpose}:{}", self.secret)))
     }
 
-    /// Returns the PKCE challenge, a hash of the verifier. Later, the verifier proves to the provider that the code is
-    /// redeemed by the same login.
+    /// Returns the PKCE challenge, `SHA-256(verifier)`. The verifier later proves that the code is redeemed by the
+    /// login that requested it.
     fn challenge(&self) -> String {
         BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(self.proof("verifier")))
     }
@@ -123,9 +121,10 @@ pub(crate) fn form(pairs: &[(&str, &str)]) -> String {
     pairs.iter().map(|(name, value)| format!("{name}={}", encoded(value))).collect::<Vec<_>>().join("&")
 }
 
-/// Checks the path that a page wants to open after a login. It may be a whole URL of this site, as in `location.href`.
+/// Validates the post-login destination `then` against open redirects, and returns it as a path. Also accepts an
+/// absolute URL of this site, such as `location.href`.
 fn path_after_login(then: &str, site: &Site) -> Result<String, Status> {
-    // Browsers ignore tabs and line ends in a URL, so `/\t/evil.example` would lead to another site.
+    // Browsers strip tabs and newlines from URLs, so an unencoded `/\t/evil.example` would lead to another site.
     let then = utf8_percent_encode(then, INVALID).to_string();
     let path = then.strip_prefix(&site.origin).unwrap_or(&then);
     if !path.starts_with('/') || path.starts_with("//") || path.contains('\\') {
@@ -139,7 +138,7 @@ fn redirect_uri(site: &Site) -> String {
 }
 
 impl Users {
-    /// Redirects a browser to a provider.
+    /// Starts a login: returns the redirect to the provider's authorization endpoint, with the pending-login cookie.
     pub(crate) async fn begin_login(
         &self,
         link: LoginLink<'_>,
@@ -169,8 +168,8 @@ impl Users {
         if discovery.permits_pkce() {
             fields.extend([("code_challenge", &*challenge), ("code_challenge_method", "S256")]);
         }
-        // The last person is still logged in at the provider. Google doesn't offer `login`, and few others offer
-        // `select_account`.
+        // After a logout, the previous user still has a session at the provider, so force a prompt. Google doesn't
+        // support `login`, and few others support `select_account`.
         let other_person = if is_google(&provider.config) { "select_account" } else { "login" };
         let prompt = link.prompt.or(Cookie::LoggedOut.find(headers, site).map(|_| other_person));
         fields.extend(prompt.map(|prompt| ("prompt", prompt)));
@@ -179,10 +178,11 @@ impl Users {
         Ok(Redirect { to, cookies: Self::remember(&login, self.stores_logins().await?, headers, site) })
     }
 
-    /// Returns the cookies that store an unfinished login in the browser, beside those of other tabs.
+    /// Returns the `Set-Cookie` values that store `login` beside other tabs' pending logins, and delete the oldest
+    /// beyond `PENDING_BYTES_MAX`.
     fn remember(login: &PendingLogin, has_suffix: bool, headers: &HeaderMap, site: &Site) -> Vec<HeaderValue> {
         let value = BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(login).unwrap_or_default());
-        // Nodes of earlier versions find only a cookie without a suffix.
+        // Older nodes find only the cookie without a suffix.
         let suffix = if has_suffix { format!("-{}", &login.proof("state")[..8]) } else { String::new() };
         let mut cookies: Vec<HeaderValue> =
             Cookie::PendingLogin.set(&suffix, &value, PENDING_MAX, site).into_iter().collect();
@@ -228,7 +228,7 @@ impl Users {
         }
     }
 
-    /// Gets the user's token from the provider. Returns the cookies that log the user in.
+    /// Redeems the authorization code, and verifies the ID token. Returns the cookies that log the user in.
     async fn complete(
         &self,
         login: &PendingLogin,

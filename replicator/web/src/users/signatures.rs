@@ -36,7 +36,8 @@ enum Scheme {
     Curve(&'static dyn VerificationAlgorithm),
 }
 
-/// Creates a verifier. Refuses symmetric algorithms, because anybody who knows a provider's public key could then sign.
+/// Creates a verifier. Rejects symmetric algorithms, with which anybody could forge tokens from the provider's public
+/// key.
 fn verifier(algorithm: Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerifier>> {
     let (family, scheme) = match algorithm {
         Algorithm::RS256 => (AlgorithmFamily::Rsa, Scheme::Rsa(&RSA_PKCS1_2048_8192_SHA256)),

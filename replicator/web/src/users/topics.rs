@@ -1,7 +1,7 @@
-//! Access to topics. The module decides which users may subscribe, by a query that its interface names.
+//! Authorizes subscriptions. The module decides who may subscribe to a topic, in a query that its interface names.
 //!
-//! A running subscription asks again periodically. After an activation, and after the node had to catch up, it delivers
-//! no event before it has asked again.
+//! A running subscription is reauthorized periodically. After a module activation, or after the node had to catch up,
+//! it delivers no event until it is reauthorized.
 
 use std::{
     sync::Arc,
@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use crate::{DEADLINE, errors, http::Application, memory::CallMemory, query, subscribe::Delivery};
 
-/// How often a running subscription asks the module again whether the user may still follow its topics.
+/// Interval at which a running subscription is reauthorized.
 const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A user who wants to subscribe to topics.
@@ -32,9 +32,9 @@ pub struct Subscriber {
     pub memory: CallMemory,
 }
 
-/// The module's decision about a subscriber's topics.
+/// The module's authorization decision about a subscriber's topics.
 pub(crate) struct Verdict {
-    /// The rules by which the module has decided.
+    /// The version of the access rules under which the module decided.
     pub(crate) rules: RulesVersion,
     /// The topics to which the user may not subscribe, each with the reason.
     pub(crate) refused: Vec<(String, Status)>,
@@ -42,27 +42,27 @@ pub(crate) struct Verdict {
 
 type Message = Result<Delivery, Status>;
 
-/// An item of a subscription whose permissions are watched.
+/// An item of the stream that [`Subscriber::guard`] returns.
 pub(crate) enum Guarded {
     Message(Message),
-    /// The user may no longer follow this topic, so its events must be removed from all further messages.
+    /// Access to this topic was revoked. The consumer must filter its events out of all later messages.
     Refused(String, Status),
 }
 
 impl Subscriber {
-    /// Checks that the user may subscribe to all topics.
+    /// Checks that the user may subscribe to all topics. Returns the version of the access rules that applied.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` if not, or the reason why the module doesn't answer.
+    /// `PERMISSION_DENIED` if a topic is denied, or the error of the module's query.
     pub async fn check(&self) -> Result<RulesVersion, Status> {
         let Verdict { rules, refused } = self.judge().await?;
         refused.into_iter().next().map_or(Ok(rules), |(_, refusal)| Err(refusal))
     }
 
-    /// Asks the module about all topics, in the latest state.
+    /// Runs the module's authorization query for each topic, after a linearizable read (safety rule 24).
     ///
     /// # Errors
-    /// If this node can't ask the module now.
+    /// If this node can't query the module now.
     pub(crate) async fn judge(&self) -> Result<Verdict, Status> {
         let (node, deadline) = (&self.node, || Instant::now() + DEADLINE);
         let mut state =
@@ -73,7 +73,7 @@ impl Subscriber {
                 return Ok(Verdict { rules: state.rules, refused: Vec::new() });
             };
             let refused = self.refused_topics(method).await?;
-            // If another module was activated meanwhile, `method` may mean something else there, or nothing.
+            // Retry if another module was activated meanwhile: it may lack `method`, or give it another meaning.
             let after = current_state(node, deadline()).await?;
             if after.module == state.module {
                 return Ok(Verdict { rules: state.rules, refused });
@@ -82,7 +82,7 @@ impl Subscriber {
         }
     }
 
-    /// Like [`Self::judge`], but without a round trip if the module has no private topics.
+    /// Like [`Self::judge`], but skips the linearizable read if the module has no authorization query.
     async fn judge_again(&self) -> Result<Verdict, Status> {
         let state = current_state(&self.node, Instant::now() + DEADLINE).await?;
         let described = self.application.description(&self.node, state.module).await?;
@@ -125,8 +125,8 @@ impl Subscriber {
         Ok(refused)
     }
 
-    /// Passes on the messages of a subscription that was permitted under `rules`, and adds later refusals. Ends with an
-    /// error if there are events about which the module can't be asked.
+    /// Forwards the `messages` of a subscription that was authorized under `rules`, and inserts a [`Guarded::Refused`]
+    /// when a topic is revoked. Ends with an error if events arrive while a necessary reauthorization fails.
     pub(crate) fn guard<S: Stream<Item = Message> + Send>(
         self,
         rules: RulesVersion,
@@ -158,8 +158,8 @@ impl Subscriber {
         steps.flatten()
     }
 
-    /// Ends a stream of events when the user may no longer subscribe to one of its topics. A client that subscribes
-    /// again then gets the reason. `rules` is the result of [`Self::check`].
+    /// Forwards `messages` until access to any topic is revoked. The client learns the reason when it resubscribes.
+    /// `rules` is the result of [`Self::check`].
     pub fn watch_permission<S: Stream<Item = Message> + Send>(
         self,
         rules: RulesVersion,
@@ -172,7 +172,7 @@ impl Subscriber {
     }
 }
 
-/// Returns what a refusal calls its caller. The hash of a login secret would mean nothing to the reader.
+/// Returns the caller's name for an error message. Hides a login secret's hash, which would mean nothing to the reader.
 fn name_in_refusal(user: Option<&User>) -> &str {
     match user.map(User::as_str) {
         None => "an anonymous caller",
@@ -181,22 +181,23 @@ fn name_in_refusal(user: Option<&User>) -> &str {
     }
 }
 
-/// The permission of a running subscription.
+/// The authorization state of a running subscription.
 struct Permission {
     subscriber: Arc<Subscriber>,
-    /// The rules of the last verdict. None if the module couldn't be asked in time.
+    /// The rules version of the last verdict. None if the last periodic check failed.
     rules: Option<RulesVersion>,
     next_verdict: BoxFuture<'static, Result<Verdict, Status>>,
 }
 
 impl Permission {
-    /// Whether the last verdict covers the events that have arrived so far.
+    /// Returns true if the last verdict still applies: the node is caught up, and the access rules are unchanged.
     fn is_valid(&self) -> bool {
         let state = self.subscriber.node.requests.try_current();
         state.is_some_and(|state| Some(state.rules) == self.rules) || is_planted("kept-subscription")
     }
 
-    /// Takes a new verdict, or None if there is none, and returns its refusals.
+    /// Stores `verdict` (None if the check failed), drops its denied topics, and schedules the next check. Returns the
+    /// revocations.
     fn renew(&mut self, verdict: Option<Verdict>) -> Vec<Guarded> {
         self.rules = verdict.as_ref().map(|verdict| verdict.rules);
         let refused = verdict.map(|verdict| verdict.refused).unwrap_or_default();

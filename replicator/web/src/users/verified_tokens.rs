@@ -1,9 +1,8 @@
-//! Remembers the valid tokens of an OpenID Connect provider. A program sends the same token with each call, and
-//! verifying its signature costs as much as the rest of the call.
+//! Caches the verified tokens of an OpenID Connect provider. Clients send the same token with each call, and verifying
+//! its signature costs as much as the rest of the call.
 //!
-//! The verdict on a token depends on the configuration, which is fixed, on the provider's keys, and on the time. So each
-//! set of keys has its own [`VerifiedTokens`], and each token has a period. This cache refuses nobody: a token that it
-//! doesn't know is verified in full.
+//! A token's validity depends on the configuration (which is fixed), the provider's keys and the time. So each key set
+//! has its own [`VerifiedTokens`], and each entry has a validity period. A cache miss just causes a full verification.
 
 use std::{
     collections::HashMap,
@@ -16,7 +15,7 @@ use replicator_types::User;
 /// Limit on the total length of the tokens. A full cache is cleared.
 const TOKEN_BYTES_MAX: usize = 4 << 20;
 
-/// The tokens that one set of keys has verified. Times are in seconds since 1970.
+/// Cache of the tokens verified with one key set. Times are Unix seconds.
 #[derive(Default)]
 pub(super) struct VerifiedTokens(Mutex<Tokens>);
 
