@@ -1,4 +1,4 @@
-//! Answers of the HTTP API, and the HTTP statuses of errors.
+//! Builds the responses of the HTTP API, and maps errors to HTTP statuses.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -17,7 +17,7 @@ use tonic::{
 
 pub(super) type HttpResponse = http::Response<Body>;
 
-/// The beginning of a module's answer to an invalid request.
+/// Prefix of the module's response to an invalid request.
 const INVALID: &[u8] = br#"{"invalid""#;
 
 /// An error of the HTTP API: the status, and the JSON object that explains it.
@@ -27,7 +27,7 @@ pub struct HttpError {
     why: Value,
     /// The HTTP methods that the path supports, for status 405.
     allow: Option<&'static str>,
-    /// How many seconds the caller should wait before its next attempt. 0 if the node doesn't say.
+    /// The value for `Retry-After`, in seconds. 0 omits the header.
     retry_after_s: u64,
 }
 
@@ -55,7 +55,7 @@ impl HttpError {
 
 impl From<Status> for HttpError {
     fn from(status: Status) -> Self {
-        // The reason tells a client that its call had no effect.
+        // Keep the structured reason, which tells a client whether its call may have had an effect.
         if let Some(error) = pb::Error::of(&status).filter(|_| status.code() == Code::Unavailable) {
             return error.into();
         }
@@ -117,7 +117,7 @@ fn status_of(code: Code) -> StatusCode {
     }
 }
 
-/// An answer in JSON that must not be cached, because the next request may have another result.
+/// Builds a JSON response that must not be cached, because the next request may have another result.
 pub(super) fn json_answer(status: StatusCode, body: impl Into<Bytes>) -> HttpResponse {
     let mut answer = http::Response::new(Body::new(Full::new(body.into())));
     *answer.status_mut() = status;
@@ -128,8 +128,8 @@ pub(super) fn json_answer(status: StatusCode, body: impl Into<Bytes>) -> HttpRes
     answer
 }
 
-/// Answers with the module's answer. The status is 409 if that is an application error, 400 if the module found the
-/// request invalid, and otherwise 200.
+/// Wraps the module's JSON result in a response with status 200, or 409 for an application error, or 400 for an invalid
+/// request.
 pub(super) fn module_answer(answer: Bytes) -> HttpResponse {
     if answer.starts_with(br#"{"error":"#) {
         json_answer(StatusCode::CONFLICT, answer)
@@ -140,8 +140,8 @@ pub(super) fn module_answer(answer: Bytes) -> HttpResponse {
     }
 }
 
-/// Removes the line and column at the end of a module's error message. They refer to the request that this node has
-/// built from the caller's arguments, which the caller has never seen.
+/// Strips the trailing `at line L column C` from the module's "invalid" error. The position refers to the JSON that
+/// this node built from the arguments, which the caller never saw.
 pub(super) fn without_json_position(answer: Bytes) -> Bytes {
     if !answer.starts_with(INVALID) {
         return answer;

@@ -1,4 +1,4 @@
-//! The active module's description of itself, read once for each module.
+//! Caches the interface (the description of the methods) of the active module.
 
 use std::{
     sync::{Arc, PoisonError, RwLock},
@@ -12,19 +12,18 @@ use tonic::Status;
 
 use crate::interface::Interface;
 
-/// Caches the active module's description of its methods. Clones share the cache.
+/// Caches the interface of the most recently requested module, normally the active module. Clones share the cache.
 #[derive(Clone, Default)]
 pub struct Application(Arc<RwLock<Option<DescribedModule>>>);
 
-/// A module, and its description.
 type DescribedModule = (ModuleHash, Arc<ModuleDescription>);
 
-/// A module's description, as text and parsed.
+/// A module's interface, as JSON text and parsed.
 pub struct ModuleDescription {
     pub text: String,
     /// The parsed description. None if the module doesn't describe its methods.
     pub interface: Option<Interface>,
-    /// Whether the module has integers of more than 64 bits.
+    /// True if the interface uses 128-bit integers.
     pub(super) has_int128: bool,
 }
 
@@ -46,14 +45,14 @@ impl Application {
         self.description(node, current_state(node, deadline).await?.module).await
     }
 
-    /// Returns the description of a module, and keeps it for the next call.
+    /// Returns the description of `module`, from the cache if possible.
     pub async fn description(&self, node: &Node, module: ModuleHash) -> Result<Arc<ModuleDescription>, Status> {
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some((_, known)) = known.filter(|(known, _)| *known == module) {
             return Ok(known);
         }
         let described = node.modules.interface(module).await.map_err(|error| Status::internal(error.to_string()))?;
-        // A missing file must not pass for a module without access rules.
+        // Fail closed: a missing file must not be mistaken for a module without access rules.
         let text =
             described.ok_or_else(|| Status::unavailable("this node lacks the module's file; try another node"))?;
         let interface = Interface::read(&text).map_err(|error| Status::internal(format!("{error:#}")))?;

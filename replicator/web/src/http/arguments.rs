@@ -21,9 +21,9 @@ use crate::{
     memory::{REQUEST_COPIES, memory_of, overloaded},
 };
 
-/// Largest size of a body that is read before the request is handled.
+/// Maximum size of a body that is read before routing.
 const SMALL_BODY_BYTES: u64 = 64 << 10;
-/// What an element of a parsed JSON array or object needs, and what an object itself needs.
+/// Estimated memory for one element of a parsed JSON array or object. `JSON_OBJECT_BYTES` estimates an object itself.
 const JSON_VALUE_BYTES: usize = 128;
 const JSON_OBJECT_BYTES: usize = 640;
 
@@ -42,8 +42,8 @@ impl RequestBody {
     }
 }
 
-/// Reads a small body in advance. If a refusal arrives before a client has sent the whole body, some HTTP/2 clients,
-/// such as `curl` 7.88, report a broken connection.
+/// Buffers a small body before the request is handled. Some HTTP/2 clients, such as `curl` 7.88, report a broken
+/// connection if an error response arrives before they have sent the whole body.
 pub async fn read_small_body(request: &mut Request<RequestBody>) -> Result<(), HttpError> {
     let RequestBody::Unread(body) = request.body_mut() else { return Ok(()) };
     if matches!(body.size_hint().upper(), Some(1..=SMALL_BODY_BYTES)) {
@@ -55,9 +55,10 @@ pub async fn read_small_body(request: &mut Request<RequestBody>) -> Result<(), H
     Ok(())
 }
 
-/// Reads a body. If nothing arrives for `stall_timeout`, this fails. The whole body may take longer, on a slow line.
+/// Reads a whole body, charging it to `memory`. Fails if no frame arrives for `stall_timeout`. There is no overall
+/// timeout, so that slow uploads succeed.
 pub(super) async fn read(body: Body, stall_timeout: Duration, memory: &HeldMemory) -> Result<Bytes, HttpError> {
-    // Counting an announced length at once keeps concurrent bodies from being refused halfway.
+    // Reserve the announced length up front, so that concurrent uploads don't all run out of memory halfway.
     let announced = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
     let announced = announced.filter(|bytes| *bytes <= CLIENT_MESSAGE_BYTES_MAX).unwrap_or(0);
     memory.grow(REQUEST_COPIES * announced).map_err(overloaded)?;
@@ -77,11 +78,11 @@ pub(super) async fn read(body: Body, stall_timeout: Duration, memory: &HeldMemor
     }
 }
 
-/// Reads the arguments of a call from a body, as JSON. An empty body means no arguments.
+/// Reads a call's JSON arguments from `body`, and returns them in canonical form. An empty body means no arguments.
 ///
-/// `has_int128` says whether the application has integers of more than 64 bits. If it has none, a longer number is a
-/// float, and is written as in earlier versions of this program: a call may be repeated at a node with an earlier
-/// version, and must be the same request there.
+/// Integers wider than 64 bits are preserved only if `has_int128`, that is, if the module's interface has such types.
+/// Otherwise they are rounded to floats, as older nodes do: a retry on an older node must yield identical request
+/// bytes.
 pub(super) async fn from_body(
     body: Body,
     stall_timeout: Duration,
@@ -91,7 +92,7 @@ pub(super) async fn from_body(
     arguments_in(&read(body, stall_timeout, memory).await?, has_int128, memory)
 }
 
-/// [`from_body`] for a body that has been read.
+/// Like [`from_body`], for a buffered body.
 pub(super) fn arguments_in(bytes: &[u8], has_int128: bool, memory: &HeldMemory) -> Result<String, HttpError> {
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     if text.trim_ascii().is_empty() {
@@ -105,14 +106,14 @@ pub(super) fn arguments_in(bytes: &[u8], has_int128: bool, memory: &HeldMemory) 
     let text = &*super::surrogates::replace_halves(text);
     let value: Value = serde_json::from_slice(text).map_err(|error| wanted(&error.to_string()))?;
     match value {
-        // An array of arguments, in the method's order, is accepted too, as in earlier versions.
+        // An array of positional arguments is accepted too, for backward compatibility.
         Value::Object(_) | Value::Array(_) if has_int128 => Ok(canonical_json(&value, &String::from_utf8_lossy(text))),
         Value::Object(_) | Value::Array(_) => Ok(value.to_string()),
         other => Err(wanted(&format!("it is {other}"))),
     }
 }
 
-/// Counts the memory that parsing a JSON text takes. That can be a hundred times its length.
+/// Reserves the estimated memory for parsing the JSON `text`, which can be a hundred times its length.
 pub(super) fn hold_parsed(text: &[u8], memory: &HeldMemory) -> Result<HeldMemory, Status> {
     let (mut bytes, mut is_in_string, mut is_escaped) = (text.len(), false, false);
     for byte in text {
@@ -135,7 +136,7 @@ pub(super) fn from_query(interface: &Interface, method: &str, query: &str) -> Re
     request.map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, format!("{error:#}")))
 }
 
-/// The names and values in the query of a URL, `seat=A1&row=2`.
+/// Splits a URL query such as `seat=A1&row=2` into decoded names and values.
 pub(super) fn pairs(query: &str) -> impl Iterator<Item = (String, Option<String>)> {
     query.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
         let (name, value) = pair.split_once('=').map_or((pair, None), |(name, value)| (name, Some(value)));
@@ -144,12 +145,12 @@ pub(super) fn pairs(query: &str) -> impl Iterator<Item = (String, Option<String>
     })
 }
 
-/// Decodes a part of a URL.
+/// Percent-decodes `text`, replacing invalid UTF-8.
 pub(super) fn decoded(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// The text of a header. Browsers and Python send Latin-1, and `curl` sends the bytes that were typed.
+/// Decodes a header value as UTF-8, or else as Latin-1. `curl` sends raw bytes, but browsers and Python send Latin-1.
 pub(super) fn text_of(value: &HeaderValue) -> String {
     let bytes = value.as_bytes();
     str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned)

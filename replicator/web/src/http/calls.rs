@@ -1,4 +1,4 @@
-//! Answers `POST /v1/call/METHOD`.
+//! Handles `POST /v1/call/METHOD`.
 
 use std::time::{Duration, Instant};
 
@@ -29,8 +29,8 @@ pub struct HttpCaller {
     pub(super) id: CallerId,
 }
 
-/// Identifies a caller for its turns at a busy machine: by its user, or else by its address. Anonymous callers can have
-/// any number of users, so only their address counts.
+/// Returns the id under which the scheduler shares capacity fairly: the user, or else the network address. Anonymous
+/// callers can create any number of users, so only their address counts.
 pub fn caller_id(
     users: &Users,
     admitted: &AdmittedCaller,
@@ -44,7 +44,8 @@ pub fn caller_id(
     }
 }
 
-/// Returns how long the node waits for an answer. A client that gets heartbeats waits for as long as a call executes.
+/// Returns the timeout for a call. Clients that accept heartbeats get the maximum, because they can tell a slow node
+/// from a dead node.
 pub(super) fn time_max(headers: &HeaderMap) -> Duration {
     if headers.contains_key(HEARTBEATS) { DEADLINE_MAX } else { DEADLINE }
 }
@@ -55,7 +56,7 @@ impl HttpApi {
         self.caller(parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default(), parts)
     }
 
-    /// Describes the sender of a call that counts as one of `admitted`.
+    /// Like [`Self::caller_of`], but with `admitted` replacing the identity from access control.
     pub(super) fn caller(&self, admitted: AdmittedCaller, parts: &Parts) -> HttpCaller {
         HttpCaller { id: caller_id(&self.users, &admitted, parts.extensions.get(), &parts.headers), admitted }
     }

@@ -1,4 +1,4 @@
-//! Compresses the answers of the HTTP API for clients that accept gzip.
+//! Compresses the responses of the HTTP API for clients that accept gzip.
 
 use std::{
     collections::VecDeque,
@@ -29,20 +29,19 @@ use tonic::{
 use super::answer::HttpResponse;
 use crate::memory::BodyMemory;
 
-/// Minimum size of an answer or message that is compressed. Shorter ones fit into one packet anyway.
+/// Minimum size of a response or message to compress. Shorter data fits in one packet anyway.
 pub(super) const BYTES_MIN: usize = 1_024;
-/// How much is compressed at a time. Between these steps the thread can run other tasks, and the rest of an answer waits
-/// for a slow client.
+/// Input size of one compression step. Between steps the task yields, and a slow client applies backpressure.
 const STEP_BYTES: usize = 32 << 10;
-/// The memory of an encoder.
+/// Estimated memory use of one gzip encoder.
 const ENCODER_BYTES: usize = 320 << 10;
 
-/// Whether the client accepts compressed answers.
+/// Returns true if the request's `Accept-Encoding` allows gzip.
 pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
     headers.get_all(ACCEPT_ENCODING).iter().any(names_gzip)
 }
 
-/// Whether the header `Accept-Encoding` lists gzip, and not with the weight 0.
+/// Returns true if an `Accept-Encoding` value lists gzip with a nonzero weight.
 fn names_gzip(value: &HeaderValue) -> bool {
     let is_zero = |part: &str| ["q=0", "q=0.0", "q=0.00", "q=0.000"].iter().any(|zero| part.eq_ignore_ascii_case(zero));
     value.to_str().unwrap_or_default().split(',').any(|coding| {
@@ -51,7 +50,7 @@ fn names_gzip(value: &HeaderValue) -> bool {
     })
 }
 
-/// Compresses the answer to a gRPC-Web call with a single response. Browsers decode it like any other answer.
+/// Buffers and compresses a unary gRPC-Web response. Uses HTTP `Content-Encoding`, which browsers decode transparently.
 pub(crate) async fn compress_response(answer: HttpResponse) -> HttpResponse {
     let (parts, body) = answer.into_parts();
     match body.collect().await {
@@ -60,8 +59,8 @@ pub(crate) async fn compress_response(answer: HttpResponse) -> HttpResponse {
     }
 }
 
-/// Compresses an answer if the client accepts gzip and it pays. Leaves streams, and files of web pages, which are
-/// stored compressed.
+/// Compresses a response of at least `BYTES_MIN` bytes if `takes_gzip`. Skips streams, and responses that already have
+/// a `Vary` header, such as the page's precompressed files.
 pub(super) async fn compress(answer: HttpResponse, takes_gzip: bool) -> HttpResponse {
     let is_long = answer.body().size_hint().exact().is_some_and(|bytes| bytes >= BYTES_MIN as u64);
     if !is_long || answer.headers().contains_key(VARY) {
@@ -100,28 +99,28 @@ fn gzip(plain: Bytes) -> impl futures::Stream<Item = Result<Frame<Bytes>, Status
     })
 }
 
-/// The beginning of a gzip stream (RFC 1952): no name, no time, and an unknown system.
+/// A gzip header (RFC 1952) with no file name, no timestamp and an unknown OS.
 pub(super) const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
-/// Maximum size of the messages that [`MessageCompressor`] keeps.
+/// Maximum total size of the messages that [`MessageCompressor`] caches.
 const KEPT_BYTES_MAX: usize = 8 << 20;
-/// Maximum number of messages that [`MessageCompressor`] keeps.
+/// Maximum number of messages that [`MessageCompressor`] caches.
 const KEPT_MAX: usize = 16;
 
 /// Compresses the messages of event streams.
 ///
-/// Each message becomes a part of a gzip stream that refers to no earlier part. So a stream needs no memory for its
-/// compression, and a long message to many pages, such as the result of a live query, is compressed only once.
+/// Each message becomes deflate blocks that don't refer to earlier data. So a stream keeps no compressor state, and a
+/// long message for many clients, such as a live query's result, is compressed only once.
 #[derive(Default)]
 pub(super) struct MessageCompressor {
-    /// The last long messages, the newest one at the end.
+    /// Cache of recent long messages and their compressed forms, oldest first.
     kept: Mutex<VecDeque<(Arc<str>, Compressed)>>,
 }
 
-/// A compressed message, as soon as the first stream that needs it has compressed it.
+/// A message's compressed form, computed by the first stream that needs it.
 type Compressed = Arc<OnceCell<Bytes>>;
 
 impl MessageCompressor {
-    /// Returns a message as the next part of a gzip stream.
+    /// Encodes `message` as deflate blocks that can be appended to a gzip stream.
     pub(super) async fn compress(&self, message: String, memory: &HeldMemory) -> io::Result<Bytes> {
         if message.len() < BYTES_MIN {
             return Ok(stored_block(&message));
@@ -134,7 +133,7 @@ impl MessageCompressor {
         compressed.get_or_try_init(compress).await.cloned()
     }
 
-    /// Returns the copy of a message that all streams share, and its compressed form.
+    /// Returns the cache entry for `message`. On a miss, inserts it and evicts the oldest entries beyond the limits.
     fn kept(&self, message: String) -> (Arc<str>, Compressed) {
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = kept.iter().find(|(other, _)| **other == *message) {
@@ -149,13 +148,13 @@ impl MessageCompressor {
     }
 }
 
-/// A block of a deflate stream that isn't compressed (RFC 1951, section 3.2.4).
+/// Wraps `text` in an uncompressed, non-final deflate block (RFC 1951, section 3.2.4).
 fn stored_block(text: &str) -> Bytes {
     let length = u16::try_from(text.len()).expect("a short text");
     [&[0][..], &length.to_le_bytes(), &(!length).to_le_bytes(), text.as_bytes()].concat().into()
 }
 
-/// Compresses a text to blocks of a deflate stream. The stream can go on after them.
+/// Compresses `text` to non-final, byte-aligned deflate blocks, so that the stream can continue after them.
 async fn deflate(text: &str) -> io::Result<Bytes> {
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
     for step in text.as_bytes().chunks(STEP_BYTES) {

@@ -1,4 +1,4 @@
-//! Leads people to the encrypted page, if they have typed an address without `https://`.
+//! Redirects browsers from HTTP to HTTPS.
 
 use std::net::SocketAddr;
 
@@ -14,8 +14,8 @@ use tonic::{
 
 use super::{HttpApi, HttpResponse, notice::is_opened_by_person};
 
-/// Headers that proxies add to the requests that they forward. Such a request isn't redirected, because the browser's
-/// connection to the proxy may be encrypted already.
+/// Headers that mark a request as proxied. Such requests aren't redirected, because the browser's connection to the
+/// proxy may already be encrypted.
 const PROXY_HEADERS: [&str; 3] = ["forwarded", "via", "x-forwarded-for"];
 
 impl HttpApi {
@@ -32,8 +32,8 @@ impl HttpApi {
     }
 }
 
-/// Returns the URL of the encrypted page for a request from this address. None if the request may have come through a
-/// proxy, or doesn't open a page.
+/// Returns the `https://` URL for a request from the peer `from`. Returns None if the request may be proxied (as any
+/// from loopback may), or isn't a browser navigation.
 fn encrypted_url(from: SocketAddr, uri: &Uri, headers: &HeaderMap) -> Option<String> {
     let is_proxied =
         from.ip().to_canonical().is_loopback() || PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));

@@ -1,5 +1,5 @@
-//! Server-sent events of the HTTP API: `/v1/events/TOPICS`, for `EventSource` and `curl`, and what other streams of
-//! events share with it.
+//! Server-sent events (SSE): `/v1/events/TOPICS`, for `EventSource` and `curl`, and helpers for the other SSE
+//! endpoints.
 
 mod parts;
 
@@ -37,34 +37,32 @@ use crate::{
 const RETRY: &str = "retry: 1000\n\n";
 pub(super) const HEARTBEAT: &str = ":\n\n";
 
-/// A part of an event stream, or the error that ends the stream. The client then reconnects.
+/// A chunk of an SSE stream, or the error that ends the stream and makes the client reconnect.
 pub(super) type Text = io::Result<String>;
 
 /// A message of a subscription.
 pub(super) type Message = Result<Delivery, Status>;
 
-/// Streams the events of the subscriber's topics: those after the event that the header `Last-Event-ID` names, or only
-/// new ones.
+/// Streams the events of the subscriber's topics, after the cursor in `Last-Event-ID`, or else only new events.
 pub(super) async fn events(subscriber: Subscriber, headers: &HeaderMap) -> Result<HttpResponse, HttpError> {
     let subscribed = subscribe_events(subscriber, last_seen(headers, None)).await;
     answer(headers, subscribed.map(|messages| messages.flat_map(|message| texts_of(message, Form::Event, |_| true))))
 }
 
-/// The topics in the last part of a path, such as `seats,prices`. Commas within a topic's name are written as `%2C`.
-/// The whole text is a topic too, as in earlier versions, which allowed only one.
+/// Splits a path segment such as `seats,prices` into topics. A comma within a topic is written `%2C`. If there are
+/// commas, the whole segment is appended as a topic too, for older clients that mean a single topic.
 pub(super) fn topics_in(path: &str) -> Vec<String> {
     let parts = path.split(',').filter(|part| !part.is_empty()).map(decoded);
     let whole = path.contains(',').then(|| decoded(path));
     parts.chain(whole).collect()
 }
 
-/// Returns the log position after which the client wants events. A reconnecting browser sends it in the header
-/// `Last-Event-ID`, which takes precedence over `after`.
+/// Returns the cursor to resume from: `Last-Event-ID`, which a reconnecting browser sends, or else `after`.
 pub(super) fn last_seen(headers: &HeaderMap, after: Option<String>) -> Option<String> {
     headers.get("last-event-id").map(text_of).or(after).filter(|last| !last.is_empty())
 }
 
-/// Subscribes to all topics of the subscriber, or to none if one is refused.
+/// Subscribes to all of the subscriber's topics after the cursor `last`. Fails if any topic is denied.
 pub(super) async fn subscribe_events(
     subscriber: Subscriber,
     last: Option<String>,
@@ -82,10 +80,10 @@ pub(super) async fn subscribe_events(
     Ok(subscriber.watch_permission(rules, events))
 }
 
-/// Answers with a stream.
+/// Builds an SSE response from `texts`.
 ///
-/// A browser's `EventSource` never reconnects after a status other than 200. So while this node can't serve, it answers
-/// with a stream that ends at once. Clients that also accept JSON get the status.
+/// A browser's `EventSource` never reconnects after a status other than 200, so it gets a temporary error as a stream
+/// that ends immediately. Clients that also accept JSON get the error status.
 pub(super) fn answer<T: Into<Bytes>>(
     headers: &HeaderMap,
     texts: Result<impl Stream<Item = io::Result<T>> + Send + 'static, HttpError>,
@@ -106,13 +104,13 @@ pub(super) fn answer<T: Into<Bytes>>(
     Ok(answer)
 }
 
-/// Answers with an error. If the error is temporary, an `EventSource` gets an empty stream instead, so that it
+/// Returns `failed`, unless it is temporary and the client is an `EventSource`, which gets an empty stream so that it
 /// reconnects.
 pub(super) fn reconnect_answer(headers: &HeaderMap, failed: HttpError) -> Result<HttpResponse, HttpError> {
     answer(headers, Err::<stream::Empty<Text>, _>(failed))
 }
 
-/// Returns the position after all events of a log entry.
+/// Returns the cursor after all events of the log entry `index`.
 pub(super) fn cursor_after(node: &Node, index: u64) -> pb::Cursor {
     let lineage = node.requests.lineage().unwrap_or_default().0;
     pb::Cursor { lineage, log_index: index, ordinal: u32::MAX }

@@ -1,4 +1,4 @@
-//! Signs of life for slow calls. With them, a client can tell a slow node from a dead one, and doesn't repeat a call
+//! Heartbeats for slow HTTP calls. They let a client tell a slow node from a dead node, so that it doesn't retry a call
 //! that is still executing.
 
 use std::time::Duration;
@@ -26,14 +26,14 @@ use crate::browsers::forbid_buffering;
 
 /// The request header of clients that understand heartbeats.
 pub const HEARTBEATS: HeaderName = HeaderName::from_static("heartbeats");
-/// Time until the first heartbeat, and between two of them.
+/// Delay before the first heartbeat, and between heartbeats.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits for an answer. If that takes longer than `interval`, the response begins earlier: with the status 200, and a
-/// space for each interval, which JSON allows. The JSON object then has two more members, `status` and `position`,
-/// because they can't be in headers any more.
+/// Awaits `answering`. If that takes longer than `interval`, starts a 200 response early and sends one space per
+/// interval, which is valid JSON whitespace. The final JSON object then carries `status` and `position` as members,
+/// because the headers are already sent.
 ///
-/// While `is_alive` returns false, the client gets nothing, and can try another node.
+/// Sends no heartbeats while `is_alive` returns false, so that the client can time out and try another node.
 pub(super) async fn answer_with_heartbeats(
     mut answering: BoxFuture<'static, HttpResponse>,
     interval: Duration,
@@ -59,7 +59,7 @@ const fn heartbeat() -> Bytes {
     Bytes::from_static(b" ")
 }
 
-/// Returns the answer, or None if a heartbeat is due before.
+/// Returns the response, or None if a heartbeat is due first.
 async fn answer_or_heartbeat(
     answering: &mut BoxFuture<'static, HttpResponse>,
     interval: Duration,
@@ -74,11 +74,11 @@ async fn answer_or_heartbeat(
     }
 }
 
-/// Returns the JSON object of an answer, with its status and log position as members.
+/// Returns a response's JSON body, with its status and log position added as members.
 async fn text_with_status(answer: HttpResponse) -> Result<Bytes, Status> {
     let (parts, body) = answer.into_parts();
     let body = body.collect().await?.to_bytes();
-    // A module that describes its methods answers with an object. If it doesn't, the client gets what it says.
+    // A module with an interface responds with a JSON object. Pass anything else through unchanged.
     let Some(members) = body.strip_prefix(b"{").filter(|members| members.starts_with(b"\"")) else { return Ok(body) };
     let position = parts.headers.get(POSITION).map(text_of);
     let position = position.map(|position| format!("\"position\":\"{position}\",")).unwrap_or_default();

@@ -16,22 +16,22 @@ use super::{
 };
 use crate::{DEADLINE, errors, live, query::query_response};
 
-/// A query that a page watches.
+/// A live query in a `/v1/watch` request.
 #[derive(Debug, Deserialize)]
 pub(super) struct PageQuery {
     /// The query, which the module interprets.
     request: String,
-    /// The tag of the result that the page already has: 32 hexadecimal digits. Empty if it has none.
+    /// The tag of the result that the client already has, as 32 hexadecimal digits. Empty if it has no result.
     #[serde(default)]
     known: String,
 }
 
-/// Whether the client wants to watch the query, and not only its current result.
+/// Returns true if the client requests a live query, by `Accept: text/event-stream`.
 pub(crate) fn is_live(headers: &HeaderMap) -> bool {
     headers.get(ACCEPT).is_some_and(|kinds| text_of(kinds).starts_with("text/event-stream"))
 }
 
-/// Answers with a stream of a query's results, each as an event.
+/// Streams the results of one live query as server-sent events.
 pub(super) async fn events(
     node: &Arc<Node>,
     user: Option<User>,
@@ -56,7 +56,7 @@ pub(super) async fn events(
     answer(headers, texts.map_err(|error| errors::error_with_details(node, error).into()))
 }
 
-/// Returns the results of a page's queries, as messages for its single event stream.
+/// Streams the results of `queries` as the `result` messages of `/v1/watch`.
 pub(super) async fn results(
     node: &Arc<Node>,
     user: Option<User>,
@@ -81,7 +81,7 @@ pub(super) async fn results(
     }))
 }
 
-/// Formats the result of a live query as the HTTP API answers a normal query.
+/// Formats a live query's result like the response body of an ordinary query.
 fn answer_of(node: &Node, LiveResult { reply, index, .. }: &LiveResult) -> String {
     match query_response(node, reply.clone().map(|reply| (reply, *index))) {
         Ok(response) => String::from_utf8_lossy(&without_json_position(response.response)).into_owned(),
@@ -89,7 +89,7 @@ fn answer_of(node: &Node, LiveResult { reply, index, .. }: &LiveResult) -> Strin
     }
 }
 
-/// Parses the tag of a result. None if it is invalid; then the page gets the current result.
+/// Parses a result tag. Returns None if it is invalid, so that the client gets the current result.
 fn tag_of(text: &str) -> Option<ResultTag> {
     u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32).map(u128::to_be_bytes)
 }

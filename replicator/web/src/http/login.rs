@@ -1,4 +1,4 @@
-//! Logs browsers in and out, by a cookie.
+//! Handlers for `/v1/login`, `/v1/logout` and `/v1/user`.
 
 use std::collections::HashMap;
 
@@ -30,7 +30,7 @@ use crate::{
     users::{FailedLogin, LoginLink, ProviderAnswer, form},
 };
 
-/// What a page sends to log in.
+/// The body of `POST /v1/login`.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Login {
@@ -39,7 +39,7 @@ struct Login {
 }
 
 impl HttpApi {
-    /// Logs a browser in by a cookie, and answers with the user.
+    /// Handles `POST /v1/login`: sets the login cookie, and responds with the user.
     pub(super) async fn log_in(&self, parts: &Parts, body: Body) -> Result<HttpResponse, HttpError> {
         self.check_address(&parts.extensions)?;
         let login = from_body(body, DEADLINE, false, &memory_of(&parts.extensions)).await?;
@@ -50,7 +50,7 @@ impl HttpApi {
         Ok(with_cookies(user_answer(Some(&user)), cookies))
     }
 
-    /// Redirects a browser to the provider for a login, or completes the login when the browser returns.
+    /// Handles `GET /v1/login`: redirects the browser to the provider, or completes the login when the browser returns.
     pub(super) async fn redirect_login(&self, parts: &Parts) -> Result<HttpResponse, HttpError> {
         let parameters: HashMap<String, Option<String>> = pairs(parts.uri.query().unwrap_or_default()).collect();
         let given = |name: &str| parameters.get(name).and_then(Option::as_deref);
@@ -72,14 +72,14 @@ impl HttpApi {
         };
         match redirected {
             Ok(redirect) => Ok(with_cookies(redirect_to(&redirect.to)?, redirect.cookies)),
-            // The browser has opened the provider's answer again, for example from its history.
+            // A logged-in browser has reopened the callback URL, for example from its history.
             Err(failed)
                 if answer.code.is_some() && !failed.is_refusal() && self.users.is_logged_in(headers, &site).await =>
             {
                 redirect_to(&site.path_of(failed.then()))
             }
             Err(failed) if is_opened_by_person(headers) => {
-                // Somebody who isn't admitted can only try another account.
+                // A user who was denied access can only try another account, so make the provider prompt for one.
                 let cookies = self.users.ask_next_person(&site).filter(|_| failed.is_refusal());
                 Ok(with_cookies(failure_page(&failed, answer.error, &site), cookies.into_iter().collect()))
             }
@@ -93,8 +93,8 @@ impl HttpApi {
         Ok(with_cookies(user_answer(None), self.users.log_out(&parts.headers, &site).await?))
     }
 
-    /// With `public_url`, refuses logins from pages at other addresses: the browser wouldn't send the cookie to
-    /// `public_url`.
+    /// If `public_url` is set, rejects logins from pages of other origins, because the browser wouldn't send the
+    /// resulting cookie to `public_url`.
     fn check_address(&self, extensions: &Extensions) -> Result<(), Status> {
         let Some(url) = &self.node.config().access.public_url else { return Ok(()) };
         match extensions.get::<FromPage>() {
@@ -106,7 +106,7 @@ impl HttpApi {
     }
 }
 
-/// Tells a person why a login has failed. `error` is the provider's code for the failure.
+/// Renders the HTML page for a failed login. `error` is the provider's OAuth error code.
 fn failure_page(failed: &FailedLogin, error: Option<&str>, site: &Site) -> HttpResponse {
     let (FailedLogin { reason, pending }, then) = (failed, failed.then());
     let (title, text) = match error {
@@ -138,7 +138,7 @@ fn with_cookies(mut answer: HttpResponse, cookies: Vec<HeaderValue>) -> HttpResp
     answer
 }
 
-/// Answers with the name of the user, or with null if there is none.
+/// Builds the response `{"ok": NAME}`, with `null` if there is no user.
 pub(super) fn user_answer(user: Option<&User>) -> HttpResponse {
     json_answer(StatusCode::OK, json!({ "ok": user.map(User::as_str) }).to_string())
 }

@@ -1,4 +1,4 @@
-//! Handles plain HTTP requests, for browsers and `curl`. docs/reference/http.md lists them.
+//! The HTTP API, for browsers and `curl`. docs/reference/http.md lists its endpoints.
 
 mod answer;
 mod application;
@@ -64,7 +64,7 @@ use super::{
     users::{Subscriber, Users, user_of},
 };
 
-/// The response header with the position of the last log entry that an answer reflects.
+/// The response header with the cursor of the last log entry that the response reflects.
 const POSITION: HeaderName = HeaderName::from_static("log-position");
 
 /// Handles the requests of the HTTP API and of the module's web page.
@@ -78,7 +78,7 @@ pub struct HttpApi {
 }
 
 impl HttpApi {
-    /// Answers a request that access control has admitted.
+    /// Handles a request that access control has admitted.
     pub async fn answer(self: &Arc<Self>, mut request: Request<RequestBody>) -> HttpResponse {
         let is_head = request.method() == Method::HEAD;
         if is_head {
@@ -110,13 +110,13 @@ impl HttpApi {
             (Route::Call(method), RequestBody::Read(body)) if !is_live(&parts.headers) => {
                 self.call_method(&method, &parts, body).await
             }
-            // Boxed, so that not every call has to reserve the size of the other routes.
+            // Boxed, so that the common path above doesn't reserve memory for the other routes' futures.
             (route, body) => Box::pin(self.answer_route(route, &parts, body.into_stream())).await,
         }
     }
 }
 
-/// Removes the body of an answer to a HEAD request. The headers stay the same as for GET.
+/// Strips the body from the response to a HEAD request, keeping the headers and length of the GET response.
 fn without_body(answer: HttpResponse) -> HttpResponse {
     let (mut parts, body) = answer.into_parts();
     if let Some(bytes) = http_body::Body::size_hint(&body).exact() {
@@ -125,7 +125,7 @@ fn without_body(answer: HttpResponse) -> HttpResponse {
     http::Response::from_parts(parts, Body::empty())
 }
 
-/// What a request is for, according to its path.
+/// The endpoint that a request's path selects.
 #[derive(Debug, PartialEq, Eq)]
 enum Route<'a> {
     Interface,
@@ -137,7 +137,7 @@ enum Route<'a> {
     Login,
     Logout,
     User,
-    /// A file of the module's web page, or a path that the page itself handles.
+    /// A file of the module's web page, or a client-side route of that page.
     Page,
 }
 
@@ -187,8 +187,8 @@ impl HttpApi {
         match route {
             Route::Events(topics) => {
                 let mut topics = topics_in(topics);
-                // If the path has several topics, [`topics_in`] adds the whole text as another one, for clients of
-                // earlier versions. A module that controls access to topics may refuse it, so drop it.
+                // For older clients, `topics_in` appends a comma-separated list as one more topic. Drop that topic if
+                // the module authorizes topics, because it may deny it.
                 if topics.len() > 1 {
                     match describe().await {
                         Ok(described) if described.topics().is_some() => drop(topics.pop()),
@@ -258,8 +258,8 @@ impl HttpApi {
         }
     }
 
-    /// Adds the header with the position of the last log entry that the answer reflects. A client that subscribes after
-    /// this position misses no event.
+    /// Adds the `log-position` header for `index`, the last log entry that the response reflects. A client that
+    /// subscribes from this cursor misses no later event.
     fn with_position(&self, mut answer: HttpResponse, index: u64) -> HttpResponse {
         let position = HeaderValue::from_str(&cursor_after(&self.node, index).to_string());
         answer.headers_mut().extend(position.ok().map(|position| (POSITION, position)));
@@ -273,8 +273,8 @@ fn require_interface(described: &ModuleDescription) -> Result<&Interface, HttpEr
     described.interface.as_ref().ok_or_else(|| HttpError::invalid(StatusCode::NOT_IMPLEMENTED, untyped))
 }
 
-/// Returns the field of a request that holds its idempotency key. The module then executes repeated calls only once.
-/// Empty if there is no key.
+/// Formats an idempotency key as the JSON member `"$once":KEY,`, by which the module deduplicates retries. Returns an
+/// empty string if there is no key.
 fn idempotency_field(key: Option<String>) -> Result<String, HttpError> {
     match key {
         Some(key) if key.is_empty() => {

@@ -1,4 +1,4 @@
-//! Pages that tell a person what has gone wrong. Programs get the same reason as JSON or text.
+//! HTML error pages for browser navigations. API clients get the same reason as JSON or text.
 
 use std::sync::LazyLock;
 
@@ -24,29 +24,28 @@ const STYLE: &str = "html{color-scheme:light dark;font:1.1rem/1.5 system-ui,sans
     body{max-width:34rem;margin:15vh auto;padding:0 1.2rem;overflow-wrap:anywhere}\
     h1{font-size:1.5rem;line-height:1.25}a{display:inline-block;margin:.5rem 1.5rem .5rem 0}";
 
-/// Allows the page its own style, and nothing else.
+/// The error page's Content-Security-Policy, which allows only its inline style.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     let hash = BASE64_STANDARD.encode(Sha256::digest(STYLE));
     let policy = format!("default-src 'none'; style-src 'sha256-{hash}'; base-uri 'none'; frame-ancestors 'none'");
     HeaderValue::from_str(&policy).expect("base64 can be in a header")
 });
 
-/// A page for a person.
+/// The content of an HTML error page.
 pub(super) struct Notice<'a> {
     pub(super) title: &'a str,
     pub(super) text: &'a str,
-    /// The texts and addresses of the links, the most useful first.
+    /// The label and URL of each link, most useful first.
     pub(super) links: &'a [(&'a str, &'a str)],
 }
 
-/// Whether a person waits for the answer, because a browser opens the address as a page. Browsers say so by
-/// `Sec-Fetch-Mode`, but over plain HTTP only to nodes on their own machine.
+/// Returns true if the request is a browser navigation. Uses `Sec-Fetch-Mode`, or else `Accept`, because over plain
+/// HTTP browsers send `Sec-Fetch-Mode` only to loopback addresses.
 pub fn is_opened_by_person(headers: &HeaderMap) -> bool {
     headers.get("sec-fetch-mode").map_or_else(|| prefers_html(headers), |mode| mode == "navigate")
 }
 
-/// Whether the client wants an HTML page rather than anything else. That is so if a browser opens the address, or if the
-/// page's service worker does it for the browser.
+/// Returns true if `Accept` lists HTML first, as in a browser navigation, even if a service worker forwards it.
 pub(super) fn prefers_html(headers: &HeaderMap) -> bool {
     headers.get(ACCEPT).is_some_and(|kinds| kinds.as_bytes().starts_with(b"text/html"))
 }
@@ -73,12 +72,12 @@ impl Notice<'_> {
     }
 }
 
-/// Marks an answer whose status and body the application has chosen.
+/// Response extension that marks a status and body chosen by the application, which [`explain`] must not replace.
 #[derive(Clone, Copy)]
 pub(super) struct ChosenByApplication;
 
-/// Replaces an error for programs by a page for a person. Other answers stay as they are, the errors of the application
-/// among them.
+/// Converts a node's JSON or text error response to an HTML page. Returns other responses unchanged, including the
+/// application's own errors.
 pub async fn explain(answer: HttpResponse) -> HttpResponse {
     let status = answer.status();
     let is_page = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
@@ -107,7 +106,7 @@ pub async fn explain(answer: HttpResponse) -> HttpResponse {
     if status == StatusCode::SERVICE_UNAVAILABLE {
         page.headers_mut().insert(REFRESH, HeaderValue::from_static("5"));
     }
-    // The other headers still apply, such as `Allow` and those for pages of other origins.
+    // Keep the original response's other headers, such as `Allow` and the CORS headers.
     let mut headers = parts.headers;
     headers.remove(CONTENT_LENGTH);
     for (name, value) in page.headers() {
@@ -117,7 +116,7 @@ pub async fn explain(answer: HttpResponse) -> HttpResponse {
     page
 }
 
-/// Returns the reason in an error for programs. None if this isn't an error of the node.
+/// Extracts the message from an error body. Returns None for JSON that isn't in the node's error format.
 fn reason(body: &[u8]) -> Option<String> {
     let Ok(error) = serde_json::from_slice::<Value>(body) else {
         return Some(String::from_utf8_lossy(body).trim().to_owned());
@@ -125,7 +124,7 @@ fn reason(body: &[u8]) -> Option<String> {
     error["failed"]["message"].as_str().or(error["invalid"].as_str()).map(str::to_owned)
 }
 
-/// Begins a text with a capital letter, and ends it with a full stop.
+/// Capitalizes `text`, and adds a full stop if needed.
 fn sentence(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().into_iter().flat_map(char::to_uppercase);

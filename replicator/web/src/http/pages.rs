@@ -39,20 +39,20 @@ use crate::{
     page::{File, Found, Page},
 };
 
-/// Allows browsers to cache a file for a year, the longest time that they accept.
+/// `Cache-Control` for content-hashed files: cache for a year, without revalidating.
 const FOR_EVER: &str = "public, max-age=31536000, immutable";
-/// Allows browsers to cache a file, but makes them check each time whether it has changed.
+/// `Cache-Control` for other files: revalidate before each use.
 const REVALIDATED: &str = "no-cache";
 
-/// Name and text of the service worker, which each page has. The node inserts the constant `nodes` before the text.
+/// File name and source of the service worker that is served with every page. The node prepends the constant `nodes`.
 const WORKER: (&str, &str) = ("replicator-worker.js", include_str!("pages/worker.js"));
 /// The characters of a path that aren't allowed in a quoted string of a header.
 const QUOTED: AsciiSet = CONTROLS.add(b'"').add(b'\\');
 
-/// The page of a module, or None if the module has none.
+/// A module's hash, and its page if it has one.
 type KnownPage = (ModuleHash, Option<Arc<Page>>);
 
-/// The pages of the active module and of the one before it.
+/// Serves the module's web page. Caches the pages of the active and the previous module.
 #[derive(Clone)]
 pub struct Pages {
     node: Arc<Node>,
@@ -105,9 +105,9 @@ impl Pages {
         page
     }
 
-    /// Answers with the file at the path of `uri`. If there is none, and the path may be one that the page's own script
-    /// handles, answers with the page for such paths. A page that was loaded before the last activation still finds its
-    /// files.
+    /// Serves the file at the path of `uri`. A missing file is looked up in the previous module, for pages loaded
+    /// before the last activation. A possible client-side route falls back to `200.html`, the nearest `404.html`, or
+    /// `index.html`.
     pub(super) async fn answer(&self, uri: &Uri, headers: &HeaderMap) -> Result<HttpResponse, HttpError> {
         let missing = |why: &str| HttpError::invalid(StatusCode::NOT_FOUND, why);
         let state = current_state(&self.node, Instant::now() + DEADLINE).await?;
@@ -147,7 +147,7 @@ impl Pages {
         self.file(&page, file, status, &request)
     }
 
-    /// Answers with a file, or with the part that the request asks for.
+    /// Builds the response for `file`, honouring conditional and range requests.
     fn file(
         &self,
         page: &Page,
@@ -176,7 +176,7 @@ impl Pages {
                     let range = format!("bytes {}-{}/{length}", part.start, part.end - 1);
                     answer.headers_mut().insert(CONTENT_RANGE, text(range)?);
                     *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
-                    // A slice would keep all of a file in memory that was decompressed for this request.
+                    // Copy, because a slice would keep the whole temporarily decompressed file in memory.
                     if file.is_compressed { Bytes::copy_from_slice(&content[part]) } else { content.slice(part) }
                 }
                 Part::Outside => {
@@ -194,7 +194,7 @@ impl Pages {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(file.content_type));
         headers.insert(ETAG, text(tag)?);
         headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-        // Only the answers to other origins have headers that permit them.
+        // Vary by `origin`, because only responses to requests with an `Origin` have CORS headers.
         headers.insert(VARY, HeaderValue::from_static("accept-encoding, origin"));
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         let kept = if file.has_hash { FOR_EVER } else { REVALIDATED };
@@ -211,15 +211,14 @@ impl Pages {
     }
 }
 
-/// A request for a file.
 struct Request<'a> {
     uri: &'a Uri,
     headers: &'a HeaderMap,
 }
 
 impl Request<'_> {
-    /// Redirects to another form of the path. `to` returns it from the last name in the path. The address is relative,
-    /// because a proxy may have removed the beginning of the path.
+    /// Redirects to add or remove a trailing slash. `to` maps the last path segment to the new location. The location
+    /// is relative, because a proxy may have stripped a path prefix.
     fn redirect(&self, to: impl FnOnce(&str) -> String) -> HttpResponse {
         let path = quoted(self.uri.path());
         let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
@@ -234,8 +233,8 @@ impl Request<'_> {
     }
 }
 
-/// Tells the page's script the page's id, the path that the node was asked for, and the URLs of all nodes. If the page
-/// has another path in the browser, a proxy has removed the beginning.
+/// Builds the `Server-Timing` value that passes the page's id, the requested path and the nodes' URLs to the page's
+/// script. By comparing the path with its own, the script detects a prefix that a proxy has stripped.
 fn server_timing(page: &str, uri: &Uri, nodes: &[String]) -> String {
     let nodes = if nodes.is_empty() { String::new() } else { format!(", nodes;desc=\"{}\"", nodes.join(" ")) };
     format!("page;desc=\"{page}\", path;desc=\"{}\"{nodes}", quoted(uri.path()))
@@ -246,7 +245,8 @@ fn quoted(text: &str) -> String {
     utf8_percent_encode(text, &QUOTED).to_string()
 }
 
-/// Whether the header `If-None-Match` contains `tag`. A proxy that compresses the file may have marked the tag as weak.
+/// Returns true if the `If-None-Match` value `known` matches `tag`. Ignores `W/`, which a compressing proxy may have
+/// added.
 fn matches(known: &HeaderValue, tag: &str) -> bool {
     let known = known.to_str().unwrap_or_default();
     known.split(',').map(str::trim).any(|known| known == "*" || known.trim_start_matches("W/") == tag)

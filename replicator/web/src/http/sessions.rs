@@ -1,5 +1,5 @@
-//! Executes calls of the HTTP API in sessions that this node opens. A session executes one call at a time, and is then
-//! used for later ones.
+//! A pool of client sessions in which this node executes HTTP calls. A session executes one call at a time, and is then
+//! reused.
 
 use std::{
     collections::VecDeque,
@@ -23,34 +23,35 @@ use tonic::Status;
 use super::{HttpCaller, answer::HttpError};
 use crate::{errors, memory::overloaded};
 
-/// How long an idle session is kept for later calls. The cluster keeps sessions for longer than this, unless their time
-/// to live is very short.
+/// Idle time after which a pooled session is closed instead of reused. Shorter than the cluster's session TTL, unless
+/// that is configured very low.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// The common places for concurrent calls from anonymous callers. Each needs a session, whose number is limited.
+/// Limit on concurrent anonymous calls, not counting the reserve of [`Places`]. Each call needs a session, and the
+/// cluster's sessions are limited.
 const ANONYMOUS_MAX: usize = 512;
 
-/// A session that no call uses.
+/// A pooled session that no call is using.
 struct IdleSession {
     id: SessionId,
     next: Sequence,
     since: Instant,
-    /// Whether the module doesn't learn of this session.
+    /// True if the session was opened as hidden from the module.
     is_hidden: bool,
 }
 
-/// The sessions of the HTTP API. Clones share them.
+/// The HTTP API's pool of sessions. Clones share the pool.
 #[derive(Clone)]
 pub struct Sessions(Arc<SessionPool>);
 
 struct SessionPool {
     node: Arc<Node>,
-    /// The session that was used last is at the back.
+    /// The idle sessions, least recently used first.
     idle: Mutex<VecDeque<IdleSession>>,
     anonymous: Mutex<Places>,
 }
 
-/// Counts a call of an anonymous caller, until it is dropped.
+/// Permit for one in-flight anonymous call, released on drop.
 struct AnonymousPermit(Arc<SessionPool>, CallerId);
 
 impl AnonymousPermit {
@@ -69,15 +70,15 @@ impl Drop for AnonymousPermit {
     }
 }
 
-/// A request that is executed to its end: by its caller's task, or by a new one if the caller disconnects. Otherwise its
-/// session could not be used again.
+/// A request's future that always runs to completion: if dropped early, as on a disconnect, it moves to a new task.
+/// Otherwise its session couldn't be reused.
 struct Execution(Option<BoxFuture<'static, Result<pb::ExecuteResponse, pb::Error>>>);
 
 impl Future for Execution {
     type Output = Result<pb::ExecuteResponse, pb::Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        // The future is taken out, so that it doesn't continue after a panic.
+        // Take the future out while polling, so that `drop` doesn't respawn it after a panic.
         let mut executing = self.0.take().expect("a future isn't polled after its end");
         let polled = executing.poll_unpin(cx);
         self.0 = polled.is_pending().then_some(executing);
@@ -101,7 +102,7 @@ impl Sessions {
         Self(Arc::new(SessionPool { node, idle: Mutex::default(), anonymous }))
     }
 
-    /// Executes a request of the HTTP API, which takes `time_max` at most, besides the time to open a session.
+    /// Executes `request` in a pooled session. The timeout `time_max` excludes the time to open a session.
     pub(super) async fn execute(
         &self,
         caller: HttpCaller,
@@ -136,7 +137,7 @@ impl Sessions {
         request: Bytes,
         time_max: Duration,
     ) -> Result<Execution, Status> {
-        // The request may outlast the call, whose memory includes it.
+        // Charge the request's memory separately, because the request may outlive the HTTP call and its reservation.
         let (pool, request) =
             (self.0.clone(), self.0.node.requests.client_memory().count(request).map_err(overloaded)?);
         Ok(Execution(Some(Box::pin(async move {
@@ -165,7 +166,8 @@ impl SessionPool {
             let idle = self.take_idle(state.hides_shared_sessions);
             let is_new = idle.is_none();
             let IdleSession { id: session, next: sequence, is_hidden, .. } = match idle {
-                // After one closed session, others are likely closed too. Checking costs no log entry, unlike a request.
+                // After one expired session, others have probably expired too. A local lookup costs no log entry,
+                // unlike a request.
                 Some(idle)
                     if has_lost_session
                         && matches!(Box::pin(self.node.sessions.has_session(idle.id)).await, Ok(false)) =>
@@ -175,11 +177,11 @@ impl SessionPool {
                 Some(idle) => idle,
                 None => {
                     let (is_hidden, began) = (state.hides_shared_sessions, Instant::now());
-                    // Boxed because it is rare and large, so that not every call has to reserve its size.
+                    // Boxed, so that other calls don't reserve memory for this large, rarely needed future.
                     let id =
                         Box::pin(self.node.sessions.open_shared_session(&state, deadline)).await.map_err(failed)?;
-                    // A call that times out loses its session. If both writes had to fit into one limit, no call would
-                    // ever succeed where a write takes over half of it.
+                    // Extend the deadline, because a call that times out loses its session. If opening and executing
+                    // shared one timeout, no call would ever succeed once a write takes over half of it.
                     deadline += began.elapsed();
                     IdleSession { id, next: Sequence(1), since: Instant::now(), is_hidden }
                 }
@@ -207,7 +209,8 @@ impl SessionPool {
         }
     }
 
-    /// Takes the session that was used last, and closes those that were idle for too long or don't fit the module.
+    /// Takes the most recently used session. First closes sessions that were idle for `IDLE_MAX`, and skips and closes
+    /// those whose `is_hidden` differs from `hides_sessions`.
     fn take_idle(&self, hides_sessions: bool) -> Option<IdleSession> {
         let (sessions, now) = (&self.node.sessions, Instant::now());
         let mut idle = self.idle();
@@ -221,11 +224,12 @@ impl SessionPool {
     }
 }
 
-/// The sequence number for the session's next request. None if the session may have become unusable.
+/// Returns the sequence number for the session's next request, or None if the session may be unusable, for example
+/// because the outcome is unknown.
 fn next<T>(sequence: Sequence, executed: &Result<T, NodeError>) -> Option<Sequence> {
     match executed {
         Ok(_) => Some(Sequence(sequence.0 + 1)),
-        // The request was not executed, so the next one can use its number.
+        // The request certainly wasn't executed, so its sequence number can be reused.
         Err(
             NodeError::Refused(RequestRefusal::TooLarge { .. })
             | NodeError::NotReady(_)

@@ -1,4 +1,4 @@
-//! Subscribes a page to several topics, each from its own position. A topic that is refused doesn't affect the others.
+//! The topic subscriptions of `/v1/watch`. Each topic resumes from its own cursor, and is rejected independently.
 
 use std::{collections::HashMap, mem, time::Instant};
 
@@ -21,7 +21,7 @@ use crate::{
     users::{Guarded, Subscriber, Verdict},
 };
 
-/// The topics of a stream, each with the position after which its events are sent. None means only new events.
+/// The topics of a stream, each with the cursor after which its events are sent. None means only new events.
 #[derive(Default)]
 struct FollowedTopics(HashMap<String, Option<PushCursor>>);
 
@@ -30,20 +30,20 @@ impl FollowedTopics {
         self.0.values().flatten().min().copied()
     }
 
-    /// Removes the topics whose next events are no longer retained, and returns them.
+    /// Removes and returns the topics whose cursor precedes `trimmed`, so that their next events may no longer be
+    /// retained.
     fn remove_expired(&mut self, trimmed: PushCursor) -> impl Iterator<Item = String> {
         self.0.extract_if(move |_, after| after.is_some_and(|after| after < trimmed)).map(|(topic, _)| topic)
     }
 
-    /// Whether the page gets an event. It already has the events up to a topic's position, and must not get those
-    /// of a topic that was refused.
+    /// Returns true if `topic` is still followed, and the event is ephemeral (no `cursor`) or after the topic's cursor.
     fn wants(&self, topic: &str, cursor: Option<PushCursor>) -> bool {
         self.0.get(topic).is_some_and(|after| cursor.is_none() || cursor > *after)
     }
 }
 
-/// Streams the events of the topics that the user may follow, each after its position in `positions`. For each other
-/// topic, sends a refusal: at the beginning, after `refusals`, or when the module no longer permits it.
+/// Streams the events of the authorized topics, each from its cursor in `positions`. Starts with the already formatted
+/// `refusals`, and sends a `refused` message for each topic that is rejected now or revoked later.
 pub(super) async fn follow(
     mut subscriber: Subscriber,
     positions: &HashMap<String, String>,
@@ -71,6 +71,7 @@ pub(super) async fn follow(
             Err(error) => return Err(failed(error)),
         }
     }
+    // Subscribe from the oldest cursor. If that has expired, reject the affected topics and retry with the rest.
     let events = loop {
         match subscribe(node.clone(), subscriber.memory.clone(), request(&node, &followed), Instant::now() + DEADLINE)
             .await
@@ -85,8 +86,8 @@ pub(super) async fn follow(
             Err(error) => return Err(failed(error)),
         }
     };
-    // New topics begin here, even if the stream begins earlier for others. The page has read nothing from the stream
-    // yet, so it can't miss an event that it relies on.
+    // Topics without a cursor start at the applied index, even if the stream starts earlier for other topics. The
+    // client has read nothing from the stream yet, so it can't miss an event that it relies on.
     let now = PushCursor::end_of(node.requests.applied_index().get());
     followed.0.values_mut().for_each(|after| *after = after.or(Some(now)));
     subscriber.topics = followed.0.keys().cloned().collect();
@@ -103,7 +104,7 @@ pub(super) async fn follow(
     Ok(stream::iter([Ok(refusals)]).chain(texts))
 }
 
-/// Parses the position of a topic. None means only new events.
+/// Parses a topic's cursor. A missing or empty `position` yields None, which means only new events.
 fn cursor_in(position: Option<&String>) -> Result<Option<pb::Cursor>, HttpError> {
     let foreign = |why| HttpError::invalid(StatusCode::BAD_REQUEST, format!("a topic's position: {why}"));
     position.filter(|text| !text.is_empty()).map(|text| text.parse().map_err(foreign)).transpose()

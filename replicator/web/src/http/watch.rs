@@ -1,4 +1,5 @@
-//! `/v1/watch`, for the generated client in TypeScript: one stream with everything that a page watches.
+//! `/v1/watch`, for the generated TypeScript client: multiplexes a page's topics and live queries on one stream of
+//! server-sent events.
 //!
 //! The field `event` names the kind of each message: `topic` (an event), `result` (of a live query), `refused` (a topic
 //! or query that the stream doesn't deliver), or `cluster` (the active module and the nodes).
@@ -44,11 +45,10 @@ use crate::{
 #[serde(default)]
 pub(super) struct WatchedItems {
     topics: Vec<String>,
-    /// The log position after which the page wants events, from clients without `positions`. None means only new
-    /// events.
+    /// The cursor from which all topics resume, for clients that send no `positions`. None means only new events.
     after: Option<String>,
-    /// The log position after which each topic continues. An empty or missing one means only new events. Clients that
-    /// send this understand the message `refused`. For others, a refused topic ends the whole stream.
+    /// The cursor from which each topic resumes. An empty or missing cursor means only new events. Clients that send
+    /// this field understand `refused` messages. For other clients, a denied topic ends the whole stream.
     positions: Option<HashMap<String, String>>,
     queries: Vec<PageQuery>,
 }
@@ -124,18 +124,19 @@ pub(super) async fn watch(
     Ok(answer)
 }
 
-/// Adds the empty topic if there is no other one, because a subscription needs a topic. No module sends events to it,
-/// but the page still gets information about the cluster.
+/// Adds the empty topic if `topics` is empty, because a subscription needs a topic. No module publishes to it, but the
+/// client still gets `cluster` messages.
 pub(super) fn add_empty_topic(topics: &mut Vec<String>) {
     topics.extend(topics.is_empty().then(String::new));
 }
 
-/// Adds an error to the end of a subscription. It ends the whole stream, so that the page reconnects.
+/// Appends an error to a subscription, so that its end terminates the whole multiplexed stream and the client
+/// reconnects.
 pub(super) fn with_end(events: impl Stream<Item = Message>) -> impl Stream<Item = Message> {
     events.chain(stream::iter([Err(Status::unavailable("the subscription has ended"))]))
 }
 
-/// Adds information about the cluster before the first message, and again when another module is active.
+/// Inserts a `cluster` message before the first message, and before the next message after each module activation.
 fn add_cluster_changes(
     node: Arc<Node>,
     pages: Pages,
@@ -145,7 +146,8 @@ fn add_cluster_changes(
         let (node, pages) = (node.clone(), pages.clone());
         async move {
             let text = messages.next().await?;
-            // Later messages don't wait, because they include the heartbeats.
+            // Wait for the node to catch up only at first. Later messages include heartbeats, which must not be
+            // delayed.
             let state = match last_module {
                 None => node.requests.current(Instant::now() + DEADLINE).await.ok(),
                 Some(_) => node.requests.try_current(),
@@ -159,14 +161,14 @@ fn add_cluster_changes(
     })
 }
 
-/// Formats a message for pages: the id of the active module's page, and the URLs of all nodes.
+/// Formats a `cluster` message: the active module's hash, its page's id, and the URLs of all nodes.
 async fn cluster_text(pages: &Pages, state: &CurrentState) -> String {
     let page = pages.active_module_page(state).await.map(|page| page.id.clone());
     let told = json!({ "module": state.module.to_string(), "page": page, "nodes": pages.nodes() });
     format!("event: cluster\n{}\n", data(&told.to_string()))
 }
 
-/// Formats an event with its topic.
+/// Formats an event as a `topic` message, or progress as a bare id.
 pub(super) fn watched_text(response: pb::SubscribeResponse) -> String {
     let event = |topic: &str, payload: &[u8]| {
         let payload = String::from_utf8_lossy(payload);
@@ -180,14 +182,15 @@ pub(super) fn watched_text(response: pb::SubscribeResponse) -> String {
     }
 }
 
-/// Formats the refusal of a topic, or of the query with this number: what the HTTP API would answer to it alone.
+/// Formats a `refused` message with the status and body of `error`. `item` is `topic` or `query`, and `which` is the
+/// topic's name or the query's index.
 pub(super) fn refusal_text(item: &str, which: Value, error: &HttpError) -> String {
     let status = error.status.as_u16();
     let told = format!("{{\"{item}\":{which},\"status\":{status},\"answer\":{}}}", error.text());
     format!("event: refused\n{}\n", data(&told))
 }
 
-/// The refusal of topics or queries beyond the limit of one stream.
+/// Returns the error for a topic or query beyond the per-stream limit `max`.
 pub(super) fn over_limit(max: usize) -> HttpError {
     HttpError::invalid(StatusCode::BAD_REQUEST, format!("one stream has at most {max} of these"))
 }

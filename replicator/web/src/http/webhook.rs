@@ -1,7 +1,7 @@
-//! Takes webhooks: calls of other services, whose form the application can't choose.
+//! Handles webhooks: calls from third-party services, in a format that the application doesn't control.
 //!
-//! The node checks a signature before anything is logged. It then calls the method as the user `webhook:SCHEME#METHOD`.
-//! Callers can't choose their user, so no other route can claim a checked signature.
+//! The node verifies a signature before anything enters the log, and then calls the method as the user
+//! `webhook:SCHEME#METHOD`. Clients can't choose their user, so no other route can fake a verified signature.
 
 mod message;
 mod secrets;
@@ -37,7 +37,7 @@ use crate::{
 };
 
 impl HttpApi {
-    /// Calls the method `name` for a webhook.
+    /// Handles `/v1/webhook/NAME`: verifies the signature, redacts credentials, and calls the method `name`.
     pub(super) async fn take_webhook(
         &self,
         interface: &Interface,
@@ -48,9 +48,9 @@ impl HttpApi {
     ) -> Result<HttpResponse, HttpError> {
         let name = name.replace('-', "_");
         let marked = interface.webhooks.iter().find(|webhook| webhook.name == name);
-        // Any page can make a browser send a GET, so it must not reach the methods for clients.
+        // CSRF protection: any page can make a browser send a GET, so ordinary methods require POST.
         if marked.is_none() && parts.method != Method::POST {
-            // A caller with a signature isn't admitted yet, and must not learn the names.
+            // With a `[[webhook]]` table the caller may still be unauthenticated, and must not see the list of methods.
             if self.users.webhooks_of(&name).next().is_none() {
                 check_name(interface, &name)?;
             }
@@ -102,8 +102,8 @@ impl HttpApi {
         }
         caller.user.take_if(|_| marked.is_some());
         if let Some((webhook, _)) = signer {
-            // With a signature, a reader of the log could send the webhook again. The header stays, because a method
-            // may require it as an argument.
+            // Blank the signature, or a reader of the log could replay the webhook. Keep the header itself, because a
+            // method may require it as an argument.
             for header in signatures().filter(|header| parts.headers.contains_key(header)) {
                 headers.insert(header, HeaderValue::from_static(""));
             }
@@ -132,7 +132,8 @@ impl HttpApi {
         Ok(self.with_position(answer, executed.log_index))
     }
 
-    /// Returns the configuration by which ambiguous credentials are recognised. None if the module may rely on them.
+    /// Returns the configuration needed to redact ambiguous credentials. Returns None for a module that names no SDK,
+    /// which may rely on receiving them (see [`crate::credentials`]).
     async fn configured_credentials(&self, time_max: Duration) -> Result<Option<Configured<'_>>, Status> {
         if !current_state(&self.node, Instant::now() + time_max).await?.module_names_sdk {
             return Ok(None);
@@ -141,11 +142,11 @@ impl HttpApi {
         Ok(Some(Configured { providers: &access.logins, secrets: secrets::read_all(&access.webhooks).await }))
     }
 
-    /// Returns the `[[webhook]]` and the secret that have signed a request. This doesn't wait between checking the
-    /// limit and counting a wrong signature, so concurrent requests get no more guesses than others.
+    /// Returns the `[[webhook]]` table and the secret that verify the request's signature. Doesn't await between
+    /// checking the rate limit and charging a wrong signature, so pending requests can't accumulate extra guesses.
     ///
     /// # Errors
-    /// If the signature isn't valid. Access control has left this decision to the signature.
+    /// If the signature is invalid. Access control relies on this check to authenticate the request.
     fn check_signature<'a>(
         &self,
         secrets: &'a Secrets<'_>,
@@ -169,7 +170,8 @@ impl HttpApi {
     }
 }
 
-/// Answers the challenge by which a sender checks the endpoint. It needs no signature, and doesn't reach the module.
+/// Responds to a sender's endpoint verification challenge. A challenge needs no signature, and doesn't reach the
+/// module.
 fn answer_challenge(
     secrets: &Secrets<'_>,
     wrong: &WrongSignatures<'_>,
@@ -186,14 +188,14 @@ fn answer_challenge(
     Ok(answer)
 }
 
-/// Refuses a webhook, counts it, and logs why: its sender rarely tells the operator.
+/// Rejects a webhook and charges the rate limit. Logs the reason, because the sender rarely reports it to the operator.
 fn refuse(wrong: &WrongSignatures<'_>, method: &str, why: String) -> HttpError {
     wrong.count();
     tracing::warn!(method, "refused a webhook: {why}");
     Status::unauthenticated(why).into()
 }
 
-/// Fails unless `name` is a method for clients. The error lists all webhooks and methods.
+/// Fails unless `name` is an ordinary method. The error lists all webhooks and methods.
 fn check_name(interface: &Interface, name: &str) -> Result<(), HttpError> {
     if interface.method(name).is_some() {
         return Ok(());
@@ -204,8 +206,8 @@ fn check_name(interface: &Interface, name: &str) -> Result<(), HttpError> {
     Err(HttpError::invalid(StatusCode::BAD_REQUEST, why))
 }
 
-/// Builds the request for a method that isn't marked as a webhook. The argument `body` gets the whole body. Others get
-/// the header of the same name, or the parameter in the URL.
+/// Builds the request for an ordinary method that is called as a webhook. The argument `body` gets the whole body.
+/// Other arguments get the header or URL parameter of the same name.
 fn request_by_names(
     interface: &Interface,
     method: &str,

@@ -1,4 +1,4 @@
-//! Turns batches of events into text, and sends everything that is ready as one part of the response.
+//! Formats event batches as server-sent events, and coalesces ready text into larger response chunks.
 
 use std::{
     io,
@@ -15,10 +15,10 @@ use super::{
 };
 use crate::subscribe::{Delivery, Event, EventBatch};
 
-/// Size at which nothing more is added to a part of the response.
+/// Size at which coalescing into a response chunk stops.
 const PART_BYTES: usize = 32 << 10;
 
-/// The forms of an event's text. Each is written once for all subscribers.
+/// The text formats of an event. Each is rendered once and shared by all subscribers.
 #[derive(Clone, Copy)]
 pub(in crate::http) enum Form {
     /// For `/v1/events`.
@@ -36,8 +36,8 @@ impl Form {
     }
 }
 
-/// Formats a message of a subscription, with those of its events that are `wanted`. Each text is made only when the
-/// client reads on, because nothing counts its memory before.
+/// Formats a subscription message, keeping only the `wanted` events. Formatting is lazy, because a text isn't charged
+/// to the memory budget until the client reads it.
 pub(in crate::http) fn texts_of(message: Message, form: Form, wanted: impl Fn(Event<'_>) -> bool) -> Texts {
     let (single, batch) = match message {
         Ok(Delivery::Events(mut batch)) => {
@@ -54,15 +54,15 @@ pub(in crate::http) fn texts_of(message: Message, form: Form, wanted: impl Fn(Ev
 
 pub(in crate::http) type Texts = stream::Iter<MessageTexts>;
 
-/// The texts of a message: a single one, or those of a batch.
+/// Iterator over the texts of a subscription message.
 ///
-/// Short events are joined to texts that are still too short to be compressed. A long event is a text of its own, so
-/// that it is compressed once for all streams, whatever else they get with it.
+/// Short events are joined into texts below the compression threshold `BYTES_MIN`. A long event is a text of its own,
+/// so that it is identical in all streams and compressed only once.
 pub(in crate::http) struct MessageTexts {
     single: Option<Text>,
     batch: Option<EventBatch>,
     form: Form,
-    /// The number of the batch's first event that isn't in a text yet.
+    /// Index of the next event of `batch` to format.
     next: usize,
 }
 
@@ -84,7 +84,7 @@ impl Iterator for MessageTexts {
     }
 }
 
-/// Joins the parts that are ready at the same time. No part waits for a later one.
+/// Coalesces the chunks that are ready at the same time, until `PART_BYTES` is reached. Never delays a chunk.
 pub(super) fn join_ready(parts: impl Stream<Item = io::Result<Bytes>>) -> impl Stream<Item = io::Result<Bytes>> {
     let (mut parts, mut failure) = (Box::pin(parts.fuse()), None);
     stream::poll_fn(move |cx| {

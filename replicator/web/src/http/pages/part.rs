@@ -1,4 +1,4 @@
-//! The header `Range` (RFC 9110, section 14): players ask for parts of sounds and videos.
+//! Parses the `Range` header (RFC 9110, section 14), which media players use.
 
 use std::ops::Range;
 
@@ -9,12 +9,12 @@ use tonic::codegen::http::header::HeaderValue;
 pub(super) enum Part {
     Whole,
     Bytes(Range<usize>),
-    /// The part begins after the end of the file.
+    /// The range is unsatisfiable: it is empty, or starts at or beyond the end of the file.
     Outside,
 }
 
 impl Part {
-    /// Reads the header. As the standard permits, ignores it if it asks for several parts, or isn't valid.
+    /// Parses `range` for a file of `length` bytes. Ignores an invalid or multi-range header, as the standard permits.
     pub(super) fn of(range: &HeaderValue, length: usize) -> Self {
         let range = range.to_str().ok().and_then(|range| range.split_once('='));
         let bounds = range.filter(|(unit, _)| unit.trim().eq_ignore_ascii_case("bytes"));

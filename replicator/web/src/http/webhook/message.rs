@@ -18,10 +18,10 @@ use crate::http::{
     notice::ChosenByApplication,
 };
 
-/// The headers that belong to the connection, which only the node can get right.
+/// Connection-level headers, which a method's response may not set.
 const CONNECTION_HEADERS: [&str; 7] =
     ["connection", "content-length", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
-/// Maximum number of headers in an answer.
+/// Maximum number of headers in a method's response.
 const HEADERS_MAX: usize = 100;
 
 /// The result of a webhook's method.
@@ -43,7 +43,7 @@ struct Response {
     body_hex: Option<String>,
 }
 
-/// Builds the request that calls `method` with an HTTP request.
+/// Builds the JSON request that passes a raw HTTP request to `method`.
 pub(super) fn request(method: &str, verb: &Method, query: &str, headers: &HeaderMap, body: &[u8]) -> String {
     let headers: Vec<_> = headers.iter().map(|(name, value)| (name.as_str(), text_of(value))).collect();
     let mut webhook = json!({ "verb": verb.as_str(), "query": query, "headers": headers });
@@ -58,7 +58,7 @@ pub(super) fn request(method: &str, verb: &Method, query: &str, headers: &Header
     json!({ method: { "webhook": webhook } }).to_string()
 }
 
-/// Converts the module's answer to HTTP.
+/// Converts a webhook method's JSON result to an HTTP response.
 pub(super) fn answer(answer: Bytes) -> Result<HttpResponse, HttpError> {
     let Ok(Outcome::Ok(response) | Outcome::Error(response)) = serde_json::from_slice(&answer) else {
         return Ok(module_answer(answer));
@@ -82,7 +82,8 @@ pub(super) fn answer(answer: Bytes) -> Result<HttpResponse, HttpError> {
     let mut answer = json_answer(status.ok_or_else(|| invalid("status"))?, body);
     let headers = answer.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    // A method may repeat what its caller has sent. In a browser, that must not run as a script of the application.
+    // A method may echo its caller's input. The sandbox keeps that from running as a script in the application's
+    // origin.
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
     headers.extend(chosen);
     answer.extensions_mut().insert(ChosenByApplication);

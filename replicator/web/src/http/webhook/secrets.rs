@@ -1,8 +1,8 @@
-//! The secrets that may have signed a request, and which of them a caller may try.
+//! Loads webhook secrets, and protects short secrets against guessing.
 //!
-//! Once an address has sent too many wrong signatures, it must not learn whether its next guess is right. So short
-//! secrets aren't tried for it at all. Long ones can't be guessed, and are still tried: a forger who shares the address
-//! of the real sender, as behind a proxy, then can't lock that sender out.
+//! Once an address has exceeded its limit of wrong signatures, it must not learn whether another guess is correct, so
+//! short secrets are no longer tried for it. Long secrets can't be guessed and are still tried, so an attacker who
+//! shares the real sender's address, as behind a proxy, can't lock that sender out.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use crate::{credentials::LONG_SECRET_CHARS, http::arguments::text_of};
 #[derive(Default)]
 pub(super) struct Secrets<'a> {
     readable: Vec<(&'a WebhookConfig, String)>,
-    /// Whether another secret can't be read, or is malformed.
+    /// True if at least one secret was unreadable or malformed, and so is missing from `readable`.
     pub(super) has_unreadable: bool,
 }
 
@@ -38,7 +38,8 @@ impl<'a> Secrets<'a> {
         secrets
     }
 
-    /// Returns the secrets that are tried for a caller, or only the long ones if it may not guess.
+    /// Returns the secrets to try: all if `may_guess` (the caller is within its rate limit), otherwise only the long
+    /// secrets.
     fn usable(&self, may_guess: bool) -> impl Iterator<Item = &(&'a WebhookConfig, String)> {
         self.readable.iter().filter(move |(_, secret)| may_guess || secret.chars().count() >= LONG_SECRET_CHARS)
     }
@@ -47,7 +48,7 @@ impl<'a> Secrets<'a> {
         self.usable(false).next().is_some()
     }
 
-    /// Returns the `[[webhook]]` and the secret that have signed the request, or why there is none.
+    /// Returns the `[[webhook]]` table and the secret that verify the request's signature, or else the last failure.
     pub(super) fn find_signer(
         &self,
         request: &Signed<'_>,
@@ -68,7 +69,8 @@ impl<'a> Secrets<'a> {
         Err(refusal)
     }
 
-    /// Responds to the request's challenge. A short secret isn't used, as anybody could test guesses on the response.
+    /// Computes the response to the request's challenge. Never uses a short secret, which could be brute-forced offline
+    /// from the response.
     pub(super) fn respond(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         self.usable(false).find_map(|(webhook, secret)| {
             StandardKey::parse(secret, webhook.endpoint_id.as_deref()).ok()?.respond(webhook.challenge(headers)?)
@@ -76,7 +78,7 @@ impl<'a> Secrets<'a> {
     }
 }
 
-/// Reads the secret of each `[[webhook]]`, to keep it out of the log. An unreadable one matters only to its own method.
+/// Reads the secrets of all `webhooks`, for redaction. Skips unreadable secrets, which must not fail other methods.
 pub(super) async fn read_all(webhooks: &[WebhookConfig]) -> Vec<String> {
     if webhooks.is_empty() {
         return Vec::new();

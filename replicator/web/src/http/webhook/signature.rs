@@ -1,4 +1,4 @@
-//! Checks the signatures of webhooks, as their senders describe them. All comparisons take constant time.
+//! Verifies webhook signatures, as each sender specifies them. No comparison leaks a secret through its timing.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +11,16 @@ use tonic::codegen::http::HeaderMap;
 use super::standard::StandardKey;
 use crate::{http::arguments::pairs, site::Site};
 
-/// How far the time in a signature may be from this node's clock. Stripe and Slack recommend five minutes.
+/// Maximum difference between a signed timestamp and this node's clock, which limits replays. Stripe and Slack
+/// recommend five minutes.
 const TIME_DIFFERENCE_MAX_S: u64 = 300;
-/// Maximum number of fields in a form of Twilio. They are sorted before anything is known about the sender.
+/// Maximum number of fields in a Twilio form. Bounds the cost of sorting them before the sender is authenticated.
 const FIELDS_MAX: usize = 1_000;
 pub(super) const WRONG_SIGNATURE: &str = "the signature doesn't fit the request and the node's secret";
 
 /// The parts of a request that a signature may cover.
 pub(super) struct Signed<'a> {
-    /// The address at which the sender has reached the application.
+    /// The application's base URL, as the sender sees it.
     pub(super) site: &'a Site,
     /// The path and the query, as the node has received them.
     pub(super) target: &'a str,
@@ -30,7 +31,7 @@ pub(super) struct Signed<'a> {
 }
 
 impl Signed<'_> {
-    /// Checks `signature`, the value of the scheme's header. `now_s` is the time in seconds since 1970.
+    /// Verifies `signature`, the value of the scheme's header. `now_s` is the current time in Unix seconds.
     ///
     /// # Errors
     /// Why the signature isn't accepted. The text reveals nothing about the secret.
@@ -49,7 +50,8 @@ impl Signed<'_> {
             SignatureScheme::Stripe => {
                 let fields = |name| signature.split(',').filter_map(move |field| field.trim().strip_prefix(name));
                 let time = fields("t=").next().unwrap_or_default();
-                // While Stripe replaces a secret, it signs with both. The limit bounds the work for one request.
+                // During a rotation, Stripe signs with both secrets. Trying at most four tags bounds the work per
+                // request.
                 (fields("v1=").take(4).any(|tag| signs(&format!("{time}."), from_hex(tag))), Some(time))
             }
             SignatureScheme::Slack => {
@@ -78,7 +80,8 @@ impl Signed<'_> {
         time.map_or(Ok(()), |time| check_time(time, now_s))
     }
 
-    /// Twilio signs the URL, followed by the sorted fields of a form. For any other body, the URL has its hash.
+    /// Verifies Twilio's signature over the URL and the sorted form fields. For other bodies, the URL's `bodySHA256`
+    /// parameter covers the body.
     fn check_twilio(&self, signature: &str, secret: &str) -> Result<(), String> {
         let query = self.target.split_once('?').map_or("", |(_, query)| query);
         let fields: String = match pairs(query).find(|(name, _)| name == "bodySHA256") {
@@ -99,7 +102,7 @@ impl Signed<'_> {
         let key = Key::new(HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes());
         let tag = BASE64_STANDARD.decode(signature).unwrap_or_default();
         let Site { origin, path, .. } = self.site;
-        // Some of Twilio's products sign the port and others don't, whatever the URL has.
+        // Some Twilio products sign the URL with its port and others without, so try both.
         let other_origin = match origin.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()) {
             Some((without_port, _)) => without_port.to_owned(),
             None => format!("{origin}:{}", if self.site.has_tls() { 443 } else { 80 }),
@@ -117,7 +120,7 @@ impl Signed<'_> {
     }
 }
 
-/// Checks that a signed time, in seconds since 1970, is near the present.
+/// Checks that the signed timestamp `time`, in Unix seconds, is within `TIME_DIFFERENCE_MAX_S` of `now_s`.
 pub(super) fn check_time(time: &str, now_s: i64) -> Result<(), String> {
     match time.parse().map_or(u64::MAX, |time: i64| time.abs_diff(now_s)) {
         ..=TIME_DIFFERENCE_MAX_S => Ok(()),

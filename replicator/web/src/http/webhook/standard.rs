@@ -1,4 +1,4 @@
-//! The signatures of Standard Webhooks (standardwebhooks.com), and its check of an endpoint by a challenge.
+//! Signatures and endpoint verification challenges of Standard Webhooks (standardwebhooks.com).
 //!
 //! A sender signs `ID.TIME.BODY`, and may send several signatures, each as `VERSION,BASE64`. The node's configuration
 //! alone decides which version counts, so a sender can't choose a weaker one.
@@ -17,10 +17,10 @@ use tonic::codegen::http::{HeaderMap, HeaderValue};
 use super::signature::{WRONG_SIGNATURE, check_time};
 use crate::http::arguments::text_of;
 
-/// The signed headers, each by its standard name and by that of Svix.
+/// The names of a signed header: the standard name, and Svix's alias.
 const ID: [&str; 2] = ["webhook-id", "svix-id"];
 const TIME: [&str; 2] = ["webhook-timestamp", "svix-timestamp"];
-/// How many asymmetric signatures of a request are tried. This bounds the work for one request.
+/// Maximum number of Ed25519 signatures to try, which bounds the work per request.
 const ASYMMETRIC_MAX: usize = 16;
 
 /// The key of a sender.
@@ -46,13 +46,14 @@ impl StandardKey {
         }
     }
 
-    /// Checks whether one of the `signatures`, which spaces separate, fits the request.
+    /// Checks that one of the space-separated `signatures` is valid for the request, and that the timestamp is recent.
     pub(super) fn check(&self, signatures: &str, headers: &HeaderMap, body: &[u8], now_s: i64) -> Result<(), String> {
         let text = |names: [&str; 2]| {
             find(headers, names).map(text_of).ok_or_else(|| format!("the header {} is missing", names[0]))
         };
         let (id, time) = (text(ID)?, text(TIME)?);
-        // Only whole seconds are signed. Otherwise the beginning of a signed body could be moved into the header.
+        // Use only whole seconds. Otherwise an attacker could move the start of a signed body into the timestamp's
+        // fraction.
         let time = time.split('.').next().and_then(|seconds| seconds.parse::<i64>().ok());
         let time = time.ok_or("the timestamp is no number of seconds")?.to_string();
         let content = [format!("{id}.{time}.").as_bytes(), body].concat();
@@ -67,7 +68,7 @@ impl StandardKey {
         };
         let is_right = match self {
             Self::Shared(key) => {
-                // The time that a comparison of hashes takes reveals nothing about the right tag.
+                // Compare hashes of the tags, so that the comparison's timing reveals nothing about the correct tag.
                 let expected = Sha256::digest(sign(key, &content));
                 tags("v1,").any(|tag| Sha256::digest(tag) == expected)
             }
@@ -82,8 +83,8 @@ impl StandardKey {
         if is_right { check_time(&time, now_s) } else { Err(WRONG_SIGNATURE.to_owned()) }
     }
 
-    /// Returns the response to a challenge. It is made with a derived key, so it is no signature of a webhook. None
-    /// for `v1a`, which has no challenges.
+    /// Returns the response to a challenge, or None for `v1a`, which has no challenges. Uses a derived key, so that the
+    /// response can't serve as a webhook's signature.
     pub(super) fn respond(&self, challenge: &[u8]) -> Option<HeaderValue> {
         let (version, key) = match self {
             Self::Shared(key) => ("v1", key.clone()),
@@ -95,7 +96,8 @@ impl StandardKey {
     }
 }
 
-/// Leaves only the id and the time that were checked, so that a method can recognise a repeated webhook by either name.
+/// Overwrites the id and timestamp headers, under both their names, with the verified values, so that a method can
+/// safely deduplicate webhooks by either name.
 pub(super) fn unify_headers(headers: &mut HeaderMap) {
     for names @ [standard, svix] in [ID, TIME] {
         let Some(checked) = find(headers, names).cloned() else { continue };
