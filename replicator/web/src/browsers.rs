@@ -1,4 +1,4 @@
-//! Makes the services available to browsers: by gRPC-Web, and for pages of allowed origins.
+//! Makes the node's services available to browsers, with gRPC-Web and CORS.
 
 use std::{
     convert::Infallible,
@@ -33,13 +33,13 @@ use super::{
     users::webhook_method,
 };
 
-/// The response headers that a page may read.
+/// The response headers that cross-origin scripts may read.
 const EXPOSED: HeaderValue = HeaderValue::from_static(
     "grpc-status, grpc-message, grpc-status-details-bin, log-position, content-security-policy, \
      server-timing, retry-after",
 );
 
-/// Long-lasting calls, which end when the client wants and are mostly idle.
+/// Streaming methods, which are mostly idle and run until the client disconnects.
 const LONG_LASTING_METHODS: [&str; 5] = [
     "/replicator.v1.ReplicatorService/Subscribe",
     "/replicator.v1.ReplicatorService/Watch",
@@ -47,14 +47,14 @@ const LONG_LASTING_METHODS: [&str; 5] = [
     "/v1/events",
     "/v1/watch",
 ];
-/// Lasts long too if the client wants to watch the query.
+/// The method that streams only if the client requests a live query.
 const LIVE_QUERY_METHOD: &str = "/v1/query";
 
-/// Marks a request from a permitted page. Contains the page's origin.
+/// Request extension that holds the origin of the allowed page that sent the request.
 #[derive(Debug, Clone)]
 pub(super) struct FromPage(pub(super) HeaderValue);
 
-/// A gRPC service that browsers can use too. Other clients aren't affected.
+/// Adds gRPC-Web and CORS to a gRPC service. Non-browser clients aren't affected.
 #[derive(Clone)]
 pub struct Web<S> {
     service: S,
@@ -112,17 +112,17 @@ where
     }
 }
 
-/// Checks the page that has sent a request, if any, and prepares the request for access control. Breaks with the
-/// response to a refused request or to a browser's preflight.
+/// Checks a request's `Origin` and `Host`, and prepares the request for access control. Returns `Break` with the
+/// response to a rejected request or a CORS preflight, and otherwise `Continue` with the sending page, if any.
 pub fn admit_page<B>(origins: &Origins, request: &mut Request<B>) -> ControlFlow<Response<Body>, Option<AdmittedPage>> {
     let has_origin = request.headers().contains_key(ORIGIN);
-    // A gRPC request without the header `Origin` doesn't come from a browser, because browsers send it with each
-    // gRPC-Web call. Their plain GET requests may lack it.
+    // Browsers send `Origin` with every gRPC-Web call, so a gRPC request without it isn't from a browser. A browser's
+    // plain GET may lack `Origin`, and still needs the `Host` check.
     if !has_origin && request.extensions().get::<PlainHttp>().is_none() {
         return ControlFlow::Continue(None);
     }
-    // Behind a proxy, a webhook has any `Host`. That is no danger: pages send `Origin` with each request but a GET,
-    // and the GET of a webhook is one that any page can cause anyway.
+    // Skip the `Host` check for webhooks, which may have any `Host` behind a proxy. This is safe: pages send `Origin`
+    // with every request but a GET, and any page can trigger a cross-site GET anyway.
     if !has_origin && webhook_method(request).is_some() {
         return ControlFlow::Continue(None);
     }
@@ -131,7 +131,7 @@ pub fn admit_page<B>(origins: &Origins, request: &mut Request<B>) -> ControlFlow
         Ok(None) => return ControlFlow::Continue(None),
         Err(refusal) => return ControlFlow::Break(refusal_response(refusal)),
     };
-    // Access control refuses requests that still have an origin.
+    // Access control rejects requests that still have an `Origin`.
     let origin = request.headers_mut().remove(ORIGIN).expect("a page is permitted by its origin");
     let page = AdmittedPage { origin, kind };
     if request.method() == Method::OPTIONS {
@@ -151,7 +151,7 @@ pub struct AdmittedPage {
 }
 
 impl AdmittedPage {
-    /// Adds the headers that make the browser let the page read the answer.
+    /// Adds the CORS headers that let the page read `response`. Removes `Set-Cookie` for a foreign page.
     pub fn allow_reading(self, mut response: Response<Body>) -> Response<Body> {
         let headers = response.headers_mut();
         match self.kind {
@@ -167,7 +167,7 @@ impl AdmittedPage {
     }
 }
 
-/// Whether a call lasts until the client ends it.
+/// Returns true for a streaming call, which runs until the client disconnects.
 pub fn is_long_lasting<B>(request: &Request<B>) -> bool {
     let (method, _) = access::method_access(request);
     LONG_LASTING_METHODS.contains(&method) || method == LIVE_QUERY_METHOD && is_live(request.headers())
@@ -198,8 +198,8 @@ fn refusal_response(refusal: Refusal) -> Response<Body> {
     }
 }
 
-/// Adds the headers that make proxies pass on each part of an answer at once. nginx collects some KiB otherwise, and
-/// proxies that compress hold back what they haven't compressed yet.
+/// Adds headers that tell proxies to forward each chunk of a response immediately. Otherwise nginx buffers several KiB,
+/// and compressing proxies hold back data.
 pub fn forbid_buffering(headers: &mut HeaderMap) {
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));

@@ -1,5 +1,5 @@
-//! A module's description of its methods (docs/reference/guest-abi.md), and the conversion of arguments from command lines and
-//! URLs.
+//! A module's *interface*, the JSON description of its methods (docs/reference/guest-abi.md). Also converts
+//! command-line and URL arguments to JSON requests.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -20,10 +20,10 @@ pub struct Interface {
     /// all topics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topics: Option<String>,
-    /// The methods that take HTTP requests as they are. They aren't among `methods`.
+    /// The methods that receive raw HTTP requests. Not included in `methods`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<WebhookMethod>,
-    /// The name of the method that gets the profiles of users who log in. It isn't among `methods`.
+    /// The name of the method that receives a user's profile at login. Not included in `methods`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logged_in: Option<String>,
     /// The types that the schemas refer to.
@@ -57,7 +57,7 @@ pub struct WebhookMethod {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Changes the state, by a log entry.
+    /// May change the state, and therefore goes through the log.
     Request,
     /// Only reads the state.
     Query,
@@ -70,7 +70,7 @@ impl Method {
     }
 }
 
-/// Returns the end of a message about an unknown name: `, but a, b`, or nothing if there are no `names`.
+/// Formats the suffix of an "unknown name" error: `, but a, b`. Empty if there are no `names`.
 pub(crate) fn list_instead<'a>(names: impl Iterator<Item = &'a String>) -> String {
     let names = names.map(String::as_str).collect::<Vec<_>>().join(", ");
     if names.is_empty() { names } else { format!(", but {names}") }
@@ -110,7 +110,7 @@ pub struct EventType {
 }
 
 impl Interface {
-    /// Reads a module's description of its methods. None if the module has none.
+    /// Compiles `module` and reads its interface. Returns None if the module has no interface.
     ///
     /// # Errors
     /// If the module can't be run, or the description is invalid.
@@ -141,7 +141,8 @@ impl Interface {
         named.unwrap_or(schema)
     }
 
-    /// Builds the request for a method from command line arguments, which are named (`--seat A1`) or positional (`A1`).
+    /// Builds the JSON request for the method `name` from command-line arguments, named (`--seat A1`) or positional
+    /// (`A1`).
     ///
     /// # Errors
     /// If the method doesn't exist or the arguments don't fit. The message shows the usage.
@@ -227,7 +228,7 @@ impl Interface {
         self.types_of(&argument.schema).contains(&"boolean")
     }
 
-    /// Adds an argument, or another element of a list argument.
+    /// Adds an argument. Repeating a list argument appends to the list; repeating any other argument is an error.
     fn add<'a>(&self, arguments: &mut Arguments<'a>, argument: &'a Argument, text: &str) -> anyhow::Result<()> {
         let value = self.value(&argument.schema, text)?;
         match (arguments.0.get_mut(&*argument.name), value.strip_prefix('[')) {
@@ -256,8 +257,8 @@ impl Interface {
         types
     }
 
-    /// Converts an argument's text to JSON of a type that the schema allows. It becomes a string only if no other type
-    /// fits. A schema that names no type allows all.
+    /// Converts an argument's `text` to JSON of a type that `schema` allows. Falls back to a string, and then to a
+    /// single-element list. A schema without a type allows any JSON.
     fn value(&self, schema: &Value, text: &str) -> anyhow::Result<String> {
         let types = self.types_of(schema);
         let is_one = |value: &Value| {
@@ -309,7 +310,7 @@ impl Interface {
     }
 }
 
-/// Whether the value may contain an integer of more than 64 bits, which [`Value`] rounds.
+/// Returns true if `value` may contain an integer wider than 64 bits, which [`Value`] has rounded to a float.
 #[must_use]
 pub fn is_rounded(value: &Value) -> bool {
     match value {
@@ -322,8 +323,8 @@ pub fn is_rounded(value: &Value) -> bool {
     }
 }
 
-/// Formats `value`, which was read from `text`, as canonical JSON, so that a repeated call is the same request even if
-/// it is written differently. Returns the original text if the value [was rounded](is_rounded).
+/// Formats `value`, parsed from `text`, as canonical JSON, so that a retry yields identical request bytes even if
+/// formatted differently. Returns `text`, trimmed, if `value` [was rounded](is_rounded).
 pub(super) fn canonical_json(value: &Value, text: &str) -> String {
     if is_rounded(value) { text.trim().to_owned() } else { value.to_string() }
 }

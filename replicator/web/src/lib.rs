@@ -1,5 +1,5 @@
-//! A node as a web server and as a web client: the HTTP API and the module's page, logins, and the requests that the
-//! module makes to other servers. It uses only the node's public calls.
+//! A node's HTTP server and client: the HTTP API, the module's web page, logins, and *fetches* (the module's outgoing
+//! HTTP requests). Uses only the node's public API.
 
 pub mod browsers;
 pub mod client;

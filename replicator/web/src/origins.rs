@@ -1,9 +1,8 @@
-//! Decides which web pages may call a node. Browsers send a page's origin in the header `Origin`, and the address that
-//! the page has requested in `Host`.
+//! Decides which web pages may call a node, based on the `Origin` and `Host` headers.
 //!
-//! Without TLS, `Host` must be a name that nobody else can own. If an attacker makes his page's name resolve to this
-//! node for a moment (DNS rebinding), the browser takes the node for the page's own server, and only `Host` reveals the
-//! attack.
+//! Without TLS, `Host` must be a name that no attacker can own. In a DNS rebinding attack, the attacker's domain
+//! briefly resolves to this node. The browser then treats the node as the attacking page's own origin, and only `Host`
+//! reveals the attack.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -19,46 +18,48 @@ use tonic::codegen::http::{
 const PRIVATE_SUFFIXES: [&str; 10] =
     [".localhost", ".local", ".internal", ".svc", ".home.arpa", ".test", ".lan", ".home", ".corp", ".localdomain"];
 
-/// The entry of `allowed_origins` that permits all pages from `localhost` and loopback addresses, whatever their port.
+/// The `allowed_origins` entry that allows pages from `localhost` and loopback addresses, on any port.
 const THIS_MACHINE: &str = "localhost";
-/// The entry of `allowed_origins` that permits the pages of all sites.
+/// The `allowed_origins` entry that allows any origin.
 const EVERYBODY: &str = "*";
 
 /// A function that returns the client addresses of the cluster's nodes.
 pub type Members = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 
-/// A web page that may send requests.
+/// How far an allowed page is trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PermittedPage {
-    /// A page of this application, according to the configuration or its address. Its requests have the user's login.
+    /// A page of this application: served by the cluster, or listed in the configuration. Its requests carry the user's
+    /// login cookie.
     Own,
-    /// Another page, permitted by `*` in `allowed_origins`. Its requests are anonymous, even if the user is logged in.
+    /// A page that only the `*` entry of `allowed_origins` allows. Its cookies are ignored, even if the user is logged
+    /// in.
     Foreign,
 }
 
-/// The pages that may call a node.
+/// A node's policy for the `Origin` and `Host` headers.
 #[derive(Clone)]
 pub struct Origins {
-    /// The entries of `allowed_origins` and the origin of `public_url`, in the form that browsers use.
+    /// The entries of `allowed_origins` and the origin of `public_url`, normalized as browsers send them.
     allowed: Arc<[String]>,
     /// The host names of this node, according to its configuration.
     names: Arc<[String]>,
-    /// Whether this node uses TLS. Its certificate then proves its name, so DNS rebinding can't work.
+    /// True if this node uses TLS. Its certificate then authenticates its name, which defeats DNS rebinding.
     has_tls: bool,
     members: Members,
 }
 
-/// Why a request is refused.
+/// Why the origin check rejected a request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// The header `Host` isn't known to be a name of this node.
+    /// The `Host` header isn't a known name of this node.
     UnknownHost(String),
     /// The page's origin isn't allowed.
     ForeignPage(String),
 }
 
 impl Origins {
-    /// Reads the configuration, and warns of entries that no page can match.
+    /// Builds the policy from `config`. Logs a warning for each invalid entry of `allowed_origins`.
     pub fn new(config: &NodeConfig, members: Members) -> Self {
         let mut allowed = Vec::new();
         for entry in &config.allowed_origins {
@@ -78,23 +79,23 @@ impl Origins {
         Self { allowed: allowed.into(), names, has_tls: config.tls.is_some(), members }
     }
 
-    /// Returns which kind of page sent the request. None if the request has no `Origin`.
+    /// Classifies the page that sent a request. Returns None if the request has no `Origin`.
     ///
     /// # Errors
     /// If the page isn't permitted, or `Host` isn't known to be a name of this node.
     pub(crate) fn check(&self, uri: &Uri, headers: &HeaderMap) -> Result<Option<PermittedPage>, Refusal> {
         let host = headers.get(HOST).and_then(|host| host.to_str().ok()).or(uri.authority().map(Authority::as_str));
         let host = host.unwrap_or_default();
-        // Browsers send `Sec-Fetch-Site` only over HTTPS and to loopback addresses, and pages can't set it. So a
-        // request that has it comes through a proxy with a certificate for this name, or from a program that is no
-        // browser.
+        // Browsers send `Sec-Fetch-Site` only over HTTPS or to loopback addresses, and scripts can't set it. So a
+        // request with this header isn't DNS rebinding: it comes from a loopback URL, through a proxy with a
+        // certificate for this name, or from a non-browser client.
         let site = headers.get("sec-fetch-site");
         if !self.has_tls && site.is_none() && !self.knows(host) {
             return Err(Refusal::UnknownHost(host.to_owned()));
         }
         let Some(origin) = headers.get(ORIGIN) else { return Ok(None) };
         let Ok(origin) = origin.to_str() else { return Err(Refusal::ForeignPage(format!("{origin:?}"))) };
-        // Behind a proxy, `Host` may differ from the host in the page's address, so `Sec-Fetch-Site` decides too.
+        // A proxy may rewrite `Host`, so also accept the browser's statement that the request is same-origin.
         let is_own = site.is_some_and(|site| site == "same-origin");
         if is_own || self.allowed.iter().any(|allowed| is_allowed(allowed, origin)) || self.is_own(origin, host) {
             return Ok(Some(PermittedPage::Own));
@@ -105,16 +106,15 @@ impl Origins {
         }
     }
 
-    /// Whether a page of this origin was loaded from this node, whose address is in `host`, or from another node of the
-    /// cluster.
+    /// Returns true if `origin` is this node, as addressed by `host`, or another node of the cluster.
     fn is_own(&self, origin: &str, host: &str) -> bool {
         let scheme = if self.has_tls { "https" } else { "http" };
         let is_at = |address: &str| normalize_origin(&format!("{scheme}://{address}")).is_some_and(|own| own == origin);
         is_at(host) || (self.members)().iter().any(|address| is_at(address))
     }
 
-    /// Whether `Host` is the name of a node of this cluster, or a name that nobody else can own. An empty `Host` is
-    /// accepted: some programs send none, but browsers always do.
+    /// Returns true if `host` is safe from DNS rebinding: an IP address, a private or configured name, or a member's
+    /// name. With `*` in `allowed_origins`, any name passes. So does an empty `host`, which browsers never send.
     fn knows(&self, host: &str) -> bool {
         let Some(name) = host_of(host) else { return host.is_empty() };
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
@@ -127,7 +127,7 @@ impl Origins {
     }
 }
 
-/// Whether an entry of `allowed_origins` allows a page.
+/// Returns true if the `allowed_origins` entry `allowed` matches `origin`. The caller handles `*`.
 fn is_allowed(allowed: &str, origin: &str) -> bool {
     let is_local = || {
         let host = origin.split_once("://").and_then(|(_, address)| host_of(address)).unwrap_or_default();
@@ -137,14 +137,14 @@ fn is_allowed(allowed: &str, origin: &str) -> bool {
     allowed == origin || allowed == THIS_MACHINE && is_local()
 }
 
-/// The host of `HOST:PORT`, in lower case and without the dot at its end.
+/// Returns the host of `HOST:PORT`, in lower case and without a trailing dot.
 fn host_of(address: &str) -> Option<String> {
     let address: Authority = address.parse().ok()?;
     Some(address.host().trim_end_matches('.').to_ascii_lowercase())
 }
 
-/// Converts an origin to the form that browsers use: in lower case, and without the scheme's default port. None if
-/// `text` is no origin.
+/// Normalizes an origin as browsers do: lower case, and without the scheme's default port. Returns `*` and `localhost`
+/// unchanged, and None for other text that isn't an origin.
 fn normalize_origin(text: &str) -> Option<String> {
     if text == EVERYBODY || text == THIS_MACHINE {
         return Some(text.to_owned());

@@ -1,4 +1,4 @@
-//! The address at which a browser has opened the application, which may differ from the node's behind proxies.
+//! Determines the application's external URL, as browsers see it. Behind a proxy it differs from the node's address.
 
 use std::net::IpAddr;
 
@@ -9,22 +9,22 @@ use tonic::codegen::http::{
     uri::Authority,
 };
 
-/// The address of the application in a browser.
+/// The application's base URL, as a browser sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Site {
     /// The scheme, the host and the port: `https://shop.example`.
     pub(crate) origin: String,
-    /// The path below which the application is, without a slash at its end: `/chat`. Empty if it is at the root.
+    /// The path prefix, without a trailing slash: `/chat`. Empty if the application is at the root.
     pub(crate) path: String,
-    /// Whether the node's configuration guarantees that browsers use TLS. Otherwise a proxy's header may say so.
+    /// True if the configuration guarantees that browsers use TLS. If false, request headers may still indicate TLS.
     pub(crate) always_has_tls: bool,
 }
 
 impl Site {
-    /// Finds the address of a request: `public_url`, or else what the headers say.
+    /// Determines a request's base URL: the configured `public_url`, or else from the request's headers.
     ///
-    /// Anybody may send the headers of proxies, because they change only the answer to their sender, and other sites'
-    /// pages can't make a browser send them.
+    /// Forwarding headers are accepted from any sender: they affect only that sender's response, and a cross-site page
+    /// can't make a browser send them.
     pub(crate) fn of(config: &AccessConfig, has_tls: bool, headers: &HeaderMap) -> Self {
         if let Some(url) = &config.public_url {
             let (origin, path) = (url.origin().to_owned(), url.path().to_owned());
@@ -34,7 +34,7 @@ impl Site {
         let host = forwarded("x-forwarded-host", "host").filter(|host| host.parse::<Authority>().is_ok());
         let host = host.or_else(|| first_value(headers, HOST.as_str())).unwrap_or_default();
         let scheme = forwarded("x-forwarded-proto", "proto").filter(|scheme| matches!(*scheme, "http" | "https"));
-        // Browsers send `Sec-Fetch-Site` only over TLS and to their own machine.
+        // Browsers send `Sec-Fetch-Site` only over TLS or to loopback addresses.
         let is_encrypted = || has_tls || headers.contains_key("sec-fetch-site") && !is_loopback(host);
         let scheme = scheme.unwrap_or_else(|| if is_encrypted() { "https" } else { "http" });
         let path = first_value(headers, "x-forwarded-prefix").map(|path| path.trim_end_matches('/'));
@@ -49,7 +49,7 @@ impl Site {
         self.origin.starts_with("https://")
     }
 
-    /// Returns the address of a path of the application on this site. `path` may include the path of the site already.
+    /// Prepends the site's path prefix to `path`, unless `path` already starts with the prefix.
     pub(crate) fn path_of(&self, path: &str) -> String {
         let is_complete =
             path.strip_prefix(&self.path).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']));
@@ -63,7 +63,7 @@ fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Returns the first of a header's values. A proxy that isn't the first one may append its own value.
+/// Returns the first of a header's comma-separated values, since each later proxy may append its own.
 fn first_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()?.split(',').next().map(str::trim).filter(|value| !value.is_empty())
 }

@@ -1,5 +1,5 @@
-//! Finds the scripts inside an HTML file. A Content-Security-Policy must name the hash of each, or browsers don't run
-//! them.
+//! Hashes the inline scripts of an HTML file. Browsers run an inline script only if the Content-Security-Policy lists
+//! its hash.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,15 @@ use sha2::{Digest as _, Sha256};
 /// The maximum number of hashes in a policy. nginx accepts only 4 KB of headers.
 const HASHES_MAX: usize = 40;
 
-/// A script inside an HTML file.
+/// The CSP hash source (`'sha256-…'`) of an inline script.
 enum Inline {
     Script(String),
-    /// The value of an attribute such as `onload`.
+    /// An event handler attribute, such as `onload`.
     Handler(String),
 }
 
-/// Returns what `script-src` must contain to allow the scripts and event handlers in `html`. Empty if there are none,
-/// or too many.
+/// Returns the `script-src` sources that allow the inline scripts and event handlers in `html`. Empty if there are
+/// none, or more than `HASHES_MAX`.
 pub(super) fn script_sources(html: &[u8]) -> String {
     let (mut attribute, mut is_script) = (Vec::new(), false);
     let mut emitter = CallbackEmitter::new(|event: CallbackEvent<'_>, _: Span<()>| -> Option<Inline> {
@@ -56,7 +56,8 @@ fn source(script: &[u8]) -> String {
     format!("'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(script)))
 }
 
-/// Whether browsers execute a script with this attribute `type`. Others contain data, and need no permission.
+/// Returns true if browsers execute a `<script>` whose `type` is `kind`. Other types are data blocks, which need no
+/// hash.
 fn is_executed(kind: &[u8]) -> bool {
     let kind = String::from_utf8_lossy(kind).trim().to_ascii_lowercase();
     kind.is_empty() || kind.ends_with("script") || ["module", "importmap", "speculationrules"].contains(&&*kind)

@@ -1,4 +1,4 @@
-//! The web page that a module contains, as files in a custom section (docs/reference/guest-abi.md).
+//! A module's *page*: the static website that is embedded in a wasm custom section (docs/reference/guest-abi.md).
 
 mod inline;
 mod names;
@@ -14,12 +14,12 @@ use unicode_normalization::UnicodeNormalization as _;
 
 /// The custom section of a wasm module that holds the files of its web page.
 const SECTION: &str = "rsm_web";
-/// The version of the format in which a module stores its web page: the first byte of the section.
+/// The format version, stored in the section's first byte.
 const FORMAT: u8 = 1;
 /// A file with directives for the Content-Security-Policy. It isn't served.
 const POLICY_FILE: &str = "content-security-policy.txt";
-/// The longest file that is decompressed for a client that doesn't accept gzip. All sounds, videos and PDF files
-/// of a page together have the same limit.
+/// Maximum decompressed size of one file. Also the total budget for a page's audio, video and PDF files that are kept
+/// decompressed.
 const PLAIN_BYTES_MAX: u64 = 64 << 20;
 /// The file that is served for a folder.
 const INDEX: &str = "index.html";
@@ -31,7 +31,7 @@ pub struct Page {
     pub id: String,
     policy: policy::Directives,
     files: BTreeMap<String, File>,
-    /// The names of the files by their [`folded`] forms.
+    /// Maps the [`folded`] form of each file name to the actual name.
     names: BTreeMap<String, String>,
 }
 
@@ -41,30 +41,30 @@ pub struct File {
     stored: Bytes,
     /// Whether the stored bytes are gzip.
     pub is_compressed: bool,
-    /// Hash of the bytes in the module, for the HTTP header `ETag`.
+    /// Hash of the file's bytes as embedded in the module, for the `ETag` header.
     pub tag: String,
     pub content_type: &'static str,
-    /// Whether the name contains a hash of the content, so that browsers needn't ask for changes.
+    /// True if the file name contains a content hash, so that browsers can cache the file without revalidating.
     pub has_hash: bool,
-    /// What the Content-Security-Policy must contain to allow the scripts inside this HTML file.
+    /// The CSP `script-src` sources that allow this HTML file's inline scripts. Computed on first use.
     script_sources: OnceLock<String>,
 }
 
-/// What a path of a page stands for.
+/// The result of resolving a URL path within a page.
 #[derive(Debug)]
 pub enum Found<'a> {
     File(&'a File),
-    /// A folder, whose path must end with `/`. Otherwise the relative addresses in its page would be wrong.
+    /// A directory, requested without a trailing `/`. Needs a redirect, or relative URLs in its index would break.
     Folder,
-    /// A file whose path must not end with `/`.
+    /// An HTML file, requested with a trailing `/`. Needs a redirect that removes the slash.
     NoFolder,
 }
 
 impl Page {
-    /// Reads a module's web page. None if the module has none.
+    /// Reads the page embedded in `module`. Returns None if there is no page.
     ///
     /// # Errors
-    /// If the page is damaged, or has a format that this program doesn't know.
+    /// If the section is malformed or has an unknown format version.
     pub fn of(module: &Bytes) -> Result<Option<Self>, String> {
         section::find(module, SECTION).map(|content| Self::read(&content)).transpose()
     }
@@ -95,14 +95,15 @@ impl Page {
         Ok(Self { id: digest(&content), policy: policy::parse(&String::from_utf8_lossy(&policy)), files, names })
     }
 
-    /// Finds a file by its name, without a leading `/`. The case of letters matters only if several files have this
-    /// name.
+    /// Looks up a file by `name`, without a leading `/`. Without an exact match, ignores case and Unicode
+    /// normalization.
     #[must_use]
     pub fn file(&self, name: &str) -> Option<&File> {
         self.files.get(name).or_else(|| self.files.get(self.names.get(&folded(name))?))
     }
 
-    /// Finds what a path stands for, by the rules of most hosts for static files. `path` has no leading `/`.
+    /// Resolves `path`, without a leading `/`, as most static hosts do: `a` matches `a` or `a.html`, and `a/` matches
+    /// `a/index.html`.
     #[must_use]
     pub fn find(&self, path: &str) -> Option<Found<'_>> {
         let Some(name) = path.strip_suffix('/').or(path.is_empty().then_some("")) else {
@@ -114,7 +115,7 @@ impl Page {
         index.or_else(|| self.file(&format!("{name}.html")).map(|_| Found::NoFolder))
     }
 
-    /// Finds the file `name` in the folder of `path`, or in the closest folder above.
+    /// Finds the file `name` in the directory of `path`, or else in the nearest ancestor directory.
     #[must_use]
     pub fn closest(&self, path: &str, name: &str) -> Option<&File> {
         let folders = path.rmatch_indices('/').map(|(at, _)| &path[..=at]).chain([""]);
@@ -143,8 +144,7 @@ impl File {
         self.stored.clone()
     }
 
-    /// Returns the uncompressed bytes. None if the compressed ones are damaged, or if there are more than
-    /// `PLAIN_BYTES_MAX`.
+    /// Returns the uncompressed content. Returns None if the gzip data is corrupt or expands beyond `PLAIN_BYTES_MAX`.
     #[must_use]
     pub fn plain(&self) -> Option<Bytes> {
         self.decompressed(PLAIN_BYTES_MAX)
@@ -159,8 +159,8 @@ impl File {
         (read as u64 <= bytes_max).then(|| plain.into())
     }
 
-    /// Decompresses a sound, a video or a PDF file once, because browsers ask for many parts of it. `bytes_left` limits
-    /// the memory.
+    /// Decompresses an audio, video or PDF file up front, because browsers send many range requests for it. Charges the
+    /// budget `bytes_left`, and leaves the file compressed if it doesn't fit.
     fn decompress_media(&mut self, bytes_left: &mut u64) {
         let is_media = ["audio/", "video/", "application/pdf"].iter().any(|kind| self.content_type.starts_with(kind));
         if self.is_compressed
@@ -173,12 +173,13 @@ impl File {
     }
 }
 
-/// Returns a form of a name that is the same for all names that look the same. macOS may write `ü` as two characters,
-/// and on Windows and macOS the case of letters doesn't matter.
+/// Returns `name` in Unicode NFC and lower case. macOS may store `ü` as two code points, and file names on Windows and
+/// macOS are case-insensitive.
 fn folded(name: &str) -> String {
     name.nfc().collect::<String>().to_lowercase()
 }
 
+/// Consumes one file from `rest`: name length (u16 LE), name, gzip flag (u8), content length (u32 LE), content.
 fn next_file(rest: &mut Bytes) -> Option<(String, File)> {
     let mut take = |bytes: usize| (bytes <= rest.len()).then(|| rest.split_to(bytes));
     let name_bytes = u16::from_le_bytes(take(2)?[..].try_into().ok()?);
@@ -197,7 +198,7 @@ fn digest(bytes: &[u8]) -> String {
     Sha256::digest(bytes)[..12].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns the module with `packed` as its web page, instead of the page that it had.
+/// Returns a copy of `module` in which `packed` replaces any existing page.
 #[must_use]
 pub fn embed(module: &[u8], packed: &[u8]) -> Vec<u8> {
     section::replace(module, SECTION, packed)

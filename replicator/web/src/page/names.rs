@@ -1,8 +1,8 @@
-//! What the name of a web page's file says: its content type, and whether it changes with the file's content.
+//! Infers from a file's name its content type, and whether the name contains a bundler's content hash.
 
 use std::collections::BTreeSet;
 
-/// Content types by the ending of a file's name.
+/// Content types by file extension.
 const TYPES: [(&str, &str); 42] = [
     ("html", "text/html; charset=utf-8"),
     ("htm", "text/html; charset=utf-8"),
@@ -48,14 +48,14 @@ const TYPES: [(&str, &str); 42] = [
     ("glb", "model/gltf-binary"),
 ];
 
-/// Folders in which Next.js, SvelteKit, Nuxt and Astro keep only files whose names change with their content.
+/// Directories in which Next.js, SvelteKit, Nuxt and Astro put only content-hashed files.
 const HASHED_FOLDERS: [&str; 4] = ["_next/static/", "_app/immutable/", "_nuxt/", "_astro/"];
 /// The length of the shortest hashes that bundlers write.
 const HASH_LENGTH: usize = 8;
-/// Hexadecimal text of this length is a hash, whatever the other files are called.
+/// Minimum length at which a mix of hexadecimal digits and letters counts as a hash, regardless of other files.
 const CERTAIN_HASH_LENGTH: usize = 16;
 
-/// The characters that a possible hash consists of. They depend on the bundler.
+/// The character set of a candidate hash, which depends on the bundler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Alphabet {
     /// In hashes of webpack, Parcel and older versions of Vite.
@@ -66,7 +66,7 @@ enum Alphabet {
     Base64,
 }
 
-/// The last part of a file's name: `BfLcVOUl` in `assets/index-BfLcVOUl.js`.
+/// The candidate hash at the end of a file's stem: `BfLcVOUl` in `assets/index-BfLcVOUl.js`.
 #[derive(Debug, Clone, Copy)]
 struct LastPart<'a> {
     text: &'a str,
@@ -80,10 +80,11 @@ pub(super) fn content_type(name: &str) -> &'static str {
     TYPES.iter().find(|(known, _)| *known == ending).map_or("application/octet-stream", |(_, kind)| kind)
 }
 
-/// Returns the names that contain a hash of the file's content, as bundlers write it.
+/// Returns the `names` that contain a bundler's content hash.
 ///
-/// A browser keeps such a file for a year without asking, so `og-1200x630.png` must not be among them. A part of a name
-/// is taken for a hash only if scripts or styles in the same folder have random parts of the same form.
+/// Browsers cache such files for a year without revalidating, so false positives like `og-1200x630.png` must be
+/// avoided. Except for long hexadecimal hashes and `HASHED_FOLDERS`, a suffix therefore counts as a hash only if a
+/// script or stylesheet in the same directory has a random suffix of the same form.
 pub(super) fn with_hash<'a>(names: impl Iterator<Item = &'a str> + Clone) -> BTreeSet<String> {
     let code = names.clone().filter(|name| is_code(content_type(name)));
     let forms: BTreeSet<_> =
@@ -107,13 +108,13 @@ fn is_code(kind: &str) -> bool {
 }
 
 impl<'a> LastPart<'a> {
-    /// Returns None if the last part can't be a hash.
+    /// Extracts the candidate hash from `name`. Returns None if the suffix is too short or has invalid characters.
     fn of(name: &'a str) -> Option<Self> {
         let (folder, file) = name.rsplit_once('/').unwrap_or(("", name));
         let (stem, _) = file.rsplit_once('.')?;
         let stem = stem.strip_suffix(".chunk").unwrap_or(stem);
         let last = stem.rfind(['-', '.']).filter(|at| stem.len() - at > HASH_LENGTH);
-        // `-` may be a character of the hash.
+        // The hash itself may contain `-`, so also try the last `HASH_LENGTH` characters.
         let at = last.or_else(|| stem.len().checked_sub(HASH_LENGTH + 1).filter(|&at| stem.as_bytes()[at] == b'-'))?;
         let text = stem.get(at + 1..)?;
         let is_good = |byte: u8| byte.is_ascii_alphanumeric() || last.is_none() && byte == b'-' || byte == b'_';
@@ -127,7 +128,7 @@ impl<'a> LastPart<'a> {
         Some(Self { text, alphabet, folder, separator: stem.as_bytes()[at] })
     }
 
-    /// What all hashes that a bundler writes into one folder have in common.
+    /// Returns the properties shared by all hashes that one bundler writes into one directory.
     fn form(&self) -> (&'a str, u8, usize, Alphabet) {
         (self.folder, self.separator, self.text.len(), self.alphabet)
     }
@@ -139,17 +140,17 @@ impl<'a> LastPart<'a> {
             && self.text.bytes().any(|byte| byte.is_ascii_lowercase())
     }
 
-    /// Whether this part of the name of a script or style proves that a bundler has written it.
+    /// Returns true if this suffix of a script or stylesheet is random enough to prove that a bundler wrote it.
     fn is_evidence(&self) -> bool {
-        // Few characters of base 32 are digits. People write them only at the end of a word.
+        // Base32 hashes have few digits, so `is_random` often misses them. Humans put digits only at the end of a word.
         let has_inner_digit = || {
             self.text.trim_end_matches(|last: char| last.is_ascii_digit()).contains(|one: char| one.is_ascii_digit())
         };
         is_random(self.text) || self.alphabet == Alphabet::Base32 && has_inner_digit()
     }
 
-    /// Whether this is a hash, if another script in the folder has one of the same form. Excludes `settings`, `DarkBlue`
-    /// and dates.
+    /// Returns true if this suffix is a plausible hash, given evidence of the same form in its directory. Excludes
+    /// `settings`, `DarkBlue` and dates.
     fn is_likely(&self) -> bool {
         let pieces_min = match self.alphabet {
             Alphabet::Base32 => 1,
@@ -160,13 +161,13 @@ impl<'a> LastPart<'a> {
     }
 }
 
-/// Whether text changes between capitals, small letters and digits too often for words, dates and sizes.
+/// Returns true if `text` switches between upper case, lower case and digits too often to be words, a date or a size.
 fn is_random(text: &str) -> bool {
     let pieces = pieces(text);
     pieces >= 4 && pieces * 5 >= text.len() * 2
 }
 
-/// Counts the words, numbers and signs of which text consists: `PDFGuide2` has three.
+/// Counts the words, numbers and runs of punctuation in `text`: `PDFGuide2` has three.
 fn pieces(text: &str) -> usize {
     let kind = |byte: u8| match byte {
         b'A'..=b'Z' => 'A',

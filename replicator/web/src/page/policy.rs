@@ -1,11 +1,11 @@
-//! The Content-Security-Policy of a web page: from where a browser may load what.
+//! Builds the Content-Security-Policy (CSP) of a module's web page.
 
 use std::collections::BTreeMap;
 
-/// The directives of a page that has no others: everything comes from the nodes, and nothing else may frame the page.
+/// The default directives: load resources only from the nodes, and forbid framing.
 ///
-/// Scripts can be WebAssembly, which Blazor and Flutter need. Styles can be inline, because most frameworks write them
-/// so. `data:` and `blob:` are what the page's own scripts have made.
+/// WebAssembly is allowed for Blazor and Flutter, and inline styles because most frameworks emit them. `data:` and
+/// `blob:` URLs are created by the page's own scripts.
 const DEFAULT: [(&str, &str); 12] = [
     ("default-src", "'self'"),
     ("script-src", "'self' 'wasm-unsafe-eval'"),
@@ -20,13 +20,13 @@ const DEFAULT: [(&str, &str); 12] = [
     ("form-action", "'self'"),
     ("frame-ancestors", "'none'"),
 ];
-/// The default directives that a page replaces together with `default-src`.
+/// The default directives that are dropped if a page sets its own `default-src`.
 const REPLACED_BY_DEFAULT: [&str; 4] = ["script-src", "style-src", "media-src", "worker-src"];
 
-/// Directives by their names in lower case, each with its sources.
+/// Maps lower-case directive names to their source lists.
 pub(super) type Directives = BTreeMap<String, String>;
 
-/// Parses the directives that a page brings along. Leaves out those that can't be in an HTTP header.
+/// Parses a page's own directives, separated by newlines or `;`. Skips directives that aren't printable ASCII.
 pub(super) fn parse(text: &str) -> Directives {
     let directives = text.split(['\n', ';']).map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
     let is_good = |line: &String| !line.is_empty() && line.bytes().all(|byte| (b' '..=b'~').contains(&byte));
@@ -37,8 +37,8 @@ pub(super) fn parse(text: &str) -> Directives {
     directives.filter(is_good).map(split).collect()
 }
 
-/// Returns the value of the header. `own` replaces default directives. The page may also run the scripts in
-/// `script_sources`, and call all `nodes`, so that it continues if its own node fails.
+/// Builds the CSP header value. The page's `own` directives override the defaults. Adds `script_sources` to
+/// `script-src`, and `nodes` to `connect-src`, so that the page can fail over to another node.
 pub(super) fn header(own: &Directives, script_sources: &str, nodes: &[String]) -> String {
     let is_replaced = |name: &str| own.contains_key("default-src") && REPLACED_BY_DEFAULT.contains(&name);
     let default = DEFAULT.iter().filter(|(name, _)| !is_replaced(name));
@@ -61,8 +61,8 @@ pub(super) fn header(own: &Directives, script_sources: &str, nodes: &[String]) -
     directives.iter().map(text).collect::<Vec<_>>().join("; ")
 }
 
-/// Returns the source that allows calls to a node. CSP has no IPv6 addresses, and browsers ignore them. So for these it
-/// allows all hosts at the node's port.
+/// Returns the CSP source for a node's URL. CSP can't express IPv6 literals, so for those it allows any host on the
+/// node's port.
 fn host_source(node: &str) -> String {
     match (node.split_once("://["), node.rsplit_once("]:")) {
         (Some((scheme, _)), Some((_, port))) => format!("{scheme}://*:{port}"),

@@ -9,7 +9,7 @@ use wasmparser::{CustomSectionReader, Parser, Payload};
 /// The size of a wasm module's header: the magic number and the version.
 const HEADER_BYTES: usize = 8;
 
-/// Iterates over a module's custom sections, each with its byte range, up to the first damaged section.
+/// Yields each custom section and its byte range, including the section header. Stops at the first malformed section.
 fn custom_sections(module: &[u8]) -> impl Iterator<Item = (Range<usize>, CustomSectionReader<'_>)> {
     let mut end = HEADER_BYTES;
     Parser::new(0).parse_all(module).map_while(Result::ok).filter_map(move |payload| {
@@ -25,7 +25,7 @@ pub(super) fn find(module: &Bytes, name: &str) -> Option<Bytes> {
     Some(module.slice_ref(found.data()))
 }
 
-/// Returns the module with `content` as its only custom section of this name.
+/// Returns a copy of `module` in which `content` replaces all custom sections called `name`.
 pub(super) fn replace(module: &[u8], name: &str, content: &[u8]) -> Vec<u8> {
     let (mut replaced, mut copied) = (Vec::with_capacity(module.len() + content.len()), 0);
     for (place, _) in custom_sections(module).filter(|(_, custom)| custom.name() == name) {
