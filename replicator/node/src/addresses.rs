@@ -1,9 +1,9 @@
-//! The address book: the only place that knows where the other nodes are, and that creates connections to them.
+//! The address book: resolves peers to network addresses, and creates the channels to them.
 //!
-//! A node's address comes from three sources: the node itself, this node's configuration, and the group's membership,
-//! which `meta` keeps for the next start. Each may be outdated, since nodes can move, so none is simply trusted.
-//! Messages to a disk go to the address at which it last proved its identity (`identity` says hello to it at all of its
-//! addresses), and before that to the most likely address.
+//! A peer's address has three sources: the peer's own report, this node's configuration, and the membership, which
+//! `meta` persists for the next start. Nodes can move, so any source may be stale. `identity` therefore tries a `Hello`
+//! RPC at every candidate address. Messages go to the address at which the peer last proved its identity or, until
+//! then, to the most likely address.
 
 use std::{
     collections::BTreeMap,
@@ -20,16 +20,16 @@ use tokio::sync::Notify;
 
 use crate::config::ConfiguredPeer;
 
-/// Another node, with its possible addresses.
+/// A peer and its candidate addresses.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KnownPeer {
     is_member: bool,
-    /// Possible addresses, the most likely first.
+    /// Candidate addresses, without duplicates, the most likely first.
     pub(crate) addresses: Vec<String>,
 }
 
 impl KnownPeer {
-    /// Returns the most likely address, or an empty text if none is known.
+    /// Returns the most likely address, or an empty string if none is known.
     pub(crate) fn address(&self) -> &str {
         self.addresses.first().map_or("", |address| address)
     }
@@ -41,19 +41,19 @@ impl KnownPeer {
     }
 }
 
-/// The other nodes by name. A name belongs to one disk at a time.
+/// Peers by node name. A name belongs to one disk id at a time.
 pub(crate) type KnownPeers = BTreeMap<String, KnownPeer>;
 
-/// The address book, with one channel for each address.
+/// The address book of this node's peers, with one channel per address.
 #[derive(Clone)]
 pub(crate) struct Addresses {
     dir: NodeDir,
     configured: Arc<[ConfiguredPeer]>,
     channels: Peers,
-    /// The addresses that nodes have reported about themselves since this node started, by name.
+    /// Addresses that peers have reported for themselves since this node started, by node name.
     told: Arc<Mutex<BTreeMap<String, String>>>,
-    /// The members that the primary has reported, by name. A new disk needs them, because its log doesn't contain the
-    /// membership yet.
+    /// Members' addresses as reported by the primary, by node name. A new node needs them until its log contains the
+    /// membership.
     introduced: Arc<Mutex<BTreeMap<String, String>>>,
     news: Arc<Notify>,
 }
@@ -70,14 +70,14 @@ impl Addresses {
         }
     }
 
-    /// Returns the same address book with separate connections, since a connection belongs to the runtime that created
-    /// it.
+    /// Returns a handle to the same address book with separate connections, because a connection is bound to the
+    /// runtime that created it.
     pub(crate) fn with_own_connections(&self) -> Self {
         Self { channels: self.channels.with_own_connections(), ..self.clone() }
     }
 
-    /// Returns all other nodes that are configured or known as members. A new disk doesn't know the members from its
-    /// log yet, so it uses those that the primary has reported.
+    /// Returns all peers that are configured or known as members. While `meta` lists no members, includes the members
+    /// that the primary has reported.
     pub(crate) fn others(&self) -> KnownPeers {
         let meta = self.dir.meta();
         let introduced = self.introduced.lock().unwrap_or_else(PoisonError::into_inner);
@@ -85,7 +85,7 @@ impl Addresses {
             || introduced.iter().filter(|_| meta.members.is_empty()).map(|(node, at)| (node.as_str(), at.as_str()));
         let names = self.configured().chain(introduced().map(|(node, _)| node));
         let mut others: KnownPeers = names.map(|name| (name.to_owned(), KnownPeer::default())).collect();
-        // If two disks have the same name, the later one in the list has replaced the earlier one.
+        // Newest first: of two members with the same node name, the later has replaced the earlier.
         let members = || meta.members.iter().rev().filter(|member| member.node != meta.node);
         for member in members() {
             let other = others.entry(member.node.clone()).or_default();
@@ -104,17 +104,17 @@ impl Addresses {
         others
     }
 
-    /// Returns the other known members.
+    /// Returns the peers that `meta` lists as members.
     pub(crate) fn members(&self) -> KnownPeers {
         self.others().into_iter().filter(|(_, other)| other.is_member).collect()
     }
 
-    /// Returns the names of the configured nodes.
+    /// Returns the names of the peers in this node's configuration.
     pub(crate) fn configured(&self) -> impl Iterator<Item = &str> {
         self.configured.iter().map(|peer| peer.name.as_str())
     }
 
-    /// Records the address that a node reports about itself. Ignores unknown nodes, since anybody can claim a name.
+    /// Records the address that a peer reports for itself. Ignores unknown nodes, since anybody can claim a name.
     pub(crate) fn on_reported_address(&self, node: &str, address: &str) {
         let Some(known) = self.others().remove(node).filter(|_| !address.is_empty()) else { return };
         let before =
@@ -124,7 +124,7 @@ impl Addresses {
         }
     }
 
-    /// Records the members that the primary has reported.
+    /// Records the addresses of the other members, except witnesses, as reported by the primary.
     pub(crate) fn learn_members(&self, members: &[Member]) {
         let own = self.dir.meta().node.clone();
         let others = members.iter().filter(|member| member.node != own && !member.witness);
@@ -134,32 +134,32 @@ impl Addresses {
         }
     }
 
-    /// Signals that members or their addresses have changed.
+    /// Wakes [`Self::wait_for_changes`] after a change of the members or their addresses.
     pub(crate) fn members_changed(&self) {
         self.news.notify_one();
     }
 
-    /// Completes when a member's address may have changed, or there may be new members.
+    /// Waits until the members or their addresses may have changed.
     pub(crate) async fn wait_for_changes(&self) {
         self.news.notified().await;
     }
 
-    /// Records that the disk has proved its identity at this address.
+    /// Records that the replica `disk` has proved its identity at `address`. Later messages go there.
     pub(crate) fn confirm_address(&self, disk: DiskId, address: &str) {
         self.channels.remember_address(disk, address);
     }
 
-    /// Returns the channels, for callers that know members by their disks.
+    /// Returns the channel pool, for callers that address members by disk id.
     pub(crate) fn channels(&self) -> Peers {
         self.channels.clone()
     }
 
-    /// Returns a channel to an address, which connects when it is first used.
+    /// Returns a channel to `address`, which connects on first use.
     pub(crate) fn channel(&self, address: &str) -> Result<PeerChannel, TransportError> {
         self.channels.channel(address)
     }
 
-    /// Returns a channel to a member at its current address.
+    /// Returns a channel to `member`, at its last confirmed address or else at its address in the membership.
     pub(crate) fn member(&self, member: &Member) -> Result<PeerChannel, TransportError> {
         self.channels.member(member.disk, &member.peer_address)
     }

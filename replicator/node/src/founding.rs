@@ -1,4 +1,5 @@
-//! Founds a cluster: checks the operator's choices, and proposes the genesis entry.
+//! Bootstraps ("founds") a cluster: validates the operator's settings, and proposes the genesis entry, which names the
+//! first module.
 
 use std::{
     collections::BTreeSet,
@@ -21,39 +22,40 @@ use crate::{
     shelf::ModuleCache,
 };
 
-/// How long the new group may take to elect a primary and commit the genesis entry. The measured time of
-/// [`FOUND_WRITES`] writes is added.
+/// Base timeout for the new group to elect a primary and commit the genesis entry. [`FOUND_WRITES`] times the estimated
+/// write latency is added.
 const FOUND_MAX: Duration = Duration::from_secs(30);
-/// The other nodes store their cluster, its members, their votes, and three entries, one after the other.
+/// Allowance for a bootstrap's sequential writes: the other nodes persist their cluster id, the membership, their votes
+/// and three entries.
 const FOUND_WRITES: u32 = 8;
-/// The deadline of the genesis entry, which lies beyond any limit that [`FOUND_MAX`] gives.
+/// Timeout for submitting the genesis entry. It is long enough that the timeout based on [`FOUND_MAX`] fires first.
 const SUBMIT_MAX: Duration = Duration::from_hours(1);
-/// The pause between two looks for the first primary.
+/// Interval for polling whether the first primary is elected.
 const POLL: Duration = Duration::from_millis(50);
-/// How long founding a cluster waits until the cluster has this program's feature level. The measured time of three
-/// writes is added.
+/// How long the bootstrap waits for the cluster to reach this program's feature level. Three times the estimated write
+/// latency is added.
 const LEVEL_MAX: Duration = Duration::from_secs(1);
 
 /// The settings of a new cluster, chosen by `replicator init`.
 #[derive(Debug, Clone)]
 pub struct ClusterSettings {
     pub cluster: ClusterId,
-    /// The voters, including this node.
+    /// The initial voters, including this node.
     pub members: Vec<Member>,
     pub module: ModuleHash,
-    /// The application's configuration, which the module gets.
+    /// The application's configuration, which is passed to the module.
     pub app_config: Bytes,
     pub limits: Limits,
 }
 
-/// Why a cluster wasn't founded.
+/// Why a cluster couldn't be bootstrapped.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
-    /// The nodes or the settings don't allow this cluster. Nothing was changed.
+    /// The nodes or the settings failed validation. Nothing was changed.
     #[error("{0}")]
     Refused(String),
-    /// The nodes form a group, but its first entry isn't committed. Founding the cluster again with the same settings
-    /// completes it.
+    /// The nodes may have formed a group, but the genesis entry isn't known to be committed. Repeating the bootstrap
+    /// with the same settings completes it.
     #[error("{0}. The nodes form a group without a first entry: the same `init`, run again, goes on with it")]
     Incomplete(String),
     /// This node is stopping, so the outcome is unknown.
@@ -66,8 +68,8 @@ fn refused(why: impl fmt::Display) -> FoundingError {
 }
 
 impl ClusterSettings {
-    /// Checks the settings before anything is written. They can't be corrected afterwards: if the machine refused the
-    /// genesis entry, every replica would halt for ever.
+    /// Validates the settings, and checks connectivity between the members, before anything is written. Mistakes can't
+    /// be corrected later: if the state machine rejected the genesis entry, every replica would halt permanently.
     pub(crate) async fn check(
         &self,
         identity: &NodeIdentity,
@@ -114,7 +116,7 @@ impl ClusterSettings {
         if config.mode == Mode::Chain {
             config.check_chain_of(replicas).map_err(refused)?;
         }
-        // If some members can't reach each other, the founding could stop halfway, or the next election could fail.
+        // Without full connectivity, the bootstrap could stop halfway, or the next election could fail.
         let parted = identity.find_failed_connections(&self.members).await;
         if !parted.is_empty() {
             return Err(refused(format!(
@@ -123,6 +125,7 @@ impl ClusterSettings {
                 parted.join("; ")
             )));
         }
+        // Dry-run the genesis entry on a scratch state machine.
         let command = self.genesis(self.cluster, Lineage(0));
         let entry = Entry { time_us: environment.clock.now_us(), seed: Seed(environment.random()), command };
         let shelf = shelf.clone();
@@ -153,15 +156,16 @@ impl ClusterSettings {
         let NodeIdentity { requests, replica, .. } = identity;
         let submitting = async {
             let deadline = Instant::now() + SUBMIT_MAX;
-            // A node that was restarted before the genesis entry would otherwise run `init` in 1970.
+            // After a restart, the cluster time is unknown at first. Wait for it, or the module would be initialised at
+            // time 0 (1970).
             requests.cluster_time(deadline).await?;
-            // The first election can take longer than requests wait for one.
+            // The first election can outlast the time for which a request waits for a primary.
             while replica.check_primary().is_err() && replica.refusal().is_none() {
                 tokio::time::sleep(POLL).await;
             }
             requests.submit(genesis, deadline).await
         };
-        // A new group hasn't measured anything yet, so the limit must grow during the wait.
+        // A new group has no latency measurements yet, so the timeout must adapt during the wait.
         let submitted = tokio::select! {
             biased;
             submitted = submitting => submitted,
@@ -172,7 +176,7 @@ impl ClusterSettings {
         match submitted {
             Ok(done) if done.outcome == Outcome::Genesis => {
                 // The primary raises the feature level immediately. Wait for that, so that even the first requests are
-                // logged with their users. If a node runs an older program, the level stays low.
+                // logged with their users. The wait times out if a node runs an older program.
                 let mut applied = requests.applied();
                 let raised = applied.wait_for(|state| state.level >= FEATURE_LEVEL);
                 let _ = tokio::time::timeout(LEVEL_MAX + 3 * running.delays().write, raised).await;

@@ -1,7 +1,8 @@
-//! Handles a full disk: reserves some space for this node's votes and promises, and frees space where possible.
+//! Handles a full disk: keeps space reserved for this node's votes and promises, and deletes older images when the disk
+//! fills up.
 //!
-//! The node waits until there is space again. Meanwhile a primary refuses new entries, until its steward gives the role
-//! to a member with free space; any other member just falls behind. Reads continue.
+//! The node then waits for free space. Meanwhile, a primary rejects new entries until its steward transfers leadership
+//! to a member with free space. Any other member just falls behind. Reads continue.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,11 +15,15 @@ use crate::{
     replica::RunningReplica,
 };
 
-/// The interval between two checks of the disk.
+/// Interval between disk space checks.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Checks the disk periodically while the node runs.
-pub(crate) async fn keep_room(identity: Arc<NodeIdentity>, images: Arc<NodeImages>, running: Arc<RunningReplica>) {
+/// Periodically renews the disk space reservation, and deletes older images each time the disk becomes full.
+pub(crate) async fn watch_disk_space(
+    identity: Arc<NodeIdentity>,
+    images: Arc<NodeImages>,
+    running: Arc<RunningReplica>,
+) {
     let NodeFolder { dir, .. } = &identity.folder;
     let mut was_full = false;
     loop {

@@ -1,4 +1,5 @@
-//! This node's state as a member of its group, from a blank folder to a running replica.
+//! This node's lifecycle as a member of its replication group, from an uninitialised data directory to a running
+//! replica.
 
 mod delays;
 mod unheard;
@@ -21,37 +22,37 @@ pub(crate) use self::{
 };
 use crate::error::NodeError;
 
-/// How long a primary may get no answers from a quorum before `status` reports it. Counts from the last answer's
-/// arrival, and distance doesn't widen the gaps between answers.
+/// How long a primary may go without responses from a quorum before `status` reports it. Measured from the last
+/// response's arrival, so network latency alone doesn't exceed it.
 pub(crate) const QUORUM_SILENCE: Duration = Duration::from_secs(1);
 
-/// What a running member needs to replicate.
+/// A running member's handle to its replication group.
 pub struct RunningReplica {
     pub strategy: Arc<dyn Strategy>,
-    /// The envelope for this node's messages, which identifies it as the sender. The receiver is filled in for each
+    /// The template for the header of this node's messages, which identifies the sender. `to` is replaced for each
     /// message.
     pub envelope: Envelope,
     pub(crate) meter: DelayMeter,
 }
 
 impl RunningReplica {
-    /// Returns the envelope for a message to `disk`.
+    /// Returns the header for a message to the replica `disk`.
     pub(crate) fn envelope_to(&self, disk: DiskId) -> Envelope {
         Envelope { to: disk, ..self.envelope }
     }
 
-    /// Returns the primary that this node knows.
+    /// Returns the current primary, if this node knows it.
     pub(crate) fn primary(&self) -> Option<Member> {
         self.strategy.view().borrow().primary().cloned()
     }
 
-    /// Whether this node believes that it is the primary.
+    /// Returns true if this node believes that it is the primary.
     pub(crate) fn is_primary(&self) -> bool {
         self.strategy.view().borrow().role == ReplicaRole::Primary
     }
 
-    /// Returns what is wrong with the chain, or why its members are being changed. None if it is healthy, or in
-    /// majority mode.
+    /// Describes the chain's current problem, or the reason for its reconfiguration. `None` if the chain is healthy, or
+    /// in majority mode.
     pub(crate) fn chain_trouble(&self) -> Option<String> {
         self.strategy.chain().map(|chain| chain.detail).filter(|detail| !detail.is_empty())
     }
@@ -61,42 +62,43 @@ impl RunningReplica {
         self.strategy.view().borrow().members.clone()
     }
 
-    /// Whether this node is a replica that never votes.
+    /// Returns true if this node is a permanent non-voter (`votes = false`).
     pub(crate) fn never_votes(&self) -> bool {
         self.members().iter().any(|member| member.disk == self.envelope.from && member.never_votes())
     }
 }
 
-/// Why the cluster refuses this node: it was removed or replaced, or belongs to an earlier history.
+/// The cluster's rejection of this node, which was removed or replaced, or belongs to an earlier lineage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Exclusion {
-    /// The member that refuses this node. It is reachable, so clients are redirected to it.
+    /// The member that rejected this node. It is reachable, so clients are redirected to it.
     pub(crate) by: Member,
-    /// The member's reason for refusing this node.
+    /// The member's reason for the rejection.
     pub(crate) why: String,
 }
 
-/// How far a node has come since its start, from a blank disk to a running member.
+/// A node's startup stage. Each string explains to clients and operators why the node isn't ready.
 #[derive(Clone)]
 pub(crate) enum ReplicaState {
-    /// The node belongs to no cluster yet.
+    /// The node is uninitialised: it doesn't take part in any cluster yet.
     Blank(String),
-    /// The node is asking its peers whether its folder is the newest copy.
+    /// The node knows its cluster, but is still checking with peers that its data directory isn't a stale copy, or
+    /// loading its state.
     Checking(String),
     /// The node is a running member.
     Running(Arc<RunningReplica>),
 }
 
-/// Shares a node's state, and why it can't serve clients. Clones refer to the same state.
+/// A shared handle to this node's startup stage, and to the reasons why it can't reach a primary.
 #[derive(Clone)]
 pub(crate) struct Replica {
     stage: watch::Sender<ReplicaState>,
-    /// Whether no primary has confirmed its role for some seconds. Requests that need a primary are then refused at
-    /// once.
+    /// True if no primary has confirmed its leadership for several seconds. Requests that need a primary then fail
+    /// fast.
     has_lost_primary: Arc<AtomicBool>,
-    /// Why the cluster refuses this node, if it does.
+    /// Set while the cluster rejects this node.
     excluded: Arc<Mutex<Option<Exclusion>>>,
-    /// The members that didn't answer this node's last hello, or gave an answer that it can't use.
+    /// The members that gave no usable response in the last round of `Hello` RPCs.
     unheard: Arc<Mutex<Vec<UnheardPeer>>>,
 }
 
@@ -118,7 +120,7 @@ impl Replica {
         self.stage.send_replace(stage);
     }
 
-    /// Returns the running member, or an error if the node isn't one yet.
+    /// Returns the running member, or [`NodeError::NotReady`] if the node isn't a running member yet.
     pub(crate) fn running(&self) -> Result<Arc<RunningReplica>, NodeError> {
         match &*self.stage.borrow() {
             ReplicaState::Running(running) => Ok(running.clone()),
@@ -126,15 +128,15 @@ impl Replica {
         }
     }
 
-    /// Returns the name and client address of the node to which clients should go: the primary, or a member that
-    /// refuses this node.
+    /// Returns the name and client address to which clients should be redirected: a member that rejects this node, or
+    /// else the primary.
     pub(crate) fn redirect_target(&self) -> Option<(String, String)> {
         let running = self.running().ok()?;
         let member = self.exclusion().map(|excluded| excluded.by).or_else(|| running.primary());
         member.map(|member| (member.node, member.client_address))
     }
 
-    /// Records whether requests that need a primary are refused, and the reason if the cluster refuses this node.
+    /// Sets whether requests that need a primary fail fast, and whether the cluster rejects this node.
     pub(crate) fn set_lost_primary(&self, has_lost_primary: bool, excluded: Option<Exclusion>) {
         let mut known = self.excluded.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(Exclusion { why, .. }) = excluded.as_ref().filter(|_| known.is_none()) {
@@ -148,12 +150,12 @@ impl Replica {
         self.excluded.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Describes why the cluster refuses this node, if it does.
+    /// Describes why the cluster rejects this node, if it does.
     pub(crate) fn refusal(&self) -> Option<String> {
         self.exclusion().map(|excluded| format!("the cluster refuses this node: {}", excluded.why))
     }
 
-    /// Records which members this node can't talk to, and logs those that refuse it.
+    /// Replaces the list of members without a usable response. Logs each new failure, unless the member is simply down.
     pub(crate) fn set_unheard(&self, unheard: Vec<UnheardPeer>) {
         let mut known = self.unheard.lock().unwrap_or_else(PoisonError::into_inner);
         for peer in unheard.iter().filter(|peer| !peer.is_down && !known.contains(peer)) {
@@ -162,12 +164,13 @@ impl Replica {
         *known = unheard;
     }
 
-    /// Returns the members that this node can't talk to.
+    /// Returns the members that gave no usable response in the last round of `Hello` RPCs.
     pub(crate) fn unheard(&self) -> Vec<UnheardPeer> {
         self.unheard.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns an error if no primary has confirmed its role for some seconds, so that callers don't wait in vain.
+    /// Fails if no primary has confirmed its leadership for several seconds, so that callers needn't wait for a
+    /// timeout.
     pub(crate) fn check_primary(&self) -> Result<(), NodeError> {
         match self.has_lost_primary.load(Ordering::Relaxed) {
             true => Err(NodeError::NotReady(self.why_no_primary())),
@@ -210,7 +213,7 @@ impl Replica {
         }
     }
 
-    /// Explains that too few voters can be reached for a majority, if that is the case.
+    /// Names the unreachable voters if the remaining voters are too few for a majority. Otherwise returns `None`.
     fn few_voters(&self, running: &RunningReplica) -> Option<String> {
         let members = running.members();
         let voters = || members.iter().filter(|member| member.voter);

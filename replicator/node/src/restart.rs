@@ -1,4 +1,4 @@
-//! Reports on a node's start: its own log index, those of its peers, and how it caught up.
+//! Reports on a node's startup: its last log index, its peers' last indexes, and how it caught up.
 
 use std::{
     sync::Arc,
@@ -13,25 +13,24 @@ use crate::{
     images::{ImageTransfer, NodeImages},
 };
 
-/// While no peer answers, the delay between two requests for their log indexes. Doubles each time.
+/// Initial delay before the peers' log indexes are requested again, if no peer responded. Doubles with each retry.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(5);
 
 /// Reports how far a node has caught up since its process started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StartReport {
-    /// The last log index on this disk when the node started.
+    /// The last index in the local log at startup.
     pub own: LogIndex,
-    /// The last log index of each peer that answered.
+    /// The name and last log index of each peer that responded.
     pub peers: Vec<(String, LogIndex)>,
-    /// The index of the image on this disk with which the machine started, or 0.
+    /// Index of the local image (snapshot) from which the state machine started, or 0.
     pub image: LogIndex,
-    /// How long it took to apply all entries up to the highest of the indexes in `own` and `peers`, in milliseconds.
-    /// None if that isn't done yet.
+    /// Time taken to apply all entries up to the highest index in `own` and `peers`. `None` until then.
     pub caught_up_ms: Option<u64>,
-    /// The transfer of the image that a peer sent. None if this node needed no image.
+    /// The transfer of an image from a peer. `None` if this node needed no image.
     pub fetched: Option<ImageTransfer>,
-    /// Descriptions of the files repaired since the start.
+    /// Descriptions of the latest file repairs since startup.
     pub repaired: Vec<String>,
 }
 
@@ -45,12 +44,12 @@ pub struct StartProgress {
 
 impl StartProgress {
     pub fn start_report(&self) -> StartReport {
-        let (fetched, repaired) = (self.images.catch_up(), self.identity.folder.mended());
+        let (fetched, repaired) = (self.images.catch_up(), self.identity.folder.recent_repairs());
         StartReport { fetched, repaired, ..self.report.borrow().clone() }
     }
 
-    /// Asks the peers for their last log indexes, unless the check of this disk has done so already. A new disk isn't
-    /// checked, because it has made no promises.
+    /// Requests the peers' last log indexes until at least one peer responds, unless the stale-copy check has already
+    /// collected them. A new node skips that check, because it has made no promises.
     async fn ask_log_indexes(&self) {
         let others = self.identity.addresses.others();
         let mut pause = ASK_AGAIN;
@@ -65,8 +64,8 @@ impl StartProgress {
         }
     }
 
-    /// Waits until the machine has applied all entries that any node's log had at this start, and logs how long that
-    /// took.
+    /// Waits until the state machine has applied the highest log index that this node or a responding peer had at
+    /// startup. Reports how long that took.
     pub(crate) async fn watch_start(self) {
         if self.identity.config.witness {
             // A witness has no state machine, so it has nothing to catch up with.

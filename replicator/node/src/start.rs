@@ -1,8 +1,8 @@
-//! Starts a node: from its folder to a running replica.
+//! Starts a node: opens its data directory, creates its components, and joins the replication group.
 //!
-//! A blank disk waits until it becomes part of a cluster: `replicator init` creates one, a primary accepts this disk's
-//! request to join, or a cluster that has added this disk sends it a message. A disk with a log first asks the voters
-//! whether it is the newest copy. No node creates a cluster by itself (safety rule 1).
+//! An uninitialised node waits until `replicator init` bootstraps a cluster, a primary accepts its join request, or a
+//! cluster that has added its disk id sends it a message. A node with a log first checks with the voters that its data
+//! directory isn't a stale copy. No node bootstraps a cluster on its own (safety rule 1).
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ use crate::{
     fetches::FetchQueue,
     folder::{LOG, NodeFolder, StartError, blocking},
     founding::{ClusterSettings, FoundingError},
-    full_disk::keep_room,
+    full_disk::watch_disk_space,
     identity::{AdmissionError, NodeIdentity},
     images::NodeImages,
     modules::Modules,
@@ -44,10 +44,11 @@ use crate::{
     writes::CommitWatch,
 };
 
-/// The settings of a new cluster, and the channel for the index of its genesis entry.
+/// A `replicator init` request: the new cluster's settings, and the reply channel for the genesis entry's index.
 pub(crate) type FoundingCall = (ClusterSettings, oneshot::Sender<Result<LogIndex, FoundingError>>);
 
-/// Opens the folder, and starts the tasks that don't need a cluster. Another task then joins the replication group.
+/// Opens the data directory, and starts the components that need no cluster. A background task then joins the
+/// replication group.
 pub(crate) async fn start(
     config: NodeConfig,
     environment: Environment,
@@ -60,7 +61,7 @@ pub(crate) async fn start(
     let (log, report) = open_log(&folder, &addresses, LOG, &damaged, |_| ()).await?;
     let logs = NodeLogs::new(folder.clone(), log, damaged);
     let known = known_cluster(&dir, &logs);
-    // Only a disk without log entries and without a vote may change between majority mode, chain mode and witness.
+    // A node may switch between majority mode, chain mode and witness only while it has no log entries and no vote.
     if let Some(stored) = meta.mode.filter(|stored| known.is_some() && *stored != config.node_kind()) {
         return Err(StartError::Refused(format!(
             "the folder {} belongs to a node of mode {stored}, and this node is configured for mode {}. Correct `mode` in its configuration, or start it \
@@ -69,8 +70,8 @@ pub(crate) async fn start(
             config.node_kind()
         )));
     }
-    // Raise the incarnation before anything is sent, so that peers can tell any two starts of this disk apart (safety
-    // rule 2).
+    // Increment the incarnation before sending anything, so that peers can distinguish any two starts on this data
+    // directory (safety rule 2).
     let incarnation = dir.raise_incarnation()?;
     tracing::info!(records = report.records, bytes = report.bytes, new = report.created, "opened the log");
 
@@ -178,14 +179,14 @@ pub(crate) async fn start(
     Ok(node)
 }
 
-/// Opens the records of operators' changes, and lets them follow the erasures that the node applies.
+/// Creates the audit log, and spawns the task that applies the state machine's erasures to it.
 fn start_recording(
     dir: NodeDir,
     config: &NodeConfig,
     applier: &ApplyHandle,
     environment: &Environment,
 ) -> Arc<Changes> {
-    // A witness learns of no erasure, so its records never get users' data.
+    // A witness never learns of erasures. Assume one at infinity, so that its records never hold user data.
     let of_witness = config.witness.then_some(Erasure { index: LogIndex(u64::MAX), time_us: i64::MAX });
     let state = applier.state.clone();
     let changes = Changes::new(dir, config.name.as_str(), environment.clock.clone(), move || {
@@ -196,23 +197,24 @@ fn start_recording(
     changes
 }
 
-/// Returns the cluster that this disk belongs to. A disk without log entries and without a vote has made no promise, so
-/// it counts as blank, even if it was in a cluster before.
+/// Returns the cluster and lineage of this data directory. Without log entries and a vote, the node has promised
+/// nothing, so it counts as uninitialised even if `meta` names a cluster.
 fn known_cluster(dir: &NodeDir, logs: &NodeLogs) -> Option<(ClusterId, Lineage)> {
     let meta = dir.meta();
     meta.cluster.filter(|_| logs.application.ends().last.is_some() || meta.vote.is_some())
 }
 
-/// The ways in which a blank disk can become part of a cluster.
+/// The channels through which an uninitialised node can be given a cluster.
 struct MembershipChannels {
-    /// Calls of `replicator init`.
+    /// `replicator init` requests.
     founded: mpsc::Receiver<FoundingCall>,
-    /// Clusters that have added this disk as a member, and so send it messages.
+    /// Clusters that have sent this node a message, which shows that they have added it as a member.
     adopted: mpsc::Receiver<(ClusterId, Lineage)>,
 }
 
 impl Node {
-    /// Finds or founds the node's cluster, loads the machine's state, and joins the replication group.
+    /// Finds or bootstraps the node's cluster, loads the state machine, and joins the replication group. Then keeps
+    /// handling `replicator init` requests.
     async fn start_replication(&self, mut beginnings: MembershipChannels) -> Result<(), StartError> {
         let Self { identity, images, logs, restarting, .. } = self;
         let dir = &identity.folder.dir;
@@ -250,8 +252,8 @@ impl Node {
             };
             let _ = answer.send(founded.await);
         }
-        // If `init` was interrupted between the creation of the group and the genesis entry, calling it again completes
-        // it.
+        // If `init` was interrupted after creating the group but before the genesis entry, repeating it completes the
+        // bootstrap.
         while let Some((founding, answer)) = beginnings.founded.recv().await {
             let cluster = running.envelope.cluster;
             let founded = async {
@@ -273,8 +275,8 @@ impl Node {
         founding.check(&self.identity, &self.modules.shelf, &self.environment).await
     }
 
-    /// Waits until this disk becomes part of a cluster, and asks the peers again and again to add it. Also returns the
-    /// call of `replicator init`, if that has created the cluster.
+    /// Waits until this uninitialised node has a cluster, sending join requests to its peers meanwhile. Also returns
+    /// the `replicator init` request, if that request created the cluster.
     async fn wait_for_cluster(
         &self,
         beginnings: &mut MembershipChannels,
@@ -309,6 +311,7 @@ impl Node {
         }
     }
 
+    /// Starts the replication strategy and all tasks that depend on it, and marks the node as a running member.
     async fn join_group(&self, cluster: ClusterId, lineage: Lineage) -> Result<Arc<RunningReplica>, StartError> {
         let Self { environment, group, applier, clocks, identity, requests, images, logs, .. } = self;
         let NodeIdentity { disk, incarnation, folder, .. } = &**identity;
@@ -326,7 +329,7 @@ impl Node {
         tokio::spawn(requests.clone().tick(running.clone()));
         tokio::spawn(self.fetches.clone().follow_role(running.clone()));
         tokio::spawn(images.clone().take_images_periodically(running.clone()));
-        tokio::spawn(keep_room(identity.clone(), images.clone(), running.clone()));
+        tokio::spawn(watch_disk_space(identity.clone(), images.clone(), running.clone()));
         tokio::spawn(images.clone().watch_barrier(running.clone()));
         tokio::spawn(self.changes.clone().record_primaries(running.strategy.clone()));
         tokio::spawn(self.commits.clone().run(running.clone(), logs.application.clone()));
@@ -380,14 +383,14 @@ impl Node {
     }
 }
 
-/// Waits until the replication group ends, and then ends the process with the reason. The disk is to blame only if one
-/// of the logs has failed.
+/// Waits until the replication group stops, and reports that as a fatal error. Blames storage only if a log has failed
+/// or is blocked on a full disk.
 async fn watch_group(folder: NodeFolder, logs: NodeLogs, running: Arc<RunningReplica>) {
     let why = format!("the replication group has stopped: {}", running.strategy.stopped().await);
     tracing::error!("{why}");
     folder.fail(match logs.failure() {
         Some(error) => StartError::Storage(error),
-        // While the log waits for disk space, the group can hold only a limited number of entries, and then stops.
+        // While a log waits for disk space, the group buffers only a limited number of entries, and then stops.
         None if logs.is_stalled() => folder.full(),
         None => StartError::Stopped(why),
     });

@@ -1,7 +1,8 @@
-//! Connects this node with its steward, which decides about planned changes ([`replicator_replication::steward`]).
+//! Connects this node to its *steward*, which decides planned membership changes and leadership transfers
+//! ([`replicator_replication::steward`]).
 //!
-//! The node tells the steward the condition of its state machine and disk, and records the changes that the steward makes
-//! by itself. In return it learns whether it keeps up with the others, which is part of being ready.
+//! The node reports the condition of its state machine and disk, and records the steward's automatic changes in the
+//! audit log. The steward reports whether the node is caught up, which readiness requires.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,12 +20,13 @@ use crate::{
     replica::RunningReplica,
 };
 
-/// The period in which a node's elections count as flapping.
+/// The window in which this node's election wins are counted, to detect flapping leadership.
 const FLAPPING_PERIOD: Duration = Duration::from_secs(60 * 60);
-/// Ends even a handover that makes progress, because service managers in `package/` kill the process after a minute.
+/// Hard timeout for the handover at shutdown, even if it makes progress: the service definitions in `package/` kill the
+/// process after a minute.
 const STOP_MAX: Duration = Duration::from_secs(50);
 
-/// This node as its steward sees it.
+/// The steward's interface to this node.
 pub(crate) struct StewardHost {
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) applier: ApplyHandle,
@@ -32,7 +34,7 @@ pub(crate) struct StewardHost {
 }
 
 impl StewardHost {
-    /// Starts the steward, and passes its verdict about this node on to the health check.
+    /// Starts the steward, and forwards its assessment of this node's lag to the health monitor.
     pub(crate) fn start(self, running: &RunningReplica) {
         let (health, mut standing) =
             (self.identity.requests.health.clone(), running.strategy.group().steward().standing());
@@ -75,8 +77,8 @@ impl Host for StewardHost {
     }
 }
 
-/// Gives up this node's duties before its process ends, so that writes don't wait until the others miss it. If that
-/// fails, the others go on as after a crash.
+/// Hands over this node's roles before shutdown, so that writes don't stall until the other members detect its absence.
+/// If the handover fails, they fail over as after a crash.
 pub(crate) async fn stop(identity: &NodeIdentity, running: &RunningReplica) {
     let (steward, was_primary) = (running.strategy.group().steward(), running.is_primary());
     let give_up_duties = async {
@@ -101,7 +103,8 @@ pub(crate) async fn stop(identity: &NodeIdentity, running: &RunningReplica) {
     }
 }
 
-/// Explains why this node doesn't have the placement in its configuration. None if it has, or soon will.
+/// Explains why the configured placement (`votes` or `prefer_primary`) isn't in effect. `None` if it is, or soon will
+/// be.
 pub(crate) fn explain_placement(identity: &NodeIdentity) -> Option<String> {
     let running = identity.replica.running().ok()?;
     let own = running.members().iter().find(|member| member.disk == identity.disk)?.clone();

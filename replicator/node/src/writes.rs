@@ -1,5 +1,5 @@
-//! Notices that the log gets entries and none of them are committed. The primary then looks healthy, because its peers
-//! still answer heartbeats, but no write gets an answer: for example if the disks of a majority are full.
+//! Detects commit stalls: the primary appends entries, but commits none, for example because a majority's disks are
+//! full. The primary still looks healthy, because its peers acknowledge heartbeats, but no write completes.
 
 use std::{
     sync::{Arc, Mutex, OnceLock, PoisonError},
@@ -12,53 +12,56 @@ use tokio::time::Instant;
 
 use crate::replica::RunningReplica;
 
-/// How often the commit index is looked at: a period.
+/// Interval for sampling the commit index.
 const PERIOD: Duration = Duration::from_millis(500);
-/// After this time without a commit, writes count as refused. The measured times of round trips and commits are added.
+/// A stall is reported after this long without a commit, plus the usual commit latency.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// An entry passes a chain of five in this many round trips.
+/// Round trips needed to commit an entry in a chain of five. Gives a lower bound for the usual commit latency.
 const COMMIT_ROUND_TRIPS: u32 = 4;
 
+/// Samples the commit index, to detect that this node is a primary whose entries don't commit.
 #[derive(Default)]
 pub(crate) struct CommitWatch {
-    /// When this node became a member, in this process.
+    /// When this process became a running member.
     member_since: OnceLock<Instant>,
     waits: Mutex<CommitWaits>,
 }
 
 #[derive(Default)]
 struct CommitWaits {
-    /// None if no entries wait at this node as the primary.
+    /// `None` unless this node is the primary and has uncommitted entries.
     current: Option<CommitWait>,
-    /// The commit index at the last look.
+    /// The commit index at the last sample.
     committed: LogIndex,
-    /// How long the last two commits took. The shorter time counts as usual, so that a single outage doesn't.
+    /// The last two waits for the commit index to advance. The minimum is the usual latency, which a single outage thus
+    /// can't inflate.
     took: [Duration; 2],
 }
 
-/// Entries that wait for the commit index to rise.
+/// A period in which the primary has uncommitted entries, and the commit index doesn't advance.
 #[derive(Clone, Copy)]
 struct CommitWait {
     since: Instant,
-    /// The last proposed entry when the wait began.
+    /// Index of the last proposed entry when the wait began.
     last: LogIndex,
 }
 
-/// An unusually long time without a commit.
+/// An unusually long period without a commit.
 pub(crate) struct Stall {
     waited: Duration,
-    /// An entry that every working member has had the time to store.
+    /// Index of an entry that every healthy member has had time to persist.
     awaited: LogIndex,
 }
 
 impl Stall {
-    /// Describes the stall, given the last `durable` index of each member that counts for a commit.
+    /// Describes the stall, and names the lagging members. `durable` yields the name and last durable index of each
+    /// member that counts towards a commit.
     pub(crate) fn describe<'a>(&self, durable: impl Iterator<Item = (&'a str, LogIndex)>, is_chain: bool) -> String {
         let mut lacking: Vec<&str> = durable.filter(|(_, index)| *index < self.awaited).map(|(name, _)| name).collect();
         lacking.sort_unstable();
         let by = match lacking.len() {
             0 => "",
-            // A chain's primary gets one acknowledgement for all members behind it.
+            // A chain's primary gets one acknowledgement for all its successors, so it can't tell which one lags.
             2.. if is_chain => " by at least one of ",
             _ => " by ",
         };
@@ -68,12 +71,13 @@ impl Stall {
 }
 
 impl CommitWatch {
-    /// Looks at the log periodically while this node is a member.
+    /// Samples the commit index and the end of the log forever.
     pub(crate) async fn run(self: Arc<Self>, running: Arc<RunningReplica>, log: Arc<dyn Log>) {
-        let _ = self.member_since.set(Instant::now()); // This happens only once.
+        let _ = self.member_since.set(Instant::now()); // `run` is called only once.
         loop {
             let last = log.ends().last.map_or(LogIndex(0), |last| last.index);
-            // A chain's primary may store an entry only after the members behind it have.
+            // A chain's primary may append an entry to its own log only after its successors, so count sent entries
+            // too.
             let link = running.strategy.chain().and_then(|chain| chain.link);
             let last = link.map_or(last, |link| last.max(link.sent));
             let committed = running.strategy.progress().committed.unwrap_or_default();
@@ -82,7 +86,7 @@ impl CommitWatch {
         }
     }
 
-    /// Returns for how long this node has been a running member.
+    /// Returns how long this node has been a running member.
     pub(crate) fn member_for(&self) -> Duration {
         self.member_since.get().map_or(Duration::ZERO, Instant::elapsed)
     }
@@ -97,7 +101,8 @@ impl CommitWatch {
         waits.current = (is_primary && committed < last).then_some(wait);
     }
 
-    /// Returns the stall if entries have waited for longer than the `round_trip` and the last commits explain.
+    /// Returns the stall if nothing was committed for `STALLED_AFTER + max(recent commit latency, COMMIT_ROUND_TRIPS *
+    /// round_trip)`.
     pub(crate) fn stalled(&self, now: Instant, round_trip: Duration) -> Option<Stall> {
         let waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
         let CommitWait { since, last } = waits.current?;

@@ -1,4 +1,4 @@
-//! The errors that end a node's process.
+//! Fatal errors, which end the node's process.
 
 use replicator_storage::StorageError;
 
@@ -10,23 +10,24 @@ pub enum StartError {
     /// A thread or the replication group can't be started.
     #[error("can't start the replication group: {0}")]
     Io(#[from] std::io::Error),
-    /// The disk can't be trusted any more.
+    /// The data directory can't be trusted: it is corrupt or a stale copy, or its disk has failed.
     #[error("{0}")]
     Damage(String),
-    /// The disk is intact, but this node can't continue with its current content.
+    /// The data directory is intact, but the node can't continue with it, for example because the disk is full or the
+    /// replica was replaced.
     #[error("{0}")]
     Refused(String),
-    /// A part of the node has ended for another reason than its disk. A restart may help.
+    /// A component has stopped for a reason other than storage. A restart may help.
     #[error("{0}")]
     Stopped(String),
 }
 
 impl StartError {
-    /// Whether the disk can't be trusted, so that the process exits with 3.
+    /// Returns true if the data directory can't be trusted. The process then exits with code 3.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
         match self {
-            // A newer program can read the files.
+            // The files are intact, and a newer program can read them.
             Self::Storage(StorageError::Version { .. } | StorageError::Misread { .. }) => false,
             Self::Storage(error) => error.is_damage(),
             Self::Damage(_) => true,

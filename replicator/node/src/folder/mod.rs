@@ -1,5 +1,5 @@
-//! This node's folder: the names of its files, the repairs made in it, and the error that ends the node when its disk
-//! fails.
+//! This node's data directory ("folder"): its file names, the repairs made in it, and the fatal error that stops the
+//! node.
 
 mod failure;
 mod promises;
@@ -16,32 +16,32 @@ use tokio::sync::{SetOnce, oneshot};
 
 pub use self::failure::StartError;
 
-/// The name of the application log.
+/// Name of the application log in the data directory.
 pub const LOG: &str = "log";
-/// The name of the log of a chain's configuration group.
+/// Name of the log of a chain's configuration group, the Raft group that decides the chain's members.
 pub const GROUP_LOG: &str = "configuration";
-/// The name of the folder with images.
+/// Name of the subdirectory that holds images (state machine snapshots).
 pub(crate) const IMAGES: &str = "snapshots";
-/// The most repairs that `status` shows.
-const TOLD_MAX: usize = 20;
+/// Maximum number of repairs that `status` shows.
+const SHOWN_REPAIRS_MAX: usize = 20;
 
-/// The open folder, its repairs, and its fatal error if there is one.
+/// A shared handle to the open data directory, its recent repairs, and the node's fatal error.
 #[derive(Clone)]
 pub(crate) struct NodeFolder {
     pub(crate) dir: NodeDir,
-    /// Descriptions of the repairs since this start, oldest first.
-    mended: Arc<Mutex<Vec<String>>>,
+    /// Descriptions of the latest repairs since the process started, oldest first.
+    recent_repairs: Arc<Mutex<Vec<String>>>,
     failed: Arc<SetOnce<StartError>>,
 }
 
 impl NodeFolder {
-    /// Wraps an open folder. Its list of repairs starts with those made while the folder was opened.
+    /// Wraps an open data directory. The list of repairs starts with those made while opening it.
     pub(crate) fn new(dir: NodeDir) -> Self {
-        let mended = dir.mended().iter().map(ToString::to_string).collect();
-        Self { dir, mended: Arc::new(Mutex::new(mended)), failed: Arc::default() }
+        let recent = dir.mended().iter().map(ToString::to_string).collect();
+        Self { dir, recent_repairs: Arc::new(Mutex::new(recent)), failed: Arc::default() }
     }
 
-    /// Reports a fatal error, after which the process must end. Only the first one is kept.
+    /// Reports a fatal error, after which the process must end. Logs every error, but keeps only the first.
     pub(crate) fn fail(&self, error: impl Into<StartError>) {
         let error = match error.into() {
             StartError::Storage(error) if error.is_full() => {
@@ -54,7 +54,7 @@ impl NodeFolder {
         let _ = self.failed.set(error);
     }
 
-    /// Returns the error with which this node ends if its disk is full.
+    /// Returns the fatal error for a full disk.
     pub(crate) fn full(&self) -> StartError {
         StartError::Refused(format!(
             "the disk of {} is full. Nothing acknowledged is lost; free some space, and start the node again",
@@ -62,12 +62,12 @@ impl NodeFolder {
         ))
     }
 
-    /// Waits for a fatal error and returns it. Never completes without one.
+    /// Waits for the first fatal error, and returns it.
     pub(crate) async fn failed(&self) -> &StartError {
         self.failed.wait().await
     }
 
-    /// Ends the process if `error` is a failed fsync, because the disk can't be trusted after that. Returns the error
+    /// Reports a fatal error if `error` is a failed fsync, after which the disk can't be trusted. Returns `error`
     /// unchanged.
     pub(crate) fn stop_on_failed_fsync(&self, error: StorageError) -> StorageError {
         if error.is_failed_fsync() {
@@ -76,14 +76,14 @@ impl NodeFolder {
         error
     }
 
-    /// Changes what this node has promised in the file `meta`, durably. If the disk is full, nothing changes, and the
-    /// caller must refuse what it was asked. After any other error the process must end.
+    /// Durably updates the file `meta`, which holds this node's promises. If the disk is full, nothing changes, and the
+    /// caller must reject the request that needed the update. Any other error is reported as fatal.
     pub(crate) fn update_promises(&self, change: impl FnOnce(&mut Meta)) -> Result<(), StorageError> {
         self.dir.update(change).inspect_err(|error| self.fail_unless_full(error))
     }
 
-    /// Like [`Self::update_promises`], but waits while the disk is full. For the few promises without which the
-    /// replication group can't go on.
+    /// Like [`Self::update_promises`], but blocks while the disk is full. For the few updates without which replication
+    /// can't proceed.
     pub(crate) fn update_promises_when_possible(&self, change: impl Fn(&mut Meta)) -> Result<(), StorageError> {
         self.dir.update_when_possible(change).inspect_err(|error| self.fail_unless_full(error))
     }
@@ -96,36 +96,36 @@ impl NodeFolder {
         }
     }
 
-    /// Returns descriptions of the repairs, oldest first.
-    pub(crate) fn mended(&self) -> Vec<String> {
-        self.mended.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns descriptions of the latest repairs, oldest first.
+    pub(crate) fn recent_repairs(&self) -> Vec<String> {
+        self.recent_repairs.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Logs the repairs, and stores them for `status` and `log verify`. Storing them may fail without harm.
+    /// Logs `repairs`, and records them for `status` and `log verify`. A failure to persist them is harmless.
     pub(crate) fn note_repairs(&self, repairs: &[Repair]) {
         if repairs.is_empty() {
             return;
         }
-        let mut mended = self.mended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent_repairs.lock().unwrap_or_else(PoisonError::into_inner);
         for repair in repairs {
             tracing::warn!("mended {repair}");
-            mended.push(repair.to_string());
+            recent.push(repair.to_string());
         }
-        let spare = mended.len().saturating_sub(TOLD_MAX);
-        mended.drain(..spare);
+        let spare = recent.len().saturating_sub(SHOWN_REPAIRS_MAX);
+        recent.drain(..spare);
         if let Err(error) = self.dir.note_repairs(repairs) {
             tracing::warn!(%error, "can't store the list of repairs");
         }
     }
 }
 
-/// Runs work that waits for files on one of tokio's threads for blocking work.
+/// Runs blocking file I/O on tokio's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("work on files doesn't panic")
 }
 
-/// Runs work on a low-priority thread, so that it doesn't delay the log or clients. Returns a future for its result,
-/// which is an error if the work panics.
+/// Runs `work` on a new low-priority thread, so that it doesn't delay the log or clients. The returned receiver yields
+/// the result, or an error if `work` panics.
 pub(crate) fn run_low_priority<T: Send + 'static>(
     threads: &dyn Threads,
     name: &str,
@@ -136,7 +136,7 @@ pub(crate) fn run_low_priority<T: Send + 'static>(
     Ok(ended)
 }
 
-/// Converts a member to its entry in the file `meta`.
+/// Converts `member` to the form that the file `meta` persists.
 pub(crate) fn known_member(member: &Member) -> KnownMember {
     KnownMember {
         node: member.node.clone(),

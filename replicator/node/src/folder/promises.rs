@@ -1,4 +1,5 @@
-//! Stores Raft's votes and the chain protocol's promises, durably before they are answered (safety rule 4).
+//! Persists Raft votes and the chain protocol's promises, which must be durable before the node responds (safety rule
+//! 4).
 
 use futures::{FutureExt, future::BoxFuture};
 use replicator_chain::Promise;
@@ -25,7 +26,7 @@ impl PromiseStore for NodeFolder {
 
     fn save_promise(&self, promise: Promise) -> BoxFuture<'static, Result<(), StorageError>> {
         let folder = self.clone();
-        // Two promises may be stored concurrently, the greater one first. The other one must not replace it.
+        // Concurrent saves may finish out of order, so never replace a greater promise by a lesser.
         let save = move || {
             folder.update_promises_when_possible(|meta| {
                 meta.sealed_epoch = meta.sealed_epoch.max(Some(promise.epoch));

@@ -1,4 +1,4 @@
-//! Answers a peer that starts or joins, remembers its disk, and checks the senders of messages.
+//! Handles the `Hello` and `Join` RPCs of starting and joining peers, and validates the headers of peers' messages.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -21,12 +21,12 @@ use crate::{
     replica::{ReplicaState, RunningReplica},
 };
 
-/// How long a node that wants to join may work on reporting the feature level of its program.
+/// Base timeout of the RPC that requests a joining node's supported feature level.
 const LEVEL_MAX: Duration = Duration::from_secs(1);
-/// A write of `meta` counts as slow from this duration on. Peers report their log lengths every few seconds, and on a
-/// slow disk the writes of these lengths would pile up, and delay votes and promises.
+/// A write of `meta` that takes this long is slow. Peers report their log lengths every few seconds. On a slow disk,
+/// persisting every report would build a backlog that delays votes and promises.
 const SLOW_WRITE: Duration = Duration::from_millis(500);
-/// After a slow write of `meta`, peers' log lengths aren't stored for this many times as long as the write took.
+/// After a slow write of `meta` that took `t`, peers' log lengths aren't persisted for `PAUSE_FACTOR * t`.
 const PAUSE_FACTOR: u32 = 5;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -34,11 +34,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl NodeIdentity {
-    /// Answers a peer's hello with what this node remembers of the peer's disk. The peer's new incarnation is stored
-    /// durably first (safety rule 2).
+    /// Responds to a peer's `Hello` with the incarnation and log length that this node has recorded for the peer's disk
+    /// id. If the peer is a member, its new incarnation is persisted first (safety rule 2).
     ///
     /// # Errors
-    /// If the peer belongs to another cluster or lineage, or this node's disk fails.
+    /// If the peer belongs to another cluster or lineage, or `meta` can't be written.
     pub async fn on_hello(&self, hello: Hello) -> Result<HelloAnswer, EnvelopeError> {
         let meta = self.folder.dir.meta();
         if let (Some(theirs), Some(ours)) = (hello.cluster, meta.cluster)
@@ -64,17 +64,18 @@ impl NodeIdentity {
         } else if hello.cluster.is_some() && hello.cluster == meta.cluster {
             self.remember_stranger(&hello);
         }
-        // Disks that aren't members aren't remembered, because anybody can send any disk id.
+        // Record only members, because anybody can claim any disk id.
         if member && newer && hello.cluster == meta.cluster {
             let storing = self.remember_disk(&hello, floor);
             if known.is_none_or(|known| known.incarnation < hello.incarnation) {
                 storing.await?;
             } else if let Ok(stored) = tokio::time::timeout(SLOW_WRITE, storing).await {
-                stored?; // A length may be stored after the answer: a slow disk must not make this node look dead.
+                stored?; // A log length may be persisted late: a slow disk must not make this node look dead.
             }
         }
         let last_log_index = self.logs.last_index();
-        // A repeated hello gets the same answer as the first one, as if this start of the peer weren't remembered yet.
+        // For a retried `Hello`, report the preceding incarnation. Otherwise the peer would mistake its own start for
+        // that of another copy.
         let repeated = known.is_some_and(|known| (known.incarnation, known.start) == (hello.incarnation, hello.start));
         let known_incarnation = match known {
             Some(_) if repeated => Incarnation(hello.incarnation.0.saturating_sub(1)),
@@ -82,7 +83,7 @@ impl NodeIdentity {
             None => Incarnation(0),
         };
         let same_name = meta.members.iter().any(|member| member.node == hello.node && member.disk != hello.disk);
-        // On a slow disk, `meta` lists a new member seconds after the group does.
+        // On a slow disk, `meta` lags seconds behind the group's membership, so check both.
         let is_listed = |running: Arc<RunningReplica>| running.members().iter().any(|it| it.disk == hello.disk);
         let member = member || self.replica.running().is_ok_and(is_listed);
         Ok(HelloAnswer {
@@ -92,14 +93,14 @@ impl NodeIdentity {
             known_incarnation,
             known_durable,
             last_log_index,
-            // If this node's log is shorter than the peer's, it may lack the entry that made the peer's disk a member.
-            // Then the disk doesn't count as replaced.
+            // If this node's log is shorter than the peer's, it may lack the entry that added the peer. So it can't
+            // conclude that the peer was replaced.
             replaced: hello.cluster.is_some() && same_name && !member && last_log_index >= hello.last_log_index,
             disk_full: !self.logs.application.room().open,
         })
     }
 
-    /// Explains why a peer of another history is refused, and what its operator can do.
+    /// Explains why a peer of another cluster or lineage is rejected, and what its operator can do.
     fn describe_other_history(&self, ours: (ClusterId, Lineage), theirs: (ClusterId, Lineage)) -> String {
         let belongs = format!(
             "{} belongs to cluster {} lineage {}, and you to cluster {} lineage {}",
@@ -115,6 +116,7 @@ impl NodeIdentity {
         }
     }
 
+    /// Persists the incarnation of `hello`'s sender, and its `durable` log index. Neither value ever decreases.
     async fn remember_disk(&self, hello: &Hello, durable: LogIndex) -> Result<(), StorageError> {
         let (folder, disk, paused_until) = (self.folder.clone(), hello.disk, self.lengths_paused_until.clone());
         let memory = KnownDisk { incarnation: hello.incarnation, start: hello.start, durable };
@@ -122,19 +124,19 @@ impl NodeIdentity {
             let began = Instant::now();
             let stored = folder.update_promises(|meta| {
                 if meta.members.iter().all(|member| member.disk != disk) {
-                    return; // It has left in the meantime.
+                    return; // The peer was removed in the meantime.
                 }
                 let kept = meta.peers.entry(disk).or_insert(memory);
                 if kept.incarnation < memory.incarnation {
                     (kept.incarnation, kept.start) = (memory.incarnation, memory.start);
                 }
-                // This hello may come from another copy of the peer's folder, which must not raise the log length that
-                // is remembered for the peer.
+                // A different nonce means another start, possibly of a copy of the peer's data directory. It must not
+                // raise the recorded log length.
                 if kept.start == memory.start {
                     kept.durable = kept.durable.max(memory.durable);
                 }
             });
-            // This runs even if the peer has stopped waiting for the answer.
+            // This runs even if the caller has timed out.
             if began.elapsed() >= SLOW_WRITE {
                 *lock(&paused_until) = Some(Instant::now() + PAUSE_FACTOR * began.elapsed());
             }
@@ -143,8 +145,9 @@ impl NodeIdentity {
         .await
     }
 
-    /// Checks that a message is for this disk and this history, and from the newest start of the sender's disk. A blank
-    /// node adopts the sender's cluster: its disk id is random, so only a cluster to which the disk was added knows it.
+    /// Checks that a message is addressed to this disk id, cluster and lineage, and isn't from a stale incarnation of
+    /// its sender. An uninitialised node adopts the sender's cluster: its disk id is random, so only a cluster that has
+    /// added the node knows it.
     ///
     /// # Errors
     /// If a check fails, or this node isn't a running member yet.
@@ -178,11 +181,11 @@ impl NodeIdentity {
         Ok(running)
     }
 
-    /// Checks a message as [`Self::check_envelope`] does, and also that its sender is a member. Used for the requests
-    /// of clients that other nodes forward: a node that isn't a member would never learn their results.
+    /// Like [`Self::check_envelope`], but also requires the sender to be a member. Used for forwarded client requests,
+    /// because a non-member would never receive the log entries with their results.
     ///
     /// # Errors
-    /// As [`Self::check_envelope`], or if the sender has left the cluster.
+    /// As [`Self::check_envelope`], or if the sender isn't a member.
     pub fn admit_member(&self, envelope: &Envelope) -> Result<Arc<RunningReplica>, EnvelopeError> {
         let running = self.check_envelope(envelope)?;
         let members = running.members();
@@ -190,7 +193,7 @@ impl NodeIdentity {
             return Ok(running);
         }
         if members.iter().all(|member| member.disk != self.disk) {
-            // A node that was just founded or added hasn't received the list of members yet.
+            // A node that was just bootstrapped or added hasn't received the membership yet.
             return Err(EnvelopeError::NotReady("this node doesn't know the members yet".into()));
         }
         Err(EnvelopeError::Refused(format!(
@@ -199,7 +202,7 @@ impl NodeIdentity {
         )))
     }
 
-    /// Handles a disk's request to become a member, or to change its addresses in the membership.
+    /// Handles a node's request to become a member, or to update its addresses or placement in the membership.
     pub async fn on_join(&self, join: Join) -> JoinAnswer {
         let Ok(running) = self.replica.running() else {
             return JoinAnswer { detail: "this node has no cluster yet".into(), ..JoinAnswer::default() };
@@ -218,15 +221,15 @@ impl NodeIdentity {
         }
     }
 
-    /// Explains why an operator can't add `member`, because of its settings or its program. None if nothing is known
-    /// against it.
+    /// Explains why `member`'s settings or program version prevent an operator from adding it. `None` if no obstacle is
+    /// known.
     pub async fn check_invitation(&self, member: &Member) -> Option<String> {
         let (running, knows_level) = (self.replica.running().ok()?, self.requests.health.get().started);
         self.refuses_settings(&running, &Join::inviting(member, self.config.mode == Mode::Chain), knows_level).await
     }
 
-    /// Explains why the placement or the program of a disk doesn't suit this cluster. Only a node that `knows_level`
-    /// compares them with the cluster's feature level.
+    /// Explains why the joining node's placement or program version doesn't suit this cluster. The feature level is
+    /// checked only if `knows_level`, meaning that this node's applied level can be relied on.
     async fn refuses_settings(&self, running: &RunningReplica, join: &Join, knows_level: bool) -> Option<String> {
         let (never_votes, level) = (join.placement == Placement::NeverVotes, self.requests.applied().borrow().level);
         match self.config.mode {
@@ -237,8 +240,8 @@ impl NodeIdentity {
         }
     }
 
-    /// Explains why a new disk can't be a member: its program doesn't know the cluster's feature level. None if the
-    /// program knows the level, or doesn't answer.
+    /// Explains that a new node's program doesn't support the cluster's feature level. `None` if it does, if the node
+    /// is already a member, or if it doesn't respond.
     async fn refuses_program(&self, running: &RunningReplica, join: &Join) -> Option<String> {
         let level = self.requests.applied().borrow().level;
         let is_member = running.members().iter().any(|member| member.disk == join.disk);

@@ -1,4 +1,4 @@
-//! Adds this disk to the cluster's members, or updates its addresses, and stores who the members are.
+//! Requests membership for this node, keeps its membership entry up to date, and persists the member list.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,27 +16,27 @@ use crate::{
     replica::RunningReplica,
 };
 
-/// How long a node waits before it asks again to be accepted as a member.
+/// Delay before each round of join requests.
 const RETRY: Duration = Duration::from_millis(300);
-/// How long a peer may work on a request to join, which includes a commit. The change goes on, and the next request
-/// finds it done.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
-/// How often a preferred node looks whether the cluster has the feature level for that. A period.
+/// Base timeout of a `Join` RPC, which includes a commit. After a timeout, the membership change continues, and a retry
+/// finds it complete.
+const RPC_TIMEOUT: Duration = Duration::from_secs(15);
+/// Interval at which a node with `prefer_primary` polls whether the cluster's feature level supports that setting.
 const LEVEL_PERIOD: Duration = Duration::from_secs(1);
 
-/// Why a disk wasn't accepted as a member.
+/// Why a node wasn't admitted as a member.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
-    /// No primary of a cluster has answered.
+    /// No primary has responded.
     #[error("no primary answers")]
     NoPrimary,
-    /// A cluster refuses the disk, or nobody answers at the address given by `--join`.
+    /// A cluster rejected the node, or nobody responds at the `--join` address.
     #[error("{0}")]
     Refused(String),
 }
 
 impl NodeIdentity {
-    /// Returns a request to join, with this disk's current configuration.
+    /// Builds this node's join request from its current configuration.
     fn as_member(&self) -> Join {
         Join {
             node: self.config.name.to_string(),
@@ -50,29 +50,31 @@ impl NodeIdentity {
         }
     }
 
-    /// Whether this disk was a member: it has heard a leader, or was let in since the node's start. If it no longer is
-    /// one, it was removed or replaced.
+    /// Returns true if this replica has been a member: it is running, or has persisted a vote, which also happens on
+    /// hearing from a leader. If the membership no longer lists it, it was removed or replaced.
     fn was_added(&self) -> bool {
         self.replica.running().is_ok() || self.folder.dir.meta().vote.is_some()
     }
 
-    /// Sends a request to join. Returns None instead if this disk was a member, and the peer lists another disk under its
-    /// name: the request would replace that one as soon as it is down for some seconds.
+    /// Sends `join` to `address`. Returns `None` without sending it if the peer reports that this former member was
+    /// replaced. Otherwise this replica would displace its replacement as soon as that is down for a few seconds.
     async fn send_join(&self, address: &str, join: &Join) -> Result<Option<JoinAnswer>, TransportError> {
         let channel = self.addresses.channel(address)?;
-        // A peer with a shorter log would withhold its verdict, and a witness has no log.
+        // Claim an empty log, because a peer with a shorter log never reports a replacement, and a witness has no
+        // application log.
         let hello = Hello { last_log_index: LogIndex(0), ..self.hello() };
-        if join.disk == self.disk && self.was_added() && channel.hello(&hello, ANSWER_MAX).await?.replaced {
+        if join.disk == self.disk && self.was_added() && channel.hello(&hello, RPC_TIMEOUT).await?.replaced {
             return Ok(None);
         }
-        channel.join(join, ANSWER_MAX).await.map(Some)
+        channel.join(join, RPC_TIMEOUT).await.map(Some)
     }
 
-    /// Returns the configured placement, as far as this disk can have it now.
+    /// Returns the placement to request. Falls back from the configured placement to `Ordinary` if a voter would lose
+    /// its vote, or the cluster's feature level doesn't support a preferred primary.
     fn placement(&self) -> Placement {
         let members = self.replica.running().map(|running| running.members()).unwrap_or_default();
         let own = members.iter().find(|member| member.disk == self.disk);
-        // After a start, the membership is known before the machine has reached the cluster's level again.
+        // After a restart, the membership is known before the replay of the log has restored the feature level.
         let has_level =
             own.is_some_and(Member::is_preferred) || self.requests.applied().borrow().level >= Placement::LEVEL;
         match self.config.placement {
@@ -82,28 +84,30 @@ impl NodeIdentity {
         }
     }
 
-    /// Whether the node at `address` runs a program that can't decode a request with a placement.
+    /// Returns true if the node at `address` runs a program too old to decode a join request with a placement.
     async fn predates_placement(&self, address: &str) -> bool {
         let Ok(channel) = self.addresses.channel(address) else { return false };
         channel.feature_level(None, RETRY).await.is_ok_and(|level| level < Placement::LEVEL)
     }
 
-    /// Waits a moment, and then asks the other nodes to accept this disk as a member.
+    /// Waits for [`RETRY`], and then requests membership for this node. Returns the cluster and lineage that admitted
+    /// it.
     pub(crate) async fn ask_to_join(&self) -> Result<(ClusterId, Lineage), AdmissionError> {
         tokio::time::sleep(RETRY).await;
         self.request_admission(&self.as_member()).await
     }
 
-    /// Asks a leader of release 0.6 to add another disk, as that disk would with `--join`.
+    /// Asks a leader that runs release 0.6 to add `member`, by sending the request that `member` would send with
+    /// `--join`.
     ///
     /// # Errors
-    /// If the cluster refuses the disk, or its primary doesn't answer.
+    /// If the cluster rejects `member`, or no primary responds.
     pub async fn invite(&self, member: &Member) -> Result<(), AdmissionError> {
         self.request_admission(&Join::inviting(member, self.config.mode == Mode::Chain)).await.map(drop)
     }
 
-    /// Asks this node and then every other known node, each once, to accept a disk as a member. Returns the cluster
-    /// that accepts it.
+    /// Submits `join` locally, then to each known peer and the `--join` address, until a cluster accepts it. Follows
+    /// one redirect to the primary per peer. Returns the accepting cluster and lineage.
     async fn request_admission(&self, join: &Join) -> Result<(ClusterId, Lineage), AdmissionError> {
         let is_primary = self.replica.running().is_ok_and(|running| running.is_primary());
         let mut why = match self.on_join(join.clone()).await {
@@ -124,7 +128,7 @@ impl NodeIdentity {
                     Ok(Some(answer)) => answer,
                     Ok(None) => {
                         why = Some(self.replaced().to_string());
-                        break; // The next peer may know newer members.
+                        break; // The next peer may know a newer membership.
                     }
                     Err(error) => {
                         if join.placement == Placement::NeverVotes && self.predates_placement(&address).await {
@@ -149,9 +153,9 @@ impl NodeIdentity {
         Err(why.map_or(AdmissionError::NoPrimary, AdmissionError::Refused))
     }
 
-    /// Stores the cluster's members in `meta` for the next start, whenever they change, and forgets the disks that have
-    /// left. Asks the cluster to accept this disk as long as it waits for a vote, or the cluster lists other addresses
-    /// or another placement than it has now.
+    /// Persists each membership change in `meta` for the next start, and drops the records of removed replicas. Also
+    /// repeats the join request while this node knows no members, awaits promotion to voter, or is listed with outdated
+    /// addresses or placement.
     pub(crate) async fn remember_members(self: Arc<Self>, running: Arc<RunningReplica>) {
         let (mut view, mut logged) = (running.strategy.view(), String::new());
         loop {
@@ -195,14 +199,14 @@ impl NodeIdentity {
         }
     }
 
-    /// Changes `meta`, and waits while the disk is full. After an error the process ends.
+    /// Durably updates `meta`, waiting while the disk is full. Any error is reported as fatal.
     pub(super) async fn store(&self, change: impl Fn(&mut Meta) + Send + 'static) -> Result<(), StorageError> {
         let folder = self.folder.clone();
         blocking(move || folder.update_promises_when_possible(change)).await
     }
 }
 
-/// Explains that the cluster's feature level is too low for a `setting` of the placement.
+/// Explains that the cluster's feature level is too low for the placement option `setting`.
 pub(crate) fn explain_low_level(setting: &str) -> String {
     format!(
         "`{setting}` needs feature level {}: upgrade all nodes, and end a held upgrade with \
@@ -211,9 +215,9 @@ pub(crate) fn explain_low_level(setting: &str) -> String {
     )
 }
 
-/// Drops what `meta` remembers of disks that are neither known nor `committed` members. What it remembers of members
-/// reveals old copies of their folders, and those of former members don't count: they have no vote, and if they join
-/// again, they get all entries anew. A removal that isn't committed may be undone, so its disk must not be forgotten.
+/// Drops the peer records of replicas that are in neither `meta.members` nor the `committed` membership. The records
+/// serve to detect stale copies, which are harmless for former members: these have no vote, and receive all entries
+/// anew if they rejoin. An uncommitted removal may be rolled back, so it doesn't suffice.
 fn forget_others(meta: &mut Meta, committed: &BTreeSet<DiskId>) {
     let Meta { peers, members, .. } = meta;
     peers.retain(|disk, _| committed.contains(disk) || members.iter().any(|member| member.disk == *disk));

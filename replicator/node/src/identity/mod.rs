@@ -1,14 +1,18 @@
-//! Identifies this node to its peers, and peers to it: how a disk joins ([`joining`]), which messages are accepted
-//! ([`answering`]), which nodes can be reached ([`reaching`]), who the members are after a long absence
-//! ([`returning`]), and whether this folder is the newest copy of itself, which the voters must confirm before this
-//! node answers anything (safety rule 2).
+//! Establishes the identities of this node and its peers. A replica is identified by its *disk id*, a random id of its
+//! data directory (safety rule 1).
 //!
-//! Each disk counts its starts. Peers remember this count, and up to where the disk's log was durable and committed. A
-//! peer that knows a later start or a longer log has seen a newer copy of the folder. Then this copy lacks votes and
-//! acknowledgements, so it must not vote again.
+//! - [`joining`] requests membership, and persists the member list.
+//! - [`answering`] handles peers' `Hello` and `Join` RPCs, and validates message headers.
+//! - [`reaching`] checks connectivity before a bootstrap.
+//! - [`returning`] discovers the current members after a long downtime.
 //!
-//! docs/operations/recovery.md lists the old copies that this check can't detect. Waiting for all voters would detect more, but
-//! then one dead node would prevent all others from restarting.
+//! This file detects whether the data directory is a stale copy, such as a restored backup, before the node joins its
+//! group (safety rule 2). Each start increments the directory's *incarnation*. Peers persist that incarnation, and the
+//! index up to which the replica's log was durable and committed. A peer that knows a later start or a longer log has
+//! seen a newer copy. This copy may then have forgotten votes and acknowledgements, so it must not vote again.
+//!
+//! docs/operations/recovery.md lists the stale copies that go undetected. Waiting for all voters would detect more, but
+//! one dead node would then prevent all others from restarting.
 
 mod answering;
 mod joining;
@@ -43,18 +47,18 @@ use crate::{
     requests::Requests,
 };
 
-/// How long a starting node waits for the answers of all voters. After that, the answers of a majority are enough.
-/// It never cuts a round of hellos short.
+/// How long a starting node waits for all members to respond before a majority of the voters suffices. Checked only
+/// between rounds of `Hello` RPCs.
 const GRACE: Duration = Duration::from_secs(1);
-/// The pause between two rounds of hellos.
+/// Delay between two rounds of `Hello` RPCs.
 const ROUND: Duration = Duration::from_millis(100);
-/// How long a peer may work on a hello. If its disk needs longer to store this start, it goes on, and answers a later
-/// hello.
-const ANSWER_MAX: Duration = Duration::from_millis(900);
-/// The interval between hellos to members that haven't confirmed this disk's start and log yet.
+/// Base timeout of a `Hello` RPC. A peer that needs longer to persist this node's incarnation finishes the write
+/// anyway, and responds to a retry.
+const RPC_TIMEOUT: Duration = Duration::from_millis(900);
+/// Interval for sending `Hello` RPCs to members that haven't acknowledged this node's incarnation and log length yet.
 const REGISTER: Duration = Duration::from_secs(5);
-/// The interval between hellos while no primary confirms its role. It is short, because `status` then names the members
-/// that this node can't reach.
+/// Interval between `Hello` rounds while no primary confirms its leadership. It is short, because `status` then uses
+/// the results to name the unreachable members.
 const REGISTER_WHILE_LOST: Duration = Duration::from_secs(1);
 
 /// Identifies this node to its peers, and checks the identity of peers.
@@ -62,62 +66,64 @@ pub struct NodeIdentity {
     pub(crate) config: NodeConfig,
     pub disk: DiskId,
     pub incarnation: Incarnation,
-    /// A random number chosen at this start, which distinguishes this process from one that runs on a copy of the
-    /// folder.
+    /// A random nonce chosen at startup. It distinguishes this process from another that runs on a copy of the data
+    /// directory, with the same incarnation.
     pub(crate) start: u64,
     pub(crate) folder: NodeFolder,
     pub(crate) logs: NodeLogs,
     pub(crate) addresses: Addresses,
     pub(crate) replica: Replica,
     pub(crate) requests: Arc<Requests>,
-    /// Reports clusters that contact this disk while it is blank.
+    /// Tells the startup task of a cluster that has contacted this node while it is uninitialised.
     pub(crate) adoptions: mpsc::Sender<(ClusterId, Lineage)>,
-    /// Until when the lengths of peers' logs aren't stored, because this node's disk is slow.
+    /// Until this time, peers' log lengths aren't persisted, because a write of `meta` was slow.
     pub(crate) lengths_paused_until: Arc<Mutex<Option<Instant>>>,
-    /// The peer address of the last node of this cluster that has greeted this one, and isn't among its members.
+    /// Peer address of the last node of this cluster that sent a `Hello` without being a known member.
     pub(crate) stranger: Mutex<Option<String>>,
 }
 
 impl NodeIdentity {
-    /// Returns the names of the voters, and of this node even if it has no vote. While a node's disk is being replaced,
-    /// both disks are voters, but the node counts once.
+    /// Returns the names of the voters, plus this node's name even if it isn't a voter. During a replacement, a node's
+    /// old and new disk ids are both voters, but its name counts once.
     fn voter_names(&self) -> BTreeSet<String> {
         let meta = self.folder.dir.meta();
         let voters = meta.members.iter().filter(|member| member.voter);
         voters.map(|member| member.node.clone()).chain([self.config.name.to_string()]).collect()
     }
 
-    /// Waits until a majority of the voters, including this one, confirm that they know no newer copy of this folder.
-    /// Waits a little longer for the other voters. Returns the last log index of each peer that answered.
+    /// Checks with the peers that this data directory isn't a stale copy (safety rule 2). Waits until all members have
+    /// responded or, after [`GRACE`], a majority of the voters including this node. Fails if the directory is stale, or
+    /// this replica was replaced. Returns the name and last log index of each peer that responded.
     pub(crate) async fn check_disk(&self) -> Result<Vec<(String, LogIndex)>, StartError> {
         let began = Instant::now();
         let mut answered: BTreeMap<String, HelloAnswer> = BTreeMap::new();
         let mut told_before = String::new();
         for round in 0_u64.. {
-            // Read the members each time, because peers tell new addresses, or even new members.
+            // Reload the members in each round, because peers may report new addresses or new members.
             let (voters, others, mut unheard) = (self.voter_names(), self.addresses.members(), Vec::new());
             answered.retain(|name, _| others.contains_key(name));
-            // Messages count only real voters. A node without a vote needs half of them, which overlaps every majority.
+            // `voters` always includes this node, but the status message counts only real voters. A non-voter thus
+            // needs half of the real voters, which intersects every majority.
             let is_own_vote = |member: &KnownMember| member.voter && member.node == self.config.name.as_str();
             let uncounted = usize::from(!self.folder.dir.meta().members.iter().any(is_own_vote));
             let unanswered = others.iter().filter(|(name, _)| !answered.contains_key(*name));
             for answer in self.hello_round(unanswered).await {
                 match answer {
                     Ok(answer) => {
-                        self.judge(&answer)?;
+                        self.check_not_stale(&answer)?;
                         answered.insert(answer.node.clone(), answer);
                     }
                     Err(peer) => unheard.push(peer),
                 }
             }
-            // This disk counts as replaced only if all answers say so, because a single peer's log may contain a
-            // membership change that was never committed.
+            // Conclude that this replica was replaced only if all responses agree, because a single peer's log may
+            // contain a membership change that was never committed.
             let replaced = answered.values().filter(|answer| answer.replaced).count();
             if replaced > 0 && replaced == answered.len() && replaced >= voters.len() / 2 {
                 return Err(self.replaced());
             }
-            // After an interrupted founding, some voters don't know their cluster yet. Their answers count only if all
-            // voters answer.
+            // After an interrupted bootstrap, some voters don't know their cluster yet. Their responses count only if
+            // all members respond.
             let knows = |answer: &&HelloAnswer| voters.contains(&answer.node) && answer.cluster.is_some();
             let agreeing = 1 + answered.values().filter(knows).count();
             let enough = agreeing > voters.len() / 2 && began.elapsed() >= GRACE;
@@ -130,7 +136,8 @@ impl NodeIdentity {
                 continue;
             }
             let told = exclusion.unwrap_or_else(|| explain_unheard_peers(&unheard, voters.len() - uncounted));
-            // A silent peer may still be starting, or be far and not measured yet, so only a refusal is logged at once.
+            // An unresponsive peer may still be starting, or be distant and have no measured round trip yet. So only a
+            // rejection is logged at once.
             let refused = unheard.iter().any(|peer| !peer.is_down);
             if !told.is_empty() && told != told_before && (refused || round > 0 && began.elapsed() >= GRACE) {
                 tracing::warn!("can't start yet: {told}");
@@ -154,15 +161,15 @@ impl NodeIdentity {
         Ok(peers)
     }
 
-    /// Tells every member the number of this start, and repeatedly up to which index this disk's log is committed and
-    /// durable, so that each member can detect an old copy of the folder.
+    /// Keeps every member informed of this node's incarnation and of its durable, committed log index, so that each can
+    /// detect a stale copy of the data directory later. Stops the node if it turns out to be stale or replaced.
     pub(crate) async fn announce_start(self: Arc<Self>, running: Arc<RunningReplica>) {
         let mut told: BTreeMap<String, LogIndex> = BTreeMap::new();
         let mut health = self.requests.health.subscribe();
         loop {
             let floor = self.durable_committed_index(&running);
             let others = self.addresses.members();
-            // If this node finds no primary, it asks all members. Their answers tell it if a recovery has begun a new
+            // Without a primary, contact all members. Their responses reveal whether a recovery has started a new
             // lineage without this node.
             let lost = !health.borrow_and_update().confirmed || running.chain_trouble().is_some();
             let behind = |name: &String| told.get(name).is_none_or(|told| *told < floor);
@@ -172,7 +179,7 @@ impl NodeIdentity {
                 match answer {
                     Ok(answer) => {
                         replaced += usize::from(answer.replaced);
-                        if let Err(error) = self.judge(&answer) {
+                        if let Err(error) = self.check_not_stale(&answer) {
                             return self.folder.fail(error);
                         }
                         told.insert(answer.node, floor);
@@ -180,18 +187,18 @@ impl NodeIdentity {
                     Err(peer) => unheard.push(peer),
                 }
             }
-            // Starting a replica that never votes brings no majority back.
+            // Don't report permanent non-voters: starting them wouldn't restore a quorum.
             let members = running.members();
             unheard.retain(|peer| !members.iter().any(|member| member.node == peer.node && member.never_votes()));
             self.replica.set_unheard(unheard);
-            // This disk may have been replaced while the node was starting. It counts as replaced only if all answers
-            // say so, because a single peer's log may contain a membership change that was never committed. This disk
-            // must also be a voter, since the others may not have heard of a new member yet.
+            // This replica may have been replaced during startup. All members must agree on that, because a single
+            // peer's log may contain a membership change that was never committed. This replica must also be a voter,
+            // because the others may not have heard of a new learner yet.
             if replaced > 0 && replaced == others.len() && self.is_voter(self.disk) {
                 return self.folder.fail(self.replaced());
             }
             tokio::select! {
-                // A starting node reports its address before it listens there, so wait a moment.
+                // A starting peer reports its address before it listens there, so wait briefly.
                 () = self.addresses.wait_for_changes() => tokio::time::sleep(ROUND).await,
                 _ = health.changed() => {}
                 () = tokio::time::sleep(if lost { REGISTER_WHILE_LOST } else { REGISTER }) => {}
@@ -207,8 +214,8 @@ impl NodeIdentity {
         ))
     }
 
-    /// Returns the last log index that is both durable on this disk and committed. A log that later ends before this
-    /// index belongs to an old copy of the folder.
+    /// Returns the last log index that is both locally durable and committed. Such entries are never truncated, so a
+    /// log that later ends before this index is a stale copy.
     fn durable_committed_index(&self, running: &RunningReplica) -> LogIndex {
         let durable = self.logs.application.ends().durable.map_or(LogIndex(0), |at| at.index);
         durable.min(running.strategy.progress().committed_here.unwrap_or_default())
@@ -227,8 +234,8 @@ impl NodeIdentity {
         }
     }
 
-    /// Sends a hello to each of the nodes in `others`, at all of its known addresses. Later messages go to the address
-    /// that answered.
+    /// Sends a `Hello` to all known addresses of each node in `others`, concurrently. Returns one result per node: the
+    /// valid response from its most likely address, or the failure.
     async fn hello_round<'a>(
         &self,
         others: impl Iterator<Item = (&'a String, &'a KnownPeer)>,
@@ -243,8 +250,7 @@ impl NodeIdentity {
                     while let Some(answer) = answers.next().await {
                         match answer {
                             Ok(answer) => return Ok(answer),
-                            // If an address answers with an error, that explains more than the silence of another
-                            // address.
+                            // An error response is more informative than an unreachable address.
                             Err(why) if unheard.is_down && !why.is_down => unheard = why,
                             Err(_) => {}
                         }
@@ -256,8 +262,8 @@ impl NodeIdentity {
         let mut answers: Vec<_> = calls.collect().await;
         let refused = self.addresses.channels().refused_certificates();
         if !refused.is_empty() {
-            // These peers are running, and only a certificate is refused. So a new certificate helps, and a restart
-            // doesn't.
+            // A certificate was rejected, so these peers are probably running. The remedy is a new certificate, not a
+            // restart.
             let why = refused.into_iter().collect::<Vec<_>>().join("; ");
             for peer in answers.iter_mut().filter_map(|answer| answer.as_mut().err()).filter(|peer| peer.is_down) {
                 (peer.is_down, peer.why) = (false, format!("{}: {why}", peer.why));
@@ -266,7 +272,8 @@ impl NodeIdentity {
         answers
     }
 
-    /// Sends a hello to the node `name` at one of its addresses. If the node answers there, the address is remembered.
+    /// Sends `hello` to `address`, and checks that the responder is the node `name` of this cluster. If so, later
+    /// messages to that node go to `address`.
     async fn send_hello(
         &self,
         addresses: &Addresses,
@@ -278,26 +285,27 @@ impl NodeIdentity {
         let silent = |error: TransportError| {
             tracing::debug!(%error, address, "no answer to hello");
             match error {
-                // The error of the connection itself means little to operators, so only the debug log shows it.
+                // The connection error means little to operators, so it appears only in the debug log.
                 TransportError::Unreachable(_) => UnheardPeer::silent_at(name, &[address.to_owned()]),
                 error => unheard(format!("{name} at {address}: {error}")),
             }
         };
         let channel = addresses.channel(address).map_err(silent)?;
-        let answer = match channel.hello(hello, ANSWER_MAX).await {
+        let answer = match channel.hello(hello, RPC_TIMEOUT).await {
             Ok(answer) => answer,
             Err(TransportError::Refused(why)) => return Err(unheard(format!("{address} refuses: {why}"))),
             Err(error) => return Err(silent(error)),
         };
         let another = match answer.cluster {
             _ if answer.node != name => format!("{address} is node {}, not {name}", answer.node),
-            // A voter that nobody has contacted since the founding doesn't know its cluster yet, but is the right disk.
+            // A voter that nobody has contacted since the bootstrap doesn't know its cluster yet. Its disk id
+            // identifies it.
             cluster if cluster == hello.cluster || (cluster.is_none() && self.is_voter(answer.disk)) => {
                 addresses.confirm_address(answer.disk, address);
                 return Ok(answer);
             }
             Some((cluster, _)) => format!("{name} at {address} belongs to cluster {cluster}"),
-            // A new disk knows nothing about earlier starts of this node, so its answer doesn't count.
+            // A new replica knows nothing of this node's earlier starts, so its response doesn't count.
             None => format!("{name} at {address} is blank: its disk is new"),
         };
         channel.resolve_again();
@@ -308,13 +316,14 @@ impl NodeIdentity {
         self.folder.dir.meta().members.iter().any(|member| member.disk == disk && member.voter)
     }
 
-    /// Sends a hello to the nodes in `others`, and returns the answers of those that proved their identity.
+    /// Sends a `Hello` to the nodes in `others`, and returns the responses of those that proved their identity.
     pub(crate) async fn ask(&self, others: &KnownPeers) -> Vec<HelloAnswer> {
         self.hello_round(others.iter()).await.into_iter().flatten().collect()
     }
 
-    /// Returns an error if a peer's answer proves that this folder is an old copy of itself.
-    fn judge(&self, answer: &HelloAnswer) -> Result<(), StartError> {
+    /// Fails if `answer` proves that this data directory is a stale copy: the peer has seen another start with the same
+    /// or a higher incarnation, or a longer durable log.
+    fn check_not_stale(&self, answer: &HelloAnswer) -> Result<(), StartError> {
         let own = self.logs.last_index();
         let what = if answer.known_incarnation >= self.incarnation {
             format!(

@@ -1,4 +1,4 @@
-//! Checks that the future members of a cluster can reach each other.
+//! Checks, before a bootstrap, that all future members can reach each other.
 
 use std::time::Duration;
 
@@ -8,14 +8,16 @@ use replicator_replication::{Member, transport::FoundingNode};
 use super::NodeIdentity;
 use crate::{addresses::KnownPeer, config::NODES_MAX};
 
-/// How often the connections are tried. In a single round, a node that stands still looks like a port that drops
+/// Maximum number of attempts. In a single attempt, a paused process is indistinguishable from a firewall that drops
 /// packets.
 const ROUNDS_MAX: u32 = 3;
-/// How long a peer may work on trying the others, over routes that aren't measured here. Its calls end by themselves.
+/// Base timeout of the RPC in which a peer tests its own connections. It is generous, because this node can't measure
+/// those links. The peer's RPCs have their own timeouts.
 const TRYING_MAX: Duration = Duration::from_secs(20);
 
 impl NodeIdentity {
-    /// Describes every connection between these nodes that still fails in the last round.
+    /// Tests all connections between `members`, for up to [`ROUNDS_MAX`] rounds. Describes the failures of the last
+    /// round.
     pub(crate) async fn find_failed_connections(&self, members: &[Member]) -> Vec<String> {
         for _ in 1..ROUNDS_MAX {
             if self.try_connections(members).await.is_empty() {
@@ -25,13 +27,13 @@ impl NodeIdentity {
         self.try_connections(members).await
     }
 
-    /// Tries every connection between these nodes once, and describes those that fail.
+    /// Tests every connection between `members` once, in both directions, and describes the failures.
     async fn try_connections(&self, members: &[Member]) -> Vec<String> {
         let founder = |member: &Member| FoundingNode { node: member.node.clone(), disk: member.disk };
         let nodes: Vec<FoundingNode> = members.iter().map(founder).collect();
         let mut parted = self.find_unreachable_nodes(&nodes).await;
         let asked = nodes.iter().filter(|node| node.disk != self.disk).map(|node| {
-            // If there is no channel to a node, it is already reported as unreachable, and isn't asked.
+            // A node without a confirmed address has no channel. Skip it: `parted` already reports it as unreachable.
             let channel = self.addresses.channels().member(node.disk, "");
             let nodes = nodes.clone();
             async move {
@@ -43,9 +45,9 @@ impl NodeIdentity {
         parted
     }
 
-    /// Describes which of the future members this node can't reach. Tries no more nodes than a cluster can have.
+    /// Describes each of the future members in `nodes` that this node can't reach. Tests at most `NODES_MAX` nodes.
     pub async fn find_unreachable_nodes(&self, nodes: &[FoundingNode]) -> Vec<String> {
-        // Use new connections, because existing ones may date from before a port was closed.
+        // Use new connections, because an established connection can survive the closing of its port.
         let addresses = self.addresses.with_own_connections();
         let (others, hello, own) = (addresses.others(), self.hello(), &self.config.name);
         let tried =

@@ -1,8 +1,9 @@
-//! Finds the cluster again if its members were replaced while this node was down.
+//! Rediscovers the cluster if its members were replaced while this node was down.
 //!
-//! A starting node needs answers from a majority of the voters that it remembers. Suppose that n4 knows n1, n2 and n3,
-//! and that n5 and n6 have replaced the last two. Then n4 asks n1 for the present members, stores them, and goes on with
-//! these. Only a node that is in touch with a primary and keeps up answers, so its list is at most seconds old.
+//! A starting node needs responses from a majority of the voters that it remembers. Suppose that n4 remembers n1, n2
+//! and n3, but n5 and n6 have replaced n2 and n3. Then n4 requests the current membership from n1, persists it, and
+//! checks with those voters instead. Only a node that is caught up and in contact with a primary returns its
+//! membership, so the list is at most seconds old.
 
 use std::{sync::PoisonError, time::Duration};
 
@@ -13,11 +14,12 @@ use replicator_types::{ClusterId, Lineage};
 use super::NodeIdentity;
 use crate::folder::{StartError, known_member};
 
-/// How long a peer may work on its list of the members.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// Base timeout of the RPC that requests a peer's membership.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl NodeIdentity {
-    /// Returns the members for a peer of this `history`. None unless this node is in touch, and keeps up.
+    /// Returns the membership to a restarting peer. `None` unless this node belongs to the cluster and lineage in
+    /// `history`, is in contact with a primary, and is caught up.
     #[must_use]
     pub fn on_members(&self, history: (ClusterId, Lineage)) -> Option<Vec<Member>> {
         let running = self.replica.running().ok().filter(|running| running.envelope.history() == history)?;
@@ -25,20 +27,21 @@ impl NodeIdentity {
         (health.confirmed && health.lag.is_none()).then(|| running.members().to_vec())
     }
 
-    /// Keeps the address of a peer that this node doesn't know, but that greets it as a member of its cluster.
+    /// Remembers the address of an unknown peer that claims to be in this cluster, as a possible source of the current
+    /// membership.
     pub(super) fn remember_stranger(&self, hello: &Hello) {
         *self.stranger.lock().unwrap_or_else(PoisonError::into_inner) = Some(hello.peer_address.clone());
     }
 
-    /// Asks all nodes that this one has heard of for the present members, and stores them if this disk is among them.
-    /// Otherwise returns what the operator must do.
+    /// Requests the current membership from all known addresses, and persists the first list received if it includes
+    /// this replica. If it doesn't, returns instructions for the operator.
     pub(super) async fn learn_present_members(&self) -> Result<Option<String>, StartError> {
         let Some(history) = self.folder.dir.meta().cluster else { return Ok(None) };
         let known = self.addresses.others().into_values().flat_map(|other| other.addresses);
         let stranger = self.stranger.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let addresses = known.chain(stranger).chain(self.config.join.as_ref().map(ToString::to_string));
         let ask =
-            async |address: String| self.addresses.channel(&address).ok()?.members(history, ANSWER_MAX).await.ok()?;
+            async |address: String| self.addresses.channel(&address).ok()?.members(history, RPC_TIMEOUT).await.ok()?;
         let mut answers: FuturesUnordered<_> = addresses.map(ask).collect();
         while let Some(answer) = answers.next().await {
             let Some(members) = answer else { continue };

@@ -1,8 +1,9 @@
-//! How long the cluster needs at present for a read, a write and an election.
+//! Estimates the cluster's current latency for a read, a write and an election.
 //!
-//! A node's time limits have a fixed part, which suits one room, plus one of these [`Delays`]. They come from the round
-//! trips to the voters that answer, this node's own flushes, and its last reads, which also cross the links between
-//! other nodes. Silence lengthens none of them, so a node that is cut off doesn't wait longer and longer.
+//! A node's timeouts consist of a fixed part, which suits a LAN, plus one of these [`Delays`]. The estimates use the
+//! round-trip times to responsive voters, the local flush latency, and the latency of recent reads, which also covers
+//! the links between other nodes. Missing responses never raise an estimate, so a partitioned node's timeouts don't
+//! keep growing.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -14,38 +15,40 @@ use tokio::time::{Instant, sleep};
 
 use super::{Replica, RunningReplica};
 
-/// The period in which the delays are computed anew.
+/// How long an estimate is cached.
 const PERIOD: Duration = Duration::from_millis(100);
-/// A longer flush or read hangs. It says nothing about the next one, so no time limit grows with it.
+/// A flush or read that takes longer is considered hung, and ignored: it doesn't predict the next operation's latency.
 const SAMPLE_MAX: Duration = Duration::from_secs(10);
 
-/// What distance and disks add to the work of the nodes.
+/// Estimated latencies due to the network and disks, excluding processing time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Delays {
-    /// The round trip to the farthest voter that answers.
+    /// Round-trip time to the farthest responsive voter.
     pub(crate) round_trip: Duration,
-    /// The time to get a read index.
+    /// Time to obtain a read index.
     pub(crate) read: Duration,
-    /// The time until an entry of this node is applied here.
+    /// Time from proposing an entry on this node until it is applied here.
     pub(crate) write: Duration,
-    /// The time from the loss of a primary to the next one's first read. None if no majority answers this node.
+    /// Time from the loss of a primary until its successor confirms a read. `None` if no majority responds to this
+    /// node.
     pub(crate) election: Option<Duration>,
 }
 
 impl Delays {
-    /// `voters` has the round trip to each voter that answers, and `chain` is the chain's length, or 0.
+    /// `voters` holds each voter's round-trip time, or `None` if the voter is unresponsive. `chain` is the chain's
+    /// length, or 0 in majority mode.
     fn estimate(voters: &[Option<Duration>], chain: usize, flush: Duration, last_read: Duration) -> Self {
         let [flush, last_read] = [flush, last_read].map(|time| if time > SAMPLE_MAX { Duration::ZERO } else { time });
         let round_trip = voters.iter().flatten().max().copied().unwrap_or_default();
-        // One step leads to the primary, and the others to its majority or along its chain.
+        // One hop leads to the primary, and the remaining hops to its quorum or along its chain.
         let steps = chain.max(2) as u32;
         let read = last_read.max(steps * round_trip);
-        let write = read + (steps + 1) * flush; // An entry also waits for the flush that is running.
+        let write = read + (steps + 1) * flush; // One more flush may already be in progress.
         let has_majority = 2 * voters.iter().flatten().count() > voters.len();
         let takeover = match chain {
-            // The lease, the pre-vote and the vote, which the candidate and then its voters store.
+            // Round trips: lease expiry, pre-vote and vote. Flushes: the candidate's vote, then its voters' votes.
             0 => 3 * round_trip + 2 * flush,
-            // Two decisions of the configuration group, the members' promises, and the entries that some of them lack.
+            // Two commits in the configuration group, the members' promises, and copying missing entries.
             _ => 6 * round_trip + 8 * flush,
         };
         let election = has_majority.then(|| takeover + write + read);
@@ -53,7 +56,7 @@ impl Delays {
     }
 }
 
-/// The measurements that the strategy doesn't make.
+/// Holds the latency samples that the replication strategy doesn't collect, and caches the resulting [`Delays`].
 pub(crate) struct DelayMeter {
     log: Arc<dyn Log>,
     samples: Mutex<Samples>,
@@ -61,7 +64,8 @@ pub(crate) struct DelayMeter {
 
 #[derive(Default)]
 struct Samples {
-    /// How long the last two reads took that didn't overlap. One pause delays only one of them.
+    /// Latencies of the last two non-overlapping reads. A single pause inflates only one of them, so the minimum is
+    /// used.
     reads: [Duration; 2],
     read_ended_at: Option<Instant>,
     estimate: Option<(Instant, Delays)>,
@@ -88,7 +92,7 @@ impl DelayMeter {
         self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that a read index has just arrived.
+    /// Records the latency of a read index request that started at `began` and has just completed.
     pub(crate) fn record_read(&self, began: Instant) {
         self.samples().record_read(began, Instant::now());
     }
@@ -113,12 +117,12 @@ impl RunningReplica {
 }
 
 impl Replica {
-    /// Returns the delays, which are zero until the node is a member.
+    /// Returns the estimated latencies, which are zero until the node is a running member.
     pub(crate) fn delays(&self) -> Delays {
         self.running().map(|running| running.delays()).unwrap_or_default()
     }
 
-    /// Sleeps for `fixed` and a `measured` time, which may change meanwhile.
+    /// Sleeps for `fixed + measured(delays)`, re-evaluating `measured` as the estimates change.
     pub(crate) async fn sleep(&self, fixed: Duration, measured: impl Fn(Delays) -> Duration) {
         sleep(fixed).await;
         let began = Instant::now();
@@ -130,7 +134,7 @@ impl Replica {
         }
     }
 
-    /// Sleeps for `fixed`, and for the time of an election if one is possible.
+    /// Sleeps for `fixed` plus, if a majority is reachable, the estimated duration of an election.
     pub(crate) async fn outlast_election(&self, fixed: Duration) {
         self.sleep(fixed, |delays| delays.election.unwrap_or_default()).await;
     }

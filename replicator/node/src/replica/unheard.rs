@@ -1,19 +1,19 @@
-//! The members that this node can't talk to, and what its operator can do about them.
+//! Describes members that this node can't communicate with, and suggests remedies to the operator.
 
-/// A member that gives this node no usable answer.
+/// A member that is unreachable, or whose response this node can't use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnheardPeer {
-    /// The member's name.
     pub(crate) node: String,
-    /// The address at which this node called the member, and the error, as one text.
+    /// A message for operators, with the member's address and the error.
     pub(crate) why: String,
-    /// Whether the member doesn't answer at all. If false, its process is running, and restarting it wouldn't help.
+    /// True if the member doesn't respond at all. If false, a process is running there, and restarting it wouldn't
+    /// help.
     pub(crate) is_down: bool,
 }
 
 impl UnheardPeer {
-    /// Describes a member that answers at none of its `addresses`. The text names all of them, because a member that has
-    /// moved or was replaced has several, and silence doesn't tell which is the present one.
+    /// Describes a member that responds at none of its `addresses`. The message lists them all, because a moved or
+    /// replaced member has several, and it is unknown which is current.
     pub(crate) fn silent_at(node: &str, addresses: &[String]) -> Self {
         let why = match addresses {
             [] => format!("no address of {node} is known"),
@@ -23,10 +23,10 @@ impl UnheardPeer {
     }
 }
 
-/// Explains why members can't be reached, and what an operator can do about it. Empty if all can be reached.
+/// Explains why members are unreachable, and what an operator can do. Empty if `unheard` is empty.
 ///
-/// `replicator recover` may lose data. So it is suggested only if too few `voters` are left for a majority, because the
-/// disks of the others may be lost.
+/// `replicator recover` may lose data, so it is suggested only if the members that are down leave no majority of the
+/// `voters`.
 pub(crate) fn explain_unheard_peers(unheard: &[UnheardPeer], voters: usize) -> String {
     let reasons: Vec<&str> = unheard.iter().map(|peer| peer.why.as_str()).collect();
     let down: Vec<&str> = unheard.iter().filter(|peer| peer.is_down).map(|peer| peer.node.as_str()).collect();
