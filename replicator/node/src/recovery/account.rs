@@ -1,4 +1,4 @@
-//! Describes what a stopped folder contains, and what may be lost with the other nodes' folders.
+//! Summarises a stopped node's data directory, and the writes that a recovery from it may lose.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use replicator_types::{ClusterId, DiskId, Epoch, Lineage, LogIndex, Position};
 use super::Findings;
 use crate::config::Mode;
 
-/// Describes a stopped node's folder, as an operator needs to know it before a recovery.
+/// The facts about a stopped node's data directory that an operator needs before a recovery.
 #[derive(Debug, Clone)]
 pub struct FolderSummary {
     pub node: String,
@@ -17,25 +17,23 @@ pub struct FolderSummary {
     pub cluster: Option<ClusterId>,
     pub lineage: Lineage,
     pub mode: Mode,
-    /// The last position in the folder's log.
+    /// The last position in the application log, or the position of an image that the log doesn't reach.
     pub last: Position,
-    /// The highest index known to be committed, from what the folder stores about peers, or from the start of the
-    /// chain's epoch.
+    /// The highest index known to be committed: the maximum of `peers_durable` and the start of the chain's epoch.
     pub committed: Option<LogIndex>,
-    /// The highest log index that peers have reported as committed and durable, as stored in this folder.
+    /// The highest log index that any peer has reported to this node as committed and durable.
     pub peers_durable: Option<LogIndex>,
-    /// This disk's entry in the membership that is stored in the folder. None if it isn't a member.
+    /// This replica's entry in the stored membership. `None` if it isn't a member.
     pub own: Option<Member>,
-    /// All other disks in the membership that is stored in the folder. The operator must confirm that each of them is
-    /// lost.
+    /// All other replicas in the stored membership. The operator must confirm that each of them is lost.
     pub others: Vec<Member>,
-    /// In chain mode, the last configuration of the chain that is stored in the folder.
+    /// In chain mode, the last stored configuration of the chain.
     pub chain: Option<KnownChain>,
     /// Describes the entries that may be lost, and those that are kept although they may never have been acknowledged.
     pub losses: Vec<String>,
 }
 
-/// The last configuration of the chain that is stored in a stopped node's folder.
+/// The last chain configuration stored in a stopped node's data directory.
 #[derive(Debug, Clone)]
 pub struct KnownChain {
     pub epoch: Epoch,
@@ -43,7 +41,7 @@ pub struct KnownChain {
     pub members: Vec<String>,
     /// The log position at which the epoch began.
     pub start: Option<Position>,
-    /// Whether this configuration names the folder's disk, in its current or an earlier incarnation.
+    /// True if the configuration includes this replica, in its current or an earlier incarnation.
     pub holds: bool,
 }
 
@@ -72,12 +70,12 @@ impl FolderSummary {
             chain,
             losses: Vec::new(),
         };
-        account.losses = account.judge();
+        account.losses = account.describe_losses();
         account
     }
 
-    /// Compares the names of the nodes that the operator has declared `dead` with the other members. Returns the names
-    /// that aren't members, and the members that `dead` doesn't name.
+    /// Compares the node names that the operator has declared `dead` with the other members. Returns (names in `dead`
+    /// that aren't other members, other members missing from `dead`).
     #[must_use]
     pub fn unattested(&self, dead: &[String]) -> (Vec<String>, Vec<String>) {
         let is_other = |name: &String| self.others.iter().any(|member| member.node == **name);
@@ -89,7 +87,8 @@ impl FolderSummary {
         (strangers, missing)
     }
 
-    fn judge(&self) -> Vec<String> {
+    /// Builds the messages for `losses`.
+    fn describe_losses(&self) -> Vec<String> {
         let names: BTreeSet<&str> = self.others.iter().map(|member| member.node.as_str()).collect();
         let others = names.into_iter().collect::<Vec<_>>().join(", ");
         let end = self.last.index;

@@ -1,14 +1,18 @@
-//! An operator's recovery: turns a stopped node's folder into the first node of a new lineage, with itself as the only
-//! member (safety rule 3).
+//! Disaster recovery (`replicator recover`): turns a stopped node's data directory into the only voter of a new
+//! *lineage*, a history that may lack acknowledged writes (safety rule 3).
 //!
-//! The procedure is the same in both modes. All logs are read to their ends, which verifies every byte.
-//! [`FolderSummary`] describes what this disk contains, and what may be lost with the others. Then [`plan`] decides
-//! everything that will be written, and stores this plan in `meta` first. So an interrupted recovery can be continued,
-//! and no node can start with the folder before the recovery is complete.
+//! The procedure is the same in both modes. All logs are read to the end, which verifies every byte. [`FolderSummary`]
+//! describes what this replica holds, and what may be lost with the other replicas. [`plan`] then computes all writes,
+//! and persists the plan in `meta` before executing it. So an interrupted recovery can resume, and no node can start
+//! from the directory until the recovery is complete.
 //!
-//! The whole application log is kept. Three things are new: the disk id, so that nobody mistakes this disk for the one
-//! that made promises to the old members; the lineage, in `meta` and by a logged `Recover` command; and in chain mode
-//! the configuration group's log. docs/operations/recovery.md explains what the operator must confirm.
+//! The whole application log is kept. Three things are new:
+//!
+//! - The disk id, so that nobody mistakes this replica for the replica that made promises to the old members.
+//! - The lineage, both in `meta` and through a logged `Recover` command.
+//! - In chain mode, the configuration group's log.
+//!
+//! docs/operations/recovery.md explains what the operator must confirm.
 
 mod account;
 mod neighbours;
@@ -42,24 +46,24 @@ use crate::{
     folder::{GROUP_LOG, IMAGES, LOG},
 };
 
-/// Why a folder can't be recovered. Nothing was changed.
+/// Why a data directory can't be recovered. Nothing was changed, unless the error comes from [`Recovery::carry_out`].
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// One of the folder's logs can't be read.
+    /// One of the logs can't be read.
     #[error(transparent)]
     Ledger(#[from] GroupHistoryError),
     /// A stored value outside the logs can't be decoded.
     #[error("the folder's {what} can't be read: {source}")]
     Unreadable { what: &'static str, source: codec::CodecError },
-    /// The folder is undamaged, but contains nothing to recover.
+    /// The data directory is intact, but holds nothing to recover from, or an unfinished restore.
     #[error("{0}")]
     Refused(String),
 }
 
 impl RecoveryError {
-    /// Whether the folder's content is damaged.
+    /// Returns true if the data directory is corrupt.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
         matches!(
@@ -71,14 +75,14 @@ impl RecoveryError {
     }
 }
 
-/// A locked and verified folder, with the plan for its recovery.
+/// A locked and verified data directory, with the plan for its recovery.
 #[derive(Debug)]
 pub struct Recovery {
     dir: NodeDir,
-    /// The description of the folder. None if an interrupted recovery will be continued.
+    /// `None` when resuming an interrupted recovery.
     account: Option<FolderSummary>,
     plan: Plan,
-    /// When the folder was opened, in microseconds since 1970.
+    /// When the data directory was opened, in microseconds since 1970.
     opened_us: i64,
 }
 
@@ -89,22 +93,21 @@ pub struct Recovered {
     pub disk: DiskId,
     /// The cluster's id, which is new after a restore.
     pub cluster: ClusterId,
-    /// The new lineage.
     pub lineage: Lineage,
-    /// The other nodes' names, and whether each is a witness. They may join with new disks.
+    /// The other nodes' names, and whether each is a witness. They may join with empty data directories.
     pub others: Vec<(String, bool)>,
-    /// In chain mode, the length of the shortest chain that accepts writes.
+    /// In chain mode, the minimum chain length at which writes are accepted.
     pub least_chain: u32,
-    /// Whether an interrupted recovery or restore was continued.
+    /// True if an interrupted recovery or restore was resumed.
     pub carried_on: bool,
 }
 
 impl Recovery {
-    /// Locks the folder and reads all of it. Changes nothing, except that the incomplete last record of a log is
-    /// truncated, as at any start.
+    /// Locks and verifies the data directory, and plans its recovery or loads an interrupted plan. Changes nothing,
+    /// except that a log's torn last record is truncated, as at any start.
     ///
     /// # Errors
-    /// If the folder is in use, damaged, not a node's, or contains nothing to continue from.
+    /// If the directory is locked, corrupt or not a node's, or holds an unfinished restore or nothing to recover from.
     pub fn open(path: &Path, environment: &Environment) -> Result<Self, RecoveryError> {
         let dir = NodeDir::open_for_recovery(path)?;
         let opened_us = environment.clock.now_us();
@@ -128,17 +131,18 @@ impl Recovery {
         Ok(Self { dir, account: Some(FolderSummary::of(&meta, &found)), plan, opened_us })
     }
 
-    /// Describes the folder. None if an earlier recovery will be continued.
+    /// Returns the summary of the data directory, or `None` when resuming an interrupted recovery.
     #[must_use]
     pub const fn account(&self) -> Option<&FolderSummary> {
         self.account.as_ref()
     }
 
-    /// Carries the recovery out, or continues it. Durable on return, and the folder is unlocked, so that the node can
-    /// start.
+    /// Executes or resumes the recovery. On return, the result is durable and the data directory is unlocked, so the
+    /// node can start.
     ///
     /// # Errors
-    /// If the disk fails. Then no node can start with the folder; recover it again.
+    /// If the disk fails. Once the plan is persisted, no node can start from the directory until the recovery is
+    /// repeated.
     pub fn carry_out(self) -> Result<Recovered, RecoveryError> {
         let what = "recover the cluster from this node alone".to_owned();
         record_offline(&self.dir, self.opened_us, what, || self.run(&STEPS))?;
@@ -150,20 +154,19 @@ impl Recovery {
     }
 }
 
-/// What the folder's logs, images and `meta` contain.
+/// The facts that a recovery reads from the data directory's logs, images and `meta`.
 struct Findings {
-    /// The last position in the application's log, or the position of an image that the log doesn't reach.
+    /// The last position in the application log, or the position of an image that the log doesn't reach.
     last: Position,
     lineages: Vec<Lineage>,
-    /// The history of the Raft group that defines the members: the application's group, or in chain mode the
-    /// configuration group.
+    /// The membership history of the Raft group: the application's group or, in chain mode, the configuration group.
     group: GroupHistory,
     /// In chain mode, the history of the chain's configurations, and the last position in the configuration group's
     /// log.
     chain: Option<(ConfigurationHistory, Option<Position>)>,
-    /// This node's entry in the membership, even if that names an older disk of the node.
+    /// This node's entry in the current or an earlier membership, even if it names an older disk id.
     own: Member,
-    /// All other disks in the membership.
+    /// All other replicas in the membership.
     others: Vec<Member>,
 }
 
@@ -205,7 +208,7 @@ impl Findings {
         if own.witness {
             return Err(nothing("it is a witness, without application data"));
         }
-        // If the log ends before the image, the image was fetched to replace the log.
+        // If the log doesn't contain the image's position, the image was fetched from a peer to replace the log.
         let image = image.map(|image| image.position());
         let last = match image {
             Some(image) if !log.holds(image)? => Some(image),
@@ -217,19 +220,20 @@ impl Findings {
         Ok(Self { last, lineages, group, chain, own, others })
     }
 
-    /// Returns the name of a disk's node, if any log entry mentions it.
+    /// Returns the node name of the replica `disk`, or `disk <id>` if no known membership lists it.
     fn name(&self, disk: DiskId) -> String {
         self.group.ever.get(&disk).map_or_else(|| format!("disk {disk}"), |member| member.node.clone())
     }
 }
 
-/// Finds the newest undamaged image from which on the log is complete.
+/// Finds the newest intact image that covers all `purged` entries.
 fn newest_image(dir: &NodeDir, purged: Option<Position>) -> Result<Option<ImageManifest>, StorageError> {
     let images = dir.snapshots(IMAGES, ImageStoreOptions::default())?;
     let mut whole = images.list()?.into_iter().rev().filter_map(|image| image.manifest.ok());
     Ok(whole.find(|image| Some(image.position()) >= purged && images.verify(image.position()).is_ok()))
 }
 
+/// Adds to `lineages` the lineage that `entry` starts, if any.
 fn note(entry: &Entry, lineages: &mut Vec<Lineage>) {
     match &entry.command {
         Command::Genesis(genesis) if lineages.is_empty() => lineages.push(genesis.lineage),

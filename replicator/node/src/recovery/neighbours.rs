@@ -1,4 +1,4 @@
-//! Asks a stopped node's peers about their cluster.
+//! Queries a stopped node's peers about their cluster.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,12 +10,13 @@ use replicator_types::{ClusterId, DiskId, Incarnation, LogIndex};
 
 use crate::config::NodeConfig;
 
-/// How long a peer may work on a hello.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long a primary may work on confirming its role, along a chain whose links a stopped node can't measure.
+/// Base timeout of a `Hello` RPC.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+/// Base timeout of the read index RPC. It is generous, because the primary may confirm its leadership along a chain
+/// whose links a stopped node can't measure.
 const CONFIRM_MAX: Duration = Duration::from_secs(8);
 
-/// Introduces this node with a random disk id, which peers don't know and so don't remember.
+/// Builds a `Hello` with a random disk id. Peers don't know that id, so they record nothing about the sender.
 fn introduction(config: &NodeConfig, environment: &Environment) -> Hello {
     Hello {
         cluster: None,
@@ -29,21 +30,21 @@ fn introduction(config: &NodeConfig, environment: &Environment) -> Hello {
     }
 }
 
-/// Asks the peers that `config` names which cluster they belong to. Returns the names of those that answer and have
-/// one.
+/// Asks the configured peers for their cluster ids. Returns the name and cluster id of each peer that responds and has
+/// a cluster.
 pub async fn clusters_of_peers(config: &NodeConfig, environment: &Environment) -> Vec<(String, ClusterId)> {
     let peers = Peers::new(environment.network.clone());
     let hello = introduction(config, environment);
     let asked = config.peers.iter().map(async |peer| {
-        let answer = peers.channel(peer.peer_address.as_str()).ok()?.hello(&hello, ANSWER_MAX).await.ok()?;
+        let answer = peers.channel(peer.peer_address.as_str()).ok()?.hello(&hello, HELLO_TIMEOUT).await.ok()?;
         let HelloAnswer { node, cluster: Some((cluster, _)), .. } = answer else { return None };
         Some((node, cluster))
     });
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Whether the cluster in `meta` works without this node, so that other disks have all acknowledged writes: its primary
-/// confirms a linearizable read, or the cluster has removed this node's disk.
+/// Returns true if the cluster in `meta` works without this node, so that other replicas hold all acknowledged writes:
+/// its primary confirms a linearizable read, or a peer rejects this replica as a non-member.
 pub(super) async fn is_dispensable(meta: &Meta, config: &NodeConfig, environment: &Environment) -> bool {
     let peers = Peers::new(environment.network.clone());
     let hello = introduction(config, environment);
@@ -52,15 +53,16 @@ pub(super) async fn is_dispensable(meta: &Meta, config: &NodeConfig, environment
     let addresses: BTreeSet<&str> = configured.chain(members.map(|member| member.peer_address.as_str())).collect();
     let asked = addresses.into_iter().map(async |address| {
         let channel = peers.channel(address).ok()?;
-        let answer = channel.hello(&hello, ANSWER_MAX).await.ok()?;
+        let answer = channel.hello(&hello, HELLO_TIMEOUT).await.ok()?;
         let (cluster, lineage) =
             answer.cluster.filter(|(cluster, _)| Some(*cluster) == meta.cluster.map(|own| own.0))?;
-        // An old copy of a folder has an incarnation that its peers would refuse, and this asks for no trust in it.
+        // Peers would reject a stale copy's real incarnation. Claiming the maximum is safe, because a read index
+        // request relies on nothing in this data directory.
         let incarnation = Incarnation(u64::MAX);
         let envelope = Envelope { cluster, lineage, from: meta.disk, incarnation, to: answer.disk };
         match channel.read_index(envelope, CONFIRM_MAX).await {
             Ok(confirmed) => confirmed.map(drop),
-            Err(TransportError::Refused(_)) => Some(()), // The disk is no member any more.
+            Err(TransportError::Refused(_)) => Some(()), // The peer doesn't list this replica as a member.
             Err(_) => None,
         }
     });

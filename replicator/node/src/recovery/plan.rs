@@ -1,8 +1,8 @@
-//! Plans what a recovery or a restore writes into a folder's logs and `meta`, and carries it out step by step.
+//! Plans the writes of a recovery or restore to the logs and `meta`, and executes them step by step.
 //!
-//! All bytes are decided before anything is written. After a crash in any step, the same step is repeated, and
-//! continues from what is already written. The first step marks the folder as being recovered, and the last one makes
-//! it a node's folder again. Both replace `meta` atomically.
+//! All bytes are computed before anything is written, and every step is idempotent, so after a crash the steps are
+//! simply run again. The first step marks the data directory as under recovery, and the last step clears that mark.
+//! Both replace `meta` atomically.
 
 use std::sync::mpsc;
 
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{Findings, Recovered, RecoveryError, restoring::RestorePlan};
 use crate::folder::{GROUP_LOG, LOG, known_member};
 
-/// An unfinished operation on a folder, as `meta` stores it.
+/// An unfinished recovery or restore, as persisted in `meta`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PendingOperation {
     /// `replicator recover`.
@@ -51,15 +51,15 @@ impl Format for PendingOperation {
 /// The steps of a recovery, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Stores the plan in `meta`.
+    /// Persists the plan in `meta`, which prevents a node from starting.
     Mark,
-    /// Writes the new end of the application's log.
+    /// Appends the new entries to the application log.
     Log,
     /// Empties the log of the chain's configuration group.
     ClearGroup,
     /// Writes the new log of the chain's configuration group.
     Group,
-    /// Stores the new identity in `meta`, and removes the plan from it.
+    /// Persists the new identity in `meta`, and removes the plan.
     Finish,
 }
 
@@ -68,14 +68,14 @@ pub(crate) const STEPS: [Step; 5] = [Step::Mark, Step::Log, Step::ClearGroup, St
 /// Everything that a recovery will write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    /// The id of the new cluster, and what kind of node this is in it. None if the existing cluster continues.
+    /// For a restore: the new cluster's id, and this node's kind in it. `None` for a recovery, which keeps both.
     founds: Option<(ClusterId, NodeKind)>,
     pub(crate) lineage: Lineage,
     pub(crate) disk: DiskId,
     incarnation: Incarnation,
     vote: Vec<u8>,
     members: Vec<KnownMember>,
-    /// The last log position that is kept, from the log or an image. The new entries follow it.
+    /// The last retained log position, from the log or an image. The new entries follow it.
     base: Position,
     pub(super) log: Vec<(Position, Bytes)>,
     /// The complete new log of the chain's configuration group. Empty in majority mode.
@@ -84,25 +84,26 @@ pub(crate) struct Plan {
     least_chain: u32,
 }
 
-/// The starting point of a new lineage.
+/// The inputs from which [`Plan::begin`] plans a new lineage.
 pub(crate) struct LineageStart<'a> {
-    /// The id of the new cluster, and what kind of node this is in it. None if the existing cluster continues.
+    /// For a restore: the new cluster's id, and this node's kind in it. `None` for a recovery, which keeps both.
     pub(crate) founds: Option<(ClusterId, NodeKind)>,
     pub(crate) incarnation: Incarnation,
-    /// This node's entry in the membership, with its old disk id, which the new lineage must not use.
+    /// This node's entry in the membership, with its old disk id, which the new lineage must not reuse.
     pub(crate) own: Member,
-    /// The other members. They have no vote until they have joined again with new disks.
+    /// The other members. They are non-voting placeholders until they rejoin with new disk ids.
     pub(crate) places: &'a [Member],
-    /// All known lineages, including the one that ends.
+    /// All known lineages, including the lineage being replaced.
     pub(crate) known: &'a [Lineage],
     pub(crate) replaces: Lineage,
-    /// The position of the last entry that is kept.
+    /// Position of the last retained entry.
     pub(crate) base: Position,
-    /// The new term must be higher than this one, and in majority mode also higher than the one of `base`.
+    /// The new Raft term must exceed this term and, in majority mode, also the term of `base`.
     pub(crate) term: Epoch,
-    /// In chain mode, an epoch that the new one must exceed, and the length of the shortest chain that accepts writes.
+    /// In chain mode: an epoch that the new epoch must exceed, and the minimum chain length at which writes are
+    /// accepted.
     pub(crate) chain: Option<(Epoch, u32)>,
-    /// The commands to log after the `Recover` command, which begins the lineage.
+    /// Commands to append after the `Recover` command that starts the lineage.
     pub(crate) commands: Vec<Command>,
 }
 
@@ -114,8 +115,8 @@ impl Plan {
         let (term, chain) = match &found.chain {
             None => (voted, None),
             Some((book, group_last)) => {
-                // The new epoch must exceed everything that this disk has promised or may still be asked for, so that
-                // it ignores old messages.
+                // The new epoch must exceed every epoch that this replica has promised or may still be asked about, so
+                // that it ignores stale messages.
                 let promised = meta.sealed_epoch.max(meta.seal_attempt.map(|(epoch, _)| epoch)).unwrap_or_default();
                 let epoch = book.epoch.max(promised);
                 let term = voted.max(group_last.map_or(Epoch(0), |last| last.epoch));
@@ -143,7 +144,7 @@ impl Plan {
         let random = || u64::from_le_bytes(environment.random());
         let disk = DiskId(std::iter::repeat_with(random).find(|id| *id != own.disk.0).expect("random"));
         let known = || known.iter().copied().chain([replaces]);
-        // 0 stands for no lineage, and session ids contain only a part of the lineage, so that part must be new too.
+        // Lineage 0 means "none". Session ids embed only part of the lineage, so that part must be unique too.
         let new = |lineage: &Lineage| lineage.0 != 0 && known().all(|old| !shares_session_ids(*lineage, old));
         let lineage = std::iter::repeat_with(|| Lineage(random())).find(new).expect("random");
         let placement = if own.never_votes() { Placement::Ordinary } else { own.placement };
@@ -187,7 +188,7 @@ impl Plan {
         }
     }
 
-    /// Describes the recovered folder, given its `meta`.
+    /// Describes the result of the executed plan, given the data directory's `meta`.
     pub(crate) fn outcome(&self, meta: &Meta, carried_on: bool) -> Recovered {
         let known = meta.cluster.map(|(cluster, _)| cluster);
         Recovered {
@@ -201,10 +202,10 @@ impl Plan {
         }
     }
 
-    /// Carries out one step, durably.
+    /// Executes `step` durably. Repeating a step is harmless.
     pub(crate) fn carry_out(&self, step: Step, dir: &NodeDir) -> Result<(), StorageError> {
-        // Opens a log, unless it already ends with these new entries. Their term was never used before, so a log that
-        // ends at their last position contains them.
+        // Opens a log, or returns `None` if it already ends with `entries`. Their term was never used before, so
+        // comparing the last position suffices.
         let unwritten = |name, entries: &[(Position, Bytes)]| {
             let log = DiskLog::open(dir, name, DiskLogOptions::default())?.0;
             let written = log.ends().last == entries.last().map(|(end, _)| *end);
@@ -247,8 +248,8 @@ impl Plan {
     }
 }
 
-/// Returns one member for each of the other nodes' names. If a name has several disks, a voter is preferred to a
-/// learner.
+/// Returns one non-voting placeholder for each other node name. If a name has several disk ids, a voter's entry is
+/// preferred to a learner's.
 fn places(found: &Findings, meta: &Meta) -> Vec<Member> {
     let mut places: Vec<Member> = Vec::new();
     for voter in [true, false] {
@@ -261,7 +262,7 @@ fn places(found: &Findings, meta: &Meta) -> Vec<Member> {
     places
 }
 
-/// Whether a session id of `old` could be mistaken for one of `lineage`.
+/// Returns true if a session id from the lineage `old` could be mistaken for a session id from `lineage`.
 fn shares_session_ids(lineage: Lineage, old: Lineage) -> bool {
     let mut of_old = SessionId::default();
     of_old.0[..SessionId::LINEAGE_BYTES].copy_from_slice(&old.0.to_le_bytes()[..SessionId::LINEAGE_BYTES]);

@@ -1,4 +1,4 @@
-//! Sets a folder aside, so that its node can join its cluster again with a new disk.
+//! Implements `--rejoin`: moves a node's data aside, so that it can rejoin its cluster as a new replica.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -8,19 +8,19 @@ use replicator_storage::{NodeDir, StorageError};
 use super::neighbours::is_dispensable;
 use crate::config::NodeConfig;
 
-/// How long to wait before the peers are asked again.
+/// Delay before the peers are queried again.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Moves the content of the node's folder into a new folder inside it, and returns that folder's path. Returns None if
+/// Moves the contents of the node's data directory into a new subdirectory, and returns its path. Returns `None` if
 /// there was nothing to move.
 ///
-/// First waits until the cluster works without this folder, because the folder may otherwise hold the only copy of some
-/// acknowledged writes. A folder without a readable `meta` isn't checked, since no node could continue from it.
+/// First waits until the cluster works without this replica, which might otherwise hold the only copy of acknowledged
+/// writes. Skips the wait if `meta` is unreadable, since no node could start from such a directory.
 ///
 /// # Errors
-/// If the folder is in use or isn't a node's, or something can't be moved.
+/// If the directory is locked or isn't a node's data directory, or a file can't be moved.
 pub async fn set_folder_aside(config: &NodeConfig, environment: &Environment) -> Result<Option<PathBuf>, StorageError> {
-    // This unlocks the folder again, so that an operator can look into it in the meantime.
+    // Release the lock right after reading `meta`, so that an operator can inspect the directory during the wait.
     let meta = match NodeDir::open_for_recovery(&config.data_dir) {
         Ok(dir) => Some(dir.meta()),
         Err(error @ StorageError::Locked { .. }) => return Err(error),

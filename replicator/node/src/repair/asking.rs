@@ -1,4 +1,4 @@
-//! Asks the peers, one after the other, for the entries that a log has lost.
+//! Fetches the entries that a corrupt log has lost, trying one peer after another.
 
 use std::time::Duration;
 
@@ -9,24 +9,24 @@ use tokio::runtime::Handle;
 
 use crate::addresses::{Addresses, KnownPeer};
 
-/// How long a peer may work on one answer.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// Base timeout of each repair RPC. The transport adds round trips.
+const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Requests entries for a damaged log from the other nodes. Its methods are called on a thread that may block.
+/// Fetches entries for a corrupt log from peers. Its methods block, so they must not run on an async worker thread.
 pub(super) struct RepairPeers {
     pub(super) runtime: Handle,
     pub(super) addresses: Addresses,
     pub(super) cluster: (ClusterId, Lineage),
     pub(super) log: &'static str,
-    /// The other nodes with their names. The node that last sent entries comes first.
+    /// The peers with their names. The peer that last supplied entries comes first.
     pub(super) others: Vec<(String, KnownPeer)>,
-    /// The names of the other voters in the Raft group that writes the log. None if a chain writes it.
+    /// Names of the other voters in the Raft group that writes the log. `None` if a chain writes it.
     pub(super) voters: Option<Vec<String>>,
 }
 
 impl RepairPeers {
-    /// Asks a node at each of its addresses, one after the other, until one answers, as it isn't known yet which
-    /// address is right.
+    /// Runs the RPC `question` against each of the peer's addresses in turn until it succeeds, since the current
+    /// address isn't known yet.
     fn ask<A>(
         &self,
         other: &KnownPeer,
@@ -37,8 +37,8 @@ impl RepairPeers {
             let channel = self.addresses.channel(address)?;
             match self.runtime.block_on(question(channel)) {
                 Ok(answer) => return Ok(answer),
-                // Report a silent address rather than a refusal: the refusal may come from another node that now has
-                // this address, and the right node may still start at the silent one.
+                // Prefer reporting an unreachable address to a rejection. The rejection may come from another node that
+                // has taken over the address, while the right node may yet start at the other.
                 Err(why) if matches!(unanswered, TransportError::Refused(_)) => unanswered = why,
                 Err(_) => {}
             }
@@ -53,7 +53,7 @@ impl EntrySource for RepairPeers {
         for i in 0..self.others.len() {
             let (node, other) = &self.others[i];
             let fetch = async |channel: PeerChannel| {
-                channel.fetch_log(self.cluster, self.log, from..to, anchor, ANSWER_MAX).await
+                channel.fetch_log(self.cluster, self.log, from..to, anchor, RPC_TIMEOUT).await
             };
             match self.ask(other, fetch) {
                 Ok(LogEntries::Holds { before, records }) => {
@@ -82,8 +82,9 @@ impl EntrySource for RepairPeers {
         )))
     }
 
-    /// Returns the greatest of the last entries in the other voters' logs. Each acknowledged entry is on a majority, so
-    /// if there are at least two other voters, one of them has it, and so does the greatest of their logs.
+    /// Returns the greatest last log position of the other voters, all of which must respond. Each acknowledged entry
+    /// is on a majority. So with at least two other voters, one of them has the entry, and so does the most up-to-date
+    /// of their logs.
     fn newest(&mut self) -> Result<Option<Position>, EntriesUnavailable> {
         let Some(voters) = self.voters.as_ref().filter(|voters| voters.len() >= 2) else {
             return Err(EntriesUnavailable::Never(
@@ -93,7 +94,7 @@ impl EntrySource for RepairPeers {
         let (mut newest, mut silent) = (None, Vec::new());
         for name in voters {
             let other = self.others.iter().find(|(node, _)| node == name);
-            let end = async |channel: PeerChannel| channel.log_end(self.cluster, self.log, ANSWER_MAX).await;
+            let end = async |channel: PeerChannel| channel.log_end(self.cluster, self.log, RPC_TIMEOUT).await;
             match other.map(|(_, other)| self.ask(other, end)) {
                 Some(Ok(last)) => newest = newest.max(last),
                 Some(Err(error)) => silent.push(format!("{name} ({error})")),

@@ -1,7 +1,7 @@
-//! Gives peers the readable entries of this node's own damaged logs.
+//! Serves the readable entries of this node's corrupt logs to peers.
 //!
-//! After a power failure, for example, all nodes may find damage at the same time. None of them can open its log then,
-//! and each may need entries that another node can still read.
+//! All nodes may detect corruption at once, for example after a power failure. None can then open its log, and each may
+//! need entries that another can still read. Without this, their repairs would deadlock.
 
 use std::{
     collections::BTreeMap,
@@ -19,19 +19,19 @@ use crate::{
     folder::{NodeFolder, blocking},
 };
 
-/// A damaged log, with the cluster and lineage to which it belongs.
+/// A corrupt log, with its cluster id and lineage.
 type DamagedLogEntry = ((ClusterId, Lineage), Arc<DamagedLog>);
 
-/// The damaged logs of this node, by name. A log is removed when it has been repaired.
+/// This node's corrupt logs that await repair, by name. Their intact entries are served to peers.
 #[derive(Clone, Debug, Default)]
 pub struct DamagedLogs {
     logs: Arc<Mutex<BTreeMap<&'static str, DamagedLogEntry>>>,
-    /// Whether there has been a damaged log since the start.
+    /// True once a corrupt log has been found. Never reset.
     exist: Arc<watch::Sender<bool>>,
 }
 
 impl DamagedLogs {
-    /// Reads the intact entries of a damaged log, and gives them to peers from now on.
+    /// Scans the corrupt log `name` for intact entries, and starts serving them to peers.
     pub(super) async fn add(
         &self,
         folder: &NodeFolder,
@@ -45,21 +45,22 @@ impl DamagedLogs {
         Ok(())
     }
 
-    /// Stops giving entries of a log, because it has been repaired.
+    /// Stops serving the log `name` from here, after its repair.
     pub(super) fn remove(&self, name: &str) {
         self.logs.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
     }
 
-    /// Waits until a damaged log has been found.
+    /// Waits until a corrupt log has been found.
     pub async fn wait_for_damaged_log(&self) {
         let _ = self.exist.subscribe().wait_for(|exist| *exist).await; // Fails only if the sender is gone.
     }
 
-    /// Returns log entries that a peer has lost.
+    /// Returns `entries` of the corrupt log `name` to a peer that has lost them, but still has the later entry
+    /// `anchor`.
     ///
     /// # Errors
-    /// If the log is of another history, or isn't damaged, or if this node can't tell yet which entries the peer has
-    /// lost.
+    /// If the log belongs to another cluster or lineage, isn't known to be corrupt, or can't be read. Also if this node
+    /// can't prove, before its own repair, that its entries are those the peer has lost.
     pub async fn serve(
         &self,
         history: (ClusterId, Lineage),

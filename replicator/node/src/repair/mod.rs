@@ -1,9 +1,9 @@
-//! Repairs damaged logs in place, with entries of peers. The node keeps its disk id, its vote and its promises.
+//! Repairs corrupt logs in place, with entries from peers. The node keeps its disk id, its vote and its promises.
 //!
-//! A node repairs its logs before it joins its group ([`open_log`]), and waits for peers that may have the lost entries
-//! ([`asking`]). Meanwhile it gives peers what can still be read of its own logs ([`damaged`]). Damaged images and
-//! modules are replaced by a peer's copy where they are read. The node's log, `status` and `replicator log verify` say
-//! what was repaired.
+//! A node repairs its logs before it joins its group ([`open_log`]), waiting for peers that may have the lost entries
+//! ([`asking`]). Meanwhile, it serves its own readable entries to peers ([`damaged`]). Corrupt images and modules are
+//! replaced from peers by the components that read them. Repairs are reported in the `tracing` output, `status` and
+//! `replicator log verify`.
 
 mod asking;
 mod damaged;
@@ -29,16 +29,16 @@ use crate::{
     folder::{GROUP_LOG, IMAGES, LOG, NodeFolder, blocking},
 };
 
-/// The wait between two attempts to repair a log.
+/// Delay between attempts to repair a log.
 const RETRY: Duration = Duration::from_secs(1);
-/// How much of a log is read per answer to a peer.
+/// Limit on the payload read for one response to a peer. The last entry may exceed it.
 const READ_BYTES_MAX: usize = 4 << 20;
 
-/// Opens a log, and repairs it first if it is damaged. Waits for peers as long as necessary, and calls `waiting` with
-/// the reason.
+/// Opens the log `name`, first repairing it if it is corrupt. Waits indefinitely for peers that may have the lost
+/// entries, and calls `waiting` whenever the reason for the wait changes.
 ///
 /// # Errors
-/// As [`DiskLog::open`]. The error for damage says why it can't be repaired.
+/// As [`DiskLog::open`]. A corruption error explains why the log can't be repaired.
 pub(crate) async fn open_log(
     folder: &NodeFolder,
     addresses: &Addresses,
@@ -54,9 +54,9 @@ pub(crate) async fn open_log(
     if let StorageError::Damaged { path, offset, what } = &damage {
         tracing::warn!(file = %path.display(), offset, "the log is damaged, and is repaired first: {what}");
     }
-    // As at each start, the incarnation is raised before anything is sent (safety rule 2).
+    // As at every start, increment the incarnation before sending anything (safety rule 2).
     folder.dir.raise_incarnation()?;
-    // Peers with damaged logs may need entries of this node before they can send the ones that this node needs.
+    // Peers with corrupt logs may need this node's entries before they can supply the entries that it needs.
     damaged.add(folder, cluster, name).await?;
     let images = (name == LOG).then_some(IMAGES);
     let mut told = String::new();
@@ -85,7 +85,7 @@ pub(crate) async fn open_log(
     }
 }
 
-/// Returns the names of the other voters in the Raft group that writes this log. None if a chain writes it.
+/// Returns the names of the other voters in the Raft group that writes the log `name`. `None` if a chain writes it.
 fn other_voters(folder: &NodeFolder, name: &str) -> Option<Vec<String>> {
     let meta = folder.dir.meta();
     if name != GROUP_LOG && meta.mode != Some(NodeKind::Majority) {
@@ -95,7 +95,7 @@ fn other_voters(folder: &NodeFolder, name: &str) -> Option<Vec<String>> {
     Some(others.map(|member| member.node.clone()).collect())
 }
 
-/// The open logs of a running node.
+/// A node's open logs: the application log and, in chain mode, the configuration group's log.
 #[derive(Clone)]
 pub struct NodeLogs {
     folder: NodeFolder,
@@ -110,7 +110,7 @@ impl NodeLogs {
         Self { folder, application: Arc::new(application), group: Arc::default(), damaged }
     }
 
-    /// Opens the configuration group's log, as [`open_log`] does.
+    /// Opens the configuration group's log, repairing it like [`open_log`].
     pub(crate) async fn open_group(
         &self,
         addresses: &Addresses,
@@ -120,44 +120,45 @@ impl NodeLogs {
         Ok(self.group.get_or_init(|| Arc::new(log)).clone())
     }
 
-    /// The last index of the application's log.
+    /// Returns the last index of the application log, or 0 if it is empty.
     pub(crate) fn last_index(&self) -> LogIndex {
         self.application.ends().last.map_or(LogIndex(0), |at| at.index)
     }
 
-    /// Whether one of the logs waits for room on the disk.
+    /// Returns true if any log is blocked on a full disk.
     pub(crate) fn is_stalled(&self) -> bool {
         self.open().any(|log| log.is_stalled())
     }
 
-    /// Returns the error of a log that takes no more writes. None if they all work.
+    /// Returns the error of a log that has failed and accepts no more writes, if any.
     pub(crate) fn failure(&self) -> Option<StorageError> {
         self.open().find_map(|log| log.flush(Box::new(|_| ())).err())
     }
 
-    /// All open logs of this node.
+    /// Iterates over the open logs, the application log first.
     fn open(&self) -> impl Iterator<Item = &Arc<DiskLog>> {
         [Some(&self.application), self.group.get()].into_iter().flatten()
     }
 
-    /// How long this node's disk takes at the moment to make a write durable.
+    /// Returns the disk's current flush latency: the maximum over the open logs.
     #[must_use]
     pub fn flush_latency(&self) -> Duration {
         self.open().map(|log| log.flush_latency().recent).max().unwrap_or_default()
     }
 
-    /// Like [`Self::flush_latency`], but without a flush that is still in flight.
+    /// Like [`Self::flush_latency`], but ignores a flush that is still in flight.
     pub(crate) fn completed_flush_latency(&self) -> Duration {
         self.open().map(|log| log.flush_latency().completed).max().unwrap_or_default()
     }
 
-    /// How long the writes of each log took since this node was started, by the log's name.
+    /// Returns each log's name and its histogram of flush latencies since the node started.
     #[must_use]
     pub fn flush_latencies(&self) -> Vec<(&'static str, LatencyHistogram)> {
         [LOG, GROUP_LOG].into_iter().zip(self.open()).map(|(name, log)| (name, log.flush_latency().all)).collect()
     }
 
-    /// Returns the log called `name` for a peer of this `history`. None if the log isn't open yet.
+    /// Returns the log `name`, or `None` if it isn't open yet. Fails if `history` isn't this node's cluster and
+    /// lineage.
     fn of_history(&self, history: (ClusterId, Lineage), name: &str) -> Result<Option<&Arc<DiskLog>>, EnvelopeError> {
         let meta = self.folder.dir.meta();
         if meta.cluster != Some(history) {
@@ -166,12 +167,12 @@ impl NodeLogs {
         Ok(if name == LOG { Some(&self.application) } else { self.group.get() })
     }
 
-    /// Returns log entries that a peer has lost. Works before this node has joined its group, because only the log is
-    /// needed.
+    /// Returns `entries` of the log `name` to a peer that has lost them, but still has the entry `anchor`. Works even
+    /// before this node has joined its group.
     ///
     /// # Errors
-    /// If this node is of another cluster or history, can't read the log, or can't tell yet which entries the peer has
-    /// lost.
+    /// If this node belongs to another cluster or lineage, or can't read the log, or the log isn't open and
+    /// [`DamagedLogs::serve`] fails.
     pub async fn serve(
         &self,
         history: (ClusterId, Lineage),
@@ -185,10 +186,10 @@ impl NodeLogs {
         Ok(blocking(move || log.matching(entries.start, entries.end, anchor, READ_BYTES_MAX)).await?)
     }
 
-    /// Returns the position of a log's last entry. A peer asks for it if its own disk can't read the end of the log.
+    /// Returns the position of the last entry in the log `name`, for a peer whose own log has an unreadable tail.
     ///
     /// # Errors
-    /// If this node is of another cluster or history, or the log isn't open yet.
+    /// If this node belongs to another cluster or lineage, or the log isn't open yet.
     pub fn end(&self, history: (ClusterId, Lineage), name: &str) -> Result<Option<Position>, EnvelopeError> {
         let log = self.of_history(history, name)?;
         let log = log.ok_or_else(|| EnvelopeError::NotReady(format!("this node's log {name:?} isn't open yet")))?;

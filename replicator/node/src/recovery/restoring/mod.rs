@@ -1,14 +1,14 @@
 //! Restores a saved snapshot as the first node of a new cluster (safety rule 3).
 //!
-//! [`Restore::open`] verifies the whole file before anything is written, and even loads the image into a machine. Then
-//! everything that will be written is decided, and the plan is stored in `meta`, as for a recovery ([`super`]). Until
-//! the last step no node can start with the folder, and an interrupted restore is continued by the same command.
+//! [`Restore::open`] verifies the whole file, and loads its image into a state machine, before anything is written. All
+//! writes are then planned, and the plan is persisted in `meta`, as for a recovery ([`super`]). No node can start from
+//! the data directory before the last step. Repeating the command resumes an interrupted restore.
 //!
-//! **Kept** are the state, retained pushes, time, digest and position: the log continues after the image. **New** are
-//! the cluster, lineage and disk id, so that no node, session or cursor of the old cluster is mistaken for one of the
-//! new. The first entry after the image is a `Recover` command, which closes all sessions; entries that set the
-//! operator's limits follow. The node starts as the only voter. The other nodes in its configuration are members
-//! without a vote until they join with new disks.
+//! The state, retained pushes, log time, digest and log position are **kept**: the log continues after the image. The
+//! cluster id, lineage and disk id are **new**, so that no node, session or cursor of the old cluster is accepted by
+//! the new cluster. The first entry after the image is a `Recover` command, which closes all sessions. Entries for the
+//! operator's limits and `--hold-fetches` follow. The node starts as the only voter. Its configured peers are
+//! non-voting members until they join with new disk ids.
 
 mod plan;
 #[cfg(test)]
@@ -37,25 +37,25 @@ use crate::{
 /// Why a snapshot can't be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The file or the folder can't be used.
+    /// The snapshot file or the data directory can't be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The file is undamaged, but the machine can't load its image.
+    /// The file's checksums are valid, but the state machine can't load its image.
     #[error("{}: {source}", path.display())]
     Image { path: PathBuf, source: ImageError },
-    /// The file's head contradicts its image.
+    /// The file's header contradicts its image.
     #[error("{0}")]
     Contradicts(String),
-    /// The node's settings don't allow such a cluster.
+    /// The node's configuration or the requested limits are invalid for the new cluster.
     #[error("{0}. Nothing was changed")]
     Settings(String),
-    /// The folder contains an unfinished operation that isn't this restore, or can't be read.
+    /// The data directory holds an unfinished operation that differs from this restore, or can't be decoded.
     #[error("{0}")]
     Begun(String),
 }
 
 impl RestoreError {
-    /// Whether the file or the folder is damaged.
+    /// Returns true if the snapshot file or the data directory is corrupt.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
         match self {
@@ -67,31 +67,32 @@ impl RestoreError {
     }
 }
 
-/// A fully verified saved snapshot.
+/// A fully verified snapshot file, and the options for restoring it.
 #[derive(Debug)]
 pub struct Restore {
     saved: SavedSnapshot,
     modules: Vec<Bytes>,
     lineages: Vec<Lineage>,
-    /// The limits that the new cluster begins with, where they differ from the saved ones.
+    /// Overrides of the snapshot's limits for the new cluster.
     limits: Vec<(Limit, u64)>,
-    /// Whether the new cluster sends no requests to other servers until an operator releases them.
+    /// If true, the new cluster holds the module's outgoing HTTP requests until an operator releases them.
     holds_fetches: bool,
 }
 
 impl Restore {
-    /// Reads and verifies the whole file, and loads its image into a machine as a test. Writes nothing.
+    /// Verifies the whole file, and checks that a state machine can load its image. Writes nothing.
     ///
     /// # Errors
-    /// If the file is damaged, has another version or isn't a saved snapshot, or if this program can't use its image.
+    /// If the file is corrupt, has an unsupported version or isn't a saved snapshot, or if this program can't use its
+    /// image.
     pub fn open(path: &Path) -> Result<Self, RestoreError> {
         Ok(Self::open_with_machine(path)?.0)
     }
 
-    /// Like [`Self::open`], and also returns the machine, so that the caller can look at the saved state.
+    /// Like [`Self::open`], but also returns the state machine, so that the caller can inspect the saved state.
     ///
     /// # Errors
-    /// Those of [`Self::open`].
+    /// As [`Self::open`].
     pub fn open_with_machine(path: &Path) -> Result<(Self, Machine), RestoreError> {
         let saved = SavedSnapshot::open(path)?;
         saved.verify()?;
@@ -119,23 +120,23 @@ impl Restore {
         Ok((Self { saved, modules, lineages, limits: Vec::new(), holds_fetches: false }, machine))
     }
 
-    /// Checks that a new restore could create this node, for callers that need long to get the snapshot.
+    /// Checks that a new restore could create this node, so that callers can fail before a slow snapshot download.
     ///
     /// # Errors
-    /// If the settings allow no cluster, or the folder isn't blank.
+    /// If the configuration is invalid for a new cluster, or the data directory isn't empty.
     pub fn check_target(config: &NodeConfig, witnesses: &[String]) -> Result<(), RestoreError> {
         check(config, witnesses)?;
         Ok(NodeDir::check_blank(&config.data_dir)?)
     }
 
-    /// Sets whether the new cluster begins by holding the module's requests to other servers.
+    /// Sets whether the new cluster holds the module's outgoing HTTP requests until an operator releases them.
     #[must_use]
     pub fn holding_fetches(self, holds_fetches: bool) -> Self {
         Self { holds_fetches, ..self }
     }
 
-    /// Sets the limits with which the new cluster begins. First applies them to a machine with the saved state, as a
-    /// test.
+    /// Overrides limits for the new cluster. Validates them by applying them to a scratch state machine with the saved
+    /// state.
     ///
     /// # Errors
     /// If a limit is out of range, or the saved state exceeds it.
@@ -166,13 +167,13 @@ impl Restore {
         self.saved.head()
     }
 
-    /// Creates the folder of the node that `config` describes, or continues an interrupted restore. `witnesses` names
-    /// the peers that hold no data. `progress` receives the copied and the total bytes of the image. Durable on return,
-    /// so that the node can start.
+    /// Creates the data directory of the node that `config` describes, or resumes an interrupted restore. `witnesses`
+    /// names the peers that hold no data. `progress` receives the image's copied and total bytes. On return, the result
+    /// is durable, and the node can start.
     ///
     /// # Errors
-    /// If the settings don't allow such a cluster, or the folder has other content; then nothing was written. If the
-    /// disk fails or is full, no node can start with the folder; restore again.
+    /// If the configuration is invalid or the directory has other contents, nothing is written. If the disk fails or is
+    /// full, no node can start from the directory until the restore is repeated.
     pub fn carry_out(
         &self,
         config: &NodeConfig,
@@ -241,7 +242,7 @@ impl Restore {
     }
 }
 
-/// Loads the image in the file into a machine.
+/// Loads the snapshot's image into a new state machine.
 fn load(saved: &SavedSnapshot, modules: &[Bytes]) -> Result<Machine, RestoreError> {
     let hashes = saved.head().modules.iter().map(|module| module.hash);
     let held = SnapshotModules(hashes.zip(modules.iter().cloned()).collect());
@@ -249,7 +250,7 @@ fn load(saved: &SavedSnapshot, modules: &[Bytes]) -> Result<Machine, RestoreErro
     machine.map_err(|source| RestoreError::Image { path: saved.path().to_owned(), source })
 }
 
-/// The commands that set limits at the beginning of the new history.
+/// Returns the commands that set `limits` in the new lineage, after raising the feature level as far as that requires.
 fn commands(limits: &[(Limit, u64)]) -> Vec<Command> {
     match limits {
         [] => Vec::new(),
@@ -262,7 +263,7 @@ fn commands(limits: &[(Limit, u64)]) -> Vec<Command> {
     }
 }
 
-/// Refuses settings with which the node could never start or accept writes.
+/// Rejects a configuration with which the node could never start or accept writes.
 fn check(config: &NodeConfig, witnesses: &[String]) -> Result<(), RestoreError> {
     let refused = |why: &str| Err(RestoreError::Settings(why.to_owned()));
     if config.witness {
@@ -286,7 +287,7 @@ fn check(config: &NodeConfig, witnesses: &[String]) -> Result<(), RestoreError> 
     }
 }
 
-/// The modules in a saved snapshot's file, for the machine that loads its image.
+/// Supplies the modules from a snapshot file to the state machine that loads its image.
 struct SnapshotModules(Vec<(ModuleHash, Bytes)>);
 
 impl ModuleSource for SnapshotModules {

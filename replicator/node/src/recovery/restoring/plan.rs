@@ -1,4 +1,4 @@
-//! Plans what a restore of a saved snapshot writes, and carries it out step by step.
+//! Plans the writes that restore a saved snapshot, and executes them step by step.
 
 use bytes::Bytes;
 use replicator_environment::Environment;
@@ -13,17 +13,17 @@ use serde::{Deserialize, Serialize};
 use super::super::plan::{self as recovery, LineageStart, Plan};
 use crate::{config::NodeConfig, folder::IMAGES};
 
-/// How many bytes of the image are copied at once.
+/// Chunk size for copying the image.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The steps of a restore, in order. The folder exists before the first one, with the plan in its `meta`.
+/// The steps of a restore, in order. Before the first step, the data directory already exists, with the plan in `meta`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Copies the modules into the store.
+    /// Copies the snapshot's modules into the node's module store.
     Modules,
-    /// Copies the image.
+    /// Copies the snapshot's image into the node's image store.
     Image,
-    /// Carries out a step of the recovery plan, which writes the logs, and finally turns the folder into a node's.
+    /// Executes a step of the recovery plan, which writes the logs and finally lets a node start.
     Recovery(recovery::Step),
 }
 
@@ -38,8 +38,8 @@ impl Step {
     ];
 }
 
-/// The operator's settings for the restored node and its cluster. An interrupted restore continues only with equal
-/// ones.
+/// The operator's settings for the restored node and its cluster. An interrupted restore resumes only with identical
+/// settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RestoreChoices {
     name: String,
@@ -71,10 +71,10 @@ impl RestoreChoices {
 /// Everything that the restore will write, except for the contents of the saved snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestorePlan {
-    /// The checksum of the saved snapshot's head, which identifies the file when an interrupted restore continues.
+    /// Checksum of the snapshot's header, which ensures that an interrupted restore resumes with the same file.
     pub(super) seal: [u8; 32],
     pub(super) asked: RestoreChoices,
-    /// The new cluster's id, as in `plan`.
+    /// The new cluster's id, which `plan` also holds.
     cluster: ClusterId,
     /// The manifest of the image in the new cluster.
     pub(super) manifest: ImageManifest,
@@ -103,7 +103,7 @@ impl RestorePlan {
             witness: false,
             placement: Placement::Ordinary,
         };
-        // The other nodes' disks don't exist yet. These ids are placeholders until each node joins with its own.
+        // The peers have no data directories yet. Their disk ids are placeholders until each joins with its real id.
         let place = |(node, peer_address, witness): &(String, String, bool)| Member {
             node: node.clone(),
             disk: disk(),
@@ -136,7 +136,7 @@ impl RestorePlan {
         Self { seal: saved.seal(), asked, cluster, manifest, plan }
     }
 
-    /// Carries out one step, durably.
+    /// Executes `step` durably. Repeating a step is harmless.
     pub(super) fn carry_out(
         &self,
         step: Step,
@@ -158,7 +158,7 @@ impl RestorePlan {
         }
     }
 
-    /// Copies the part of the image that is still missing. What an interrupted attempt has copied is kept.
+    /// Copies the image, resuming where an interrupted attempt stopped.
     fn copy_image(
         &self,
         store: &ImageStore,
