@@ -1,11 +1,12 @@
-//! Records who has changed the cluster, and which primaries it had, for `replicator log changes`.
+//! The audit log behind `replicator log changes`: who changed the cluster, and which primaries it had.
 //!
-//! Each node records the changes that it carries out for operators or by itself, and all primaries that it sees. The command merges
-//! the records of all nodes.
+//! Each node records the changes that it executes, for operators or automatically, and every primary that it observes.
+//! The command merges the records of all nodes.
 //!
-//! A call is recorded before it is carried out, with an unknown outcome, and again with its result. So a crash can
-//! neither hide a change nor make it look successful. Users' data is kept apart in each record, for an erasure to
-//! remove, and never goes to the node's own log.
+//! A call is recorded twice: before execution with an unknown outcome, and afterwards with its result. So a crash can
+//! neither hide a change nor make it look successful, unless the disk has failed to persist the first record in time.
+//! User data has separate fields in each record, so that an *erasure* (a logged purge of deleted data) can remove it.
+//! It never reaches the `tracing` output.
 
 mod commands;
 #[cfg(test)]
@@ -34,20 +35,21 @@ pub use self::commands::{CallKind, OperatorCall};
 use self::{commands::RecentCommands, writer::RecordWriter};
 use crate::folder::blocking;
 
-/// How long a change of the cluster waits for its record. It may be meant to replace this node's hanging disk, so this
-/// doesn't follow the flush time. Nothing fails after it: the change begins, and the record is still written.
+/// How long a cluster change waits for its audit record to be persisted. The timeout is independent of the flush
+/// latency, because the change may be meant to replace this node's hung disk. On timeout, the change proceeds and the
+/// write continues in the background.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How often a write that has failed is tried again.
+/// Interval for retrying failed writes of audit records.
 const RETRY: Duration = Duration::from_secs(10);
-/// An operator's queries as the same user are recorded once in each period of this length, because `query --watch` and
-/// the console repeat them all the time.
+/// An operator's identical queries as a user are recorded only once per period of this length, because `query --watch`
+/// and the console repeat them constantly.
 const QUERY_PERIOD_US: i64 = 10 * 60 * 1_000_000;
-/// How many recorded queries are remembered. Beyond that, repetitions are recorded again.
+/// Capacity of the set that deduplicates queries. A query that was evicted is recorded again.
 const QUERIES_MAX: usize = 1_000;
-/// Describes an election in its record.
+/// The `what` of an election's record.
 const BECAME_PRIMARY: &str = "became the primary";
 
-/// This node's records.
+/// This node's audit log of operator calls, automatic changes and elections.
 pub struct Changes {
     node: String,
     clock: Arc<dyn Clock>,
@@ -56,13 +58,13 @@ pub struct Changes {
     writer: RecordWriter,
     next_number: AtomicU64,
     commands: Mutex<RecentCommands>,
-    /// The period, the operator and the description of queries that are recorded.
+    /// The (period number, operator, description) of recently recorded queries, for deduplication.
     queries: Mutex<BTreeSet<(i64, String, String)>>,
-    /// When this node has become the primary, as far as that is recent.
+    /// The times at which this node recently became the primary.
     own_elections_us: Mutex<Vec<i64>>,
 }
 
-/// A call that is recorded with an unknown outcome. It stays so if this is dropped.
+/// An operator call that is recorded with an unknown outcome. The outcome stays unknown unless [`Self::end`] is called.
 pub struct BegunCall {
     changes: Arc<Changes>,
     list: ChangeList,
@@ -72,12 +74,13 @@ pub struct BegunCall {
 }
 
 impl BegunCall {
-    /// Describes the change more exactly than was possible at its beginning.
+    /// Replaces the change's description, once more details are known than at the start.
     pub fn describe(&self, what: String) {
         lock(&self.record).what = what;
     }
 
-    /// Records durably that the call has succeeded, or why it was refused. `index` is that of its log entry, if known.
+    /// Records the call's success or the reason for its rejection, and waits for the write as [`Changes::begin`] does.
+    /// `index` is the index of the call's log entry, if known.
     pub async fn end(mut self, result: Result<(), String>, index: Option<LogIndex>) {
         self.has_ended = true;
         if self.is_upload && result.is_ok() {
@@ -91,7 +94,8 @@ impl BegunCall {
                 Ok(()) => record.done += 1,
                 Err(error) => (record.refused, record.error) = (record.refused + 1, error),
             }
-            // A record of many requests has the data of the first, which a later index would save from its erasure.
+            // A record of many requests holds the first request's data. It must keep its index, or that data would
+            // escape an erasure logged between the requests.
             if let (Some(index), None, false) = (index, record.bulk_s, self.is_upload) {
                 record.log_index = index;
             }
@@ -128,13 +132,14 @@ impl Changes {
         })
     }
 
-    /// Records durably that this node is about to carry out a call.
+    /// Records that this node is about to execute `call`, and waits until the record is persisted. A write error
+    /// doesn't fail the call, and a cluster change waits for at most `DISK_WAIT_MAX`.
     pub async fn begin(self: Arc<Self>, call: OperatorCall) -> BegunCall {
         let (list, is_upload) = (call.list, matches!(call.kind, CallKind::Upload { .. }));
         let blank = self.blank_record();
         let number = blank.number;
         let record = lock(&self.commands).begin(call, blank);
-        // Only the first upload of an import changes its record.
+        // Of an import's uploads, only the first creates a record. The others don't modify it.
         if !is_upload || lock(&record).number == number {
             self.writer.enqueue(list, &lock(&record));
             self.wait_until_recorded(list).await;
@@ -142,7 +147,7 @@ impl Changes {
         BegunCall { changes: self, list, is_upload, has_ended: false, record }
     }
 
-    /// Records a query durably, unless this period has such a record already.
+    /// Records an operator's query and flushes the record, unless the same query was already recorded in this period.
     pub async fn record_query(self: &Arc<Self>, OperatorCall { list, operator, what, data, .. }: OperatorCall) {
         let is_new = {
             let mut queries = lock(&self.queries);
@@ -159,14 +164,14 @@ impl Changes {
         }
     }
 
-    /// Records a change that this node has made by itself. Its `cause` is a node, or a setting of a node.
+    /// Records a change that this node made automatically. `cause` names the responsible node or node setting.
     pub(crate) async fn record_automatic(self: &Arc<Self>, cause: String, what: String) {
         let record = RecordedChange { user: cause, what, done: 1, ..self.blank_record() };
         self.writer.enqueue(ChangeList::Cluster, &record);
         self.flush().await;
     }
 
-    /// Returns how often this node has become the primary in the last `period`, also before its restarts.
+    /// Returns how often this node became the primary within the last `period`, including before restarts.
     pub(crate) fn count_own_elections(&self, period: Duration) -> u32 {
         let (mut times_us, now_us) = (lock(&self.own_elections_us), self.clock.now_us());
         times_us.retain(|time_us| Duration::from_micros(now_us.abs_diff(*time_us)) < period);
@@ -198,13 +203,14 @@ impl Changes {
 
     async fn flush(self: &Arc<Self>) {
         let changes = self.clone();
-        // The task itself fails only when the node ends.
+        // The blocking task itself fails only during shutdown.
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || changes.writer.flush((changes.applied)().1)).await {
             tracing::warn!(%error, "can't record a change of the cluster");
         }
     }
 
-    /// Carries out each erasure that the node applies, and repeats failed writes. `applied` yields after each erasure.
+    /// Applies the state machine's erasures to the audit log, and retries failed writes. `applied` must yield after
+    /// each erasure.
     pub(crate) async fn follow_erasures(self: Arc<Self>, applied: impl Stream) {
         let mut applied = pin!(applied.map(drop));
         while tokio::time::timeout(RETRY, applied.next()).await != Ok(None) {
@@ -214,7 +220,7 @@ impl Changes {
         }
     }
 
-    /// Returns the records of a list.
+    /// Returns the records in `list`, including those that aren't persisted yet.
     ///
     /// # Errors
     /// If the file can't be read.
@@ -223,7 +229,8 @@ impl Changes {
         blocking(move || changes.writer.read(list, (changes.applied)().1)).await
     }
 
-    /// Records each new primary that this node sees. [`replicator_replication`] logs the elections.
+    /// Records each new primary that this node observes. The `tracing` output for elections comes from
+    /// [`replicator_replication`].
     pub(crate) async fn record_primaries(self: Arc<Self>, strategy: Arc<dyn Strategy>) {
         let mut view = strategy.view();
         let mut earlier = self.list(ChangeList::Elections).await.unwrap_or_default().records;
@@ -235,7 +242,7 @@ impl Changes {
             if let Some((epoch, node)) = now
                 && last.as_ref().is_none_or(|last| (last.epoch, &last.node) != (epoch, &node))
             {
-                // A chain begins a new epoch with each change of its members.
+                // A chain starts a new epoch on every membership change, even without an election.
                 let is_same_primary = last.as_ref().is_some_and(|last| last.node == node);
                 let what = match is_same_primary && strategy.chain().is_some() {
                     true => "leads a changed chain",
@@ -254,12 +261,13 @@ impl Changes {
     }
 }
 
-/// Returns the current epoch and the name of its primary. None if no primary is known.
+/// Returns the current epoch and its primary's name, or `None` if no primary is known.
 fn election(view: &GroupView) -> Option<(u64, String)> {
     view.primary().map(|primary| (view.epoch.0, primary.node.clone()))
 }
 
-/// Carries out and records a command that works on a stopped node's folder. Its operator shows no certificate.
+/// Runs `command` on a stopped node's data directory, and records it in the audit log. The operator is unauthenticated,
+/// so the record names the directory's owner. If `command` fails, the recorded outcome stays unknown.
 pub(crate) fn record_offline<E>(
     dir: &NodeDir,
     time_us: i64,

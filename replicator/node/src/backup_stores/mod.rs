@@ -1,12 +1,13 @@
-//! What a cluster remembers of the stores of its continuous backups.
+//! The cluster's records of its backup stores. A *store* is the bucket or directory of a continuous backup.
 //!
-//! A store can't show what it has lost: the mount point of a missing disk looks like a new store. So each replica keeps
-//! a [`StoreRecord`], and `replicator backup follow` compares the store with it. For example, if the record says that
-//! the backup reaches entry 900 and the folder is empty, `follow` writes nothing and reports a fault.
+//! A store can't reveal its own data loss: the mount point of a missing disk looks like a new store. So each replica
+//! keeps a [`StoreRecord`], against which `replicator backup follow` checks the store. For example, if the record says
+//! that the backup reaches entry 900 and the store is empty, `follow` writes nothing and reports a fault.
 //!
-//! The records aren't in the log, because each upload would then cause an entry, and that another upload. Each second,
-//! `follow` takes the greatest [`Terms`] that any replica has, and sends them to all. So a replica that is new, or was
-//! down, soon has them too. A restored cluster learns of its stores from the [`StoreHistories`] in its backup.
+//! The records aren't replicated through the log, because each upload would then append an entry, which would trigger
+//! another upload. Instead, `follow` reads the greatest [`Terms`] of any replica every second, and sends them to all
+//! replicas, so new and restarted replicas soon converge. A restored cluster learns of its stores from the
+//! [`StoreHistories`] in its backup.
 
 mod record;
 
@@ -17,17 +18,18 @@ use serde::{Deserialize, Serialize};
 
 pub use self::record::{Consent, FaultKind, StoreFault, StoreRecord, StoredSpan, Terms};
 
-/// How much older than its interval a backup may be. The alert `ReplicatorBackupBehind` has the same limit.
+/// A backup is reported as behind once its age reaches its upload interval plus this delay. The alert
+/// `ReplicatorBackupBehind` uses the same limit.
 const DELAY_MAX: Duration = Duration::from_mins(5);
 const STORES_MAX: usize = 64;
-/// For how many microseconds the faults of one `backup follow` count beside the later reports of another one.
+/// How long a fault reported by one `backup follow` process outlives reports by other processes that omit it.
 const REPORT_LIFETIME_US: u64 = 3_000_000;
 
-/// The stores that one replica remembers.
+/// One replica's records of the cluster's backup stores.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStores {
     by_name: BTreeMap<String, RememberedStore>,
-    /// The history from which `backup restore` has created this replica's folder.
+    /// The backup history from which `backup restore` created this replica's data directory, if any.
     pub source: Option<String>,
 }
 
@@ -35,7 +37,7 @@ impl Format for BackupStores {
     const WHAT: &'static str = "list of backups' stores";
 }
 
-/// The [`Terms::history`] of each of a cluster's stores, by the store's name. Each store has a copy.
+/// The [`Terms::history`] of each of a cluster's backup stores, by store name. Every store holds a copy of this map.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreHistories(pub BTreeMap<String, (String, Lineage)>);
 
@@ -43,33 +45,35 @@ impl Format for StoreHistories {
     const WHAT: &'static str = "list of stores and their histories";
 }
 
-/// The record of a store, and the age of its backup.
+/// A backup store's record, and the freshness of its backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RememberedStore {
     pub record: StoreRecord,
-    /// When the store last had all acknowledged writes, in microseconds since 1970 by the replica's clock.
+    /// When the store last held all acknowledged writes, in microseconds since 1970 by this replica's clock.
     pub complete_us: Option<i64>,
-    /// Whether the operator has ended this backup. The revision stays, so that no late report brings old terms back.
+    /// True after `backup forget`. The record stays as a tombstone, so that a late report can't restore old terms.
     is_forgotten: bool,
-    /// For each of the record's faults, the id of the command that has reported it last, and the time of that report.
+    /// For each fault in `record`: the id of the `backup follow` process that last reported it, and when, in
+    /// microseconds since 1970.
     #[serde(skip)]
     reporters: BTreeMap<FaultKind, (u64, i64)>,
 }
 
-/// A replica remembers no further store.
+/// A new backup store was rejected because the replica already tracks the maximum number of stores.
 #[derive(Debug, thiserror::Error)]
 #[error("the cluster remembers {STORES_MAX} stores already; `replicator backup forget NAME` removes one")]
 pub struct TooManyStores;
 
 impl BackupStores {
-    /// Expects a backup in an unknown store, which was last complete at `complete_us`.
+    /// Creates records that expect a backup in a store of unknown name, last complete at `complete_us`.
     #[must_use]
     pub fn expecting(complete_us: Option<i64>) -> Self {
         let unknown = RememberedStore { complete_us, ..RememberedStore::default() };
         Self { by_name: [(String::new(), unknown)].into(), source: None }
     }
 
-    /// Expects a cluster that was restored from the history `source` to be backed up to the `stores` of the old one.
+    /// Creates the records of a cluster restored from the backup history `source`. They expect backups in the old
+    /// cluster's `stores`, or in an unknown store if `stores` is empty.
     #[must_use]
     pub fn restored_from(source: String, stores: StoreHistories) -> Self {
         let mut restored = if stores.0.is_empty() { Self::expecting(None) } else { Self::default() };
@@ -81,22 +85,22 @@ impl BackupStores {
         Self { source: Some(source), ..restored }
     }
 
-    /// Iterates over the stores in which a backup is expected.
+    /// Iterates over the stores in which a backup is expected: all that aren't forgotten.
     pub fn expected(&self) -> impl Iterator<Item = &RememberedStore> {
         self.by_name.values().filter(|store| !store.is_forgotten)
     }
 
-    /// Returns a store, even a forgotten one.
+    /// Returns the store called `name`, even if it is forgotten.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&RememberedStore> {
         self.by_name.get(name)
     }
 
-    /// Takes a report of the `backup follow` with the id `reporter`, whose store was complete `age` ago. A report under
-    /// old terms is ignored.
+    /// Merges a report from the `backup follow` process `reporter`, whose store last held all acknowledged writes `age`
+    /// ago. Ignores a report with stale terms.
     ///
     /// # Errors
-    /// If the store is new, and the list is full.
+    /// If the store is new, and the maximum number of stores is reached.
     pub fn report(
         &mut self,
         reporter: u64,
@@ -105,7 +109,8 @@ impl BackupStores {
         now_us: i64,
     ) -> Result<(), TooManyStores> {
         if self.by_name.get(&report.name).is_none_or(|store| store.is_forgotten) {
-            // The unknown store has a name now. If a command of release 0.6 still runs, it reports again.
+            // Assume that this is the expected store of unknown name. If a `backup follow` of release 0.6 still runs,
+            // its next report recreates that record.
             self.by_name.remove("");
             if self.by_name.len() >= STORES_MAX {
                 self.by_name.retain(|_, store| !store.is_forgotten);
@@ -117,7 +122,7 @@ impl BackupStores {
         let store = self.by_name.entry(report.name.clone()).or_default();
         store.adopt(&report.terms);
         if report.terms == store.record.terms {
-            // Of two commands, the one that works must not hide the faults of the other.
+            // Keep other reporters' recent faults, so that a healthy process doesn't mask a failing process.
             store.reporters.retain(|_, (id, at_us)| *id != reporter && now_us.abs_diff(*at_us) < REPORT_LIFETIME_US);
             store.reporters.extend(report.faults.keys().map(|kind| (*kind, (reporter, now_us))));
             for (kind, fault) in store.record.faults.iter().filter(|(kind, _)| store.reporters.contains_key(kind)) {
@@ -126,21 +131,23 @@ impl BackupStores {
             report.span.into_iter().for_each(|span| store.record.extend(span));
             store.record = StoreRecord { span: store.record.span, ..report };
             let reported_us = age.map(|age| now_us.saturating_sub(age.as_micros().try_into().unwrap_or(i64::MAX)));
-            // A second command may be further behind. A time in the future is from before the clock was set back.
+            // Keep the later time, because this reporter may lag behind another. Discard a time in the future, which
+            // was recorded before the clock was set back.
             store.complete_us = store.complete_us.filter(|known_us| *known_us <= now_us).max(reported_us);
             store.is_forgotten = false;
         }
         Ok(())
     }
 
-    /// Takes the terms of `amended` if its store is known, and they are greater than the known ones.
+    /// Adopts the terms of `amended` if its store is known and they are greater than the recorded terms.
     pub fn amend(&mut self, amended: &StoreRecord) {
         if let Some(store) = self.by_name.get_mut(&amended.name) {
             store.adopt(&amended.terms);
         }
     }
 
-    /// Expects nothing more of the store `name`, or of all stores. A `backup follow` that still runs begins anew.
+    /// Stops expecting a backup in the store `name`, or in any store if `None`. A `backup follow` that still runs
+    /// starts over.
     pub fn forget(&mut self, name: Option<&str>) {
         for (name, store) in self.by_name.iter_mut().filter(|(known, _)| name.is_none_or(|name| name == *known)) {
             let Terms { revision, failed_verification, .. } = store.record.terms.clone();
@@ -159,13 +166,14 @@ impl RememberedStore {
         }
     }
 
-    /// Returns how long ago the store had all acknowledged writes. None if it has never had them.
+    /// Returns the time since the store last held all acknowledged writes, or `None` if it never has.
     #[must_use]
     pub fn age(&self, now_us: i64) -> Option<Duration> {
         self.complete_us.map(|complete_us| Duration::from_micros(now_us.abs_diff(complete_us)))
     }
 
-    /// Returns the messages of all faults. `status`, the console and the metrics show exactly these.
+    /// Returns a message for each of the store's faults. `status`, the console and the metrics show exactly these
+    /// faults.
     #[must_use]
     pub fn faults(&self, now_us: i64) -> BTreeMap<FaultKind, String> {
         let StoreRecord { name, terms, interval, faults, .. } = &self.record;

@@ -1,4 +1,4 @@
-//! The record of one store, which `replicator backup` and the nodes exchange in its encoded form.
+//! The record of one backup store, which `replicator backup` and the nodes exchange in encoded form.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,16 +8,16 @@ use std::{
 use replicator_types::{Lineage, codec::Format};
 use serde::{Deserialize, Serialize};
 
-/// What a cluster expects of a store, and what `backup follow` has last found there.
+/// The cluster's expectations of a backup store, and the latest findings of `backup follow` there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreRecord {
     /// The store's path or URL, unless the operator has named it. Empty for a store that is expected but unknown,
-    /// because its `backup follow` is of release 0.6.
+    /// because its `backup follow` is from release 0.6.
     pub name: String,
     pub terms: Terms,
-    /// The times that the store holds. None until it has a base of the current history.
+    /// The time range that the store covers. `None` until it holds a base snapshot of the current history.
     pub span: Option<StoredSpan>,
-    /// The time between two uploads.
+    /// The interval between uploads.
     pub interval: Duration,
     pub faults: BTreeMap<FaultKind, StoreFault>,
 }
@@ -26,34 +26,36 @@ impl Format for StoreRecord {
     const WHAT: &'static str = "record of a backup's store";
 }
 
-/// What a cluster expects of a store. Terms change rarely, and of two versions the greater one holds.
+/// The cluster's expectations of a backup store. They change rarely. Conflicts are resolved by `Ord`: the greater value
+/// wins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Terms {
-    /// Counts the changes of the terms. As the first field, it decides which version is greater.
+    /// Incremented by each change. Must stay the first field, so that it dominates the derived ordering.
     pub revision: u64,
-    /// The history in the store that the cluster continues, and the cluster's lineage when it began to. None if the
-    /// backup may begin anew.
+    /// The backup history (a directory in the store) to which the cluster appends, and the cluster's lineage when it
+    /// started appending. `None` if the backup may start over.
     pub history: Option<(String, Lineage)>,
-    /// The states from this log index on must be restorable, unless they are older than `keep`.
+    /// All states from this log index on must be restorable, unless they are older than `keep`.
     pub first_index: Option<u64>,
-    /// The first and last index of each hole that the operator has accepted, until `follow` has stored a gap for it.
+    /// The first and last index of each missing range that the operator has accepted. A range is removed once
+    /// `backup follow` has recorded it in the store as a gap.
     pub accepted_holes: Vec<(u64, u64)>,
-    /// The `--keep` that is in force, which is [`Duration::MAX`] without that flag. None if it isn't known yet.
+    /// The retention period in force (`--keep`), or [`Duration::MAX`] without that flag. `None` if not known yet.
     pub keep: Option<Duration>,
-    /// The other histories that may be in the store.
+    /// Other backup histories that the store is allowed to contain.
     pub other_histories: BTreeSet<String>,
-    /// The revision under which the last `backup verify` has failed, and why. The failure stays until a verification
-    /// passes, or a new backup begins in an empty store.
+    /// The revision at which the last `backup verify` failed, and the reason. Cleared when a verification passes, or a
+    /// new backup starts in an empty store.
     pub failed_verification: Option<(u64, String)>,
 }
 
 impl Terms {
-    /// Records the result of a `backup verify`. Returns whether the terms change, as they do with each failure.
+    /// Records the result of a `backup verify`. Returns true if the terms changed, as they do on every failure.
     pub fn record_verification(&mut self, failure: Option<String>) -> bool {
         self.amend(|terms| terms.failed_verification = failure.map(|why| (terms.revision, why)))
     }
 
-    /// Applies `change`, and begins a new revision if the terms differ then. Returns whether they do.
+    /// Applies `change`. If it modified the terms, increments `revision` and returns true.
     pub fn amend(&mut self, change: impl FnOnce(&mut Self)) -> bool {
         let before = self.clone();
         change(self);
@@ -64,42 +66,43 @@ impl Terms {
     }
 }
 
-/// The oldest and the newest state of a history in a store. Times are log times, in microseconds since 1970.
+/// The oldest and newest state of a backup history in a store. Times are log times, in microseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredSpan {
     pub first_us: i64,
     pub last_us: i64,
-    /// Index of the newest entry that the store has ever had. It doesn't fall if objects are lost.
+    /// Index of the newest entry that the store has ever held. It doesn't decrease if objects are lost.
     pub last_index: u64,
-    /// How many periods between the oldest and the newest state can't be restored.
+    /// Number of periods between the oldest and newest state that can't be restored.
     pub gaps: u32,
 }
 
-/// The kinds of fault. A store has at most one of each. New kinds go to the end, as records are stored.
+/// A kind of backup fault. A store has at most one fault of each kind. Append new variants at the end, because records
+/// are persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FaultKind {
-    /// The store has less than the cluster remembers.
+    /// The store lacks data that the cluster's record says it holds.
     Loss,
     /// Another cluster, or a copy of this one, has written to the store.
     Foreign,
     /// The last `backup verify` has failed.
     Verify,
-    /// New entries don't reach the store.
+    /// Uploads of new log entries fail.
     Upload,
-    /// A due base doesn't reach the store.
+    /// The upload of a due base snapshot fails.
     Base,
-    /// The store can't be compared with what the cluster remembers.
+    /// The store can't be checked against the cluster's record.
     Audit,
-    /// `--keep` isn't in force, because it may be a mistake.
+    /// The requested `--keep` isn't enforced, because it may be a mistake.
     Keep,
     /// Old objects can't be deleted.
     Prune,
-    /// The store hasn't had all acknowledged writes for minutes, or never.
+    /// The store has lagged behind the acknowledged writes for minutes, or has never caught up.
     Behind,
 }
 
 impl FaultKind {
-    /// Returns the name of the kind in metrics and JSON.
+    /// Returns the kind's label in metrics and JSON.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -116,32 +119,33 @@ impl FaultKind {
     }
 }
 
-/// Something about a store that needs an operator.
+/// A problem with a backup store that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreFault {
-    /// Says what is wrong, and what to do.
+    /// Describes the problem and its remedy.
     pub message: String,
-    /// What `backup accept` changes in the terms. None if the fault must be mended.
+    /// The change that `backup accept` would make to the terms. `None` if the fault can't be accepted, only fixed.
     pub consent: Option<Consent>,
 }
 
-/// A change of the [`Terms`] that only an operator may make.
+/// A change to a backup store's [`Terms`] that needs an operator's approval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consent {
-    /// Gives up all that the store has had.
+    /// Abandons the store's previous contents, so that the backup starts over.
     BeginAnew,
-    /// Gives up the states before this log index.
+    /// Abandons the states before this log index.
     BeginAt(u64),
-    /// Gives up the states in these [holes](Terms::accepted_holes).
+    /// Abandons the states in these [missing ranges](Terms::accepted_holes).
     Holes(Vec<(u64, u64)>),
-    /// Allows these histories in the store.
+    /// Allows these other backup histories in the store.
     Histories(BTreeSet<String>),
-    /// Puts this `--keep` in force.
+    /// Enforces this retention period (`--keep`).
     Keep(Duration),
 }
 
 impl StoreRecord {
-    /// Takes `terms` if they are greater than the record's, and returns whether they are.
+    /// Adopts `terms` and returns true if they are greater than the record's terms. Clears `span` if the history
+    /// changes.
     pub fn adopt(&mut self, terms: &Terms) -> bool {
         let is_greater = *terms > self.terms;
         if is_greater {
@@ -151,13 +155,13 @@ impl StoreRecord {
         is_greater
     }
 
-    /// Takes a report of the span. Its end never moves back, as a second `backup follow` may lag behind.
+    /// Merges `reported` into `span`. The span's end never moves back, because a second `backup follow` may lag behind.
     pub fn extend(&mut self, reported: StoredSpan) {
         let end = self.span.filter(|known| known.last_index > reported.last_index).unwrap_or(reported);
         self.span = Some(StoredSpan { last_us: end.last_us, last_index: end.last_index, ..reported });
     }
 
-    /// Changes the terms so that they allow all faults that an operator can accept. Returns the changes.
+    /// Amends the terms to accept every fault that has a [`Consent`]. Returns the applied consents.
     pub fn accept(&mut self) -> Vec<Consent> {
         let consents = Vec::from_iter(self.faults.values().filter_map(|fault| fault.consent.clone()));
         self.terms.amend(|terms| {

@@ -1,7 +1,7 @@
-//! Finds the calls that belong to one command of an operator, and so share a record.
+//! Groups the calls of one operator command, so that they share an audit record.
 //!
-//! A command has a connection of its own, and the requests of an import carry its id. So this needs no help from the
-//! operator's program, and works for those of all releases.
+//! Each command uses its own connection, and an import's requests carry the import id. So grouping needs no cooperation
+//! from the operator's CLI, and works with every release.
 
 use std::{
     collections::BTreeMap,
@@ -12,55 +12,56 @@ use replicator_storage::{ChangeList, RecordedChange};
 
 use super::lock;
 
-/// After a pause of this length, a call begins a new record.
+/// A call that follows the command's previous call by at least this long starts a new record.
 const PAUSE_MAX_US: u64 = 10 * 60 * 1_000_000;
-/// How many commands are remembered.
+/// Maximum number of tracked commands. The least recently used is evicted.
 const COMMANDS_MAX: usize = 1_000;
-/// How many records the statements of one command get. The last one counts all further statements.
+/// Maximum number of records for one command's statements. The last record counts all further statements.
 const STATEMENTS_MAX: u32 = 20;
 
-/// A call of an operator that may change something.
+/// An operator's call that may modify the cluster or its data.
 #[derive(Debug, Clone)]
 pub struct OperatorCall {
     pub list: ChangeList,
     pub operator: String,
-    /// Number of the operator's connection.
+    /// Identifies the operator's connection.
     pub connection: u64,
     pub kind: CallKind,
-    /// The change, beginning with a verb, such as `remove n3`. It has no data of users.
+    /// Describes the change, starting with a verb, such as `remove n3`. Must not contain user data.
     pub what: String,
-    /// The rest of the description, which an erasure removes.
+    /// The rest of the description, which may contain user data. An erasure removes it.
     pub data: String,
 }
 
-/// Decides with which earlier calls a call shares its record.
+/// Determines with which earlier calls of the same command a call shares its audit record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallKind {
-    /// A change of the cluster. It shares the record of its own refused attempts.
+    /// A cluster change. Shares the record of earlier attempts at the same change, if all were rejected.
     Attempt,
-    /// A request as a user. It shares the record of all requests as this user.
+    /// A request on behalf of `user`. Shares a record with the command's other requests for that user.
     Request { user: String },
-    /// A request whose text matters, such as SQL. It has a record of its own, unless the command sends many.
+    /// A request whose text matters, such as SQL. Gets its own record, up to a limit per command.
     Statement,
-    /// Data for the import with this id. It changes no table.
+    /// An upload of data for the import `id`. It modifies no table.
     Upload { id: String },
-    /// The request that puts the uploaded data into the tables.
+    /// The request that inserts the uploaded data of the import `id` into the tables.
     Import { id: String },
 }
 
-/// The latest commands, by operator, connection and subject.
+/// Recent operator commands, keyed by (operator, connection, subject). Imports have no connection in their key.
 #[derive(Default)]
 pub(super) struct RecentCommands(BTreeMap<(String, Option<u64>, String), RecentCommand>);
 
 struct RecentCommand {
     record: Arc<Mutex<RecordedChange>>,
     last_call_us: i64,
-    /// Number of records that the command has begun.
+    /// Number of records created for the command.
     records: u32,
 }
 
 impl RecentCommands {
-    /// Counts a call as begun, and returns its record. `blank` has the present time and log index, and a new number.
+    /// Registers the start of `call`, and returns its new or shared record. `blank` is the template for a new record,
+    /// with the current time, the applied index and an unused record number.
     pub(super) fn begin(&mut self, call: OperatorCall, blank: RecordedChange) -> Arc<Mutex<RecordedChange>> {
         let OperatorCall { operator, connection, kind, what, data, .. } = call;
         let (connection, subject, import_id) = match &kind {
@@ -86,7 +87,7 @@ impl RecentCommands {
 }
 
 impl RecentCommand {
-    /// Adds a call to this command's record. Returns false if the call needs its own, which is `new`.
+    /// Merges a call, described by `new`, into this command's record. Returns false if the call needs its own record.
     fn absorb(&self, kind: &CallKind, new: &RecordedChange) -> bool {
         let mut record = lock(&self.record);
         match kind {

@@ -1,8 +1,8 @@
-//! Writes records to the node's folder, and keeps erased data out of it.
+//! Persists audit records in the data directory, and removes erased user data from them.
 //!
-//! Records wait in a queue, so that concurrent calls share an fsync, and so that a full disk only delays them. Each
-//! flush first carries out the last erasure that the node has applied. It doesn't matter how the node has learnt of
-//! it: from the log, from a peer's image, or again after a crash.
+//! Records are queued, so that concurrent calls share an fsync, and a full disk only delays the write. Each flush first
+//! applies the state machine's latest erasure. This works however the node learned of the erasure: from the log, from a
+//! peer's image, or by replay after a crash.
 
 use std::{collections::BTreeMap, mem, sync::Mutex};
 
@@ -12,14 +12,14 @@ use replicator_types::LogIndex;
 
 use super::lock;
 
-/// How many records wait for a disk that fails. Beyond that, the oldest are only in the node's own log.
+/// Maximum number of queued records while the disk fails. Beyond that, the oldest records are dropped.
 const QUEUED_MAX: usize = 10_000;
 
 pub(super) struct RecordWriter {
     dir: NodeDir,
-    /// The newest version of each unwritten record, by its number.
+    /// The latest version of each unwritten record, by record number.
     queue: Mutex<BTreeMap<u64, (ChangeList, RecordedChange)>>,
-    /// The last erasure that the files reflect. Locked during a flush.
+    /// The last erasure applied to the files. This lock also serialises flushes.
     erased: Mutex<Erasure>,
 }
 
@@ -36,12 +36,12 @@ impl RecordWriter {
         }
     }
 
-    /// Whether a flush has nothing to do, if the last erasure is at this index.
+    /// Returns true if no flush is running or needed, given that the latest erasure is at index `erasure`.
     pub(super) fn is_idle(&self, erasure: LogIndex) -> bool {
         self.erased.try_lock().is_ok_and(|erased| erased.index >= erasure) && lock(&self.queue).is_empty()
     }
 
-    /// Carries out `erasure`, and writes all queued records. What fails is left for the next flush.
+    /// Applies `erasure` to the files, and writes all queued records. The next flush retries anything that fails.
     pub(super) fn flush(&self, mut erasure: Erasure) -> Result<(), StorageError> {
         let (mut erased, mut result) = (lock(&self.erased), Ok(()));
         if erasure.index > erased.index {
@@ -65,7 +65,7 @@ impl RecordWriter {
         result
     }
 
-    /// Reads a list as it will be after a successful flush.
+    /// Returns `list` as a successful flush would leave it: with the queued records, and with `erasure` applied.
     pub(super) fn read(&self, list: ChangeList, erasure: Erasure) -> Result<KeptChanges, StorageError> {
         let _no_flush = lock(&self.erased);
         let (written, queued) = (self.dir.changes(list)?, records_of(list, &lock(&self.queue)));
