@@ -1,4 +1,4 @@
-//! Errors that answer the calls of clients and peers.
+//! Errors returned to clients and peers.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use replicator_machine::{CursorExpired, RequestRefusal, Trap};
 use replicator_storage::StorageError;
 use replicator_types::Lineage;
 
-/// Bounds of the time after which a client may repeat a request that a busy machine has refused.
+/// Bounds of the retry delay in [`NodeError::Busy`].
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(250);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
@@ -17,7 +17,7 @@ pub enum NodeError {
     /// The request can't be parsed.
     #[error("{0}")]
     Malformed(String),
-    /// Nothing was executed. The client may try again, or another node.
+    /// The node can't serve the call now. Nothing was executed, so the client may retry here or on another node.
     #[error("{0}")]
     NotReady(String),
     /// The request may have been executed, or may be executed later.
@@ -25,24 +25,24 @@ pub enum NodeError {
         "no outcome in time: it may or may not have been executed; repeat it only with the same sequence number or idempotency key"
     )]
     OutcomeUnknown,
-    /// The machine has stopped applying entries, for this reason.
+    /// The state machine has stopped applying entries, for this reason.
     #[error("this node has halted: {0}")]
     Halted(String),
-    /// This replica's state differs from that of the other replicas, so it answers no clients.
+    /// This replica's state has diverged from the other replicas, so it serves no clients.
     #[error("this node is not to be believed: {0}")]
     Quarantined(String),
-    /// The node has reached its limit of waiting requests, of subscriptions, or of memory for clients.
+    /// The node has reached its limit of pending requests, subscriptions or client memory.
     #[error(
         "this node has reached its limit on connections, requests or subscriptions, or on their memory; try again later, or another node"
     )]
     Overloaded,
-    /// The machine has too much work to execute the request in time. Nothing was executed.
+    /// The state machine's backlog is too long to execute the request in time. Nothing was executed.
     #[error(
         "the application is overloaded: requests arrive faster than it executes them. This one had no effect; try again in {} ms",
         retry_after.as_millis()
     )]
     Busy {
-        /// When the machine may have time for the request.
+        /// Suggested delay before a retry.
         retry_after: Duration,
     },
     /// The primary's disk is full, so it accepts no new entries.
@@ -54,16 +54,16 @@ pub enum NodeError {
         /// The primary's name.
         node: String,
     },
-    /// The request was committed, but the machine refused it.
+    /// The request was committed, but the state machine rejected it.
     #[error(transparent)]
     Refused(#[from] RequestRefusal),
-    /// The module trapped while it answered a query.
+    /// The module trapped while executing a query.
     #[error("the module trapped: {0}")]
     QueryTrapped(Trap),
-    /// The pushes after this cursor are no longer retained.
+    /// The pushed events after the subscriber's cursor are no longer retained.
     #[error(transparent)]
     CursorExpired(#[from] CursorExpired),
-    /// The given cursor, index or session belongs to another history of the cluster.
+    /// The cursor, index or session belongs to another lineage: the cluster was recovered or restored since.
     #[error(
         "it belongs to another history (lineage {given}) than this cluster's, {ours}: an operator has recovered the cluster since, or restored it from a \
          snapshot; begin anew"
@@ -77,7 +77,7 @@ pub enum NodeError {
 }
 
 impl NodeError {
-    /// Returns the refusal of a machine that is busy for about this long.
+    /// Returns [`Self::Busy`] for a state machine whose backlog takes about `time`.
     pub(crate) fn busy(time: Duration) -> Self {
         Self::Busy { retry_after: time.clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX) }
     }
@@ -92,16 +92,17 @@ impl From<MemoryFull> for NodeError {
 /// Why a message from a peer was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum EnvelopeError {
-    /// The message is meant for another disk than this node's. Its sender may still be a valid member.
+    /// The message is addressed to another disk id than this node's. Its sender may still be a valid member.
     #[error("{0}")]
     AnotherDisk(String),
-    /// The message belongs to another cluster or history, or to an earlier start of its sender.
+    /// The message belongs to another cluster or lineage, its sender is a stale incarnation or not a member, or its
+    /// content is invalid.
     #[error("{0}")]
     Refused(String),
     /// This node isn't a running member yet.
     #[error("{0}")]
     NotReady(String),
-    /// This node can't read or write its folder.
+    /// This node can't read or write its data directory.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }

@@ -13,50 +13,51 @@ use replicator_types::{ClusterId, Epoch, Lineage, LogIndex, STALLED_FLUSH};
 
 use crate::{Node, apply::AppliedState, quarantine::Divergence, replica::ReplicaState, requests::MachineLoad};
 
-/// Requests wait while a node starts. After this time and [`STARTING_ROUND_TRIPS`] measured round trips, it counts as
-/// refusing them.
+/// Requests are held while a node starts. If that takes longer than this plus [`STARTING_ROUND_TRIPS`] round trips,
+/// `status` reports the node as rejecting requests.
 const STARTING_MAX: Duration = Duration::from_secs(2);
-/// Connecting with TLS, asking the primary, and getting the entries.
+/// Round trips that a start needs for the TLS handshake, the read index request and the transfer of entries.
 const STARTING_ROUND_TRIPS: u32 = 6;
 
 /// What a node is doing, as `status` reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeCondition {
-    /// The node belongs to no cluster yet.
+    /// The node is uninitialised: it belongs to no cluster yet.
     Blank,
-    /// The node asks its peers whether its folder is the newest copy.
+    /// The node is checking with its peers that its data directory isn't a stale copy, or is loading its state.
     Checking,
     /// The node is a running member of the cluster, with this role.
     Running(ReplicaRole),
     /// The node has stopped applying entries, because of an error.
     Halted,
-    /// The node replicates entries, but answers no client, because its state differs from that of other replicas.
+    /// The node replicates entries but serves no clients, because its state has diverged from other replicas.
     Quarantined,
 }
 
 /// The status of a node, as the node itself sees it.
 #[derive(Debug, Clone)]
 pub struct NodeStatus {
-    /// The node's cluster and its history. None if it belongs to no cluster yet.
+    /// The node's cluster id and lineage. `None` if it belongs to no cluster yet.
     pub cluster: Option<(ClusterId, Lineage)>,
     pub condition: NodeCondition,
-    /// Whether the node is a running member, but hasn't been able to answer clients yet since its start.
+    /// True if the node is a running member that hasn't yet caught up enough to serve clients since it started. False
+    /// for learners, witnesses and excluded nodes.
     pub starting: bool,
-    /// Whether the cluster refuses this node: it was removed or replaced, or belongs to an earlier history.
+    /// True if the cluster rejects this node: it was removed or replaced, or belongs to an earlier lineage.
     pub excluded: bool,
-    /// What doesn't work now. Empty on a healthy node, however far or slow it is.
+    /// Descriptions of current failures. Network distance or a merely slow disk is no fault.
     pub faults: Vec<String>,
-    /// What works, but deserves attention.
+    /// Warnings about things that still work, but deserve attention.
     pub advice: Vec<String>,
-    /// The round trips to the other members that answer, by their names.
+    /// Round-trip times to the responsive members, by node name.
     pub round_trips: BTreeMap<String, Duration>,
-    /// How long the disk currently takes to make a write durable. It grows while the disk hangs.
+    /// The disk's current flush latency. It keeps growing while a flush hangs.
     pub flush_time: Duration,
     /// The current epoch: the Raft term, or the number of the chain's configuration.
     pub epoch: Epoch,
     pub primary: Option<Member>,
-    /// The members, each with the last log index that is known to be durable on its disk, or 0 if none is known. Only
-    /// the primary knows the indexes of all members.
+    /// Each member with its last log index known to be durable, or 0 if unknown. Only the primary knows the indexes of
+    /// all members.
     pub members: Vec<(Member, LogIndex)>,
     /// Index of the last entry in the log.
     pub last: LogIndex,
@@ -70,26 +71,26 @@ pub struct NodeStatus {
     pub chain: Option<ChainView>,
     /// The free space on the log's disk, and whether the log accepts entries.
     pub room: LogCapacity,
-    /// How this replica's state differs from that of other replicas. None if no difference was found.
+    /// How this replica's state has diverged from other replicas. `None` if no divergence was found.
     pub divergence: Option<Arc<Divergence>>,
-    /// The last entry that was purged from the log. An image covers it and all earlier ones.
+    /// Index of the last entry purged from the log. An image (snapshot) covers all entries up to this index.
     pub purged: Option<LogIndex>,
-    /// Why this node refuses new requests. None if it accepts them.
+    /// Why this node rejects new requests. `None` if it accepts them.
     pub refusal: Option<String>,
-    /// Why the whole cluster takes no writes, as far as this node knows. None if it takes them, or if this node isn't
-    /// in touch with a primary: then `refusal` says so.
+    /// Why the whole cluster accepts no writes, as far as this node knows. Also `None` if this node has lost contact
+    /// with the primary, which `refusal` reports.
     pub write_refusal: Option<String>,
-    /// Whether this node holds the cluster's feature level, so that an older program can return.
+    /// True if this node keeps the cluster's feature level from rising, so that a downgrade remains possible.
     pub upgrade_held: bool,
     /// Version and commit of this program.
     pub build: &'static str,
-    /// How far this machine's clock is ahead of the other voters' clocks, in microseconds.
+    /// How far this host's clock is ahead of the other voters' clocks, in microseconds.
     pub clock_ahead_us: i64,
     pub load: MachineLoad,
 }
 
 impl NodeStatus {
-    /// From this `flush_time` on, a disk is called hung instead of slow.
+    /// The `flush_time` from which a disk is reported as hung instead of slow.
     pub const DISK_HANGS_AFTER: Duration = HANG_MIN;
 }
 
@@ -102,7 +103,8 @@ const fn describe_lag(lag: Lag) -> &'static str {
 }
 
 impl Node {
-    /// Whether this node is ready ([`Self::why_not_ready`]), so that another one may be restarted.
+    /// Returns true if this node is ready ([`Self::why_not_ready`]), so that a rolling restart may proceed to the next
+    /// node.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.why_not_ready().is_none()
@@ -110,8 +112,9 @@ impl Node {
 
     /// Explains why this node isn't ready. None if it is ready.
     ///
-    /// A replica is ready when it can answer clients and keeps up with the others, and votes, is meant not to, or
-    /// belongs to the chain. A witness is ready when it votes. `/readyz`, gRPC's health service, systemd and the command line report this.
+    /// A replica is ready when it can serve clients, is caught up, and isn't a learner awaiting promotion or a place in
+    /// the chain. A witness is ready when it is a voter, is caught up, and knows the configuration group's leader.
+    /// `/readyz`, gRPC's health service, systemd and the CLI report this.
     #[must_use]
     pub fn why_not_ready(&self) -> Option<String> {
         let running = match self.identity.replica.stage() {
@@ -127,7 +130,7 @@ impl Node {
         let (health, role) = (self.health.get(), running.strategy.view().borrow().role);
         let why = match is_witness {
             _ if unable.is_some() => return unable,
-            // A full or stalled disk is named before a missing vote or place in the chain, because it causes both.
+            // Report a full or stalled disk first, because it also keeps a node from voting or joining the chain.
             _ if health.lag == Some(Lag::Room) => describe_lag(Lag::Room),
             _ if health.lag == Some(Lag::Log) && self.logs.flush_latency() > STALLED_FLUSH => describe_lag(Lag::Log),
             _ if !running.members().iter().any(votes) => "it has no vote yet",
@@ -135,7 +138,7 @@ impl Node {
                 describe_lag(health.lag?)
             }
             true => "no leader of the configuration group is known",
-            // The last health check may be a second old.
+            // Check the current role too, because the last health check may be a second old.
             false if health.is_learner || role == ReplicaRole::Learner => "it doesn't belong to the chain yet",
             false if health.serves() => return None,
             false if !health.confirmed => "no primary has confirmed itself yet",
@@ -145,7 +148,7 @@ impl Node {
         Some(why.to_owned())
     }
 
-    /// Explains why clients get no answers to new requests from this node. None if they do.
+    /// Explains why this node can't serve new requests. `None` if it can.
     fn refusal(&self) -> Option<String> {
         let taken = self.requests.running_replica().and_then(|_| self.identity.replica.check_primary());
         taken.err().map(|error| error.to_string()).or_else(|| self.why_waiting())
@@ -186,8 +189,7 @@ impl Node {
         let stage = self.identity.replica.stage();
         let trouble = match stage {
             ReplicaState::Blank(detail) => {
-                // `meta` may still name a cluster that contacted this blank disk once and never accepted it as a
-                // member.
+                // `meta` may still name a cluster that once contacted this uninitialised node, but never admitted it.
                 status.cluster = None;
                 detail
             }
@@ -215,7 +217,8 @@ impl Node {
         };
         let takes_part = matches!(status.condition, NodeCondition::Running(_));
         let quarantined = self.applier.quarantine.why_silent().filter(|_| takes_part);
-        // A node that answers no clients asks no primary either, so it would wrongly report that none answers.
+        // A node that serves no clients doesn't contact the primary, so `trouble` would wrongly claim that the primary
+        // is unresponsive.
         let is_silent = status.applied.halted.is_some() || (quarantined.is_some() && status.primary.is_some());
         status.faults = self.find_faults(&status, if is_silent { String::new() } else { trouble });
         let halted = status.applied.halted.clone().map(|why| (NodeCondition::Halted, why));

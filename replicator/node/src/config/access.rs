@@ -1,4 +1,4 @@
-//! Settings for the users of the application: where they log in, and what the public may do.
+//! Access control settings for the application's users: login providers, anonymous access and trusted proxies.
 
 use std::{
     collections::BTreeSet,
@@ -21,23 +21,23 @@ pub(super) const PUBLIC_CALLS_PER_SEC: u32 = 50;
 pub struct AccessConfig {
     /// Whether anonymous callers may use the application.
     pub public: bool,
-    /// Whether the configuration file has the key `public`.
+    /// True if the configuration file sets `public` explicitly.
     pub is_public_set: bool,
-    /// How many calls per second the anonymous callers at one IP address may make.
+    /// Rate limit for anonymous calls, per IP address.
     pub public_calls_per_sec: u32,
     /// The URL that people open in their browsers, if it isn't a node's own address.
     pub public_url: Option<PublicUrl>,
     /// The proxies whose `X-Forwarded-For` headers are trusted.
     pub trusted_proxies: Vec<IpRange>,
-    /// The OpenID Connect providers whose users may call.
+    /// The OpenID Connect providers whose users may call the application.
     pub logins: Vec<LoginConfig>,
-    /// The methods whose webhooks are admitted by their signatures.
+    /// The methods whose webhooks are authenticated by signature.
     pub webhooks: Vec<WebhookConfig>,
 }
 
 impl AccessConfig {
-    /// Whether a node without TLS leaves it to its trusted proxies to decide who may use the application. It does if
-    /// the configuration names neither `public` nor a login.
+    /// Returns true if a node without TLS delegates access control to its trusted proxies, which it does if the
+    /// configuration has neither `public` nor a login provider.
     #[must_use]
     pub fn leaves_access_to_proxies(&self) -> bool {
         !self.public && !self.is_public_set && self.logins.is_empty()
@@ -59,18 +59,17 @@ impl AccessConfig {
     }
 }
 
-/// An OpenID Connect provider whose users may call.
+/// An OpenID Connect provider whose users may call the application.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoginConfig {
     /// The provider's URL, exactly as in the `iss` field of its tokens.
     #[serde(deserialize_with = "issuer")]
     pub issuer: String,
-    /// The names that the provider uses for this application. A token is accepted if its `aud` field has one of them.
+    /// The provider's identifiers for this application. A token's `aud` claim must contain one of them.
     #[serde(deserialize_with = "one_or_more")]
     pub audience: Vec<String>,
-    /// URL or path of the provider's keys, a JSON Web Key Set. If None, the URL is taken from the provider's own
-    /// configuration document.
+    /// URL or path of the provider's JSON Web Key Set. If `None`, the URL comes from the provider's discovery document.
     #[serde(default)]
     pub keys: Option<String>,
     /// The file with this application's client secret, if the provider requires one.
@@ -79,13 +78,13 @@ pub struct LoginConfig {
     /// How long a browser stays logged in, at most 400 days, because browsers keep no cookie for longer.
     #[serde(rename = "lasts_s", default = "default_login_duration", deserialize_with = "login_duration")]
     pub lasts: Duration,
-    /// What a login asks the provider for, besides the user's id.
+    /// Additional OAuth scopes to request at login.
     #[serde(default, deserialize_with = "scopes")]
     pub scopes: Vec<String>,
-    /// A user needs a verified e-mail address at one of these domains. Empty admits all.
+    /// A user needs a verified e-mail address at one of these domains. An empty list admits all users.
     #[serde(default, deserialize_with = "domains")]
     pub allowed_domains: Vec<String>,
-    /// A user must be in one of these groups. Empty admits all.
+    /// A user must be in one of these groups. An empty list admits all users.
     #[serde(default, deserialize_with = "one_or_more")]
     pub allowed_groups: Vec<String>,
     /// The claim that lists a user's groups, if it isn't `groups`.
@@ -159,7 +158,7 @@ impl PublicUrl {
         &self.origin
     }
 
-    /// Returns the path without a slash at its end, such as `/chat`. Empty if the application is at the root.
+    /// Returns the path without a trailing slash, such as `/chat`. Empty if the application is at the root.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
@@ -190,8 +189,8 @@ impl TryFrom<String> for PublicUrl {
     }
 }
 
-/// Whether text can be the path of a website: empty, or segments such as `/apps/chat`, without characters that have a
-/// meaning in URLs and cookies.
+/// Returns true if `path` is a valid base path for a website: empty, or segments such as `/apps/chat`, without
+/// characters that are special in URLs or cookies.
 #[must_use]
 pub fn is_plain_path(path: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~%+".contains(c);
@@ -247,7 +246,7 @@ fn one_or_more<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<String>, D::Er
     Ok(names)
 }
 
-/// Deserializes a list of scopes, or one text with spaces between them, as providers' manuals show them.
+/// Deserializes a list of scopes, or one space-separated string, as providers' manuals show them.
 fn scopes<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<String>, D::Error> {
     Ok(one_or_more(given)?.iter().flat_map(|names| names.split_whitespace()).map(str::to_owned).collect())
 }

@@ -8,7 +8,7 @@ const UNITS_MS: [(&str, u128); 5] =
     [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1_000), ("millisecond", 1)];
 
 impl NodeConfig {
-    /// Logs how the settings were read that say how long data and logins are kept, except those that are off.
+    /// Logs the configured retention periods and login lifetimes in words. Skips disabled (zero) settings.
     pub fn log_durations(&self) {
         let images = [("images.history", self.images.history), ("images.erase_every", self.images.erase_every)];
         let logins = self.access.logins.iter().map(|login| ("login.lasts_s", login.lasts));
@@ -18,7 +18,7 @@ impl NodeConfig {
     }
 }
 
-/// Returns a text such as "1 hour 30 minutes".
+/// Formats `duration` in words, such as "1 hour 30 minutes".
 fn spell_out(duration: Duration) -> String {
     let (mut rest_ms, mut parts) = (duration.as_millis(), Vec::new());
     for (unit, unit_ms) in UNITS_MS {

@@ -1,4 +1,4 @@
-//! The servers to which the application may send requests, and the secrets for them.
+//! The allowlist of hosts for the application's outgoing HTTP requests (*fetches*), and the secrets for those hosts.
 
 mod proxy;
 
@@ -15,23 +15,23 @@ use serde::Deserialize;
 pub use self::proxy::Proxy;
 use super::{ConfigError, IpRange};
 
-/// A host to which the application may send requests.
+/// A host, or pattern of hosts, to which the application may send HTTP requests.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FetchHost {
     pub host: HostPattern,
-    /// The addresses at which the host may be, besides public ones.
+    /// Non-public address ranges to which the host may resolve. Public addresses are always allowed.
     #[serde(default)]
     pub private_addresses: Vec<IpRange>,
-    /// Files with secrets that requests to this host may contain, by the secrets' names.
+    /// Files with secrets that requests to this host may contain, by secret name.
     #[serde(default)]
     pub secret_files: BTreeMap<String, PathBuf>,
-    /// Environment variables with secrets that requests to this host may contain, by the secrets' names.
+    /// Environment variables with secrets that requests to this host may contain, by secret name.
     #[serde(default)]
     pub secret_variables: BTreeMap<String, String>,
-    /// The only places of a request in which secrets are filled in. None allows all.
+    /// The parts of a request in which secret placeholders are substituted. `None` allows all parts.
     pub secret_places: Option<Vec<SecretPlace>>,
-    /// Whether secrets are also sent without TLS.
+    /// If true, secrets may also be sent without TLS.
     #[serde(default)]
     pub secrets_over_http: bool,
     #[serde(default)]
@@ -42,9 +42,9 @@ pub struct FetchHost {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum SecretPlace {
-    /// A header. The user and the password of a URL are sent in `authorization`.
+    /// A header. A URL's user and password count as the `authorization` header.
     Header(HeaderName),
-    /// The value of the URL's parameter with this name.
+    /// The value of the query parameter with this name.
     Parameter(String),
     Path,
     Body,
@@ -67,7 +67,7 @@ impl TryFrom<String> for SecretPlace {
     }
 }
 
-/// Why a secret can't be filled in.
+/// Why a secret can't be substituted into a request.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     #[error("the configuration has no secret {name:?} for {host}")]
@@ -82,7 +82,7 @@ pub enum SecretError {
 }
 
 impl FetchHost {
-    /// Refuses secrets for a pattern, because a user may own one of its hosts.
+    /// Rejects secrets for a wildcard pattern, because an untrusted user may control a matching host.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         match self.secret_files.keys().chain(self.secret_variables.keys()).next() {
             Some(name) if !self.host.is_exact() => Err(ConfigError::Settings(format!(
@@ -94,7 +94,8 @@ impl FetchHost {
         }
     }
 
-    /// Whether the operator has chosen plain HTTP for secrets, or has named a host for which they stay on this machine.
+    /// Returns true if secrets may be sent without TLS: `secrets_over_http` is set, the pattern names port 80, or it
+    /// names a loopback host with a port and no explicit proxy is configured.
     #[must_use]
     pub fn allows_secrets_over_http(&self) -> bool {
         let HostPattern { name, port } = &self.host;
@@ -113,16 +114,16 @@ impl FetchHost {
             || self.private_addresses.iter().any(|range| range.contains(address))
     }
 
-    /// Whether secrets are filled in at this place of a request. Elsewhere a placeholder is sent as text.
+    /// Returns true if secrets are substituted in `place`. Elsewhere, a placeholder is sent literally.
     #[must_use]
     pub fn allows_secrets_in(&self, place: &SecretPlace) -> bool {
         self.secret_places.as_ref().is_none_or(|places| places.contains(place))
     }
 
-    /// Reads a secret from its file or environment variable. Whitespace around it doesn't count.
+    /// Reads the secret `name` from its file or environment variable, and trims surrounding whitespace.
     ///
     /// # Errors
-    /// If the configuration doesn't name the secret for this host, or the file can't be read as text.
+    /// If this host has no such secret, or its file or variable can't be read as text.
     pub fn read_secret(&self, name: &str) -> Result<String, SecretError> {
         let read = match (self.secret_files.get(name), self.secret_variables.get(name)) {
             (Some(path), _) => read_secret_file(path),
@@ -135,36 +136,36 @@ impl FetchHost {
     }
 }
 
-/// Reads a secret from a text file in any encoding. Whitespace around it doesn't count.
+/// Reads a secret from a text file, detecting its encoding, and trims surrounding whitespace.
 ///
 /// # Errors
-/// If the file can't be read as text. The error shows nothing of the content.
+/// If the file can't be read as text. The error reveals none of the contents.
 pub fn read_secret_file(path: &Path) -> io::Result<String> {
     Ok(replicator_input::decode(&fs::read(path)?).map_err(io::Error::other)?.trim().to_owned())
 }
 
-/// Reads a secret from an environment variable. Whitespace around it doesn't count.
+/// Reads a secret from an environment variable, and trims surrounding whitespace.
 ///
 /// # Errors
-/// If the variable isn't set, or isn't UTF-8. Unlike that of [`env::var`], the error doesn't show the value.
+/// If the variable isn't set, or isn't UTF-8. Unlike [`env::var`]'s error, this error doesn't reveal the value.
 pub fn read_secret_variable(name: &str) -> io::Result<String> {
     let secret = env::var(name).map_err(|_| io::Error::other(format!("{name} isn't set, or isn't UTF-8")))?;
     Ok(secret.trim().to_owned())
 }
 
-/// Which hosts an entry allows: one host, as in `sms.example:8443`, the hosts below a domain, as in `*.example.org`, or
-/// all with `*`.
+/// The hosts that a `[[fetch_host]]` allows: one host (`sms.example:8443`), all subdomains (`*.example.org`), or any
+/// host (`*`).
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct HostPattern {
-    /// In lower case, without the brackets of IPv6 addresses.
+    /// The host name, address or wildcard, in lower case. IPv6 addresses have no brackets.
     name: String,
     /// None allows the ports 80 and 443.
     port: Option<u16>,
 }
 
 impl HostPattern {
-    /// Whether the pattern includes this host and port. `host` is in lower case, and has no brackets.
+    /// Returns true if the pattern matches `host` and `port`. `host` must be in lower case, without brackets.
     #[must_use]
     pub fn includes(&self, host: &str, port: u16) -> bool {
         let is_port_allowed = self.port.map_or(matches!(port, 80 | 443), |allowed| allowed == port);
@@ -175,13 +176,13 @@ impl HostPattern {
             }
     }
 
-    /// Whether the pattern names one host.
+    /// Returns true if the pattern has no wildcard.
     #[must_use]
     pub fn is_exact(&self) -> bool {
         !self.name.starts_with('*')
     }
 
-    /// Whether the pattern itself is this address. `localhost` stands for all loopback addresses.
+    /// Returns true if the pattern is the literal `address`. `localhost` stands for all loopback addresses.
     fn names_address(&self, address: IpAddr) -> bool {
         self.name.parse() == Ok(address) || self.name == "localhost" && address.is_loopback()
     }
@@ -226,8 +227,8 @@ impl TryFrom<String> for HostPattern {
     }
 }
 
-/// Whether an address belongs to the public internet. Others lead to this machine, to its network, or to services of
-/// its cloud, such as the one that gives machines their credentials.
+/// Returns true if `address` is on the public internet. Other addresses may reach this host, its private network, or
+/// cloud metadata services that issue credentials.
 fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
@@ -236,7 +237,7 @@ fn is_public(address: IpAddr) -> bool {
                 (0 | 10 | 127, ..) | (224.., ..) => true,
                 (100, 64..128, _) | (169, 254, _) | (172, 16..32, _) | (192, 168, _) | (198, 18..20, _) => true,
                 (192, 0, 0 | 2) | (198, 51, 100) | (203, 0, 113) => true,
-                // Azure's virtual public address for services of the host.
+                // Azure's virtual public address for platform services.
                 _ => address.octets() == [168, 63, 129, 16],
             };
             !is_special
@@ -244,7 +245,7 @@ fn is_public(address: IpAddr) -> bool {
         IpAddr::V6(address) => {
             let segments = address.segments();
             match segments {
-                // Addresses of NAT64 contain an IPv4 address.
+                // A NAT64 address embeds an IPv4 address.
                 [0x64, 0xff9b, 0, 0, 0, 0, high, low] => {
                     let [[a, b], [c, d]] = [high.to_be_bytes(), low.to_be_bytes()];
                     is_public(IpAddr::from([a, b, c, d]))

@@ -22,7 +22,7 @@ use super::{
 #[serde(deny_unknown_fields, default)]
 pub struct ChainConfig {
     pub persist_order: PersistOrder,
-    /// The least number of members with which the chain accepts writes. Fixed when the cluster is founded.
+    /// The minimum chain length at which writes are accepted. Fixed when the cluster is bootstrapped.
     pub least_length: u32,
 }
 
@@ -32,32 +32,32 @@ impl Default for ChainConfig {
     }
 }
 
-/// The settings for images. Each node has its own.
+/// The settings for images (state machine snapshots) and log retention. They may differ between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ImageConfig {
-    /// An image is taken after this many bytes of log, at least 64 KiB. The log is kept from the second newest image
-    /// on, so it has at most about twice as many bytes.
+    /// An image is taken after this many bytes of log, at least 64 KiB. By default, the log is kept from the second
+    /// newest image on, so it grows to about twice this size.
     #[serde(deserialize_with = "log_bytes")]
     pub log_bytes: u64,
-    /// How fast an image is sent to one peer, in bytes per second, so that a node that catches up doesn't slow the
-    /// others down. Default: 200,000,000.
+    /// Rate limit for sending an image to one peer, so that a node that catches up doesn't slow the others down.
+    /// Default: 200,000,000.
     #[serde(deserialize_with = "bytes")]
     pub transfer_bytes_per_sec: NonZeroU64,
-    /// While another node copies an image, this node keeps the log entries that the other one will need, unless the log
-    /// files then exceed this size. Default: 2 GiB.
+    /// While a peer or a backup copies an image, this node retains the entries that it will need next, unless the log
+    /// files would exceed this size. Default: 2 GiB.
     #[serde(deserialize_with = "bytes")]
     pub reserved_log_bytes: u64,
-    /// How far back the log and the older images should reach. With zero, only two images are kept.
+    /// Retention period for the log and older images. If zero, only two images are kept.
     #[serde(deserialize_with = "seconds")]
     pub history: Duration,
-    /// How much of the disk the log and the images may take for `history`.
+    /// Limit on the disk space that the log and images may use to satisfy `history`.
     #[serde(deserialize_with = "bytes")]
     pub history_bytes: u64,
-    /// How often the primary erases the traces of deleted data from the state. With zero, only operators do.
+    /// Interval at which the primary erases the traces of deleted data from the state. Zero disables automatic erasure.
     #[serde(deserialize_with = "seconds")]
     pub erase_every: Duration,
-    /// The most bytes of an image in one message. Small, because the replication thread encodes the message, and must
+    /// Maximum number of image bytes per message. Small, because the replication thread encodes the message and must
     /// not be blocked. Not a key of the configuration file.
     #[serde(skip)]
     pub piece_bytes: usize,
@@ -94,7 +94,7 @@ fn bytes<'de, D: Deserializer<'de>, T: TryFrom<u64>>(given: D) -> Result<T, D::E
     }
 }
 
-/// Deserializes a duration in milliseconds.
+/// Deserializes a number of milliseconds, or a duration with a unit.
 fn milliseconds<'de, D: Deserializer<'de>>(given: D) -> Result<Option<u64>, D::Error> {
     match Quantity::deserialize(given)? {
         Quantity::Number(ms) => Ok(Some(ms)),
@@ -102,7 +102,7 @@ fn milliseconds<'de, D: Deserializer<'de>>(given: D) -> Result<Option<u64>, D::E
     }
 }
 
-/// Deserializes a duration in seconds.
+/// Deserializes a number of seconds, or a duration with a unit.
 pub(super) fn seconds<'de, D: Deserializer<'de>>(given: D) -> Result<Duration, D::Error> {
     match Quantity::deserialize(given)? {
         Quantity::Number(seconds) => Ok(Duration::from_secs(seconds)),
@@ -246,7 +246,7 @@ fn line_at(text: &str, at: usize) -> &str {
     text[start..].lines().next().unwrap_or_default()
 }
 
-/// Recognises common mistakes of people who are used to other formats than TOML. Returns what to write instead.
+/// Detects common TOML mistakes in `line`: non-ASCII spaces, typographic quotes and unquoted strings. Returns a hint.
 fn find_syntax_mistake(line: &str) -> Option<String> {
     let code = line.split('#').next().unwrap_or_default();
     if let Some(c) = code.chars().find(|c| c.is_whitespace() && !c.is_ascii()) {

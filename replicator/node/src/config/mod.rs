@@ -1,7 +1,7 @@
 //! A node's configuration. Flags override environment variables, and these override the file.
 //!
-//! No setting here can change the result of a request. Those that can are in the genesis entry, so they are equal on
-//! all nodes (safety rule 16).
+//! No setting here can change the result of a request. Settings that can are in the replicated log, so they are equal
+//! on all nodes (safety rule 16).
 
 mod access;
 mod durations;
@@ -29,10 +29,10 @@ pub use self::{
     webhook::{SignatureScheme, WebhookConfig},
 };
 
-/// The most nodes in a cluster, including witnesses.
+/// Maximum number of nodes in a cluster, including witnesses.
 pub const NODES_MAX: usize = steward::MEMBERS_MAX;
 
-/// Why a chain refuses a replica that never votes.
+/// The error message for `votes = false` in chain mode.
 pub(crate) const CHAIN_NEEDS_VOTES: &str = "a chain has no replicas with `votes = false`: each write passes through \
     all of its replicas, and waits for each. Leave the setting out, or use a cluster in majority mode";
 
@@ -42,7 +42,7 @@ pub enum ConfigError {
     /// The file can't be read, or has a wrong key or value.
     #[error("{0}")]
     File(String),
-    /// A required setting is neither in the flags, nor in the environment variables, nor in the file.
+    /// A required setting is missing from the flags, the environment variables and the file.
     #[error(
         "{key} is not set; give --{flag}, set REPLICATOR_{variable}, or write `{key} = …` into the file that --config names",
         flag = key.replace('_', "-"),
@@ -52,7 +52,7 @@ pub enum ConfigError {
         /// The setting's key in the file.
         key: &'static str,
     },
-    /// A value has the wrong form.
+    /// A value is malformed.
     #[error("{value:?} is no {expected}: {remedy}")]
     Value {
         value: String,
@@ -147,11 +147,12 @@ pub struct NodeConfig {
     /// The web origins whose scripts may call this node. `*` allows any.
     pub allowed_origins: Vec<String>,
     pub access: AccessConfig,
-    /// How much memory the node holds for all clients together: for their calls, requests, answers and live queries.
+    /// Memory budget shared by all clients, for their calls, requests, responses and live queries.
     pub client_memory_bytes: usize,
     /// The peer address of a node whose cluster this node should join as a new member.
     pub join: Option<HostPort>,
-    /// The other nodes, as configured. Once this node is a member, the cluster tells it who the current members are.
+    /// The configured peers, excluding this node. Once this node is a member, it learns the current members from the
+    /// cluster.
     pub peers: Vec<ConfiguredPeer>,
     pub mode: Mode,
     /// The log filter, as in `info,replicator=debug`.
@@ -160,7 +161,7 @@ pub struct NodeConfig {
     pub timing: RaftTiming,
     pub chain: ChainConfig,
     pub images: ImageConfig,
-    /// The hosts to which the application may send requests. The first one that fits a request counts.
+    /// The hosts to which the application may send HTTP requests. The first match applies.
     pub fetch_hosts: Vec<FetchHost>,
     /// A PEM file or a folder with this node's certificate. None disables TLS.
     pub tls: Option<PathBuf>,
@@ -170,7 +171,8 @@ pub struct NodeConfig {
     pub placement: Placement,
 }
 
-/// Returns the default of `client_memory_bytes`: a quarter of the container's memory, between 64 MiB and 1 GiB.
+/// Returns the default `client_memory_bytes`: a quarter of the cgroup memory limit, clamped to 64 MiB..=1 GiB. Without
+/// a limit, that is 1 GiB.
 fn default_client_memory_bytes() -> usize {
     (replicator_machine::host_memory_limit().unwrap_or(u64::MAX) / 4).clamp(64 << 20, 1 << 30) as usize
 }
@@ -227,7 +229,7 @@ impl NodeConfig {
             witness,
             placement: placement(flags.votes.or(file.votes), flags.prefer_primary.or(file.prefer_primary))?,
         };
-        // Remove this node from `peers`, so that all nodes can have the same list.
+        // Remove this node from `peers`, so that all nodes can be configured with the same list.
         config.peers.retain(|peer| (&peer.name, &peer.peer_address) != (&config.name, &config.peer_address));
         config.check()?;
         Ok(config)
@@ -275,7 +277,7 @@ impl NodeConfig {
         }
     }
 
-    /// Checks that a chain of `replicas` nodes would accept writes.
+    /// Checks that a chain of `replicas` nodes reaches `chain.least_length`, below which it accepts no writes.
     pub(crate) fn check_chain_of(&self, replicas: usize) -> Result<(), ConfigError> {
         let least = self.chain.least_length;
         if usize::try_from(least).is_ok_and(|least| least <= replicas) {
@@ -299,7 +301,7 @@ fn placement(votes: Option<bool>, prefer_primary: Option<bool>) -> Result<Placem
     }
 }
 
-/// Replaces a leading `~` by the home folder, since no shell has done so for a configuration file.
+/// Expands a leading `~` to the home directory, since no shell does so for a configuration file. Rejects `~user`.
 fn from_home(key: &str, path: PathBuf) -> Result<PathBuf, ConfigError> {
     let refused =
         |why: &str| Err(ConfigError::Settings(format!("{key} = {:?}: {why}; write the whole path", path.display())));

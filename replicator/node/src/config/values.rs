@@ -1,4 +1,4 @@
-//! The types of configuration values: names, addresses and choices.
+//! Validated types for configuration values: node names, addresses and enums.
 
 use std::{fmt, net::SocketAddr};
 
@@ -75,17 +75,17 @@ text!(NodeName);
 text!(HostPort);
 
 impl HostPort {
-    /// Returns the address if other nodes can use it. Returns an empty text if it is only good for listening, such as
-    /// 0.0.0.0:7101, or has port 0.
+    /// Returns the address to advertise to other nodes. Empty if it is only valid for listening: a wildcard such as
+    /// `0.0.0.0:7101`, or port 0.
     #[must_use]
     pub fn advertised(&self) -> &str {
         let leads_nowhere = |address: SocketAddr| address.ip().is_unspecified() || address.port() == 0;
         if self.0.parse().is_ok_and(leads_nowhere) { "" } else { &self.0 }
     }
 
-    /// Whether this is a host name that was resolved to the loopback address `bound`, which other machines can't reach.
-    /// Debian's /etc/hosts maps a machine's own name to such an address, 127.0.1.1. `localhost` and numeric addresses
-    /// are assumed to be intended.
+    /// Returns true if this is a host name that resolved to `bound`, a loopback address that other hosts can't reach.
+    /// Debian's `/etc/hosts` maps a host's own name to such an address, 127.0.1.1. `localhost` and numeric addresses
+    /// are assumed to be intentional.
     #[must_use]
     pub fn leads_only_here(&self, bound: &str) -> bool {
         let host = self.0.rsplit_once(':').map_or("", |(host, _)| host);
@@ -94,7 +94,7 @@ impl HostPort {
     }
 }
 
-/// Another node in the configuration.
+/// A peer listed in the node's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfiguredPeer {

@@ -15,11 +15,11 @@ pub enum SignatureScheme {
     Slack,
     Github,
     Twilio,
-    /// The specification Standard Webhooks.
+    /// The Standard Webhooks specification.
     Standard,
-    /// A header has the body's HMAC-SHA256, in hexadecimal digits or base64.
+    /// A header holds the body's HMAC-SHA256, in hex or base64.
     Hmac,
-    /// A header has the secret itself.
+    /// A header holds the secret itself.
     Token,
 }
 
@@ -38,7 +38,7 @@ impl SignatureScheme {
         }
     }
 
-    /// Returns the header in which senders put the signature. None if each sender has its own.
+    /// Returns the scheme's default signature header. `None` if it varies by sender, and must be configured.
     const fn usual_header(self) -> Option<&'static str> {
         match self {
             Self::Stripe => Some("stripe-signature"),
@@ -52,7 +52,7 @@ impl SignatureScheme {
     }
 }
 
-/// A method whose webhooks are signed.
+/// How to verify the signatures of the webhooks that call one method.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Table")]
 pub struct WebhookConfig {
@@ -61,7 +61,7 @@ pub struct WebhookConfig {
     pub scheme: SignatureScheme,
     /// The header with the signature.
     pub header: HeaderName,
-    /// The id that a sender of Standard Webhooks has given this endpoint, together with its public key.
+    /// The id that a Standard Webhooks sender issued for this endpoint, together with its public key.
     pub endpoint_id: Option<String>,
     secret: SecretSource,
 }
@@ -72,7 +72,7 @@ enum SecretSource {
     Variable(String),
 }
 
-/// A table `[[webhook]]` of the configuration file.
+/// A raw `[[webhook]]` table of the configuration file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Table {
@@ -114,20 +114,21 @@ impl TryFrom<Table> for WebhookConfig {
 }
 
 impl WebhookConfig {
-    /// Returns the headers that may have the signature. Svix sends Standard Webhooks under its own name.
+    /// Returns the headers that may carry the signature. Svix sends Standard Webhooks signatures in its own header.
     pub fn signature_headers(&self) -> impl Iterator<Item = HeaderName> {
         let svix = (self.scheme == SignatureScheme::Standard).then(|| HeaderName::from_static("svix-signature"));
         [self.header.clone()].into_iter().chain(svix)
     }
 
-    /// Returns the challenge by which a sender of Standard Webhooks checks that the node has the secret.
+    /// Returns the request's challenge, if any, by which a Standard Webhooks sender checks that the node has the
+    /// secret.
     #[must_use]
     pub fn challenge<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
         let challenge = headers.get("webhook-challenge")?.as_bytes();
         (self.scheme == SignatureScheme::Standard && !challenge.is_empty()).then_some(challenge)
     }
 
-    /// Whether a request has a signature or a challenge for this table.
+    /// Returns true if `headers` contain one of this webhook's signature headers, or a challenge.
     #[must_use]
     pub fn applies_to(&self, headers: &HeaderMap) -> bool {
         self.signature_headers().any(|name| headers.contains_key(name)) || self.challenge(headers).is_some()
@@ -136,7 +137,7 @@ impl WebhookConfig {
     /// Reads the secret from its file or environment variable.
     ///
     /// # Errors
-    /// If the secret can't be read, or is empty: anybody could sign with an empty one.
+    /// If the secret can't be read, or is empty, which would let anybody forge a signature.
     pub fn read_secret(&self) -> io::Result<String> {
         let secret = match &self.secret {
             SecretSource::File(path) => read_secret_file(path)?,

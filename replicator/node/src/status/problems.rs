@@ -1,7 +1,7 @@
-//! Finds the problems of a node, and sorts them into faults and advice.
+//! Diagnoses a node's problems, and classifies them as faults or advice.
 //!
-//! A *fault* is something that doesn't work now. *Advice* is about something that works, but slowly or not for much
-//! longer. Distance alone is never a fault.
+//! A *fault* is a current failure. *Advice* warns of something that works, but slowly or not for much longer. Network
+//! latency alone is never a fault.
 
 use std::time::Duration;
 
@@ -18,15 +18,16 @@ use crate::{
     stewardship::explain_placement,
 };
 
-/// So many requests in a row must fail for lack of memory until writes count as refused. A single one may just have
-/// been large.
+/// Writes are reported as rejected once this many consecutive requests have run out of memory. A single failure may
+/// just be a large request.
 const MEMORY_REFUSALS: u32 = 3;
 
-/// A module that uses less memory than this is no reason to warn of the node's memory.
+/// No warning about the memory for a module swap is given while the module uses less than this.
 const SWAP_WARNING_BYTES_MIN: u64 = 16 << 20;
 
 impl Node {
-    /// Lists the faults of this node, causes before their effects. `trouble` is that with its group, or empty.
+    /// Lists this node's faults, causes before effects. `trouble` describes its problem with the replication group, or
+    /// is empty.
     pub(super) fn find_faults(&self, status: &NodeStatus, trouble: String) -> Vec<String> {
         let full = disk_full(status).filter(|_| !self.config().witness);
         let faults = [hung_disk(status.flush_time), full, status.load.describe_overload(), Some(trouble)];
@@ -41,10 +42,10 @@ impl Node {
         faults
     }
 
-    /// Lists the advice for a running member.
+    /// Lists the warnings for a running member.
     pub(super) fn find_advice(&self, status: &NodeStatus) -> Vec<String> {
         let mut advice = match &status.chain {
-            // The coordinator reports slow disks, because every write waits for the slowest member.
+            // In a chain, the coordinator reports all slow disks, because every write waits for the slowest member.
             Some(chain) => chain.advice.clone(),
             None => slow_disk(status.flush_time).into_iter().collect(),
         };
@@ -53,7 +54,7 @@ impl Node {
         advice.extend(fullness.iter().filter_map(|fullness| fullness.warning()));
         let memory = fullness.iter().find(|fullness| fullness.limit == Limit::MemoryPages);
         advice.extend(memory.and_then(|memory| short_of_memory(memory.used, free_host_memory)));
-        // Clients may read the status, so it doesn't have the timer's arguments.
+        // Omit the timer's arguments, because clients may read the status.
         advice.extend(status.applied.costly_timer.as_ref().map(|timer| {
             format!(
                 "a timer or a workflow step has used {} % of its fuel, and the node's log names it; \
@@ -65,8 +66,8 @@ impl Node {
         advice
     }
 
-    /// Explains why the cluster takes no writes, although its members are in touch with a primary. None if it takes
-    /// them.
+    /// Explains why the cluster accepts no writes although it has a primary. `None` if it accepts writes, or this node
+    /// has lost contact with the primary.
     pub(super) fn why_no_writes(&self, status: &NodeStatus, running: &RunningReplica) -> Option<String> {
         self.identity.replica.check_primary().ok()?;
         let chain = status.chain.as_ref().and_then(|chain| chain.write_refusal.clone());
@@ -74,7 +75,7 @@ impl Node {
         chain.or_else(|| self.why_primary_refuses(status, running)).or_else(full)
     }
 
-    /// Explains why this node, as the primary, gets no entries committed. None if it does, or isn't the primary.
+    /// Explains why this node, as the primary, can't commit entries. `None` if it can, or isn't the primary.
     fn why_primary_refuses(&self, status: &NodeStatus, running: &RunningReplica) -> Option<String> {
         if !running.is_primary() {
             return None;
@@ -94,7 +95,8 @@ impl Node {
         Some(stall.describe(durable, status.chain.is_some()))
     }
 
-    /// Describes a running member's trouble with its group. Empty if there is none.
+    /// Describes why a running member is excluded, can't apply the log or has no primary. Empty if there is no such
+    /// problem.
     pub(super) fn describe_trouble(&self, status: &NodeStatus, running: &RunningReplica) -> String {
         let replica = &self.identity.replica;
         if let Some(refused) = replica.refusal() {
@@ -109,20 +111,20 @@ impl Node {
         };
         let mut unheard = replica.unheard();
         if !lacks_primary {
-            // While a primary is confirmed, members that are down are no problem for this node. But a peer that refuses
-            // this node may be the reason why it can't serve.
+            // With a primary, members that are down don't affect this node. But if its health check fails, a peer that
+            // rejects it may be the cause.
             let confirmed = self.health.get().confirmed;
             unheard.retain(|peer| !confirmed && !peer.is_down);
         }
-        // Starting a replica without a vote brings no majority back.
+        // Don't report permanent non-voters: starting them wouldn't restore a quorum.
         unheard
             .retain(|peer| !status.members.iter().any(|(member, _)| member.node == peer.node && member.never_votes()));
         let voters = status.members.iter().filter(|(member, _)| member.voter).count();
         joined([&trouble, &explain_unheard_peers(&unheard, voters)])
     }
 
-    /// Explains what this node's state machine lacks, a module or an image, before it can apply more of the log. None
-    /// if it lacks nothing.
+    /// Explains which module or image the state machine is waiting for before it can apply more entries. `None` if it
+    /// isn't blocked.
     pub(super) fn why_waiting(&self) -> Option<String> {
         let applied = self.requests.applied();
         let (awaited_module, index) = {
@@ -141,7 +143,8 @@ impl Node {
         Some(format!("it needs the whole state from a peer, and can't have it yet: {why}; it goes on asking"))
     }
 
-    /// Whether this node knows no primary that has confirmed its role, or its chain has a problem.
+    /// Returns true if no primary is known or confirmed, this primary has lost contact with its quorum, or the chain
+    /// reports a problem.
     fn lacks_primary(&self, status: &NodeStatus, running: &RunningReplica) -> bool {
         if let Some(chain) = &status.chain
             && !chain.detail.is_empty()
@@ -159,7 +162,8 @@ impl Node {
     }
 }
 
-/// Explains why requests are refused at a limit that the application's data has reached. None if they aren't.
+/// Explains that requests are rejected because the application has reached its memory or session limit. `None`
+/// otherwise.
 fn why_limits_refuse(applied: &AppliedState, refuses_sessions: bool) -> Option<String> {
     let refusing = applied.fullness.iter().find(|fullness| match fullness.limit {
         Limit::MemoryPages => applied.memory_refusals >= MEMORY_REFUSALS,
@@ -170,8 +174,8 @@ fn why_limits_refuse(applied: &AppliedState, refuses_sessions: bool) -> Option<S
     Some(format!("{whom} are refused: {refusing}"))
 }
 
-/// Warns if this node would soon lack the memory for a swap, in which the module's `used` bytes are needed twice. `free`
-/// returns the node's free memory.
+/// Warns if `free() < 1.5 * used`, where `used` is the module's memory and `free` returns the node's free memory, in
+/// bytes. A swap (module replacement) needs about `used` more bytes.
 fn short_of_memory(used: u64, free: impl FnOnce() -> u64) -> Option<String> {
     let free = (used >= SWAP_WARNING_BYTES_MIN).then(free).filter(|free| *free < used / 2 * 3)?;
     Some(format!(
@@ -181,7 +185,7 @@ fn short_of_memory(used: u64, free: impl FnOnce() -> u64) -> Option<String> {
     ))
 }
 
-/// Warns of the module's timers that keep failing. None if there are none.
+/// Reports that `count` of the module's timers keep failing. `None` if `count` is 0.
 fn failing_timers(count: u64) -> Option<String> {
     match count {
         0 => None,
@@ -190,26 +194,26 @@ fn failing_timers(count: u64) -> Option<String> {
     }
 }
 
-/// Joins two texts with a semicolon, unless one of them is empty.
+/// Joins two strings, with a semicolon if both are non-empty.
 fn joined([first, second]: [&str; 2]) -> String {
     let separator = if first.is_empty() || second.is_empty() { "" } else { "; " };
     format!("{first}{separator}{second}")
 }
 
-/// Describes this node's disk as slow. None if it is fast, or hangs.
+/// Describes a slow disk, given its flush `latency`. `None` if the disk is fast or hung.
 fn slow_disk(latency: Duration) -> Option<String> {
     let ms = latency.as_millis();
     let is_slow = (SLOW_LATENCY..NodeStatus::DISK_HANGS_AFTER).contains(&latency);
     is_slow.then(|| format!("it is slow: its disk takes {ms} ms to make a write durable"))
 }
 
-/// Describes this node's disk as hung. None if it isn't.
+/// Describes a hung disk, given its flush `latency`. `None` if the disk isn't hung.
 fn hung_disk(latency: Duration) -> Option<String> {
     let (hangs, seconds) = (latency >= NodeStatus::DISK_HANGS_AFTER, latency.as_secs());
     hangs.then(|| format!("its disk hangs: it takes {seconds} s or more to make a write durable"))
 }
 
-/// Describes the effect of a full disk on this node. None if there is room.
+/// Describes the effect of a full disk on this node. `None` if the disk has free space.
 fn disk_full(status: &NodeStatus) -> Option<String> {
     let free = status.room.free_bytes >> 20;
     match status.condition {

@@ -7,15 +7,15 @@ use serde::Deserialize;
 
 use crate::config::IpRange;
 
-/// Which proxy to use.
+/// The proxy setting for outgoing HTTP requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum Proxy {
-    /// The one in `HTTPS_PROXY`, for servers with TLS that aren't in `NO_PROXY` or on this machine.
+    /// Uses `HTTPS_PROXY` for TLS servers, except for loopback hosts and those in `NO_PROXY`.
     #[default]
     FromEnvironment,
     None,
-    /// The one at this URL, which may have a user and a password.
+    /// Uses the proxy at this URL, which may include a user and password.
     At(Uri),
 }
 
@@ -38,7 +38,7 @@ impl Proxy {
 }
 
 impl TryFrom<String> for Proxy {
-    /// The error doesn't quote the URL, which may have a password.
+    /// The error doesn't quote the URL, which may contain a password.
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -52,7 +52,7 @@ impl TryFrom<String> for Proxy {
     }
 }
 
-/// Whether `host` is this machine, or is in `no_proxy`: a list of domains, addresses and ranges, or `*`.
+/// Returns true if `host` is a loopback host or matches `no_proxy`: a list of domains, addresses and ranges, or `*`.
 fn is_exempt(host: &str, no_proxy: &str) -> bool {
     let address = host.parse::<IpAddr>().ok();
     let dotted = format!(".{}", host.trim_end_matches('.'));
