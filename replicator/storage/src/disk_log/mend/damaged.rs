@@ -1,10 +1,10 @@
-//! Gives entries to peers from a log that is itself damaged.
+//! Serves entries to peers from a log that is itself corrupt.
 //!
-//! If several nodes find damage at the same time, none of them has an open log, and each may hold the entries that
-//! another one has lost. An entry is only given if it provably is the lost one. For that, the peer names an entry that
-//! it still has, the *anchor*: two logs that both contain the anchor are equal before it. If there are unreadable bytes
-//! between the two entries, they may have contained a truncation. The entry then only counts if a proven later entry
-//! has the same epoch, because all entries of an epoch come from one primary, in order.
+//! If several nodes find corruption at once, none can open its log, but each may hold the entries that another has
+//! lost. An entry is served only if it is provably the lost entry. The peer names an *anchor*, an entry at or after the
+//! lost entries: by log matching, two logs that contain the anchor are equal up to it. But a corrupt range between an
+//! entry and the anchor may hide a truncation. The entry then counts only if a proven later entry has the same epoch,
+//! because one primary creates all entries of an epoch, in order.
 
 use std::{path::Path, sync::Arc};
 
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{NodeDir, StorageError, meta::LogTag};
 
-/// The readable parts of a damaged log.
+/// An index of the intact records of a corrupt log, from which peers can repair their own logs.
 #[derive(Debug)]
 pub struct DamagedLog {
     tag: LogTag,
@@ -32,7 +32,7 @@ pub struct DamagedLog {
     runs: Vec<Run>,
 }
 
-/// Entries with contiguous indexes and no unreadable bytes between their records.
+/// A sequence of entries with consecutive indexes and no corrupt bytes between their records.
 #[derive(Debug, Default)]
 struct Run {
     /// The entry before the run's first one, if a truncation or a segment header names it.
@@ -55,7 +55,7 @@ impl Run {
 }
 
 impl DamagedLog {
-    /// Reads the log called `name`, and changes nothing.
+    /// Indexes the intact records of the log called `name`, without changing its files.
     ///
     /// # Errors
     /// If a file can't be opened. Unreadable blocks are skipped.
@@ -79,8 +79,8 @@ impl DamagedLog {
         Ok(log)
     }
 
-    /// Adds the entries of one segment. Returns the global offset at which the next segment starts, unless the end of
-    /// this one is unreadable.
+    /// Adds the entries of one segment. Returns the global offset at which the next segment starts, or `None` if this
+    /// segment ends in a gap.
     fn read_segment(&mut self, path: &Path, sequence: u64, start: u64) -> Result<Option<u64>, StorageError> {
         let window = Window::open(path)?;
         let capacity = window.bytes();
@@ -122,12 +122,15 @@ impl DamagedLog {
                     self.runs.push(Run::after(last));
                 }
             }
-            Change::PurgeThrough(_) => {} // purged entries can still be given to peers, as long as their records exist
+            Change::PurgeThrough(_) => {} // Purged entries can be served as long as their records exist.
         }
     }
 
-    /// Returns the runs whose entries every log with the entry `anchor` provably has too. This is only proven for a
-    /// run's entries before the index that comes with it. None if `anchor` isn't readable in this log.
+    /// Returns pairs `(run, end)` such that every log that contains `anchor` provably has the run's entries below the
+    /// index `end`. Returns `None` if this log has no intact record of `anchor`.
+    ///
+    /// Starts with the anchor's run, and works backwards: from a proven run to the latest earlier entry that has the
+    /// same epoch as the run's start.
     fn find_shared_runs(&self, anchor: Position) -> Option<Vec<(&Run, LogIndex)>> {
         let holds_anchor = |run: &&Run| run.index.position(anchor.index) == Some(anchor);
         let mut run = self.runs.iter().rfind(holds_anchor)?;
@@ -145,8 +148,8 @@ impl DamagedLog {
         }
     }
 
-    /// Returns entries of `from..to` to a peer that has lost them and still has the later entry `anchor`. None if this
-    /// log must be repaired first, because it can't prove that the entries are the lost ones.
+    /// Reads entries in `from..to` for a peer that has lost them, like [`crate::DiskLog::matching`]. Returns `None` if
+    /// this log can't prove, until it is repaired itself, that its entries match a log that contains `anchor`.
     ///
     /// # Errors
     /// If an entry's record can't be read any more.

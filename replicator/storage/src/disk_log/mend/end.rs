@@ -1,9 +1,9 @@
-//! Restores the end of a log whose last blocks the disk can't read.
+//! Restores the end of a log whose last blocks fail with `EIO`.
 //!
-//! After a crash, the watermark may be older than the true end of the log, so these blocks may have contained
-//! acknowledged entries. Every acknowledged entry is also in another member's log, so its index is at most that of the
-//! last entry in any of these logs. The repair adds the entries up to there, as many as had space in the last segment.
-//! The lost entries are among them.
+//! After a crash the watermark may lag behind the log, so these blocks may have held acknowledged entries. Every
+//! acknowledged entry is also in another member's log, and so in the most up-to-date of those logs. The repair copies
+//! entries from that log until it ends or the last segment is full. The lost entries fitted into that segment, so they
+//! are among the copied entries.
 
 use replicator_types::LogIndex;
 
@@ -14,12 +14,12 @@ use super::{
     rebuild::RebuiltLog,
 };
 
-/// Returns the new content for the unreadable end of `log`, which begins at the global offset `end`. `room` is the
-/// number of bytes left there in the segment.
+/// Returns the records that replace the unreadable end of `log`, from the global offset `end` on. `available` is the
+/// number of bytes left in the segment.
 pub(super) fn restore_end(
     log: &RebuiltLog,
     end: u64,
-    room: u64,
+    available: u64,
     source: &mut dyn EntrySource,
 ) -> Result<HoleContent, RepairObstacle> {
     let last = log.replay.ends.last;
@@ -27,10 +27,11 @@ pub(super) fn restore_end(
         let what = "the blocks behind the last entry, which no other member has anything for".to_owned();
         return Ok(HoleContent { offset: end, bytes: Vec::new(), what });
     };
-    let mut filling = HoleContentBuilder::new(source, room.saturating_sub(EMPTY_RECORD_BYTES));
+    let mut filling = HoleContentBuilder::new(source, available.saturating_sub(EMPTY_RECORD_BYTES));
     let to = newest.index.next();
-    let from = log.meeting_point(filling.source, LogIndex::after(last).min(to), newest)?;
+    let from = log.common_prefix_end(filling.source, LogIndex::after(last).min(to), newest)?;
     let mut entries = filling.fetch_fitting(from, to, newest)?;
+    // Skip the entries that this log already has. If it diverges from the peer's log after them, truncate it there.
     let same = entries.iter().take_while(|entry| log.holds(Some(entry.position))).count();
     entries.drain(..same);
     let mut changes = Vec::new();

@@ -1,9 +1,9 @@
-//! Fills a hole in a damaged log with the entries that it held, in exactly as many bytes.
+//! Fills a *hole*, a corrupt range of the log, with records of exactly the same total size.
 //!
-//! The entries come from a peer that provably has the same ones: by log matching, a log that contains the entry after
-//! the hole has the same entries before it. The hole may also have contained truncations, purges, and entries that were
-//! dropped later. Where no other record shows what these were, *filler* takes their place: records without effect,
-//! which keep the records after the hole at their offsets.
+//! The entries come from a peer that provably has the same entries: by log matching, a log that contains the entry
+//! after the hole is equal up to that entry. The hole may also have held truncations, purges, and entries that were
+//! dropped later. Where these can't be reconstructed, *filler* replaces them: records without a lasting effect, which
+//! keep the later records at their offsets.
 
 use std::collections::BTreeSet;
 
@@ -21,18 +21,18 @@ use crate::LogRecord;
 
 /// Size of a record without payload.
 pub(super) const EMPTY_RECORD_BYTES: u64 = record::record_bytes(0) as u64;
-/// Maximum size of a filler record, which only takes up the space of lost records.
+/// Size limit for a filler entry. Larger ranges are split among several filler entries.
 const FILLER_BYTES_MAX: u64 = 1 << 20;
 /// Maximum size of a hole that can be filled, because its new content is kept in memory.
 const HOLE_BYTES_MAX: u64 = 1 << 30;
 
-/// A hole in a damaged log, and the state of the log where the hole begins.
+/// A hole in a corrupt log, and the state of the log where the hole begins.
 pub(super) struct HoleContext<'a> {
     pub(super) hole: &'a Hole,
     pub(super) survey: &'a Survey,
     /// The rebuilt log up to the hole.
     pub(super) log: &'a RebuiltLog,
-    /// The damaged bytes in the hole, which may contain a record that is almost intact. Empty if the file has none.
+    /// The hole's corrupt bytes, which may contain nearly intact records. Empty if the file doesn't have that range.
     pub(super) old: &'a [u8],
 }
 
@@ -56,38 +56,38 @@ impl HoleContext<'_> {
         if self.hole.offset.is_some_and(|offset| self.hole.end - offset > HOLE_BYTES_MAX) {
             return Err(permanent_obstacle(format!("more than {HOLE_BYTES_MAX} bytes are lost at one place")));
         }
-        let room = self.hole.offset.map_or(HOLE_BYTES_MAX, |offset| self.hole.end - offset);
-        let mut filling = HoleContentBuilder::new(source, room);
+        let available = self.hole.offset.map_or(HOLE_BYTES_MAX, |offset| self.hole.end - offset);
+        let mut filling = HoleContentBuilder::new(source, available);
         self.add_changes(&mut filling)?;
         let changes = &mut filling.changes;
         let used = changes.iter().map(size).sum::<u64>();
-        let room = self.hole.offset.map_or(used, |offset| self.hole.end - offset);
-        let mut spare = room.checked_sub(used).ok_or_else(|| wrong_size_error(used, room))?;
+        let available = self.hole.offset.map_or(used, |offset| self.hole.end - offset);
+        let mut spare = available.checked_sub(used).ok_or_else(|| wrong_size_error(used, available))?;
         let purges = self.hole.purged.max(self.log.unrecorded_purge) > self.log.replay.ends.purged;
         let more = spare.saturating_sub(if purges { EMPTY_RECORD_BYTES } else { 0 });
         if matches!(changes.first(), Some((Change::TruncateAfter(_), _))) && more >= EMPTY_RECORD_BYTES {
-            // The new content begins with a truncation, so the entries that it dropped were in the hole before it. One
-            // filler entry takes their place.
+            // The new content begins with a truncation, so the hole also held the entries that it dropped. Replace them
+            // by one filler entry before the truncation.
             let bytes = if more <= FILLER_BYTES_MAX { more } else { FILLER_BYTES_MAX + more % FILLER_BYTES_MAX };
             changes.insert(0, filler_entry(self.log.replay.ends.last, bytes));
             spare -= bytes;
         } else if let Some((_, payload)) = filling.last_filler.and_then(|last| changes.get_mut(last)) {
-            // Enlarge the last filler entry, so that it takes up the rest of the hole. Leave space for a purge record
-            // if one is needed. If the rest is too large for one entry, leave a multiple of the maximum size for
-            // further filler.
+            // Pad the last filler entry to use up the rest of the hole, leaving space for a purge record if one is
+            // needed. If the rest is too large for one entry, leave a multiple of `FILLER_BYTES_MAX` for further
+            // filler.
             let bytes = if more <= FILLER_BYTES_MAX { more } else { more % FILLER_BYTES_MAX };
             *payload = vec![0; EMPTY_RECORD_BYTES as usize - HEADER_BYTES + bytes as usize].into();
             spare -= bytes;
         }
         self.fill_remaining_bytes(changes, spare)?;
-        let offset = self.hole.end.checked_sub(room).ok_or_else(|| wrong_size_error(used, self.hole.end))?;
+        let offset = self.hole.end.checked_sub(available).ok_or_else(|| wrong_size_error(used, self.hole.end))?;
         let bytes = self.encode(changes, offset);
         let what = filling.describe_content(bytes.len());
         Ok(HoleContent { offset, bytes, what })
     }
 
-    /// Restores a record without payload in which a single byte is wrong. No peer has such records, but their checksums
-    /// prove the right value.
+    /// If the hole is a single record without payload, tries every one-byte change until the checksums match. Peers
+    /// can't supply such a record if it is a truncation or a purge.
     fn correct_single_byte(&self) -> Option<Vec<u8>> {
         let offset = self.hole.offset.filter(|offset| self.hole.end - offset == EMPTY_RECORD_BYTES)?;
         let mut bytes = self.old.get(..EMPTY_RECORD_BYTES as usize)?.to_vec();
@@ -104,7 +104,8 @@ impl HoleContext<'_> {
         None
     }
 
-    /// Adds the entries and truncations that belong in the hole. They may take less space than the hole has.
+    /// Adds the entries and truncations that lead from the log's state before the hole to its known state after the
+    /// hole. They may be smaller than the hole.
     fn add_changes(&self, filling: &mut HoleContentBuilder<'_>) -> Result<(), RepairObstacle> {
         let ends = self.log.replay.ends;
         let first = LogIndex::after(ends.last);
@@ -112,6 +113,7 @@ impl HoleContext<'_> {
             HoleEnd::Entry(position) => (position.index, None, Some(position)),
             HoleEnd::Last(last) | HoleEnd::Truncation(last) => (LogIndex::after(last), Some(last), last),
         };
+        // The log already contains the position at which the hole ends, so at most a truncation is needed.
         if let Some(last) = exact.filter(|last| *last == ends.last || *last == ends.purged || self.log.holds(*last)) {
             if last != ends.last && !matches!(self.hole.hole_end, HoleEnd::Truncation(_)) {
                 filling.changes.push(without_payload(Change::TruncateAfter(last)));
@@ -123,11 +125,11 @@ impl HoleContext<'_> {
         };
         // The entry after the hole directly follows the last one before it, and the hole is too small for an entry and
         // its truncation. So no entry was lost.
-        if exact.is_none() && to == first && filling.room < 2 * EMPTY_RECORD_BYTES {
+        if exact.is_none() && to == first && filling.available < 2 * EMPTY_RECORD_BYTES {
             return Ok(());
         }
-        // Find the lowest position to which a later record truncates the log. No other log has the entries that this
-        // truncation drops.
+        // Find the lowest position to which a later record truncates the log. The entries after that position can't be
+        // expected in any peer's log.
         let truncations = self.survey.truncations.iter().filter(|(offset, _)| *offset >= self.hole.end);
         let cut = truncations.map(|(_, last)| *last).min().filter(|cut| LogIndex::after(*cut) <= to);
         let anchor_kept = cut.unwrap_or(Some(anchor));
@@ -137,8 +139,8 @@ impl HoleContext<'_> {
         if covered >= kept || kept < first && cut.is_some() {
             // Later records purge or drop all entries of the hole, so filler entries can take their place.
             if to < first || (to == first && exact.is_some()) {
-                // If the hole's last position is known, write filler for its last entry, because the log must have
-                // exactly that position there.
+                // If the position at the hole's end is known exactly, truncate one entry more and append filler at that
+                // position, so that the epoch matches too.
                 at = if exact.is_some() { LogIndex(to.0 - 1) } else { to };
                 filling.changes.push(without_payload(Change::TruncateAfter(self.log.before(at))));
             }
@@ -166,8 +168,8 @@ impl HoleContext<'_> {
         Ok(())
     }
 
-    /// Adds a filler entry for each index in `from..to`, where the original entries are purged or dropped later in the
-    /// log.
+    /// Adds an empty filler entry for each index in `from..to`. Later records must purge or truncate all of them. A
+    /// filler entry has the epoch of its predecessor, unless a higher epoch is known for its index.
     fn add_filler_entries(
         &self,
         filling: &mut HoleContentBuilder<'_>,
@@ -178,10 +180,9 @@ impl HoleContext<'_> {
         anchor: Position,
     ) -> Result<(), RepairObstacle> {
         let bytes = to.0.saturating_sub(from.0).saturating_mul(EMPTY_RECORD_BYTES);
-        if bytes > filling.room {
-            // If the log continued after an image, it may have skipped so many entries that their filler doesn't fit
-            // into memory.
-            return Err(wrong_size_error(bytes, filling.room));
+        if bytes > filling.available {
+            // Installing an image can skip any number of indexes, so check the size before allocating the filler.
+            return Err(wrong_size_error(bytes, filling.available));
         }
         let mut epoch = before.map_or(Epoch(0), |before| before.epoch);
         for index in from.0..to.0 {
@@ -199,8 +200,8 @@ impl HoleContext<'_> {
         Ok(())
     }
 
-    /// Gets the entries before index `to` from a peer, beginning with the first one that this log doesn't have before
-    /// the hole. Also returns the index of that entry.
+    /// Fetches the entries below the index `to` from a peer, starting where the rebuilt log ends or diverges from the
+    /// peer's log. Returns that start index and the entries.
     fn matching(
         &self,
         filling: &mut HoleContentBuilder<'_>,
@@ -208,15 +209,15 @@ impl HoleContext<'_> {
         to: LogIndex,
         anchor: Position,
     ) -> Result<(LogIndex, Vec<LogRecord>), RepairObstacle> {
-        let from = self.log.meeting_point(filling.source, first.min(to), anchor)?;
+        let from = self.log.common_prefix_end(filling.source, first.min(to), anchor)?;
         let mut entries = filling.fetch(from, to, anchor)?;
         let same = entries.iter().take_while(|entry| self.log.holds(Some(entry.position))).count();
         entries.drain(..same);
         Ok((LogIndex(from.0 + same as u64), entries))
     }
 
-    /// Adds the purge that is known to have been in the hole, if any, and then filler records for the remaining `spare`
-    /// bytes.
+    /// Uses up the hole's last `spare` bytes: first with the purge record that the hole is known to have held, if any,
+    /// then with filler entries that are truncated again.
     fn fill_remaining_bytes(&self, changes: &mut Vec<(Change, Bytes)>, mut spare: u64) -> Result<(), RepairObstacle> {
         let mut ends = self.log.replay.ends;
         changes.iter().for_each(|(change, _)| ends.apply(*change));
@@ -231,8 +232,8 @@ impl HoleContext<'_> {
             spare = after;
         }
         while spare > 0 {
-            // The record after the hole truncates the log, and may drop any entry. So one filler entry can take all the
-            // space.
+            // The record after the hole is a truncation, which also drops a filler entry. So one filler entry can take
+            // all the space.
             if matches!(self.hole.hole_end, HoleEnd::Truncation(_))
                 && (EMPTY_RECORD_BYTES..FILLER_BYTES_MAX).contains(&spare)
             {
@@ -253,9 +254,9 @@ impl HoleContext<'_> {
         Ok(())
     }
 
-    /// Encodes the records of a hole. Each states up to which offset the log was durable when the record was written,
-    /// which isn't known exactly. If the old record's checksum is still readable, it shows the right offset, and the
-    /// record is restored bit for bit.
+    /// Encodes `changes` from the global offset `start` on. A lost record's `durable_end` field is unknown, so several
+    /// candidates are tried. A candidate that reproduces the old checksum restores the record bit for bit. Otherwise
+    /// the encoding closest to the old bytes wins.
     fn encode(&self, changes: &[(Change, Bytes)], start: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut durable_end = self.log.durable_end;
@@ -286,36 +287,37 @@ impl HoleContext<'_> {
 pub(super) struct HoleContentBuilder<'s> {
     pub(super) source: &'s mut dyn EntrySource,
     /// Maximum size of the hole's new content in bytes.
-    room: u64,
+    available: u64,
     changes: Vec<(Change, Bytes)>,
     /// Index of the last filler entry in `changes`.
     last_filler: Option<usize>,
     /// The indexes of the first and the last entry that came from peers.
     fetched: Option<(LogIndex, LogIndex)>,
-    /// The names of the peers that gave entries.
+    /// Names of the peers that supplied entries.
     peers: BTreeSet<String>,
 }
 
 impl<'s> HoleContentBuilder<'s> {
-    pub(super) fn new(source: &'s mut dyn EntrySource, room: u64) -> Self {
-        Self { source, room, changes: Vec::new(), last_filler: None, fetched: None, peers: BTreeSet::new() }
+    pub(super) fn new(source: &'s mut dyn EntrySource, available: u64) -> Self {
+        Self { source, available, changes: Vec::new(), last_filler: None, fetched: None, peers: BTreeSet::new() }
     }
 
-    /// Gets all entries of `from..to` from a peer's log that contains the entry `anchor`.
+    /// Fetches all entries in `from..to` from a peer whose log contains `anchor`. Fails if they don't fit into the
+    /// hole.
     fn fetch(&mut self, from: LogIndex, to: LogIndex, anchor: Position) -> Result<Vec<LogRecord>, RepairObstacle> {
         let entries = self.fetch_fitting(from, to, anchor)?;
         let missing = to.0.saturating_sub(from.0) - entries.len() as u64;
         if missing > 0 {
             return Err(permanent_obstacle(format!(
                 "what belongs there takes more than the {} bytes that were lost",
-                self.room
+                self.available
             )));
         }
         Ok(entries)
     }
 
-    /// Gets the first entries of `from..to` from a peer's log that contains the entry `anchor`, as many as there is
-    /// room for.
+    /// Fetches the longest prefix of `from..to` that fits into the hole, from peers whose logs contain `anchor`. Fails
+    /// if a peer's positions are out of order or contradict `anchor`.
     pub(super) fn fetch_fitting(
         &mut self,
         from: LogIndex,
@@ -347,7 +349,7 @@ impl<'s> HoleContentBuilder<'s> {
                     )));
                 }
                 bytes += record::record_bytes(entry.payload.len()) as u64;
-                if bytes > self.room {
+                if bytes > self.available {
                     break 'fetching;
                 }
                 at = index.next();
@@ -374,7 +376,7 @@ pub(super) fn without_payload(change: Change) -> (Change, Bytes) {
     (change, Bytes::new())
 }
 
-/// Creates an entry after `last` that only takes up `bytes` bytes of a hole. The next record must drop it again.
+/// Creates a filler entry after `last` whose record has `bytes` bytes. A following truncation must drop it.
 fn filler_entry(last: Option<Position>, bytes: u64) -> (Change, Bytes) {
     let epoch = last.map_or(Epoch(0), |last| last.epoch);
     (Change::Append(Position { epoch, index: LogIndex::after(last) }), vec![0; bytes as usize - HEADER_BYTES].into())
@@ -388,6 +390,6 @@ fn size((_, payload): &(Change, Bytes)) -> u64 {
     record::record_bytes(payload.len()) as u64
 }
 
-fn wrong_size_error(bytes: u64, room: u64) -> RepairObstacle {
-    permanent_obstacle(format!("what belongs there takes {bytes} bytes, and {room} were lost"))
+fn wrong_size_error(bytes: u64, available: u64) -> RepairObstacle {
+    permanent_obstacle(format!("what belongs there takes {bytes} bytes, and {available} were lost"))
 }

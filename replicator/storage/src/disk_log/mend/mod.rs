@@ -1,13 +1,13 @@
-//! Repairs a damaged log in place: intact records stay where they are, and lost ones come from a peer.
+//! Repairs a corrupt log: intact records keep their offsets, and lost entries are fetched from peers.
 //!
-//! A log that [`DiskLog::open`] refuses has *holes*: bytes that were durable and aren't intact records any more
-//! ([`survey`]). Each hole is filled to its last byte with the entries that were there ([`fill`]), because the records
-//! after it are only valid at their offsets. If the disk can't read the last blocks, the end is restored too ([`end`]).
-//! Nothing durable is ever undone, neither an entry nor a truncation, so the node keeps its disk id and its promises.
+//! A corrupt log has *holes*: ranges that were durable but no longer hold intact records ([`survey`]). Each hole is
+//! refilled to its exact size ([`fill`]), because the checksums of later records depend on their offsets. If the last
+//! blocks fail with `EIO`, the log's end is restored too ([`end`]). No durable entry or truncation is ever undone, so
+//! the node keeps its disk id and its promises.
 //!
-//! Repaired segments are assembled ([`rebuild`]), written to new files beside the damaged ones, fsynced, and then
-//! renamed, the last one first ([`rewrite`]). If the process is killed meanwhile, each segment is either repaired or as
-//! it was, and the next start continues.
+//! The repaired log is validated by a replay ([`rebuild`]). Each repaired segment is then written to a new file,
+//! fsynced, and renamed over the old file, last segment first ([`rewrite`]). A crash leaves each segment either
+//! repaired or unchanged, and the next start resumes the repair.
 
 mod damaged;
 mod end;
@@ -30,45 +30,45 @@ use super::{
 };
 use crate::{LogRecord, NodeDir, Repair, StorageError, error::at_byte};
 
-/// Asks peers for the entries that a damaged log has lost.
+/// The peers from which a repair fetches the entries that a corrupt log has lost.
 pub trait EntrySource {
-    /// Gets entries of `from..to`, at least the first one, from a peer's log that contains the entry `anchor`, and the
-    /// position before them if that log knows it. If `from` equals `to`, only the position is wanted.
+    /// Fetches a nonempty prefix of the entries in `from..to` from a peer whose log contains `anchor`, with the
+    /// position before `from` if the peer knows it. If `from == to`, fetches only that position.
     ///
     /// # Errors
-    /// If no peer gives the entries, for now or for ever.
+    /// If no peer can supply the entries, temporarily or permanently.
     fn entries(&mut self, from: LogIndex, to: LogIndex, anchor: Position) -> Result<PeerEntries, EntriesUnavailable>;
 
-    /// Asks all other members for the last entries of their logs, and returns the greatest one. A log with that entry
-    /// contains everything that this node can have acknowledged.
+    /// Requests the last log position of every other voter, and returns the highest. The log that ends there contains
+    /// every committed entry that this node may have lost.
     ///
     /// # Errors
-    /// If a member doesn't answer, or if this node may have acknowledged entries that no other member has, as in a
-    /// chain.
+    /// If a voter doesn't respond, or if this node may be the only holder of committed entries, as in a chain. The
+    /// default implementation always fails.
     fn newest(&mut self) -> Result<Option<Position>, EntriesUnavailable> {
         Err(EntriesUnavailable::Never("it is unknown which entries were acknowledged".into()))
     }
 }
 
-/// Entries of a peer's log.
+/// A peer's response to [`EntrySource::entries`].
 #[derive(Debug, Clone)]
 pub struct PeerEntries {
     /// Name of the peer.
     pub from: String,
-    /// The position directly before the first wanted entry in the peer's log. It may be purged. None if the peer
-    /// doesn't know it, or if the entry is the log's first one.
+    /// The position directly before the first requested entry, which may be purged. `None` if the peer doesn't know it,
+    /// or if the requested entry has index 0.
     pub before: Option<Position>,
     /// The peer's entries, with contiguous indexes.
     pub records: Vec<LogRecord>,
 }
 
-/// Why no peer gives the entries that a damaged log has lost.
+/// Why the entries that a corrupt log has lost can't be fetched.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EntriesUnavailable {
-    /// A peer that may have the entries doesn't answer.
+    /// A peer that may have the entries doesn't respond. A retry may succeed.
     #[error("{0}")]
     NotNow(String),
-    /// All peers have answered, and none has the entries.
+    /// Retrying is useless, for example because all peers have responded and none has the entries.
     #[error("{0}")]
     Never(String),
 }
@@ -76,10 +76,10 @@ pub enum EntriesUnavailable {
 /// Why a log wasn't repaired. Parts that were already repaired stay valid.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    /// The repair may succeed later, as a peer that can help doesn't answer.
+    /// A peer that may have the lost entries doesn't respond. A retry may succeed.
     #[error("{damage} Its entries are asked of the peers, which is tried again until it is decided: {why}")]
     NotNow {
-        /// Description of the damage.
+        /// Description of the corruption.
         damage: String,
         /// Which peers were asked, and which entries are missing.
         why: String,
@@ -103,14 +103,15 @@ fn permanent_obstacle(why: impl Into<String>) -> RepairObstacle {
 }
 
 impl DiskLog {
-    /// Repairs the log called `name` if it is damaged, so that [`Self::open`] accepts it. The result is durable on
-    /// return. `images` names the folder of the images, which replace all entries up to their positions.
+    /// Repairs the log called `name` if it is corrupt, so that [`Self::open`] accepts it. The result is durable on
+    /// return. `images` names the directory of the log's images (state machine snapshots): lost entries that an image
+    /// covers are purged instead of fetched.
     ///
-    /// Returns the repairs. There are none if the log isn't damaged or doesn't exist.
+    /// Returns the repairs made, which are none if the log is intact or doesn't exist.
     ///
     /// # Errors
-    /// [`RepairError::NotNow`] if the repair may succeed later. [`StorageError::Damaged`], with the reason, if it
-    /// can't. [`StorageError::Io`] if the disk can't read something that no peer has; a later read may succeed.
+    /// [`RepairError::NotNow`] if a retry may succeed. [`StorageError::Damaged`], with the reason, if the log is beyond
+    /// repair. [`StorageError::Io`] if the disk can't read data that no peer has; a later read may succeed.
     pub fn repair_with_peers(
         dir: &NodeDir,
         name: &str,
@@ -126,14 +127,14 @@ impl DiskLog {
             Err(damage) if damage.is_unread() || matches!(damage, StorageError::Damaged { .. }) => damage,
             Err(error) => return Err(error.into()),
         };
-        let mender = LogRebuilder {
+        let rebuilder = LogRebuilder {
             path: &path,
             tag,
             watermark,
             images: images.map(|images| dir.path().join(images)),
             is_final,
         };
-        match mender.mend(source) {
+        match rebuilder.repair(source) {
             Ok(repairs) => Ok(repairs),
             Err(RepairObstacle::Storage(error)) => Err(error.into()),
             Err(RepairObstacle::Withheld(EntriesUnavailable::NotNow(why))) => {
@@ -144,7 +145,7 @@ impl DiskLog {
     }
 }
 
-/// Describes a damage and its place, without the advice that the error contains.
+/// Formats a corruption error with its file and offset, but without the advice to the operator.
 fn place_of(damage: &StorageError) -> String {
     match damage {
         StorageError::Damaged { path, offset, what } => format!("{}{}: {what}.", path.display(), at_byte(*offset)),

@@ -1,4 +1,5 @@
-//! Reads the intact records of a damaged log's segments, and what they reveal about the lost records between them.
+//! Scans the segments of a corrupt log for intact records, and collects what they imply about the lost records between
+//! them.
 
 use std::path::{Path, PathBuf};
 
@@ -14,10 +15,10 @@ use super::super::{
 };
 use crate::{StorageError, meta::LogTag};
 
-/// What is known about the log's last entry where a hole, a range of lost records, ends.
+/// What is known about the log's last entry at the end of a hole (a range of lost records).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HoleEnd {
-    /// The record after the hole appends this entry, so the last lost entry is the one before it.
+    /// The first append after the hole has this position, so the log ended at the preceding index.
     Entry(Position),
     /// A segment header or the watermark names the log's last entry where the hole ends. That entry may be purged.
     Last(Option<Position>),
@@ -33,11 +34,11 @@ pub(super) struct FoundSegment {
     pub(super) bytes: u64,
     pub(super) header: Option<Header>,
     pub(super) exists: bool,
-    /// Whether the file contains any nonzero byte.
+    /// True if the file contains any nonzero byte.
     pub(super) written: bool,
-    /// The disk's error, if it can't read the blocks after the last intact record.
+    /// The `EIO` error, if bad sectors may hide records after the last intact record.
     pub(super) read_error: Option<StorageError>,
-    /// The records of the segment. None until they are read, or if the segment's global offset is unknown.
+    /// The scan of the segment's records. `None` before the scan, or if the segment's start offset is unknown.
     pub(super) read: Option<ScannedSegment>,
 }
 
@@ -51,8 +52,8 @@ impl FoundSegment {
     }
 }
 
-/// Returns the segment files of the log in `dir`, in order, with an item for each missing one in between. If there are
-/// no files, returns one missing segment.
+/// Lists the segment files of the log in `dir` in order, with a placeholder for each missing sequence number in
+/// between. Returns a single placeholder if there are no files.
 pub(super) fn files(dir: &Path, tag: LogTag) -> Result<Vec<FoundSegment>, StorageError> {
     let mut found: Vec<FoundSegment> = Vec::new();
     for (sequence, path) in segment::files(dir)? {
@@ -73,24 +74,24 @@ pub(super) fn files(dir: &Path, tag: LogTag) -> Result<Vec<FoundSegment>, Storag
     Ok(found)
 }
 
-/// The intact records of one segment. All offsets are global.
+/// The result of scanning one segment of a corrupt log. All offsets are global.
 #[derive(Default)]
 pub(super) struct ScannedSegment {
     pub(super) start: u64,
-    /// What the records before the first gap reveal about a hole that ends where this segment begins.
+    /// Hints from the records before the first gap, for a hole at the end of the previous segment.
     pub(super) first: RecordHints,
     /// The ranges without intact records, in order. The last one may have no record after it.
     pub(super) gaps: Vec<Gap>,
     /// Global offset at which the last intact record ends.
     pub(super) end: u64,
     pub(super) records: u64,
-    /// The greatest global offset up to which the log was durable, according to the segment's intact records.
+    /// Global offset up to which the log must be treated as durable, judging by the segment's intact records.
     pub(super) durable_end: u64,
     pub(super) purges: Vec<(u64, Position)>,
     pub(super) truncations: Vec<(u64, Option<Position>)>,
 }
 
-/// A range of global offsets without an intact record, and what the records after it reveal about it.
+/// A range of global offsets without an intact record, with hints from the records after it.
 #[derive(Clone, Copy)]
 pub(super) struct Gap {
     pub(super) from: u64,
@@ -98,7 +99,7 @@ pub(super) struct Gap {
     pub(super) hints: RecordHints,
 }
 
-/// What the intact records after a hole reveal about it.
+/// What the intact records after a hole imply about the log's state at the hole's end.
 #[derive(Default, Clone, Copy)]
 pub(super) struct RecordHints {
     pub(super) hole_end: Option<HoleEnd>,
@@ -157,12 +158,13 @@ impl ScannedSegment {
         Ok(read)
     }
 
-    /// Whether the segment ends with a gap, so that no record follows it.
+    /// True if the segment ends with a gap that no intact record follows.
     pub(super) fn is_torn(&self) -> bool {
         self.gaps.last().is_some_and(|gap| gap.from >= self.end)
     }
 
-    /// Returns the ranges without intact records. If no record follows the last one, it extends to `end`.
+    /// Returns the segment's gaps. A trailing gap is made to end at the global offset `end`, or omitted if it starts at
+    /// or after `end`.
     pub(super) fn holes(&self, end: u64) -> Vec<Gap> {
         let gaps = self.gaps.iter().filter_map(|gap| {
             if gap.from < self.end { Some(*gap) } else { (gap.from < end).then_some(Gap { to: end, ..*gap }) }

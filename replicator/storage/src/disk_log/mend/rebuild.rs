@@ -1,5 +1,5 @@
-//! Reassembles a damaged log from its intact records and the new content of its holes, the ranges of lost records. Each
-//! record is checked for consistency with the previous ones.
+//! Reassembles a corrupt log from its intact records and the new content of its holes (the ranges of lost records). The
+//! result is replayed, to check that each record is consistent with the earlier records.
 
 use std::path::{Path, PathBuf};
 
@@ -23,29 +23,29 @@ use super::{
 };
 use crate::{Repair, StorageError, meta::LogTag, snapshot};
 
-/// Repairs a damaged log, with the help of its images and its peers.
+/// Repairs one corrupt log, using the node's images and its peers.
 pub(super) struct LogRebuilder<'a> {
     pub(super) path: &'a Path,
     pub(super) tag: LogTag,
     pub(super) watermark: Watermark,
     pub(super) images: Option<PathBuf>,
-    /// Whether nothing after the watermark was ever reported as durable.
+    /// True if the log was closed cleanly, so nothing after the watermark was ever reported as durable.
     pub(super) is_final: bool,
 }
 
 impl LogRebuilder<'_> {
-    /// Repairs the log. Asks peers only if the remaining files and images aren't enough.
-    pub(super) fn mend(&self, source: &mut dyn EntrySource) -> Result<Vec<Repair>, RepairObstacle> {
+    /// Repairs the log's files. Contacts peers only if the intact records and the local images aren't enough.
+    pub(super) fn repair(&self, source: &mut dyn EntrySource) -> Result<Vec<Repair>, RepairObstacle> {
         let survey = self.survey(MissingStart::Purged)?;
         if survey.unrecorded_purge.is_none() {
             return self.rebuild_with_fallbacks(&survey, source)?.commit(self.path);
         }
-        // Either the first segments are lost, or they were purged and the purge record is lost. Entries that should be
-        // purged do no harm, so restore the segments if possible.
+        // The first segments are missing: either they were lost, or they were purged and the purge record was lost.
+        // Restoring purged entries is harmless, so try that first.
         let lost = self.survey(MissingStart::Lost);
         match lost.and_then(|lost| self.rebuild_with_fallbacks(&lost, source)) {
-            // No peer has the entries any more, and no segment file that may hold them is left. So they were purged,
-            // provided that the purge record fits into a hole.
+            // No peer has the entries any more, and no leftover segment file may hold them. So assume that they were
+            // purged, provided that a purge record fits into a hole.
             Err(RepairObstacle::Withheld(EntriesUnavailable::Never(_))) if survey.unused_files.is_empty() => {
                 self.rebuild(&survey, None, source)?.commit(self.path)
             }
@@ -57,7 +57,8 @@ impl LogRebuilder<'_> {
         Survey::read(self.path, self.tag, self.watermark, self.is_final, missing_start)
     }
 
-    /// Rebuilds the log without a peer if an image covers all lost entries, and otherwise with the peers' help.
+    /// Tries to rebuild the log from its own records, then by purging through each intact image, newest first, and
+    /// finally with entries from peers.
     fn rebuild_with_fallbacks(
         &self,
         survey: &Survey,
@@ -77,14 +78,15 @@ impl LogRebuilder<'_> {
         self.rebuild(survey, None, source)
     }
 
-    /// The positions of all undamaged images, the newest first.
+    /// The positions of all intact images, the newest first.
     fn images(&self) -> Result<Vec<Position>, StorageError> {
         let Some(folder) = self.images.as_ref().filter(|folder| folder.is_dir()) else { return Ok(Vec::new()) };
         let entries = snapshot::check_folder(folder)?.snapshots;
         Ok(entries.iter().rev().filter(|entry| entry.manifest.is_ok()).map(|entry| entry.position).collect())
     }
 
-    /// Rebuilds the log. With an `image`, adds a purge of all entries up to the image's position to the log's end.
+    /// Fills all holes and replays the result, without writing any file. If `image` is set, appends a purge through
+    /// that position, so that the lost entries up to it aren't needed.
     fn rebuild(
         &self,
         survey: &Survey,
@@ -133,9 +135,9 @@ impl LogRebuilder<'_> {
             let mut end = plan.end;
             let is_last = i + 1 == survey.plans.len();
             if survey.is_end_unknown && is_last {
-                let room =
+                let available =
                     plan.capacity.map_or(0, |capacity| capacity.saturating_sub(SEGMENT_HEADER_BYTES + (end - start)));
-                let fill = restore_end(&log, end, room, source)?;
+                let fill = restore_end(&log, end, available, source)?;
                 log.apply_all(&fill.bytes, end)?;
                 rewritten.repairs.push(Repair::new(&plan.path, Some(SEGMENT_HEADER_BYTES + (end - start)), fill.what));
                 end += fill.bytes.len() as u64;
@@ -148,9 +150,9 @@ impl LogRebuilder<'_> {
                 let mut bytes = Vec::new();
                 record::encode(&mut bytes, self.tag, end, log.durable_end, Change::PurgeThrough(image), &[]);
                 log.apply_all(&bytes, end)?;
-                let room =
+                let available =
                     plan.capacity.map_or(0, |capacity| capacity.saturating_sub(SEGMENT_HEADER_BYTES + (end - start)));
-                if room < bytes.len() as u64 {
+                if available < bytes.len() as u64 {
                     return Err(permanent_obstacle("the last segment is full"));
                 }
                 rewritten.repairs.push(Repair::new(
@@ -172,7 +174,7 @@ impl LogRebuilder<'_> {
     }
 }
 
-/// A source without peers, to try a repair that needs none.
+/// An [`EntrySource`] that always fails, for attempting a purely local repair.
 struct NoPeers;
 
 impl EntrySource for NoPeers {
@@ -195,16 +197,16 @@ pub(super) struct RebuiltLog {
     pub(super) durable_end: u64,
     /// Entries up to this one are purged later in the log, so their content doesn't matter.
     pub(super) purged_later: Option<Position>,
-    /// Entries up to this one were purged, and the purge record is lost. The first hole with enough room gets a new
-    /// purge record.
+    /// The position of a purge whose record was lost. The first hole with enough space gets a new purge record.
     pub(super) unrecorded_purge: Option<Position>,
     image: Option<Position>,
-    /// Whether the log contains the entry at the image's position, so that a node can continue from the image.
+    /// True if the log contains the entry at the image's position, so that a node can continue from the image.
     contains_image: bool,
 }
 
 impl RebuiltLog {
-    /// Returns the position directly before `index`: an entry or the last purged one. None if the log doesn't know it.
+    /// Returns the position directly before `index`: an entry or the last purged one. `None` if the log doesn't know
+    /// it.
     pub(super) fn before(&self, index: LogIndex) -> Option<Position> {
         let ends = self.replay.ends;
         if index == LogIndex::after(ends.last) {
@@ -220,9 +222,9 @@ impl RebuiltLog {
         position.is_some_and(|position| self.replay.index.position(position.index) == Some(position))
     }
 
-    /// Returns an index up to which this log and any log with the entry `anchor` have the same entries. It is at most
-    /// `from`, but not always the greatest such index.
-    pub(super) fn meeting_point(
+    /// Returns an index, at most `from`, below which this log matches every log that contains `anchor`. Probes a peer
+    /// backwards in exponentially growing steps, so the index isn't always the highest such index.
+    pub(super) fn common_prefix_end(
         &self,
         source: &mut dyn EntrySource,
         mut from: LogIndex,
@@ -269,7 +271,7 @@ impl RebuiltLog {
     }
 }
 
-/// Replays the intact records of a segment in steps, because the contents of holes are replayed in between.
+/// Replays a segment's intact records incrementally, so that the caller can replay each hole's new content in between.
 struct SegmentReplay {
     walk: Option<SegmentReader>,
     /// Records before this global offset are skipped, as the content of a hole has replaced them.

@@ -1,4 +1,4 @@
-//! Writes each repaired segment to a new file beside the damaged one, fsyncs it, and renames it over the damaged one.
+//! Writes each repaired segment to a temporary file, fsyncs it, and renames it over the corrupt file.
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ use crate::{Repair, StorageError, atomic_file};
 
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// The parts of a repaired log that must be written.
+/// The file changes that complete a repair: segments to rewrite, and files to delete.
 pub(super) struct RewritePlan {
     segments: Vec<RewrittenSegment>,
     unused_files: Vec<PathBuf>,
@@ -29,13 +29,13 @@ pub(super) struct RewritePlan {
 struct RewrittenSegment {
     path: PathBuf,
     header: Header,
-    /// Offset in the file at which the records end.
+    /// File offset at which the records end.
     end: u64,
     /// The new content of the file's holes, each with its offset in the file, in order.
     patches: Vec<(u64, Vec<u8>)>,
-    /// Whether the records outside the holes are copied from the old file.
+    /// True if the records outside the holes are copied from the old file.
     keeps_records: bool,
-    /// Whether the bytes after the last record are copied from the old file too. They may be a torn tail, which is
+    /// True if the bytes after the last record are copied from the old file too. They may be a torn tail, which is
     /// reported when the log is opened.
     keeps_tail: bool,
 }
@@ -45,8 +45,8 @@ impl RewritePlan {
         Self { segments: Vec::new(), unused_files, repairs: Vec::new() }
     }
 
-    /// Adds a segment, unless its file can stay as it is. `patches` are the new contents of its holes. Their offsets
-    /// are global, and so is `end`. The header's capacity is raised if the records need more space.
+    /// Schedules a segment for rewriting, unless its file needs no change. `patches` are the new contents of its holes.
+    /// Their offsets and `end` are global. The header's capacity is raised if the records need more space.
     pub(super) fn plan(
         &mut self,
         plan: &SegmentPlan,
@@ -74,9 +74,9 @@ impl RewritePlan {
         });
     }
 
-    /// Writes all new files, and renames them over the damaged ones, the last segment first. Everything is durable on
-    /// return. If a crash interrupts this, the segments that are still damaged can be repaired, because the later ones
-    /// are intact.
+    /// Writes all new files, renames them over the corrupt files, and deletes the unused files. Durable on return. The
+    /// last segment is renamed first: after a crash, the remaining corrupt segments can still be repaired, because the
+    /// later segments are intact.
     pub(super) fn commit(self, dir: &Path) -> Result<Vec<Repair>, RepairObstacle> {
         for segment in &self.segments {
             segment.write()?;
@@ -132,7 +132,8 @@ impl RewrittenSegment {
         file.sync_all().map_err(StorageError::io("fsync", &path))
     }
 
-    /// Whether this byte of the old file belongs to no record that the new file keeps, so that it may be unreadable.
+    /// True if the new file needs no record data from the file offset `byte` of the old file, so a bad sector there is
+    /// harmless.
     fn replaces(&self, byte: u64) -> bool {
         let patched = |(place, patch): &(u64, Vec<u8>)| (*place..place + patch.len() as u64).contains(&byte);
         byte < SEGMENT_HEADER_BYTES || byte >= self.end || self.patches.iter().any(patched)

@@ -1,8 +1,8 @@
-//! Finds the holes of a damaged log, and what the records around them reveal about their content.
+//! Finds the holes of a corrupt log, and what the surrounding records imply about their content.
 //!
-//! Every byte below the durable end belongs either to an intact record or to a hole. If a segment's header is damaged,
-//! its records count only if they start where the previous segment ends. Otherwise the whole segment is lost, and the
-//! hole continues to the start of the next one.
+//! Every byte below the durable end belongs either to an intact record or to a hole. If a segment's header is corrupt,
+//! its records count only if they validate at the offset where the previous segment ends. Otherwise the whole segment
+//! is lost, and the hole extends to the start of the next readable segment.
 
 use std::{
     mem,
@@ -26,7 +26,7 @@ use crate::meta::LogTag;
 /// A range of the log that was durable and has no intact records any more.
 #[derive(Debug)]
 pub(super) struct Hole {
-    /// Global offset at which the hole starts. None if unknown: the hole then has the size of its new content.
+    /// Global offset at which the hole starts. `None` if unknown: the hole then has the size of its new content.
     pub(super) offset: Option<u64>,
     /// The global offset at which the hole ends.
     pub(super) end: u64,
@@ -35,11 +35,11 @@ pub(super) struct Hole {
     pub(super) purged: Option<Position>,
     /// Global offset up to which the log was durable, according to the first intact record after the hole.
     pub(super) durable_end: Option<u64>,
-    /// File and offset of the damage, for the report of the repair.
+    /// File and offset of the corruption, for the report of the repair.
     pub(super) found: (PathBuf, u64),
 }
 
-/// What a segment must look like after the repair.
+/// The layout that a segment must have after the repair.
 #[derive(Debug)]
 pub(super) struct SegmentPlan {
     pub(super) path: PathBuf,
@@ -48,15 +48,16 @@ pub(super) struct SegmentPlan {
     pub(super) start: u64,
     /// Global offset at which the segment's records end.
     pub(super) end: u64,
-    /// Size of the repaired file. None if it depends on the content.
+    /// Size of the repaired file. `None` if it depends on the content.
     pub(super) capacity: Option<u64>,
-    /// The old file's header, if it is undamaged.
+    /// The old file's header, if it is intact.
     pub(super) header: Option<Header>,
-    /// Whether the old file has intact records, which the new one keeps.
+    /// True if the old file has intact records, which the new one keeps.
     pub(super) keeps_records: bool,
-    /// Whether the file must be written again even if it has no holes.
+    /// True if the file must be rewritten even without holes: its header or size is wrong, or garbage follows its
+    /// records.
     pub(super) must_rewrite: bool,
-    /// Whether the disk can't read some blocks after the last record.
+    /// True if the disk can't read some blocks after the last record.
     pub(super) is_end_lost: bool,
     pub(super) holes: Vec<Hole>,
 }
@@ -70,7 +71,7 @@ pub(super) enum MissingStart {
     Lost,
 }
 
-/// What is known about a damaged log: its segments and their holes, and its purges and truncations.
+/// What is known about a corrupt log: its segments and their holes, and its purges and truncations.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     watermark: Watermark,
@@ -82,12 +83,12 @@ pub(super) struct Survey {
     pub(super) purged: Option<Position>,
     /// The last entry of segments that are assumed to be purged, if the purge record is lost.
     pub(super) unrecorded_purge: Option<Position>,
-    /// All positions in purge records and segment headers, sorted. A filler entry, which stands for a lost one, must
-    /// have the epoch that is known for its index.
+    /// All positions in purge records and segment headers, sorted. A filler entry at one of these indexes must have the
+    /// same epoch.
     pub(super) known_positions: Vec<Position>,
     /// The global offset of each intact truncation record, and the last entry that it keeps.
     pub(super) truncations: Vec<(u64, Option<Position>)>,
-    /// Whether acknowledged entries may have followed the last readable one, because the disk can't read the blocks
+    /// True if acknowledged entries may have followed the last readable one, because the disk can't read the blocks
     /// after it.
     pub(super) is_end_unknown: bool,
     /// Files that the repair removes, because nothing in them is needed.
@@ -95,8 +96,8 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Reads the log in `dir`, and changes nothing. `is_final` says that nothing after the watermark was ever reported
-    /// as durable.
+    /// Surveys the log in `dir`, without changing it. `is_final` is true if the log was closed cleanly, so that nothing
+    /// after the watermark was ever reported as durable.
     pub(super) fn read(
         dir: &Path,
         tag: LogTag,
@@ -123,8 +124,8 @@ impl Survey {
         }
         let last = files.iter().rposition(|file| file.read.is_some()).unwrap_or(0);
         let is_end_unknown = !is_final && files[last].read_error.is_some() && files[last].read.is_some();
-        // Give up if the disk can read nothing in a segment: even the other members' logs don't show how much of it was
-        // acknowledged.
+        // Give up if bad sectors hide a segment's start: even the other members' logs don't show how much of that
+        // segment was acknowledged.
         let lost = &mut files[last + usize::from(is_end_unknown)..];
         if !is_final && let Some(read_error) = lost.iter_mut().find_map(|file| file.read_error.take()) {
             return Err(read_error.into());
@@ -134,6 +135,7 @@ impl Survey {
         known_positions.extend(headers().flat_map(|header| [header.ends.purged, header.ends.last]).flatten());
         known_positions.sort_unstable();
         known_positions.dedup();
+        // The watermark may lag. A segment header or a record's `durable_end` can prove that more was durable.
         let last_start = headers().map(|header| header.start).max().unwrap_or(0);
         let reported_end = reads().map(|read| read.durable_end).max().unwrap_or(0);
         let durable_end = watermark.end.max(last_start).max(reported_end);
@@ -164,8 +166,8 @@ impl Survey {
         let is_read = |file: &FoundSegment| file.read.is_some();
         let (first, last) = match files.iter().position(is_read).zip(files.iter().rposition(is_read)) {
             Some(both) => both,
-            // No segment is readable, so all entries must come from a peer. That fails if peers have purged the first
-            // ones.
+            // No segment is readable, so all entries must come from a peer. That fails if the peers have purged the
+            // first entries.
             None if (files[0].sequence == 0 || files.iter().all(|file| !file.written)) && self.watermark.end > 0 => {
                 let first = FoundSegment::missing(files[0].path.parent().expect("a segment is in a folder"), 0);
                 let first = if files[0].sequence == 0 { &files[0] } else { &first };
@@ -184,6 +186,7 @@ impl Survey {
             }
         };
         self.arrange_start(&files[..first], &files[first], missing_start)?;
+        // Each segment before the last must end where the next readable segment starts. Any shortfall is a hole.
         for i in first..last {
             let Some(read) = &files[i].read else { continue };
             let next = (i + 1..=last).find(|next| is_read(&files[*next])).expect("the last one can be read");
@@ -208,7 +211,8 @@ impl Survey {
         self.last_segment(files, last, durable_end)
     }
 
-    /// Plans the repair of what is missing before the first readable segment.
+    /// Plans for the `lost` segments before `first`, the first readable segment: they are either dropped as purged, or
+    /// restored as a hole.
     fn arrange_start(
         &mut self,
         lost: &[FoundSegment],
@@ -263,6 +267,7 @@ impl Survey {
             holes.push(Gap { from: end, to: self.watermark.end, hints: RecordHints::default() });
             end = self.watermark.end;
         }
+        // If a trailing hole overflows this segment, or a later file was written, move that hole to the next segment.
         let later = &files[i + 1..];
         let capacity = files[i].header.map_or(files[i].bytes, |header| header.capacity);
         let fits = SEGMENT_HEADER_BYTES + (end - read.start) <= capacity && later.iter().all(|file| !file.written);
@@ -277,7 +282,7 @@ impl Survey {
             None => {
                 self.keep_segment(files, i, end, false, &holes)?;
                 if later.iter().any(|file| !file.exists || file.read_error.is_some()) {
-                    self.drop_files(later); // they were preallocated, and have a gap or can't be read
+                    self.drop_files(later); // They were only preallocated, and one is missing or unreadable.
                 }
             }
         }
@@ -288,14 +293,14 @@ impl Survey {
         self.unused_files.extend(files.iter().filter(|file| file.exists).map(|file| file.path.clone()));
     }
 
-    /// Returns the log's last entry at the watermark. Which entries were purged there isn't known.
+    /// Returns the log's bounds at the watermark. `purged` is `None`, because the watermark doesn't record it.
     fn durable_ends(&self) -> Ends {
         Ends { purged: None, last: self.watermark.last }
     }
 
-    /// Plans the replacement of lost segments between the global offsets `from` and `to`. The first of `files` gets all
-    /// of the content. The repair's report names the file `found`. The last argument has the log's last purged and last
-    /// entry at `to`.
+    /// Plans the replacement of the lost segments `files`, which covered the global range `from..to`. The first file
+    /// gets all records, and the others stay empty. `found` is the file to name in the repair report. The last argument
+    /// is the log's bounds at `to`.
     fn record_missing_range(
         &mut self,
         files: &[FoundSegment],
@@ -327,8 +332,8 @@ impl Survey {
         }
     }
 
-    /// Keeps the readable records of a segment up to `end`, and determines what follows each hole. Two holes are merged
-    /// if no record between them shows which entry was the last one there.
+    /// Plans a segment that keeps its intact records up to the global offset `end`, and turns its `gaps` into holes.
+    /// Two gaps are merged if no record between them determines the log's last entry there.
     fn keep_segment(
         &mut self,
         files: &[FoundSegment],
