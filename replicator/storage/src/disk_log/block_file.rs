@@ -1,8 +1,7 @@
-//! Writes whole blocks, bypassing the page cache if the file system supports that.
+//! Block-aligned file writes, with direct I/O if the file system supports it.
 //!
-//! Overwriting blocks that already exist changes none of the file's metadata. So with `O_DIRECT` and `O_DSYNC`, a flush
-//! is one command to the disk and one wait. If the file system refuses direct writes (`EINVAL`), the blocks are written
-//! through the cache, followed by `fdatasync`.
+//! Overwriting allocated blocks needs no metadata update. So with `O_DIRECT` and `O_DSYNC`, a flush is a single disk
+//! command. If the file system rejects direct I/O (`EINVAL`), writes fall back to the page cache and `fdatasync`.
 
 use std::{
     fs::{File, OpenOptions},
@@ -17,8 +16,8 @@ use rustix::fs::OFlags;
 use super::huge_page::{HUGE_PAGE_BYTES, HugePage};
 use crate::{StorageError, atomic_file::retry_shortage, latency::delay_flush};
 
-/// Size and alignment of all writes. Direct writes need no larger blocks on common disks and file systems, and most
-/// memory pages have this size.
+/// Size and alignment of all writes. Sufficient for direct I/O on common disks and file systems, and equal to the usual
+/// page size.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
 /// A buffer aligned to the block size, as direct writes require.
@@ -37,8 +36,8 @@ impl BlockBuffer {
         Self { memory: Box::new(memory), begin, bytes }
     }
 
-    /// Creates a buffer of `bytes` zeros from which large writes are faster. It takes 2 MiB of memory, however small it
-    /// is.
+    /// Creates a buffer of `bytes` zeros, backed by a huge page if possible, which speeds up large direct writes. The
+    /// huge page takes 2 MiB of memory regardless of `bytes`.
     pub(crate) fn contiguous(bytes: usize) -> Self {
         assert!(bytes <= HUGE_PAGE_BYTES, "{bytes} bytes fit into a huge page");
         HugePage::new().map_or_else(|_| Self::new(bytes), |page| Self { memory: Box::new(page), begin: 0, bytes })
@@ -84,12 +83,12 @@ pub(crate) struct BlockFile {
 }
 
 impl BlockFile {
-    /// Opens an existing file. `direct` says whether to bypass the page cache, if the file system supports that.
+    /// Opens an existing file. If `direct` is set, uses direct I/O where the file system supports it.
     pub(crate) fn open(path: &Path, direct: bool, durable: Durability) -> Result<Self, StorageError> {
         Self::open_with("open", OpenOptions::new().write(true), path, direct, durable)
     }
 
-    /// Creates a file that only its owner can read, or empties the existing one.
+    /// Creates a file with mode 0600, or truncates the existing file.
     pub(crate) fn create(path: &Path, direct: bool, durable: Durability) -> Result<Self, StorageError> {
         let options = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).clone();
         Self::open_with("create", &options, path, direct, durable)
@@ -105,7 +104,7 @@ impl BlockFile {
         let flags = OFlags::DIRECT | if durable == Durability::EachWrite { OFlags::DSYNC } else { OFlags::empty() };
         let open = |options: &OpenOptions| retry_shortage(|| options.open(path));
         let opened = match direct.then(|| open(options.clone().custom_flags(flags.bits().cast_signed()))) {
-            Some(Err(error)) if is_refusal(&error) => None,
+            Some(Err(error)) if is_direct_io_rejected(&error) => None,
             opened => opened,
         };
         let direct = opened.is_some();
@@ -113,11 +112,11 @@ impl BlockFile {
         Ok(Self { path: path.to_owned(), file, direct, durable })
     }
 
-    /// Writes whole blocks from a [`BlockBuffer`]. `at` must be a multiple of the block size.
+    /// Writes `blocks`, a slice of a [`BlockBuffer`], at the file offset `at`. Both must be block-aligned.
     ///
     /// # Errors
-    /// If the disk is full, which is possible even where the blocks exist, each of them has its old or its new content,
-    /// on the disk or only in memory. The caller may write all of them again.
+    /// If the write fails. The disk can be full even when overwriting, on a copy-on-write file system. Each block then
+    /// has its old or its new content, possibly only in the page cache, and the caller may retry the whole write.
     pub(crate) fn write(&mut self, blocks: &[u8], at: u64) -> Result<(), StorageError> {
         assert_eq!(blocks.len() % BLOCK_BYTES, 0, "whole blocks are written");
         let action = match self.durable {
@@ -128,7 +127,7 @@ impl BlockFile {
             Durability::OnceSynced => "write",
         };
         let mut written = retry_shortage(|| self.file.write_all_at(blocks, at));
-        if self.direct && written.as_ref().is_err_and(is_refusal) {
+        if self.direct && written.as_ref().is_err_and(is_direct_io_rejected) {
             let opened = retry_shortage(|| OpenOptions::new().write(true).open(&self.path));
             self.file = opened.map_err(StorageError::io("open", &self.path))?;
             self.direct = false;
@@ -146,7 +145,7 @@ impl BlockFile {
         self.file.sync_all().map_err(StorageError::io("fsync", &self.path))
     }
 
-    /// Makes all written blocks durable, without the file's times.
+    /// Makes all written blocks durable with `fdatasync`, which skips the file's timestamps.
     pub(crate) fn sync_data(&self) -> Result<(), StorageError> {
         delay_flush();
         self.file.sync_data().map_err(StorageError::io("fsync", &self.path))
@@ -157,7 +156,7 @@ impl BlockFile {
         self.file.set_len(bytes).map_err(StorageError::io("shorten", &self.path))
     }
 
-    /// Allocates disk space for the whole file. On file systems without support for that, later writes allocate it.
+    /// Allocates the file's first `bytes` bytes with `fallocate`. A no-op if the file system doesn't support that.
     pub(crate) fn reserve(&self, bytes: u64) -> Result<(), StorageError> {
         match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
@@ -166,8 +165,8 @@ impl BlockFile {
     }
 }
 
-/// Whether the error (`EINVAL`) means that the file system refuses a direct write.
-fn is_refusal(error: &io::Error) -> bool {
+/// True for `EINVAL`, with which a file system rejects direct I/O.
+fn is_direct_io_rejected(error: &io::Error) -> bool {
     error.kind() == ErrorKind::InvalidInput
 }
 

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{StorageError, lock::DirLock, meta::LogTag};
 
-/// A record, and where it is stored.
+/// A log record and its location on disk, as yielded by [`LogDump`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DumpedRecord {
     /// Sequence number of the record's segment.
@@ -32,11 +32,11 @@ pub struct DumpedRecord {
     pub payload: Bytes,
 }
 
-/// Iterates over the records of a stopped node's log in the order in which they were written, including purged and
-/// truncated entries whose segments still exist. The folder stays locked.
+/// Iterates over the records of a stopped node's log in write order, including purged and truncated entries whose
+/// segments still exist. Holds a shared lock on the data directory.
 ///
-/// Unreadable bytes produce an error with their place, followed by the records after them. [`crate::NodeDir::verify`]
-/// says whether they are damage or a torn tail.
+/// An invalid byte range yields an error with its file and offset, and iteration continues after it.
+/// [`crate::NodeDir::verify`] tells corruption from a torn tail.
 #[derive(Debug)]
 pub struct LogDump {
     tag: LogTag,
@@ -89,13 +89,13 @@ impl Iterator for LogDump {
     fn next(&mut self) -> Option<Self::Item> {
         let step = self.step();
         if matches!(step, Err(StorageError::Io { .. })) {
-            self.current = None; // otherwise the iterator would return this error forever
+            self.current = None; // Skip the segment, or the iterator would return this error forever.
         }
         step.transpose()
     }
 }
 
-/// Starts to read the records of a segment file. None if the file was only preallocated.
+/// Opens a segment file for iteration. Returns `None` if the file is preallocated and still all zeros.
 fn begin(sequence: u64, path: &Path, tag: LogTag) -> Result<Option<SegmentReader>, StorageError> {
     let mut file = SegmentFile::open(sequence, path)?;
     match file.header {

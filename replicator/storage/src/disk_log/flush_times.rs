@@ -1,4 +1,4 @@
-//! Measures how long the disk takes to make the log's writes durable.
+//! Measures the log's flush latency.
 
 use std::{
     collections::VecDeque,
@@ -12,23 +12,22 @@ use crate::{LatencyHistogram, StorageError};
 
 /// The number of flushes whose median is [`FlushLatency::recent`].
 const RECENT: usize = 8;
-/// If the median flush takes at least this long, the disk is measured even while nothing is written. Otherwise an idle
-/// log would never learn that its disk is fast again.
+/// Median flush latency from which an idle log keeps probing its disk. Without probes, it would never notice that the
+/// disk has recovered.
 const SLOW: Duration = Duration::from_millis(50);
 
-/// Durations of a log's flushes.
+/// Latency statistics for a log's flushes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct FlushLatency {
-    /// All flushes since the log was opened.
+    /// Histogram of all successful flushes since the log was opened.
     pub all: LatencyHistogram,
-    /// What a flush takes at the moment: the median of the last eight, or the age of the flush in flight if that is
-    /// greater.
+    /// The current latency: `max(median of the last 8 flushes, age of the flush in flight)`.
     pub recent: Duration,
-    /// What the completed flushes took: the median of the last eight, or the last one if that is greater.
+    /// The latency of completed flushes only: `max(median of the last 8 flushes, last flush)`.
     pub completed: Duration,
 }
 
-/// How long the flushes of one log have taken since the node started, for metrics and for finding slow disks.
+/// Records the flush latencies of one log since it was opened, for metrics and slow-disk detection.
 #[derive(Debug, Default)]
 pub(crate) struct FlushTimes(Mutex<Times>);
 
@@ -74,8 +73,8 @@ impl FlushTimes {
         done
     }
 
-    /// Whether the disk is so slow that it must be measured even while nothing is written. That is also so after a
-    /// single stall, which [`FlushLatency::completed`] shows until the next flush.
+    /// True if an idle log should probe its disk: the median latency is at least [`SLOW`], or the last flush stalled. A
+    /// single stall counts because [`FlushLatency::completed`] reports it until the next flush.
     pub(crate) fn is_slow(&self) -> bool {
         let times = self.lock();
         times.median() >= SLOW || times.recent.back().is_some_and(|last| *last >= STALLED_FLUSH)

@@ -1,7 +1,7 @@
-//! A huge page of memory, for large direct writes.
+//! A buffer backed by a transparent huge page, for large direct writes.
 //!
-//! The disk's driver handles each physically contiguous piece of a buffer by itself. With small pages, a virtual
-//! machine needed twice as long for a write of 1 MiB, and 1.5 times as long for 64 KiB.
+//! The disk driver handles each physically contiguous range of a buffer separately. With 4 KiB pages, a virtual machine
+//! took twice as long to write 1 MiB, and 1.5 times as long to write 64 KiB.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -15,17 +15,17 @@ use rustix::{
     thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled},
 };
 
-/// The size and alignment of a huge page, where small pages have 4 KiB.
+/// Size and alignment of a huge page on systems with 4 KiB base pages.
 pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// A mapping of this size contains an aligned huge page, wherever it begins.
 const MAPPED_BYTES: usize = 2 * HUGE_PAGE_BYTES;
 
-/// Held by the thread that allows huge pages for a moment.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serializes [`with_huge_pages`], which toggles a process-wide setting.
+static SETTING_LOCK: Mutex<()> = Mutex::new(());
 
-/// [`HUGE_PAGE_BYTES`] of memory. They consist of small pages if the system has no huge one.
+/// An owned mapping of [`HUGE_PAGE_BYTES`] usable bytes. Backed by base pages if the kernel has no huge page available.
 pub(super) struct HugePage {
-    /// The address of the mapping.
+    /// Start address of the whole mapping. The usable bytes begin at the next huge page boundary.
     mapping: usize,
 }
 
@@ -38,7 +38,7 @@ impl HugePage {
         let mut page = Self { mapping: mapping.expose_provenance() };
         // SAFETY: the range is within the mapping, and this advice changes no bytes.
         unsafe { madvise(page.start().cast(), HUGE_PAGE_BYTES, Advice::LinuxHugepage) }?;
-        // The first write to the memory decides which kind of page it gets.
+        // The kernel chooses the page size at the first page fault, so trigger it now.
         with_huge_pages(|| {
             page[0] = 0;
             std::hint::black_box(&mut *page);
@@ -51,10 +51,10 @@ impl HugePage {
     }
 }
 
-/// Calls `run` while the process may get huge pages. The program `replicator` otherwise refuses them, to keep its heap
-/// small.
+/// Calls `run` with transparent huge pages enabled for the process. The `replicator` binary otherwise disables them, to
+/// keep its heap small.
 fn with_huge_pages(run: impl FnOnce()) {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = SETTING_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let was_refused =
         transparent_huge_pages_are_disabled() == Ok(true) && disable_transparent_huge_pages(false).is_ok();
     run();
@@ -94,11 +94,11 @@ mod tests {
     #[test]
     fn huge_pages_are_allowed_only_for_the_moment() {
         // Other tests make pages meanwhile.
-        let turn = TURN.lock().unwrap();
+        let guard = SETTING_LOCK.lock().unwrap();
         disable_transparent_huge_pages(true).unwrap();
-        drop(turn);
+        drop(guard);
         with_huge_pages(|| assert_eq!(transparent_huge_pages_are_disabled(), Ok(false)));
-        let _turn = TURN.lock().unwrap();
+        let _guard = SETTING_LOCK.lock().unwrap();
         assert_eq!(transparent_huge_pages_are_disabled(), Ok(true));
     }
 }

@@ -1,4 +1,4 @@
-//! Maps log indexes to the records on the disk, and caches the newest payloads.
+//! Maps log indexes to the records on disk, and caches the newest payloads.
 
 use bytes::Bytes;
 use replicator_types::{Epoch, LogIndex, Position};
@@ -8,7 +8,7 @@ use super::queue::ChunkedQueue;
 /// Memory overhead of a cached entry, in addition to its payload.
 const CACHED_ENTRY_BYTES: usize = 64;
 
-/// The epoch of an entry, and where its record is on the disk.
+/// The epoch of an entry, and where its record is on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slot {
     epoch: Epoch,
@@ -18,19 +18,19 @@ pub(crate) struct Slot {
     pub(crate) length: u32,
 }
 
-/// All entries that aren't purged, in 24 bytes each, and a cache of the newest payloads.
+/// In-memory index of the log's current entries, at 24 bytes per entry, with a cache of the newest payloads.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     /// Log index of the first entry that isn't purged.
     first: u64,
     slots: ChunkedQueue<Slot>,
-    /// Payloads of the newest entries.
+    /// Payloads of the last `cache.len()` entries in `slots`.
     cache: ChunkedQueue<Bytes>,
     cached_bytes: usize,
 }
 
 impl Index {
-    /// Adds an entry whose payload is only on the disk.
+    /// Adds an entry whose payload is only on disk.
     ///
     /// # Panics
     /// If the entry doesn't directly follow the last one, or if the last one is cached.
@@ -106,9 +106,9 @@ impl Index {
         self.cached_bytes -= dropped.map(|payload| cost(&payload)).sum::<usize>();
     }
 
-    /// Evicts the oldest payloads until at most `bytes_max` are cached. Payloads at or after `durable_end` stay,
-    /// because they aren't on the disk yet. Returns the evicted payloads, so that the caller can free them without
-    /// holding the lock.
+    /// Evicts the oldest payloads until at most `bytes_max` bytes are cached. Payloads at or after the global offset
+    /// `durable_end` stay, because they can't be read from disk yet. Returns the evicted payloads, so that the caller
+    /// can free them outside the lock.
     pub(crate) fn evict(&mut self, bytes_max: usize, durable_end: u64) -> Vec<Bytes> {
         let uncached = self.slots.len() - self.cache.len();
         let mut evicted = 0;

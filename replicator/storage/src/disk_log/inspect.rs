@@ -1,7 +1,7 @@
-//! Inspects a stopped node's log without changing it, and reports every damage instead of only the first.
+//! Read-only inspection of a stopped node's log. Unlike the scanner, it continues after the first corruption.
 //!
-//! The scanner decides whether a log can be opened. If it accepts the log, this report contains no damage. If it
-//! refuses, the report contains its reason.
+//! The scanner ([`Scan`]) still decides whether the log can be opened. If it accepts the log, the report lists no
+//! corruption. If it rejects the log, the report includes its error.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{StorageError, meta::LogTag};
 
-/// The content of a log's files.
+/// The result of inspecting a log's files.
 #[derive(Debug, Default)]
 pub struct LogReport {
     pub path: PathBuf,
@@ -27,26 +27,26 @@ pub struct LogReport {
     pub purged: Option<Position>,
     /// The last entry, according to the last record or the last segment's header.
     pub last: Option<Position>,
-    /// The last durable entry according to the watermark. None also if the watermark is damaged, which `damages` then
-    /// includes.
+    /// The last durable entry according to the watermark file. Also `None` if that file is corrupt, which is then
+    /// listed in `damages`.
     pub durable: Option<Position>,
     /// Global offset up to which the log is durable, according to the watermark.
     pub durable_end: u64,
-    /// The torn tail, which opening the log would remove. None of it was ever acknowledged.
+    /// The torn tail (an incomplete, unacknowledged last write), which opening the log would remove.
     pub torn_tail: Option<TornTail>,
-    /// All damages. The log can be opened only if there are none.
+    /// One error per corruption found. The log can be opened only if this is empty.
     pub damages: Vec<StorageError>,
 }
 
-/// The content of a segment file.
+/// The result of inspecting one segment file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SegmentReport {
     pub path: PathBuf,
     /// Sequence number of the segment.
     pub sequence: u64,
     pub bytes: u64,
-    /// Global offset of the segment's first record in the log. None if the header is missing, as in a preallocated
-    /// segment, or damaged.
+    /// Global offset of the segment's first record in the log. `None` if the header is missing, as in a preallocated
+    /// segment, or corrupt.
     pub start: Option<u64>,
     /// Number of intact records, including purged and truncated entries.
     pub records: u64,
@@ -58,7 +58,7 @@ pub struct SegmentReport {
     pub last: Option<Position>,
 }
 
-/// Whether `dir` contains a log, which has a watermark file or segments.
+/// True if `dir` contains a watermark file or segment files.
 pub(crate) fn is_log(dir: &Path) -> bool {
     dir.join(watermark::WATERMARK_FILE).exists() || segment::list_named_files(dir).is_ok_and(|files| !files.is_empty())
 }
@@ -118,17 +118,17 @@ fn files(dir: &Path, damages: &mut Vec<StorageError>) -> Vec<SegmentFile> {
     found
 }
 
-/// Inspects the segments of a log one after the other, and collects the report.
+/// Builds a [`LogReport`] by inspecting the log's segments in order.
 struct Inspector {
     tag: LogTag,
     watermark: Watermark,
     report: LogReport,
-    /// The last purged and the last entry of the log after the records that were read so far.
+    /// The log's bounds after the records read so far.
     ends: Ends,
-    /// Global offset at which the previous segment's records end, and the last purged and the last entry there. None
-    /// after damage.
+    /// The global offset and the log's bounds at the end of the previous segment. `None` if corruption left them
+    /// unknown.
     before: Option<(u64, Ends)>,
-    /// Whether the scanner has refused the log. If so, an apparent torn tail may be damage.
+    /// True if the scanner rejected the log. Only then are gaps classified here, as corruption or as a torn tail.
     refused: bool,
 }
 
@@ -143,7 +143,7 @@ impl Inspector {
             self.damage(&path, None, what);
         }
         let mut segment = blank(&file);
-        if let Some(what) = file.misfit(self.tag) {
+        if let Some(what) = file.header_mismatch(self.tag) {
             self.damage(&path, Some(0), what);
         }
         let start = match file.header {
@@ -159,7 +159,8 @@ impl Inspector {
                     let what = "its header can't be read, and the one of a later segment can: so it was durable";
                     self.damage(&path, Some(0), what.into());
                 }
-                // The offset at which the records start is known, but the state of the log there isn't.
+                // Without a header, the segment's start follows from the previous segment, but the log's bounds aren't
+                // checked.
                 end.map(|(end, _)| (end, None))
             }
         };
@@ -173,8 +174,8 @@ impl Inspector {
         self.report.segments.push(segment);
     }
 
-    /// Reads all records of a segment. Returns the global offset at which they end, and the last purged and the last
-    /// entry there, unless there was a gap or an inconsistent record.
+    /// Reads all records of a segment into the report. Returns the global offset and the log's bounds after the last
+    /// record, or `None` if `ends` is unknown or there was a gap or an inconsistent record.
     fn records(
         &mut self,
         mut walk: SegmentReader,
@@ -185,8 +186,7 @@ impl Inspector {
         let path = segment.path.clone();
         let mut replay = ends.map(Replay::begin);
         let mut gaps = Vec::new();
-        // The number of records after the first gap, and the greatest offset up to which they say that the log was
-        // durable.
+        // The number of intact records after the first gap, and the highest `durable_end` among them.
         let (mut later_records, mut later_durable_end) = (0, 0);
         while let Some(step) = walk.next()? {
             match step {
@@ -213,7 +213,7 @@ impl Inspector {
                 }
             }
         }
-        // The scanner stopped at the first damage, which may be elsewhere. So this gap may still be a torn tail.
+        // The scanner stopped at the first corruption, which may be elsewhere. So this gap may still be a torn tail.
         if let Some(&(at, _)) = gaps.first().filter(|_| self.refused) {
             let offset = walk.offset(at);
             let may_be_torn = !later_header && offset >= self.watermark.end && later_durable_end <= offset;
@@ -234,7 +234,7 @@ impl Inspector {
     }
 }
 
-/// Whether two errors report the same damage: the same file, and the same offset unless one of them has none.
+/// True if both errors report corruption in the same file, and at the same offset if both have an offset.
 fn same_place(one: &StorageError, other: &StorageError) -> bool {
     match (one, other) {
         (StorageError::Damaged { path, offset, .. }, StorageError::Damaged { path: path2, offset: offset2, .. }) => {

@@ -1,35 +1,37 @@
-//! Finds entries for a peer whose log has lost them. The peer names an *anchor*: an entry that it still has, after the
-//! lost ones.
+//! Serves entries to a peer that is repairing its corrupt log. The peer names an *anchor*: the position of an entry at
+//! or after the lost entries. By the log matching property, any log that contains the anchor has the same entries
+//! before it.
 
 use replicator_types::{LogIndex, Position};
 
 use super::{DiskLog, state::ReadPlan};
 use crate::{LogRecord, StorageError};
 
-/// Which of a peer's lost entries this log has.
+/// The response to a peer's request for entries that its corrupt log has lost. The request names an *anchor*: the
+/// position of an entry at or after the lost entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AnchoredEntries {
-    /// This log contains the peer's anchor, an entry that the peer still has. So both logs have the same entries before
-    /// it.
+    /// This log contains the anchor, so by log matching its entries up to the anchor are those of the peer.
     Held {
-        /// The position directly before the first wanted entry, if this log knows it. It may be the last purged one.
+        /// The position directly before the first requested entry, if this log knows it. May be the last purged
+        /// position.
         before: Option<Position>,
-        /// The wanted entries, as many as fit into one answer.
+        /// A prefix of the requested entries, limited by the response size.
         records: Vec<LogRecord>,
     },
-    /// Some of the wanted entries are purged in this log. Contains its last purged position.
+    /// This log has purged the anchor or some of the requested entries. Contains its last purged position.
     Purged(Position),
-    /// This log has a different entry at the index of the peer's anchor. Contains the position of this log's entry.
+    /// This log has a different entry at the anchor's index. Contains that entry's position.
     Other(Position),
     /// This log ends before the peer's anchor. Contains the log's last position.
     Short(Option<Position>),
-    /// This log is damaged too, and has lost the first wanted entry.
+    /// This log is corrupt too, and has no readable record of the first requested entry.
     Lost,
 }
 
 impl DiskLog {
-    /// Reads the entries of `from..to` if the log has the entry `anchor`: at least one if there is one, and no more
-    /// once `bytes_max` of payload are read.
+    /// Reads the entries in `from..to` for a peer's repair, provided that this log contains `anchor`. Stops before the
+    /// payloads exceed `bytes_max` in total, but always includes the first entry.
     pub fn matching(
         &self,
         from: LogIndex,

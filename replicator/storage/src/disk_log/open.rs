@@ -1,4 +1,5 @@
-//! Opens a log: scans it, repairs it where that is safe, and only then writes to it.
+//! Opens a log: scans it, removes a torn tail, and starts the writer thread. No existing log is written to before the
+//! scan has accepted it.
 
 use std::{path::Path, sync::Arc, thread};
 
@@ -17,13 +18,13 @@ use super::{
 use crate::{NodeDir, StorageError, atomic_file, disk_room, meta::LogTag, node_dir};
 
 impl DiskLog {
-    /// Opens the log called `name`, or creates it if the folder never had it. Everything in the log is durable on
-    /// return. A torn tail, which was never acknowledged, is removed and reported.
+    /// Opens the log called `name`, or creates it if the data directory never had it. The whole log is durable on
+    /// return. A torn tail (an incomplete, unacknowledged last write) is removed and reported.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`] if a durable record is missing or damaged, and [`StorageError::Version`] if another
-    /// version of replicator wrote the log. In both cases the files are unchanged. Unreadable blocks count as damage
-    /// here; [`Self::repair_with_peers`] can restore them from a peer.
+    /// [`StorageError::Damaged`] if a durable record is missing or corrupt, and [`StorageError::Version`] if the log
+    /// has an unsupported format version. In both cases the files are unchanged. Unreadable disk blocks count as
+    /// corruption here; [`Self::repair_with_peers`] can restore them from a peer.
     pub fn open(dir: &NodeDir, name: &str, mut options: DiskLogOptions) -> Result<(Self, OpenReport), StorageError> {
         options.record_bytes_max = options.record_bytes_max.min(PAYLOAD_BYTES_MAX);
         let path = dir.path().join(name);
@@ -66,8 +67,8 @@ impl DiskLog {
     }
 }
 
-/// Returns the log's tag, a random number in all its records, and whether the log is new. `meta` lists a log only after
-/// the log's folder and watermark are durable. So if a listed log has no folder, that is damage.
+/// Returns the log's tag and whether the log was just created. A log is added to `meta` only after its directory and
+/// watermark are durable, so a listed log without a directory is corruption.
 fn open_or_create_tag(dir: &NodeDir, name: &str, path: &Path) -> Result<(LogTag, bool), StorageError> {
     if let Some(tag) = dir.meta().logs.get(name) {
         if !path.try_exists().map_err(StorageError::io("look for", path))? {

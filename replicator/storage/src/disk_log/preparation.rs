@@ -1,11 +1,11 @@
 //! Preallocates segments: fills them with zeros to their full size, so that later writes change no metadata.
 //!
-//! A thread does this while the current segment is in use, at about half of the disk's speed. Writes wait for it only
-//! if the current segment fills up first. A segment gets its final name when it is complete and durable, so files with
-//! a temporary name contain no records.
+//! A background thread creates the next segment, throttled to about half the disk's bandwidth. Appends wait for it only
+//! if the current segment fills up first. A segment is renamed to its final name once it is complete and durable, and
+//! receives records only after that.
 //!
-//! If the disk is full, creating the segment is tried again, at most once per [`RETRY`]. After any other error the log
-//! fails.
+//! If the disk is full, the background creation is retried at most once per [`RETRY`]. Any other I/O error fails the
+//! log.
 
 use std::{
     fs, mem,
@@ -45,15 +45,15 @@ pub(crate) struct SegmentCreator {
 }
 
 impl SegmentCreator {
-    /// Returns the size of the segment that follows one of `before` bytes. `before` is None for the log's first
-    /// segment.
+    /// Returns the size of the segment that follows a segment of `before` bytes: `2 * before`, up to
+    /// `segment_bytes_max`. `before` is `None` for the log's first segment.
     pub(crate) fn capacity_after(&self, before: Option<u64>) -> u64 {
         let wanted = before.map_or(FIRST_BYTES_MAX, |before| before.saturating_mul(2));
         wanted.min(self.segment_bytes_max).next_multiple_of(SEGMENT_HEADER_BYTES).max(SEGMENT_BYTES_MIN)
     }
 
-    /// Creates a segment and returns its capacity. The file is durable on return. Replaces a preallocated segment
-    /// without records.
+    /// Creates a durable, zero-filled segment file and returns its capacity. Replaces an existing preallocated file
+    /// with the same sequence number.
     ///
     /// # Errors
     /// [`StorageError::Full`] if there is too little space. The partly written file is then removed.
@@ -78,8 +78,8 @@ impl SegmentCreator {
         made
     }
 
-    /// Returns an error if there is too little space for a segment of this capacity and for what the node may use of
-    /// the [reserve](crate::spare) for votes and promises.
+    /// Returns an error unless the disk has space for a segment of `capacity` bytes plus [`SPARE_BYTES`], which the log
+    /// leaves free for votes and promises ([`crate::spare`]).
     fn require_space(&self, capacity: u64) -> Result<(), StorageError> {
         disk_room::require(&self.dir, capacity + SPARE_BYTES)
     }
@@ -107,7 +107,7 @@ impl SegmentCreator {
     }
 }
 
-/// How fast a segment is filled with zeros. Can be changed while a thread is filling it.
+/// The throttle and cancellation flag of a segment's zero-fill, shared with the thread that does the fill.
 #[derive(Debug)]
 pub(crate) struct Pace(AtomicU8);
 
@@ -116,7 +116,7 @@ impl Pace {
     const FULL_SPEED: u8 = 1;
     const STOPPED: u8 = 2;
 
-    /// Returns a pace without pauses, for a segment that the writer waits for.
+    /// Returns an unthrottled pace, for a segment that the writer thread is waiting for.
     pub(crate) fn full_speed() -> Self {
         Self(AtomicU8::new(Self::FULL_SPEED))
     }
@@ -130,7 +130,7 @@ impl Pace {
     }
 }
 
-/// The preallocated segment that follows the current one.
+/// Tracks the preallocation of the next segment.
 #[derive(Debug)]
 pub(crate) struct PreallocatedSegment {
     pub(crate) creator: SegmentCreator,
@@ -149,7 +149,7 @@ enum State {
     Ready {
         capacity: u64,
     },
-    /// The disk was full at the last attempt, at the time `tried`.
+    /// The last attempt, at `tried`, found the disk full or couldn't spawn its thread.
     DiskFull {
         tried: Instant,
     },
@@ -164,22 +164,22 @@ impl PreallocatedSegment {
         Self { creator, state: ready.map_or(State::Missing, |capacity| State::Ready { capacity }) }
     }
 
-    /// Whether [`Self::begin`] must be called again later, because a thread is creating the segment or the disk was
+    /// True if [`Self::begin`] must be called again later, because a thread is creating the segment or the disk was
     /// full.
     pub(crate) fn is_unsettled(&self) -> bool {
         matches!(self.state, State::Creating { .. } | State::DiskFull { .. })
     }
 
-    /// Whether the segment was complete at the last call of [`Self::begin`].
+    /// True if the segment was complete at the last call of [`Self::begin`].
     pub(crate) fn is_ready(&self) -> bool {
         matches!(self.state, State::Ready { .. })
     }
 
-    /// Starts to create the segment that follows one of `before` bytes. Does nothing if that segment is ready or being
-    /// created, or if the disk was full less than [`RETRY`] ago.
+    /// Starts creating segment `sequence` in the background, sized to follow a segment of `before` bytes. A no-op if
+    /// the segment is ready or being created, or if the disk was full less than [`RETRY`] ago.
     ///
     /// # Errors
-    /// If the previous attempt to create a segment failed for another reason than a full disk.
+    /// If the previous attempt failed for a reason other than a full disk.
     pub(crate) fn begin(&mut self, sequence: u64, before: u64) -> Result<(), StorageError> {
         if matches!(&self.state, State::Creating { thread, .. } if thread.is_finished()) {
             self.wait_for_thread()?;
@@ -188,7 +188,7 @@ impl PreallocatedSegment {
         match &self.state {
             State::Creating { .. } | State::Ready { .. } => return Ok(()),
             State::DiskFull { tried } if tried.elapsed() < RETRY => return Ok(()),
-            // Start no thread in vain.
+            // The disk is still full, so don't spawn a thread that would fail.
             State::DiskFull { .. } if self.creator.require_space(capacity).is_err() => {
                 self.state = State::DiskFull { tried: Instant::now() };
                 return Ok(());
@@ -210,9 +210,9 @@ impl PreallocatedSegment {
         Ok(())
     }
 
-    /// Returns the capacity of the next segment, which is created now if it isn't ready. `before` is the size of the
-    /// previous segment, and `need` the bytes of records that must fit. If there is too little space for the usual
-    /// size, the segment is smaller.
+    /// Hands the next segment to the writer and returns its capacity. Blocks to create the segment if none is ready, or
+    /// if `need` bytes of records don't fit into it. `before` is the size of the previous segment. If disk space is
+    /// low, tries successively smaller sizes.
     ///
     /// # Errors
     /// [`StorageError::Full`] if there is too little space even for the smallest segment. Nothing has changed, so the

@@ -1,14 +1,14 @@
-//! A queue in chunks of fixed size.
+//! A queue stored in fixed-size chunks.
 
 use std::{collections::VecDeque, ops::Index};
 
-/// How many elements a chunk has.
+/// Maximum number of elements in a chunk.
 const CHUNK: usize = 1_024;
 
-/// A queue that never moves its elements, and frees memory when they leave it.
+/// A queue that grows without copying its elements, and frees memory as it shrinks.
 ///
-/// To grow, a `VecDeque` copies all elements to new memory. For the entries of a long log, that takes many milliseconds,
-/// during which the node would answer no heartbeat.
+/// A plain `VecDeque` copies all elements when it grows. For the index of a long log that takes many milliseconds,
+/// during which the node couldn't respond to heartbeats.
 #[derive(Debug)]
 pub(crate) struct ChunkedQueue<T> {
     /// Invariant: all chunks except for the first and the last one have [`CHUNK`] elements, and none is empty.

@@ -16,12 +16,11 @@ use crate::{LogRecord, StorageError, atomic_file::retry_shortage, error::is_lost
 /// stays in memory as long as one of them does.
 const RUN_BYTES: u64 = 256 << 10;
 
-/// Pauses before the attempts to read data again that the disk couldn't deliver. Together they are much shorter than an
-/// election timeout.
+/// Delays before each retry of a read that failed with `EIO`. Their sum is far below an election timeout.
 const READ_AGAIN_AFTER: [Duration; 3] =
     [Duration::from_millis(1), Duration::from_millis(10), Duration::from_millis(40)];
 
-/// Reads the `wanted` entries from the disk, and verifies each. `segments` contains all of their segments, in order.
+/// Reads the `wanted` entries from disk, and verifies each. `segments` contains all of their segments, in order.
 pub(crate) fn read(
     wanted: &[(Position, Slot)],
     segments: &[Arc<Segment>],
@@ -61,7 +60,7 @@ pub(crate) fn read(
     Ok(records)
 }
 
-/// Repeats a read a few times if the disk can't deliver the data, since the cause may be temporary.
+/// Calls `read`, and retries it a few times on `EIO`, which may be transient.
 fn read_again_if_lost(mut read: impl FnMut() -> io::Result<()>) -> io::Result<()> {
     for pause in READ_AGAIN_AFTER {
         match read() {
@@ -75,8 +74,9 @@ fn read_again_if_lost(mut read: impl FnMut() -> io::Result<()>) -> io::Result<()
     read()
 }
 
-/// Returns how many of the `wanted` entries can be read at once, because they are adjacent on the disk and start before
-/// `end`. Also returns the global offset at which they end.
+/// Finds the longest prefix of `wanted` that one read can cover: records that are adjacent on disk, start before the
+/// global offset `end`, and total at most [`RUN_BYTES`] (or a single larger record). Returns their count and the global
+/// offset at which they end.
 fn run(wanted: &[(Position, Slot)], end: u64) -> (usize, u64) {
     let begin = wanted[0].1.offset;
     let mut count = 0;

@@ -1,7 +1,7 @@
 //! Encodes and decodes the log's records; `docs/formats.md` has the layout.
 //!
-//! Both checksums of a record are seeded with the log's tag and the record's global offset. So bytes of another log, of
-//! an older copy of a file, or at a wrong offset are never taken for a record.
+//! Both checksums of a record are seeded with the log's tag and the record's global offset. So a record from another
+//! log or another offset, or one embedded in a client's payload, doesn't validate.
 
 use replicator_types::{Epoch, LogIndex, Position};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -11,7 +11,7 @@ use crate::{fixed_header::number, meta::LogTag};
 /// Size of a record's header, which precedes the payload.
 pub(crate) const HEADER_BYTES: usize = 41;
 
-/// Maximum size of a record's payload. It bounds memory use if a damaged size field passes its check by chance.
+/// Maximum size of a record's payload. Bounds memory use if a corrupt size field passes its checksum by chance.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 
 /// Size of the first field of a record, which contains the record's size and a checksum of the size.
@@ -29,20 +29,20 @@ pub enum RecordKind {
     Append = 1,
     /// Drops all entries after the record's position.
     TruncateAfter = 2,
-    /// Drops all entries up to the record's position.
+    /// Drops all entries up to and including the record's position.
     PurgeThrough = 3,
     /// Drops all entries of a log that was never purged.
     TruncateAll = 4,
 }
 
-/// A change of the log: its kind and its position.
+/// The operation that a record applies to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     /// Adds an entry with the record's payload.
     Append(Position),
-    /// Drops every entry after this position. None drops all entries of a log that was never purged.
+    /// Drops every entry after this position. `None` drops all entries of a log that was never purged.
     TruncateAfter(Option<Position>),
-    /// Drops every entry up to this position. An empty log continues after it.
+    /// Drops every entry up to and including this position. If the log is then empty, it continues after this position.
     PurgeThrough(Position),
 }
 
@@ -77,12 +77,12 @@ pub(crate) struct Decoded<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// What the size field says about the bytes at an offset of the log.
+/// The result of decoding a record's size field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
     /// The size field is zero: no record was written here.
     Nothing,
-    /// The size field is valid: a record of this many bytes, if the rest of it is intact.
+    /// The size field is valid. Contains the record's size with padding. The rest of the record is not yet verified.
     Record(usize),
     /// Neither zeros nor a valid size field.
     Unreadable,
@@ -138,25 +138,27 @@ pub(crate) fn extent(field: [u8; SIZE_FIELD_BYTES], tag: LogTag, offset: u64) ->
     }
 }
 
-/// Decodes the record at the global offset `offset`. None if its checksum is wrong. The caller has checked the size
-/// field.
+/// Verifies and decodes the record at the global offset `offset`. Returns `None` if its checksum is wrong or it doesn't
+/// parse. The caller must have checked the size field.
 pub(crate) fn decode(bytes: &[u8], tag: LogTag, offset: u64) -> Option<Decoded<'_>> {
     if has_right_checksum(bytes, tag, offset) { parse(bytes) } else { None }
 }
 
-/// Whether `bytes` are a record as it was written at the global offset `offset`. The caller has checked the size field.
+/// True if the record's checksum is valid for this log and the global offset `offset`. The caller must have checked the
+/// size field.
 pub(crate) fn has_right_checksum(bytes: &[u8], tag: LogTag, offset: u64) -> bool {
     let hash = |hashed| xxh3_64_with_seed(hashed, seed(tag, offset)).to_be_bytes();
     bytes.get(HASHED_FROM..).is_some_and(|hashed| bytes[8..HASHED_FROM] == hash(hashed))
 }
 
-/// Decodes the record at the global offset `offset`. None unless `bytes` is exactly one intact record.
+/// Decodes the record at the global offset `offset`. `None` unless `bytes` is exactly one intact record.
 pub(crate) fn whole(bytes: &[u8], tag: LogTag, offset: u64) -> Option<Decoded<'_>> {
     let extent = extent(*bytes.first_chunk()?, tag, offset);
     if extent == Extent::Record(bytes.len()) { decode(bytes, tag, offset) } else { None }
 }
 
-/// Decodes a record whose checksum [`decode`] has verified.
+/// Decodes a record without verifying its checksum. Returns `None` if its kind is unknown, or doesn't fit its position
+/// or payload.
 pub(crate) fn parse(bytes: &[u8]) -> Option<Decoded<'_>> {
     let change = change_in(bytes)?;
     let payload = bytes.get(HEADER_BYTES..size_in(bytes) as usize)?;
@@ -166,7 +168,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<Decoded<'_>> {
     Some(Decoded { change, durable_end: number(bytes, 16), payload })
 }
 
-/// Iterates over records that this process has encoded, with the size and the change of each.
+/// Iterates over records that this process has encoded, without verifying them. Yields each record's size and change.
 pub(crate) fn walk(mut bytes: &[u8]) -> impl Iterator<Item = (usize, Change)> {
     std::iter::from_fn(move || {
         if bytes.is_empty() {

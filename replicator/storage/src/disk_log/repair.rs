@@ -13,8 +13,8 @@ use crate::{StorageError, atomic_file};
 const REWRITE_BYTES: usize = 1 << 20;
 
 impl Scan {
-    /// Overwrites the torn tail with zeros, so that it can never reappear, writes everything above the watermark again,
-    /// and removes unused files. All of this is durable on return.
+    /// Prepares the log for appends: deletes unused files, rewrites everything above the watermark, and zeroes the torn
+    /// tail so that it can never reappear. All of this is durable on return.
     pub(crate) fn repair(&self, dir: &Path, direct: bool) -> Result<(), StorageError> {
         for path in self.removed.iter().chain(&segment::unfinished(dir)?) {
             atomic_file::remove(path)?;
@@ -32,10 +32,11 @@ impl Scan {
     }
 }
 
-/// Writes the segment's bytes between two global offsets again, followed by zeros up to offset `torn_to` of the file.
+/// Rewrites the segment's bytes in the global range `from..end`, zeroes the rest up to the file offset `torn_to`, and
+/// fsyncs.
 ///
-/// If an fsync of an earlier process failed, the kernel may have marked the unwritten pages as clean. Another fsync
-/// would then succeed without writing them.
+/// An fsync alone isn't enough: if an earlier process's fsync failed, the kernel may have marked the unwritten pages as
+/// clean, and would skip them.
 fn rewrite(segment: &Segment, from: u64, end: u64, torn_to: u64, direct: bool) -> Result<(), StorageError> {
     let mut source = Window::open(&segment.path)?;
     let mut file = BlockFile::open(&segment.path, direct, Durability::OnceSynced)?;

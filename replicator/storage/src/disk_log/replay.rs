@@ -7,17 +7,17 @@ use super::{
     record::{Change, Decoded},
 };
 
-/// The last purged entry and the last entry of a log. A segment's header contains those that the log had when the
-/// segment was started.
+/// The bounds of a log: its last purged entry and its last entry. A segment's header stores the bounds at the segment's
+/// start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Ends {
     pub(crate) purged: Option<Position>,
-    /// The last entry, or the last purged one if the log is empty. Invariant: not before `purged`.
+    /// The last entry, or `purged` if the log is empty. Invariant: `purged <= last`.
     pub(crate) last: Option<Position>,
 }
 
 impl Ends {
-    /// Updates the last purged and the last entry after a valid change of the log.
+    /// Updates the bounds for `change`, which the caller must have validated.
     pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Append(position) => self.last = Some(position),
@@ -35,8 +35,8 @@ impl Ends {
 pub(crate) struct Replay {
     pub(crate) ends: Ends,
     pub(crate) index: Index,
-    /// Entries up to this index are missing, because their segments have been removed. The log is valid only if a later
-    /// record purges them.
+    /// Entries up to this index were in segments that no longer exist. The log is valid only if a later record purges
+    /// or truncates them.
     absent_through: Option<LogIndex>,
 }
 
@@ -47,7 +47,8 @@ impl Replay {
         Self { ends, index: Index::default(), absent_through }
     }
 
-    /// Describes the entries whose segments are missing. None if all of them were purged.
+    /// Describes the entries whose segments are missing, for an error message. Returns `None` if no such entry is still
+    /// part of the log.
     pub(crate) fn absent(&self) -> Option<String> {
         let first = LogIndex::after(self.ends.purged);
         self.absent_through.filter(|through| *through >= first).map(|through| format!("entries {first} to {through}"))
@@ -92,7 +93,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Whether the log contains the entry at `position`, or may have contained it in a removed segment.
+    /// True if the log contains the entry at `position`, or may have contained it in a removed segment.
     fn holds(&self, position: Position) -> bool {
         let absent = self.absent_through.is_some_and(|through| position.index <= through);
         (absent && position.index >= LogIndex::after(self.ends.purged))
@@ -100,7 +101,7 @@ impl Replay {
     }
 }
 
-/// Whether an entry at `position` may be appended after `last`.
+/// True if an entry at `position` may be appended after `last`.
 pub(crate) fn follows(position: Position, last: Option<Position>) -> bool {
     position.index == LogIndex::after(last) && last.is_none_or(|last| position.epoch >= last.epoch)
 }

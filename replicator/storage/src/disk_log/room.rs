@@ -1,19 +1,19 @@
-//! Tracks how many bytes fit into the log's existing segments. The writer thread updates it, and the log's handles read
-//! it.
+//! Tracks the free space in the log's existing segments. The writer and preallocation threads update it, and the log's
+//! handles read it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::segment::SEGMENT_HEADER_BYTES;
 
-/// Free space in the existing segments. The fields are read one after the other, so their sum is only an estimate. That
-/// is enough to decide when to refuse new entries.
+/// Free space in the existing segments. The fields aren't read as one atomic snapshot, so their sum is an estimate,
+/// which is enough for admission control.
 #[derive(Debug, Default)]
 pub(crate) struct FreeSpaceGauge {
     /// Free bytes in the current segment.
     current_free: AtomicU64,
     /// Free bytes in the preallocated segment.
     preallocated_free: AtomicU64,
-    /// Whether the disk was full at the last attempt to create a segment.
+    /// True if the last attempt to create a segment lacked the space for its usual size.
     disk_full: AtomicBool,
 }
 

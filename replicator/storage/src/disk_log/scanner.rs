@@ -1,16 +1,16 @@
-//! Reads every byte of a log before it is opened, and distinguishes damage from a torn tail.
+//! Reads every byte of a log before it is opened, and distinguishes corruption from a *torn tail*: a last write that a
+//! crash left incomplete.
 //!
-//! - Below the *floor* everything was durable, so anything invalid there is damage. The floor is the watermark or the
-//!   start of the last segment, whichever is greater: a segment's header is written only after the previous segment is
-//!   durable.
-//! - Above the floor, unreadable bytes are a torn tail, unless an intact record after them contains a durable end
-//!   beyond the tear. After a power loss, the watermark file may be older than the last flush, and the records reveal
-//!   that.
-//! - The log ends at a size field of zero. The rest of the file must be zeros too, because segments are filled with
-//!   zeros before records are written.
-//! - An intact record that contradicts the log is damage anywhere.
-//! - Blocks that the disk can't read may contain acknowledged records. They are never treated as a torn tail, unless
-//!   zeros before them mark the end of the log.
+//! - Everything below the *floor* was durable, so anything invalid there is corruption. The floor is
+//!   `max(watermark, start of the last segment)`, because a segment's header is written only after the previous segment
+//!   is durable.
+//! - Above the floor, invalid bytes are a torn tail, unless a later intact record has a `durable_end` beyond them. That
+//!   happens when a power loss leaves the watermark behind the last flush.
+//! - A size field of zero ends the log. The rest of the file must be zeros too, because segments are zero-filled before
+//!   use.
+//! - An intact record that contradicts the earlier records is corruption anywhere.
+//! - Blocks that fail with `EIO` may contain acknowledged records. They never count as a torn tail, unless a zero size
+//!   field ends the log before them.
 
 use std::{
     path::{Path, PathBuf},
@@ -44,20 +44,20 @@ pub(crate) struct Scan {
     /// The segments that contain records, in order.
     pub(crate) segments: Vec<Arc<Segment>>,
     pub(crate) torn_tail: Option<TornTail>,
-    /// Offset in the last segment's file up to which the torn tail must be overwritten with zeros. Not beyond the last
-    /// record if there is no torn tail.
+    /// File offset in the last segment up to which the torn tail must be zeroed, or 0 if that segment has no torn tail.
     pub(crate) torn_to: u64,
-    /// Capacity of the preallocated segment. None if it is missing or unusable.
+    /// Capacity of the preallocated segment. `None` if it is missing or unusable.
     pub(crate) preallocated: Option<u64>,
-    /// Files to remove, the last one first: segments without records, and those whose header belongs to the torn tail.
+    /// Files to delete, in descending order: all segments without a valid header, except a usable preallocated segment.
     pub(crate) removed: Vec<PathBuf>,
 }
 
-/// A segment file without a valid header, after the last one that has one.
+/// A segment file without a valid header, after the last segment with a valid header. Either preallocated, or torn
+/// during its first write, or corrupt.
 #[derive(Debug)]
 pub(crate) struct HeaderlessSegment {
     pub(crate) window: Window,
-    /// End of the last nonzero byte. None if the file contains only zeros.
+    /// End of the last nonzero byte. `None` if the file contains only zeros.
     pub(crate) written_end: Option<u64>,
 }
 
@@ -111,7 +111,7 @@ fn files(dir: &Path, tag: LogTag) -> Result<Files, StorageError> {
             let what = "its header can't be read, and the one of a later segment can: so it was durable";
             return Err(StorageError::damaged(lost.window.path(), 0, what));
         }
-        if let Some(what) = file.misfit(tag) {
+        if let Some(what) = file.header_mismatch(tag) {
             return Err(StorageError::damaged(path, 0, what));
         }
         started.push((file.window, header));
@@ -120,7 +120,8 @@ fn files(dir: &Path, tag: LogTag) -> Result<Files, StorageError> {
 }
 
 impl Scan {
-    /// Reads one segment. Only the last segment, which has no `next`, may have a torn tail above the watermark.
+    /// Replays one segment, and returns the tear after its last intact record, if any. `next` is the following
+    /// segment's header. Only the last segment may be torn, and only above the watermark.
     fn read_segment(
         &mut self,
         window: Window,
@@ -171,7 +172,7 @@ impl Scan {
         }
     }
 
-    /// Applies the next record. It starts at offset `at` of the file and ends at the global offset `end`.
+    /// Applies the next record, which starts at the file offset `at` and ends at the global offset `end`.
     fn take(&mut self, path: &Path, at: u64, end: u64, record: &Decoded<'_>) -> Result<(), StorageError> {
         let damaged = |what: String| StorageError::damaged(path, at, what);
         if self.end < self.watermark.end && self.watermark.end < end {
@@ -183,7 +184,7 @@ impl Scan {
         self.check_last(path, at)
     }
 
-    /// If the log was read exactly up to the watermark, checks that its last entry is the one that the watermark names.
+    /// If the scan is exactly at the watermark, checks that the log's last entry equals the watermark's.
     fn check_last(&self, path: &Path, at: u64) -> Result<(), StorageError> {
         let (found, known) = (self.replay.ends.last, self.watermark.last);
         if self.end == self.watermark.end && found != known {

@@ -17,7 +17,7 @@ pub(crate) const SEGMENT_HEADER_BYTES: u64 = BLOCK_BYTES as u64;
 /// Size of the smallest segment file: the header and one block of records.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 2 * SEGMENT_HEADER_BYTES;
 
-/// Whether `bytes` is a valid size of a segment file: whole blocks, and at least two.
+/// True if `bytes` is a valid size of a segment file: whole blocks, and at least two.
 pub(crate) const fn is_capacity(bytes: u64) -> bool {
     bytes >= SEGMENT_BYTES_MIN && bytes.is_multiple_of(SEGMENT_HEADER_BYTES)
 }
@@ -29,7 +29,7 @@ pub(crate) struct Segment {
     pub(crate) sequence: u64,
     /// Global offset of the segment's first record in the log.
     pub(crate) start: u64,
-    /// Size of the file in bytes: a multiple of the block size that never changes.
+    /// Size of the file in bytes: a multiple of the block size, fixed when the file is created.
     pub(crate) capacity: u64,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Header {
     pub(crate) sequence: u64,
     pub(crate) start: u64,
     pub(crate) capacity: u64,
-    /// The last purged and the last entry of the log when the segment was started.
+    /// The log's bounds before the segment's first record.
     pub(crate) ends: Ends,
 }
 
@@ -65,7 +65,7 @@ impl Header {
         HEADER.encode(&[&numbers[..], &place(self.ends.purged), &place(self.ends.last)].concat())
     }
 
-    /// Decodes a segment's header. Returns None if it is torn or damaged, and an error if it has another version.
+    /// Decodes a segment's header. Returns `None` if it is torn or corrupt, and an error if it has another version.
     fn decode(block: &[u8]) -> Result<Option<Self>, CodecError> {
         let place = |known, epoch, index| (known == 1).then(|| Position::new(epoch, index));
         let numbers = HEADER.decode::<10>(block)?;
@@ -82,7 +82,7 @@ pub(crate) struct SegmentFile {
     /// Sequence number according to the file's name.
     pub(crate) sequence: u64,
     pub(crate) window: Window,
-    /// The segment's header. None if it isn't written yet, or is torn or damaged.
+    /// The segment's header. `None` if it isn't written yet, or is torn or corrupt.
     pub(crate) header: Option<Header>,
 }
 
@@ -90,13 +90,13 @@ impl SegmentFile {
     pub(crate) fn open(sequence: u64, path: &Path) -> Result<Self, StorageError> {
         let mut window = Window::open(path)?;
         let header = Header::decode(window.read(0, BLOCK_BYTES)?).map_err(StorageError::version(path))?;
-        window.release(); // because a log may have many segments, each with a buffer
+        window.release(); // A log may have many segments, so don't keep a read buffer for each.
         Ok(Self { sequence, window, header })
     }
 
-    /// Explains why the header doesn't belong to this file or to the log `tag`. None if it does, or if there is no
-    /// header.
-    pub(crate) fn misfit(&self, tag: LogTag) -> Option<String> {
+    /// Describes how the header contradicts the log's `tag`, the file's name or the file's size. Returns `None` if the
+    /// header matches or is absent.
+    pub(crate) fn header_mismatch(&self, tag: LogTag) -> Option<String> {
         let (header, bytes) = (self.header?, self.window.bytes());
         if header.tag != tag {
             Some("the segment belongs to another log".into())
@@ -121,10 +121,10 @@ pub(crate) fn files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, StorageError> {
     Ok(found)
 }
 
-/// Sequence number and path of a segment file, or an error if the file's name has the right ending but a wrong number.
+/// Sequence number and path of a segment file, or an error if a `.seg` file's name isn't a zero-padded number.
 pub(crate) type Named = Result<(u64, PathBuf), StorageError>;
 
-/// Returns the files in `dir` with the ending of segments, ordered by name.
+/// Lists the `.seg` files in `dir`, ordered by name.
 pub(crate) fn list_named_files(dir: &Path) -> Result<Vec<Named>, StorageError> {
     let names = atomic_file::names(dir)?;
     let named = names.iter().filter_map(|name| {
@@ -137,7 +137,7 @@ pub(crate) fn list_named_files(dir: &Path) -> Result<Vec<Named>, StorageError> {
     Ok(named.collect())
 }
 
-/// Returns the temporary files of segments that were being created when the process ended. They contain no records.
+/// Lists the temporary segment files (`.seg.new`) that a crash left behind. They are never part of the log.
 pub(crate) fn unfinished(dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let ending = format!("{ENDING}.{}", atomic_file::TEMPORARY);
     let names = atomic_file::names(dir)?;

@@ -1,5 +1,5 @@
-//! Writes batches of records into segments, in whole blocks. A batch costs one flush in each segment that it reaches,
-//! so a disk with a long latency still takes many bytes a second.
+//! Writes batches of records into segments, in whole blocks. A batch costs one flush per segment that it touches,
+//! whatever its size, so even a high-latency disk reaches a high throughput.
 
 use std::{fs::File, mem, os::unix::fs::FileExt, sync::Arc};
 
@@ -14,13 +14,13 @@ use crate::{StorageError, meta::LogTag};
 
 /// Maximum size of a single write.
 const WRITE_BYTES: usize = 1 << 20;
-/// Size of the buffer until a write needs more, so that a quiet log takes little memory.
+/// Initial size of the write buffer. It grows to [`WRITE_BYTES`] on demand, so that a quiet log takes little memory.
 const FIRST_BUFFER_BYTES: usize = 16 << 10;
 
 /// Appends records to the last segment, and starts the next one when it is full.
 pub(crate) struct SegmentWriter {
     tag: LogTag,
-    /// The segment that is being written. None until the log has its first record.
+    /// The segment that is being written. `None` until the log has its first record.
     current: Option<CurrentSegment>,
     preallocated: PreallocatedSegment,
     tail: Tail,
@@ -29,22 +29,23 @@ pub(crate) struct SegmentWriter {
     ends: Ends,
 }
 
-/// The end of the records in the current segment.
+/// The write position in the current segment, with the write buffer.
 struct Tail {
-    /// The partly filled last block of the file, followed by new records.
+    /// Starts with the file's partly filled last block, or with the header of a new segment. New records are copied
+    /// after it.
     buffer: BlockBuffer,
     /// How many bytes of the buffer are filled.
     filled: usize,
-    /// Offset in the file at which the buffer is written: a multiple of the block size.
+    /// File offset at which the buffer is written: a multiple of the block size.
     at: u64,
 }
 
-/// How much of a batch is on the disk.
+/// How much of a batch is written. Lets [`SegmentWriter::write`] resume after the disk was full.
 #[derive(Default)]
 pub(crate) struct Progress {
     /// How many bytes of the batch are durable.
     written: usize,
-    /// End of the records of the batch that fit into the current segment and those before it.
+    /// How many bytes of the batch are assigned to a segment. Invariant: `written <= placed`.
     placed: usize,
     /// The segments that were started for the batch.
     pub(crate) begun: Vec<Arc<Segment>>,
@@ -53,13 +54,13 @@ pub(crate) struct Progress {
 struct CurrentSegment {
     segment: Arc<Segment>,
     file: BlockFile,
-    /// Whether the segment takes records only until the next one is preallocated.
+    /// True if a rollover was requested. The segment then accepts records only until the next segment is preallocated.
     is_ending: bool,
 }
 
 impl SegmentWriter {
-    /// Continues a log after its last segment `last`, at the global offset `end`. `ends` are the log's last purged and
-    /// last entry. `preallocated` is the capacity of the preallocated segment, if there is one.
+    /// Creates a writer that appends to the segment `last`, at the global offset `end`. `ends` are the log's bounds
+    /// there. `preallocated` is the capacity of the preallocated next segment, if any.
     pub(crate) fn resume(
         creator: SegmentCreator,
         tag: LogTag,
@@ -89,13 +90,12 @@ impl SegmentWriter {
         Ok(writer)
     }
 
-    /// Writes the part of `records` that `progress` doesn't cover yet. They were encoded for the end of the log, and
-    /// are durable on return. `ends` are the log's last purged and last entry after these records.
+    /// Persists the part of `records` that `progress` doesn't cover yet, starting new segments as needed. The records
+    /// must be encoded for the log's current end. `ends` are the log's bounds after them.
     ///
     /// # Errors
-    /// If the disk is full ([`StorageError::is_full`]), the call can be repeated with the same `progress`: it writes
-    /// the same bytes to the same place. After any other error the content of the disk is unknown, so nothing may be
-    /// written any more.
+    /// If the disk is full ([`StorageError::is_full`]), retry with the same `progress`, which rewrites the same bytes
+    /// at the same offsets. After any other error the disk's content is unknown, and nothing more may be written.
     pub(crate) fn write(&mut self, records: &[u8], ends: Ends, progress: &mut Progress) -> Result<(), StorageError> {
         while progress.written < records.len() {
             if progress.written == progress.placed {
@@ -107,6 +107,7 @@ impl SegmentWriter {
                 }
                 progress.placed += fitting;
                 if progress.placed < records.len() {
+                    // The batch continues in a new segment, whose header needs the log's bounds at this point.
                     record::walk(&rest[..fitting]).for_each(|(_, change)| self.ends.apply(change));
                 }
             }
@@ -117,7 +118,8 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Lets the current segment end before it is full. Call [`Self::prepare`] afterwards.
+    /// Requests a rollover before the current segment is full. Call [`Self::prepare`] afterwards, to preallocate the
+    /// next segment.
     pub(crate) fn end_segment(&mut self) {
         if let Some(current) = &mut self.current {
             current.is_ending = true;
@@ -132,7 +134,7 @@ impl SegmentWriter {
     pub(crate) fn prepare(&mut self) -> Result<(), StorageError> {
         let Some(CurrentSegment { segment, is_ending, .. }) = &self.current else { return Ok(()) };
         if *is_ending {
-            // Count only the used part, so that the segments of a quiet log stay small.
+            // Size the next segment by the used part of this one, so that a quiet log's segments stay small.
             return self.preallocated.begin(segment.sequence + 1, self.byte().max(FIRST_BYTES_MAX / 2));
         }
         if self.byte() > segment.capacity / 2 || self.preallocated.is_unsettled() {
@@ -141,7 +143,7 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Whether [`Self::prepare`] must be called again later, even if nothing is written, because the next segment isn't
+    /// True if [`Self::prepare`] must be called again later, even if nothing is written, because the next segment isn't
     /// complete.
     pub(crate) fn is_unsettled(&self) -> bool {
         self.preallocated.is_unsettled()
@@ -157,16 +159,17 @@ impl SegmentWriter {
         self.tail.at + self.tail.filled as u64
     }
 
-    /// Returns the size of the leading records that fit into the current segment.
+    /// Returns the total size of the leading records that fit into the current segment, or 0 if a new segment must be
+    /// started.
     fn fitting(&self, records: &[u8]) -> usize {
         let open = self.current.as_ref().filter(|current| !(current.is_ending && self.preallocated.is_ready()));
-        let room = open.map_or(0, |current| current.segment.capacity - self.byte());
-        if records.len() as u64 <= room {
+        let available = open.map_or(0, |current| current.segment.capacity - self.byte());
+        if records.len() as u64 <= available {
             return records.len();
         }
         let mut fitting = 0;
         for (taken, _) in record::walk(records) {
-            if (fitting + taken) as u64 > room {
+            if (fitting + taken) as u64 > available {
                 break;
             }
             fitting += taken;
@@ -191,7 +194,8 @@ impl SegmentWriter {
         Ok(segment)
     }
 
-    /// Writes `bytes`, which must fit into the current segment, with one flush. After an error, this writer is unchanged.
+    /// Persists `bytes`, which must fit into the current segment, with one flush: a single synchronous write if they
+    /// fit into the buffer, or else several writes and an `fdatasync`. An error leaves the write position unchanged.
     fn write_durably(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         let CurrentSegment { segment, file, .. } = self.current.as_mut().expect("only a segment has room");
         if self.tail.filled + bytes.len() <= WRITE_BYTES {
@@ -207,8 +211,8 @@ impl SegmentWriter {
 }
 
 impl Tail {
-    /// Appends `bytes` in several writes, and then syncs the file. After an error the tail is unchanged, because none of
-    /// the writes is known to be durable.
+    /// Appends `bytes` in several writes, and then syncs the file. After an error the tail is unchanged, because none
+    /// of the writes is known to be durable.
     fn write_all(&mut self, file: &mut BlockFile, mut bytes: &[u8]) -> Result<(), StorageError> {
         let (at, last_block) = (self.at, self.buffer[..self.filled].to_vec());
         let mut write = || {
@@ -225,8 +229,8 @@ impl Tail {
         written
     }
 
-    /// Appends as many of `bytes` as one write takes, together with the partly filled last block. Returns how many. After
-    /// an error the tail is unchanged.
+    /// Writes a prefix of `bytes` with a single write, which also covers the partly filled last block. Returns the
+    /// prefix's length. An error leaves the tail unchanged.
     fn write_next(&mut self, file: &mut BlockFile, bytes: &[u8]) -> Result<usize, StorageError> {
         if self.buffer.len() < (self.filled + bytes.len()).min(WRITE_BYTES) {
             let small = mem::replace(&mut self.buffer, BlockBuffer::contiguous(WRITE_BYTES));
@@ -238,7 +242,7 @@ impl Tail {
         let blocks = filled.next_multiple_of(BLOCK_BYTES);
         self.buffer[filled..blocks].fill(0);
         file.write(&self.buffer[..blocks], self.at)?;
-        // A partly filled last block is written again with the next records.
+        // Keep the partly filled last block in the buffer: the next write must rewrite it.
         let done = filled / BLOCK_BYTES * BLOCK_BYTES;
         self.buffer.copy_within(done..filled, 0);
         self.filled = filled - done;

@@ -1,5 +1,5 @@
-//! The log's state as its callers see it, and the records that the writer thread must still write. Changes take effect
-//! here at once, before they are durable.
+//! The log's in-memory state, including the records that await the writer thread. Changes take effect here immediately,
+//! before they are durable.
 
 use std::{collections::VecDeque, mem, sync::Arc};
 
@@ -31,23 +31,23 @@ pub(crate) struct State {
     pub(crate) pending: Vec<u8>,
     /// The empty buffer of an earlier batch, for reuse.
     spare: Vec<u8>,
-    /// Callbacks to run once the pending records are durable, or at once if there are none.
+    /// Callbacks of the next batch. They run once `pending` is durable.
     pub(crate) callbacks: Vec<OnDurable>,
     in_flight: Option<FlushInProgress>,
     /// The last durable entry that is still in the log.
     pub(crate) durable: Option<Position>,
     /// Global offset up to which the log is durable.
     durable_end: u64,
-    /// Global offset before which all entries are durably purged.
+    /// The value of [`Self::needed_from`] for the last durable batch. Bytes before this global offset may be deleted.
     pub(crate) durable_needed_from: u64,
     pub(crate) failed: Option<FirstFailure>,
-    /// Whether the writer thread should write the pending records and run the callbacks.
+    /// True if the writer thread should write the pending records and run the callbacks.
     pub(crate) write_requested: bool,
-    /// Whether the writer thread should end the current segment early.
+    /// True if the writer thread should end the current segment early.
     pub(crate) segment_end_requested: bool,
-    /// Whether the batch in flight waits for free space on the disk.
+    /// True while the writer thread waits for free disk space.
     pub(crate) stalled: bool,
-    /// Whether the writer thread sleeps.
+    /// True while the writer thread is waiting for work, and needs a signal to wake up.
     pub(crate) idle: bool,
     pub(crate) closing: bool,
 }
@@ -65,25 +65,25 @@ pub(crate) struct Batch {
     /// Global offset at which the log ends after these records.
     pub(crate) end: u64,
     pub(crate) ends: Ends,
-    /// Segments that end before this global offset can be removed once the batch is durable.
+    /// Segments that end at or before this global offset can be deleted once the batch is durable.
     needed_from: u64,
 }
 
-/// What remains to be done after a batch has become durable: callbacks to run, and memory and files to free.
+/// The work left after a batch became durable, to be done outside the state lock.
 pub(crate) struct BatchCleanup {
     pub(crate) callbacks: Vec<OnDurable>,
-    /// Segments to remove, in order.
+    /// Purged segments whose files must be deleted, oldest first.
     pub(crate) freed: Vec<Arc<Segment>>,
     /// Payloads that were evicted from the cache.
     pub(crate) evicted: Vec<Bytes>,
 }
 
-/// The entries to read: those on the disk, followed by those in memory.
+/// A read, planned under the state lock so that its disk I/O can run without the lock.
 pub(crate) struct ReadPlan {
-    /// Entries to read from the disk. They precede those in memory.
+    /// Entries to read from disk. They precede those in memory.
     pub(crate) on_disk: Vec<(Position, Slot)>,
     pub(crate) in_memory: Vec<LogRecord>,
-    /// The segments with the entries to read from the disk, and the segment after them if there is one.
+    /// The segments with the entries to read from disk, and the segment after them if there is one.
     pub(crate) segments: Vec<Arc<Segment>>,
 }
 
@@ -103,13 +103,14 @@ impl State {
         Self { durable_needed_from: state.needed_from(), ..state }
     }
 
-    /// Returns the global offset before which all entries are purged.
+    /// Returns the global offset before which no record is needed: the first entry's offset, or the log's end if it is
+    /// empty. 0 if the log was never purged.
     pub(crate) fn needed_from(&self) -> u64 {
         // Without a purge, the first segment is kept: it proves that the log is complete from its beginning.
         self.ends.purged.map_or(0, |_| self.index.first_offset().unwrap_or(self.end))
     }
 
-    /// Adds a record that changes nothing.
+    /// Queues a no-op record: a truncation after the last entry.
     pub(crate) fn write_filler(&mut self) {
         self.write(Change::TruncateAfter(self.ends.last), &[]);
     }
@@ -162,7 +163,8 @@ impl State {
     fn truncate(&mut self, last: Option<Position>) {
         self.write(Change::TruncateAfter(last), &[]);
         self.index.truncate(LogIndex::after(last));
-        // Truncated entries no longer count as durable.
+        // Clamp the durable position, and the one that the flush in flight will report. Otherwise new entries at the
+        // truncated indexes would count as durable.
         let flying = self.in_flight.as_mut().map(|flight| &mut flight.kept);
         for position in flying.into_iter().chain([&mut self.durable]) {
             if position.map(|position| position.index) > last.map(|last| last.index) {
@@ -171,8 +173,8 @@ impl State {
         }
     }
 
-    /// Drops all entries up to `through`. If the log doesn't contain `through`, drops all entries, and the log
-    /// continues after it. Returns whether anything changed.
+    /// Drops all entries up to and including `through`. If the log doesn't contain `through`, drops all entries, and
+    /// the log continues after `through`. Returns true if anything changed.
     pub(crate) fn purge_through(&mut self, through: Position) -> Result<bool, StorageError> {
         let Ends { purged, last } = self.ends;
         if let Some(purged) = purged {
@@ -184,8 +186,8 @@ impl State {
             }
         }
         if self.index.position(through.index) != Some(through) && last != purged {
-            // The log doesn't contain the last entry of the installed image: it diverges from the image, or is too
-            // short. So drop all of it.
+            // `through` comes from an installed image, and the log is shorter or has diverged from it. Drop the whole
+            // log.
             self.truncate(purged);
         }
         self.write(Change::PurgeThrough(through), &[]);
@@ -193,7 +195,8 @@ impl State {
         Ok(true)
     }
 
-    /// Returns how many bytes the records take from the first entry at or after `index` on.
+    /// Returns the encoded size of the log from the first entry at or after `index` to the end, or 0 if there is no
+    /// such entry.
     pub(crate) fn bytes_from(&self, index: LogIndex) -> u64 {
         self.index.range(index, LogIndex(u64::MAX)).next().map_or(0, |(_, slot, _)| self.end - slot.offset)
     }
@@ -208,8 +211,8 @@ impl State {
         StorageError::NotContiguous { last: self.ends.last, what }
     }
 
-    /// Registers `done`, to be called when everything written so far is durable. Returns whether the writer must be
-    /// woken.
+    /// Registers `done` to run once all changes so far are durable. If no records are pending, `done` joins the flush
+    /// in flight. Returns true if the writer thread must be woken.
     pub(crate) fn register_callback(&mut self, done: OnDurable) -> bool {
         match &mut self.in_flight {
             Some(flight) if self.pending.is_empty() => {
@@ -223,7 +226,7 @@ impl State {
         }
     }
 
-    /// Takes the pending records and their callbacks.
+    /// Takes the pending records as the next batch, and marks the batch and its callbacks as in flight.
     pub(crate) fn take_batch(&mut self) -> Batch {
         self.write_requested = false;
         let callbacks = mem::take(&mut self.callbacks);
@@ -250,6 +253,7 @@ impl State {
         }
         let (durable, last) = (self.durable, self.ends.last);
         assert!(durable <= last, "the log is durable up to {durable:?}, and ends at {last:?} (7)");
+        // A segment is obsolete if its successor starts at or before `needed_from`. So the last segment always stays.
         let unneeded = self.segments.iter().skip(1).take_while(|next| next.start <= needed_from).count();
         let freed = self.segments.drain(..unneeded).collect();
         let evicted = self.index.evict(cache_bytes_max, end);
@@ -270,8 +274,8 @@ impl State {
 }
 
 impl ReadPlan {
-    /// Plans a read of the entries in `from..to`. Stops once `bytes_max` of payload are reached, but includes at least
-    /// one entry if there is one.
+    /// Plans a read of the entries in `from..to`. Stops before the payloads exceed `bytes_max` in total, but always
+    /// includes the first entry.
     pub(crate) fn new(
         index: &Index,
         segments: &VecDeque<Arc<Segment>>,
@@ -294,7 +298,7 @@ impl ReadPlan {
         if let (Some((_, first)), Some((_, last))) = (plan.on_disk.first(), plan.on_disk.last()) {
             let begin = segments.partition_point(|segment| segment.start <= first.offset).saturating_sub(1);
             let end = segments.partition_point(|segment| segment.start <= last.offset);
-            // The start of the following segment shows where the last record can end.
+            // Include the following segment too: its start bounds the records of the last segment read.
             plan.segments.extend(segments.range(begin..(end + 1).min(segments.len())).cloned());
         }
         plan

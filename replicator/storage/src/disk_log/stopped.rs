@@ -12,8 +12,8 @@ use replicator_types::LogIndex;
 use super::{index::Index, reader, scanner::Scan, segment::Segment, state::ReadPlan, tear::TornTail, watermark};
 use crate::{LogEnds, LogRecord, ReadLog, StorageError, meta::LogTag};
 
-/// The entries of a stopped node's log. A torn tail, which was never acknowledged, is left out, and the files aren't
-/// changed.
+/// A read-only view of a stopped node's log. A torn tail (an incomplete, unacknowledged last write) is skipped, but
+/// stays in the files.
 pub struct StoppedLog {
     path: PathBuf,
     tag: LogTag,
@@ -30,7 +30,8 @@ impl fmt::Debug for StoppedLog {
 }
 
 impl StoppedLog {
-    /// Reads every byte of the log in `dir`. The caller prevents a node from using the folder meanwhile.
+    /// Scans and verifies the log in `dir`. The caller must hold the data directory's lock, so that no node starts
+    /// meanwhile.
     pub(crate) fn read_in(dir: &Path, tag: LogTag) -> Result<Self, StorageError> {
         let watermark = watermark::read(dir, tag)?.watermark;
         let scan = Scan::read(dir, tag, watermark)?;

@@ -1,4 +1,4 @@
-//! Decides whether unreadable bytes at the end of a log are a torn tail or damage.
+//! Decides whether invalid bytes at the end of a log are a torn tail or corruption.
 
 use std::path::PathBuf;
 
@@ -9,12 +9,13 @@ use super::{
 };
 use crate::{StorageError, meta::LogTag};
 
-/// Bytes that were removed from the end of a log: written, but never known to be durable, and so never acknowledged.
+/// An incomplete write at the end of a log, which opening the log removes. Nothing on disk shows that it was ever
+/// durable, so it counts as unacknowledged. `docs/formats.md` lists the corruption that can look the same.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
     /// The file in which the torn tail began.
     pub file: PathBuf,
-    /// Offset in the file at which the torn tail began.
+    /// File offset at which the torn tail began.
     pub offset: u64,
     /// Size of the torn tail up to its last nonzero byte, including bytes in the next file.
     pub bytes: u64,
@@ -22,22 +23,21 @@ pub struct TornTail {
     pub records: u64,
 }
 
-/// A place in the last segment from which on the log can't be read.
+/// The point in the last segment at which the valid records end, although nonzero bytes follow.
 #[derive(Debug)]
 pub(crate) struct LogTear {
     pub(crate) file: PathBuf,
     pub(crate) at: u64,
-    /// Whether the unreadable part begins with an invalid record. Otherwise it begins with zeros, and other bytes
-    /// follow them.
+    /// True if the tear begins with an invalid record, and false if it begins with a zero size field.
     pub(crate) unreadable: bool,
     pub(crate) rest: UnreadableRest,
 }
 
-/// Describes the torn tail of a log, or returns None if there is none. `end` is the global offset at which the log
-/// ends.
+/// Returns the log's torn tail, if any: `tear` plus the nonzero `headerless` segments. `end` is the global offset at
+/// which the valid records end.
 ///
 /// # Errors
-/// If the unreadable bytes were durable, so that they are damage.
+/// If a later segment or record proves that the invalid bytes were durable, which makes them corruption.
 pub(crate) fn check_torn_tail(
     tag: LogTag,
     end: u64,

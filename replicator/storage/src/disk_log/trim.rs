@@ -1,8 +1,9 @@
-//! Removes purged entries from the log's first segment, for erasures. A purge deletes only whole segments.
+//! Removes purged entries from the log's first segment. An *erasure* (removing all traces of deleted data) needs this,
+//! because a purge deletes only whole segments.
 //!
-//! The segment's file is replaced by one that begins with the first needed record. The result is the log that there
-//! would be if a segment had ended at that record, so nothing else must know of it. Records keep their global offsets,
-//! and with them their checksums. The writer thread never waits for the copy, as only a finished segment is replaced.
+//! The segment's file is replaced by a copy that begins with the first needed record. The result looks as if a segment
+//! had started at that record, so no other code needs to know about trimming. Records keep their global offsets, and
+//! therefore their checksums. Only a finished segment is replaced, so the writer thread never waits for the copy.
 
 use std::{
     fs::{self, File},
@@ -23,8 +24,8 @@ use crate::{StorageError, atomic_file, disk_room};
 const COPY_BYTES: usize = 256 << 10;
 
 impl DiskLog {
-    /// Removes the purged entries from the log's files. Returns false if the call must be repeated a little later,
-    /// because the writer thread has to act first. Blocks while it copies up to one segment. Calls must not overlap.
+    /// Removes the purged entries from the log's files. Returns false if the writer thread must act first; retry
+    /// shortly. Blocks while it copies up to one segment. Calls must not overlap.
     ///
     /// # Errors
     /// If the first segment can't be read or replaced. The log stays usable.
@@ -36,11 +37,12 @@ impl DiskLog {
             (first, end, state.durable_needed_from, state.durable_needed_from == state.needed_from())
         };
         if segment::files(&self.shared.dir)?.first().is_some_and(|(sequence, _)| *sequence < first.sequence) {
-            // The writer thread is still deleting purged segments. A crash now must not find a gap after them.
+            // The writer thread is still deleting purged segments. If one of them survived a crash, trimming now would
+            // leave a gap after it.
             return Ok(false);
         }
         if end.is_some_and(|end| end <= cut) {
-            // A crash has prevented the segment's deletion, which the next flush makes up for.
+            // The whole segment is purged, but a crash prevented its deletion. Trigger a flush, which deletes it.
             return self.write_filler().map(|()| false);
         }
         let trimmed = header_at(&first, cut).and_then(|header| match (header, end) {
@@ -55,7 +57,8 @@ impl DiskLog {
         trimmed.or_else(|error| if first.path.exists() { Err(error) } else { Ok(false) })
     }
 
-    /// Writes a record without effect: only a write begins the next segment, and an idle log has none.
+    /// Triggers a flush with a no-op record, unless the disk is full. Only a flush starts or deletes segments, and an
+    /// idle log never flushes.
     fn write_filler(&self) -> Result<(), StorageError> {
         if !self.shared.gauge.is_disk_full() {
             let mut state = self.shared.lock_for_change()?;
@@ -65,14 +68,15 @@ impl DiskLog {
         Ok(())
     }
 
-    /// Replaces `first` by its records from `header.start` to the global offset `end`. False if it was purged.
+    /// Replaces the file of `first` by a copy of the global range `header.start..end`. Returns false if the segment was
+    /// purged meanwhile.
     fn replace_first(&self, first: &Arc<Segment>, header: Header, end: u64) -> Result<bool, StorageError> {
         let (path, unfinished) = (&first.path, atomic_file::temporary_name(&first.path));
         let capacity = (SEGMENT_HEADER_BYTES + end - header.start).next_multiple_of(SEGMENT_HEADER_BYTES);
         disk_room::require(&self.shared.dir, capacity + self.shared.options.reserve_bytes)?;
-        // No deleted segment may come back after a power failure.
+        // Make earlier deletions durable: a segment that reappeared after a power loss would be followed by a gap.
         atomic_file::sync_dir(&self.shared.dir)?;
-        // While the old file is open, the rename doesn't free its blocks, and so holds the lock only briefly.
+        // Keep the old file open, so that the rename doesn't free its blocks while the state lock is held.
         let old = File::open(path).map_err(StorageError::io("open", path))?;
         let replace = || {
             copy(&old, first, &Header { capacity, ..header }, end, &unfinished)?;
@@ -89,7 +93,8 @@ impl DiskLog {
     }
 }
 
-/// Returns the header that `segment` would have if it began at the global offset `cut`. None if it has no entry before.
+/// Returns the header that `segment` would have if it began at the global offset `cut`, or `None` if the segment has no
+/// entry before `cut`.
 fn header_at(segment: &Segment, cut: u64) -> Result<Option<Header>, StorageError> {
     let damaged = |at: u64| StorageError::damaged(&segment.path, at, "durable bytes can't be read");
     let file = SegmentFile::open(segment.sequence, &segment.path)?;
@@ -106,7 +111,8 @@ fn header_at(segment: &Segment, cut: u64) -> Result<Option<Header>, StorageError
     Ok(has_entry.then_some(header))
 }
 
-/// Writes a durable file with `header`, and the records of `segment` from there to `end`. `old` is the segment's file.
+/// Creates a durable file at `path` with `header` and the global range `header.start..end` of `segment`, read from its
+/// file `old`.
 fn copy(old: &File, segment: &Segment, header: &Header, end: u64, path: &Path) -> io::Result<()> {
     let (mut file, mut buffer) = (atomic_file::create(path)?, vec![0; COPY_BYTES]);
     file.write_all(&header.encode())?;

@@ -1,7 +1,7 @@
-//! Iterates over the records of a segment, and continues after unreadable bytes.
+//! Iterates over the records of a segment, and resynchronizes after invalid bytes.
 //!
-//! This is for inspecting a log that may be damaged. Reading on is safe, because the checksums of a record are seeded
-//! with its offset: whatever is valid after a gap was written as a record at that offset.
+//! Resynchronizing is safe because a record's checksums are seeded with its global offset: whatever validates after a
+//! gap was written as a record at that offset.
 
 use super::{
     record::{self, ALIGNMENT, Decoded, Extent, SIZE_FIELD_BYTES},
@@ -17,13 +17,13 @@ pub(crate) struct SegmentReader {
     tag: LogTag,
     /// Global offset of the segment's first record in the log.
     start: u64,
-    /// Offset in the file from which the next record is read.
+    /// File offset from which the next record is read.
     at: u64,
-    /// Offset in the file at which the last read record or range of unreadable bytes ends.
+    /// File offset at which the last returned record or gap ends.
     written_end: u64,
 }
 
-/// The next part of a segment: a record, or bytes between records.
+/// An item of [`SegmentReader`]: an intact record, or a gap of invalid bytes.
 #[derive(Debug)]
 pub(crate) enum Step<'a> {
     /// An intact record.
@@ -36,19 +36,19 @@ pub(crate) enum Step<'a> {
         bytes: u64,
         record: Decoded<'a>,
     },
-    /// Bytes between two offsets of the file that are neither zeros nor a record.
+    /// The file range `at..to` has no intact record. It ends at the next intact record, or else after the file's last
+    /// nonzero byte.
     Gap { at: u64, to: u64 },
 }
 
-/// What a segment contains after its first unreadable bytes.
+/// A summary of what a segment contains after its first gap.
 #[derive(Debug, Default)]
 pub(crate) struct UnreadableRest {
-    /// Offset in the file at which the last nonzero byte ends.
+    /// File offset at which the last nonzero byte ends.
     pub(crate) to: u64,
     /// Number of intact records.
     pub(crate) records: u64,
-    /// The greatest global offset up to which the log was durable, according to the intact records after the unreadable
-    /// bytes.
+    /// The highest `durable_end` among the intact records after the gap, or 0 if there are none.
     pub(crate) durable_end: u64,
 }
 
@@ -57,13 +57,12 @@ impl SegmentReader {
         Self { window, tag, start, at: SEGMENT_HEADER_BYTES, written_end: SEGMENT_HEADER_BYTES }
     }
 
-    /// Returns the offset in the file up to which the segment was read. After the last step, that is the end of the
-    /// records.
+    /// Returns the file offset up to which the segment was read. After the last step, that is the end of the records.
     pub(crate) fn at(&self) -> u64 {
         self.at
     }
 
-    /// Returns the offset in the file at which the last read record or range of unreadable bytes ends.
+    /// Returns the file offset at which the last returned record or gap ends.
     pub(crate) fn written_end(&self) -> u64 {
         self.written_end
     }
@@ -72,12 +71,12 @@ impl SegmentReader {
         &mut self.window
     }
 
-    /// Converts an offset in the file to a global offset.
+    /// Converts a file offset to a global offset.
     pub(crate) fn offset(&self, at: u64) -> u64 {
         self.start + (at - SEGMENT_HEADER_BYTES)
     }
 
-    /// Returns the next record or range of unreadable bytes. None if only zeros are left.
+    /// Returns the next record or gap, or `None` if only zeros are left.
     pub(crate) fn next(&mut self) -> Result<Option<Step<'_>>, StorageError> {
         let at = self.at;
         if let Some(bytes) = self.whole_record(at)? {
@@ -98,7 +97,7 @@ impl SegmentReader {
         Ok(Some(Step::Gap { at, to: self.written_end }))
     }
 
-    /// Reads the rest of the segment, after offset `at` of the file.
+    /// Reads the remaining records, and summarizes the segment from the file offset `at` on.
     pub(crate) fn rest(mut self, at: u64) -> Result<UnreadableRest, StorageError> {
         let mut rest = UnreadableRest { to: self.window.written_end(at)?.unwrap_or(at), ..UnreadableRest::default() };
         while let Some(step) = self.next()? {
@@ -110,10 +109,11 @@ impl SegmentReader {
         Ok(rest)
     }
 
-    /// Returns the size of the record at this offset of the file, if there is an intact one.
+    /// Returns the size of the intact record at the file offset `at`, or `None` if there is none.
     ///
     /// # Errors
-    /// If the record is intact, but makes no sense. Otherwise it would be overwritten, as a torn tail or as damage.
+    /// [`StorageError::Misread`] if the record has valid checksums but doesn't parse. Reporting it as a gap would get
+    /// it overwritten, as a torn tail or as corruption.
     fn whole_record(&mut self, at: u64) -> Result<Option<u64>, StorageError> {
         let (tag, offset) = (self.tag, self.offset(at));
         let field = self.window.read(at, SIZE_FIELD_BYTES)?.first_chunk().copied().unwrap_or_default();

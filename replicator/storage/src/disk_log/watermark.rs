@@ -1,8 +1,8 @@
-//! The durable watermark: a file that says up to where the log has been fsynced.
+//! The watermark: a file that records how far the log is durable.
 //!
-//! It is written after each flush, before the flush is reported, and isn't fsynced itself. So it is exact after a
-//! killed process. After a power loss it may be older than the truth, but never newer. Everything below the watermark
-//! was durable, so whatever is missing or incomplete there is damage, and not a torn write.
+//! It is written after each flush and before the flush's callbacks, without an fsync of its own. So after a process
+//! crash it covers every acknowledged record. After a power loss it may lag behind the log, but is never ahead.
+//! Anything missing or invalid below the watermark is therefore corruption, and not a torn write.
 
 use std::{
     fs::{File, OpenOptions},
@@ -16,17 +16,17 @@ use replicator_types::{Position, codec::CodecError};
 use super::{block_file::BLOCK_BYTES, window::Window};
 use crate::{StorageError, atomic_file, fixed_header::FixedHeader, latency::delay_flush, meta::LogTag};
 
-/// Name of the watermark file in the log's folder.
+/// Name of the watermark file in the log's directory.
 pub(crate) const WATERMARK_FILE: &str = "durable";
 
-/// Format version of all files in the log's folder.
+/// Format version of all files in the log's directory.
 pub(crate) const VERSION: u8 = 2;
 const SLOT_BYTES: usize = 64;
 const SLOT: FixedHeader<SLOT_BYTES> = FixedHeader { magic: *b"RPLMARK", version: VERSION, what: "log" };
-/// Marks the last watermark before the log was closed: a second header after its slot, with the slot's generation.
+/// The clean-shutdown marker. It follows the slot that was written on close, and repeats that slot's generation.
 const CLOSED: FixedHeader<CLOSED_BYTES> = FixedHeader { magic: *b"RPLDONE", version: VERSION, what: "log" };
 const CLOSED_BYTES: usize = 24;
-/// Offsets of the two slots. Each has its own block, so that a torn write of one can't damage the other.
+/// File offsets of the two slots. Each has its own block, so that a torn write of one slot can't affect the other.
 const SLOT_OFFSETS: [u64; 2] = [0, BLOCK_BYTES as u64];
 const FILE_BYTES: usize = 2 * BLOCK_BYTES;
 
@@ -39,7 +39,7 @@ pub(crate) struct Watermark {
     pub(crate) last: Option<Position>,
 }
 
-/// The open watermark file. Its two slots are written in turn, so that one is always whole.
+/// The open watermark file. Writes alternate between its two slots, so that a torn write leaves one slot intact.
 #[derive(Debug)]
 pub(crate) struct WatermarkFile {
     path: PathBuf,
@@ -54,10 +54,10 @@ pub(crate) struct WatermarkFile {
 pub(crate) struct FoundWatermark {
     generation: u64,
     pub(crate) watermark: Watermark,
-    /// Whether the log was closed after this watermark, so that nothing after it was ever reported as durable. After a
-    /// crash, later records may have been reported as durable.
+    /// True if the log was closed cleanly at this watermark, so nothing after it was ever reported as durable. After a
+    /// crash, later records may have been.
     pub(crate) is_final: bool,
-    /// Whether one of the file's two slots was torn or damaged, so that the other one was used.
+    /// True if one of the file's two slots was torn or corrupt, so that the other one was used.
     pub(crate) one_slot_lost: bool,
 }
 
@@ -72,7 +72,7 @@ impl WatermarkFile {
         atomic_file::replace(&log_dir.join(WATERMARK_FILE), &bytes)
     }
 
-    /// Opens the watermark file and reads its newest undamaged slot.
+    /// Opens the watermark file and reads its newest intact slot.
     pub(crate) fn open(log_dir: &Path, tag: LogTag) -> Result<(Self, FoundWatermark), StorageError> {
         let found = read(log_dir, tag)?;
         let path = log_dir.join(WATERMARK_FILE);
@@ -80,19 +80,19 @@ impl WatermarkFile {
         Ok((Self { path, file, tag, generation: found.generation, watermark: found.watermark }, found))
     }
 
-    /// Writes the watermark over the older slot. On return the operating system has it, but perhaps not the disk.
+    /// Overwrites the older slot with `watermark`, without an fsync.
     pub(crate) fn write(&mut self, watermark: Watermark) -> Result<(), StorageError> {
         self.watermark = watermark;
         self.write_slot(false)
     }
 
-    /// Writes the same watermark once more, durably, to measure how long the disk takes for a small write.
+    /// Rewrites the current watermark and fsyncs it. Serves as a latency probe for the disk.
     pub(crate) fn write_again(&mut self) -> Result<(), StorageError> {
         self.write_slot(false)?;
         self.sync()
     }
 
-    /// Records, durably, that the log was closed with this watermark.
+    /// Rewrites the current watermark with the clean-shutdown marker, and fsyncs it.
     pub(crate) fn close(&mut self) -> Result<(), StorageError> {
         self.write_slot(true)?;
         self.sync()
@@ -101,8 +101,8 @@ impl WatermarkFile {
     fn write_slot(&mut self, is_closed: bool) -> Result<(), StorageError> {
         self.generation += 1;
         let at = SLOT_OFFSETS[(self.generation % 2) as usize];
-        // Write the whole block. To write only a part of it, the system would first have to read the rest, which may be
-        // unreadable.
+        // Write the whole block. For a partial write, the kernel would first have to read the block, which may be a bad
+        // sector.
         let mut block = [0; BLOCK_BYTES];
         block[..SLOT_BYTES].copy_from_slice(&encode(self.generation, self.tag, self.watermark));
         if is_closed {
@@ -118,7 +118,7 @@ impl WatermarkFile {
     }
 }
 
-/// Reads the newest undamaged slot of the watermark file. Changes nothing.
+/// Reads the newest intact slot of the watermark file. Changes nothing.
 pub(crate) fn read(log_dir: &Path, tag: LogTag) -> Result<FoundWatermark, StorageError> {
     let path = log_dir.join(WATERMARK_FILE);
     let mut window = match Window::open(&path) {
@@ -142,8 +142,8 @@ pub(crate) fn read(log_dir: &Path, tag: LogTag) -> Result<FoundWatermark, Storag
         let what = "neither of its two slots is whole and of this log, so what was durable is unknown";
         return Err(StorageError::damaged(path, None, what));
     };
-    // Ignore the mark of a closed log if a slot is unreadable: that slot may have been written later, after the log was
-    // opened again.
+    // Ignore the clean-shutdown marker if a slot is invalid: that slot may be newer, written after the log was
+    // reopened.
     let is_final = closed.contains(&generation) && !one_slot_lost;
     Ok(FoundWatermark { generation, watermark, is_final, one_slot_lost })
 }
@@ -154,8 +154,7 @@ fn encode(generation: u64, tag: LogTag, watermark: Watermark) -> [u8; SLOT_BYTES
     SLOT.encode(&[generation, tag.0, watermark.end, has_last, last.epoch.0, last.index.0])
 }
 
-/// Decodes one of the file's two slots to its generation and watermark. None if it is damaged or belongs to another log
-/// than `tag`.
+/// Decodes a slot into its generation and watermark. Returns `None` if the slot is corrupt or its log tag isn't `tag`.
 fn decode(slot: &[u8], tag: LogTag) -> Result<Option<(u64, Watermark)>, CodecError> {
     let whole = SLOT.decode::<6>(slot)?.filter(|[_, of, ..]| *of == tag.0);
     Ok(whole.map(|[generation, _, end, has_last, epoch, index]| {

@@ -1,4 +1,4 @@
-//! Reads a file from beginning to end through a buffer of limited size.
+//! A buffered file reader for sequential scans, which tolerates bad sectors.
 
 use std::{
     fs::{File, OpenOptions},
@@ -17,21 +17,21 @@ use crate::{StorageError, atomic_file::retry_shortage, error::is_lost};
 
 const READ_BYTES: usize = 1 << 20;
 
-/// Replaces the bytes of unreadable blocks. No record, header or slot starts or continues with this byte, and it isn't
-/// the zero that follows the end of a log. A repair writes the block again, which lets the disk replace the bad sector.
+/// Fill byte that stands in for blocks that fail with `EIO`. A block of it fails validation, and isn't mistaken for the
+/// zeros after the log's end. A repair rewrites the block, which lets the disk remap the bad sector.
 const LOST: u8 = 0xff;
 
-/// A file that is open for reading, with a part of it in a buffer.
+/// A file that is open for reading, with a sliding window of its content buffered.
 #[derive(Debug)]
 pub(crate) struct Window {
     path: PathBuf,
     file: File,
     bytes: u64,
     buffer: Vec<u8>,
-    /// Offset in the file at which the buffered part begins.
+    /// File offset at which the buffered part begins.
     begin: u64,
     filled: usize,
-    /// Offsets of the blocks that the disk couldn't read.
+    /// File offsets of the blocks that have failed with `EIO` so far.
     lost: Vec<u64>,
 }
 
@@ -88,10 +88,11 @@ impl Window {
         Ok(())
     }
 
-    /// Reads the blocks that contain `bytes` bytes from offset `at`, one by one, as far as the disk can read them.
+    /// Fills the buffer with `bytes` bytes from offset `at`, block by block. Records the blocks that fail with `EIO` in
+    /// `lost`, and fills them with [`LOST`].
     fn read_blocks(&mut self, at: u64, bytes: usize) -> io::Result<()> {
-        // The page cache may read many blocks at once, and fails for all of them if one is bad. A direct read, which
-        // bypasses the page cache, gets the others.
+        // The page cache may read several blocks at once, and fails them all if one is bad. A direct read recovers the
+        // good blocks.
         let direct = OpenOptions::new().read(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(&self.path);
         let mut block = BlockBuffer::new(BLOCK_BYTES);
         let first = at / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
@@ -112,12 +113,11 @@ impl Window {
         Ok(())
     }
 
-    /// Checks that the caller, who writes the file again, doesn't need the content of any unreadable block. `replaced`
-    /// says whether the block at an offset gets new content.
+    /// Checks that the caller needs none of the blocks that have failed with `EIO` so far. `replaced` returns true for
+    /// the file offset of a block whose content isn't needed.
     ///
     /// # Errors
-    /// If the content of an unreadable block is needed. A later attempt may still succeed, or the next start finds the
-    /// damage.
+    /// `EIO` if a needed block was unreadable. A retry may succeed; otherwise the next start detects the corruption.
     pub(crate) fn check_lost(&self, replaced: impl Fn(u64) -> bool) -> Result<(), StorageError> {
         match self.lost.iter().all(|block| replaced(*block)) {
             true => Ok(()),
@@ -125,22 +125,22 @@ impl Window {
         }
     }
 
-    /// Checks that the bytes after the last intact record, at offset `at`, can be treated as a torn tail.
+    /// Checks that no bad sector can hide records after the last intact record, which ends at the file offset `at`.
     ///
     /// # Errors
-    /// If a block from `at` on was unreadable, because it may contain acknowledged records. Zeros at `at` mean that no
-    /// further record was started, so the blocks after it don't matter.
+    /// `EIO` if a block from `at` on was unreadable, because it may contain acknowledged records. A zero size field at
+    /// `at` proves that no further record was started, so later blocks then don't matter.
     pub(crate) fn check_end(&mut self, at: u64) -> Result<(), StorageError> {
         let blank = self.is_blank(at)?;
         self.check_lost(|block| blank || block + (BLOCK_BYTES as u64) < at)
     }
 
-    /// Whether no record was started at offset `at`. Nonzero bytes further on belong to no record.
+    /// True if the size field at the file offset `at` is zero, so no record starts there.
     pub(crate) fn is_blank(&mut self, at: u64) -> Result<bool, StorageError> {
         Ok(self.read(at, SIZE_FIELD_BYTES)?.iter().all(|byte| *byte == 0))
     }
 
-    /// Returns the end of the last nonzero byte after offset `from`. None if all bytes are zero.
+    /// Returns the end of the last nonzero byte after offset `from`. `None` if all bytes are zero.
     pub(crate) fn written_end(&mut self, from: u64) -> Result<Option<u64>, StorageError> {
         let mut end = None;
         let mut at = from;
@@ -164,7 +164,8 @@ fn read_exact(file: &File, into: &mut [u8], at: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies the part of `bytes` that overlaps `chunk`. `place` and `at` are their offsets in the file.
+/// Copies `bytes`, located at the file offset `place`, over `chunk`, located at the file offset `at`, where the two
+/// ranges overlap.
 pub(crate) fn overlay(chunk: &mut [u8], at: u64, place: u64, bytes: &[u8]) {
     let from = place.max(at);
     let to = (place + bytes.len() as u64).min(at + chunk.len() as u64);
