@@ -12,7 +12,7 @@ const MAGIC: [u8; 8] = *b"RPLSAVE\n";
 /// Size of a head's magic bytes and length field, which come first.
 pub(super) const START_BYTES: usize = 12;
 const CHECKSUM_BYTES: usize = 32;
-/// Maximum size of a head's body. Normally it has some hundred bytes, and the list of the group's members.
+/// Maximum size of a head's body. A typical body has a few hundred bytes, plus the Raft membership.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Where, when and by which program a snapshot was saved. Only for display.
@@ -59,12 +59,14 @@ impl SavedSnapshotHead {
         sealed_file::encode(&MAGIC, self)
     }
 
-    /// The total size of everything after the head. None if the sum overflows, which means that the head is wrong.
+    /// Returns the total size of the modules and the data file, or `None` if it overflows, which makes the head
+    /// invalid.
     pub(super) fn following(&self) -> Option<u64> {
         self.modules.iter().try_fold(self.manifest.data_bytes, |sum, module| sum.checked_add(module.bytes))
     }
 
-    /// Returns the size of a head, as its first bytes state it. Returns an error if these don't belong to a head.
+    /// Returns the size of the whole head, given its first bytes. Fails if the magic is wrong or the length exceeds
+    /// [`BODY_BYTES_MAX`].
     pub(super) fn size(path: &Path, start: &[u8; START_BYTES]) -> Result<usize, StorageError> {
         let damaged = |offset, what: &str| StorageError::damaged_save(path, offset, what);
         let (magic, length) = start.split_at(MAGIC.len());

@@ -18,7 +18,7 @@ pub struct SavedSnapshot {
     file: File,
     head: SavedSnapshotHead,
     seal: [u8; 32],
-    /// Offset in the file at which the modules begin, directly after the head.
+    /// File offset at which the modules begin, directly after the head.
     modules_at: u64,
 }
 
@@ -31,7 +31,7 @@ impl SavedSnapshot {
     /// Opens the file.
     ///
     /// # Errors
-    /// [`StorageError::DamagedSave`] if it isn't a saved snapshot, has the wrong length or a damaged head, or
+    /// [`StorageError::DamagedSave`] if it isn't a saved snapshot, has the wrong length or a corrupt head, or
     /// [`StorageError::Version`] if it has another version.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, StorageError> {
         let path = path.into();
@@ -70,8 +70,8 @@ impl SavedSnapshot {
         &self.head
     }
 
-    /// Returns the SHA-256 of the head, which includes the checksums of everything else, and so identifies the whole
-    /// file.
+    /// Returns the *seal*: the SHA-256 of the head. The head contains the hashes of everything else, so the seal
+    /// identifies the whole file.
     #[must_use]
     pub const fn seal(&self) -> [u8; 32] {
         self.seal
@@ -83,7 +83,7 @@ impl SavedSnapshot {
         self.data_at() + self.head.manifest.data_bytes
     }
 
-    /// Returns `bytes` bytes of the file from `offset` on, without checking them.
+    /// Reads exactly `bytes` bytes of the file at `offset`, without verifying them.
     ///
     /// # Errors
     /// If they can't be read.
@@ -135,7 +135,7 @@ impl SavedSnapshot {
     /// Reads and verifies the whole file.
     ///
     /// # Errors
-    /// [`StorageError::DamagedSave`] with the position of the first damaged byte or chunk.
+    /// [`StorageError::DamagedSave`] with the position of the first corrupt byte or chunk.
     pub fn verify(&self) -> Result<(), StorageError> {
         self.modules()?;
         let read = self.image().and_then(ImageReader::read_to_end_checked);

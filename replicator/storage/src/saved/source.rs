@@ -10,21 +10,21 @@ use crate::{
     ImageData, ImageManifest, ImagePiece, ImageReader, NodeDir, StoppedNode, StorageError, module_store, snapshot,
 };
 
-/// Size of everything before the payload of an image's first section. The last four of these bytes are the payload's
-/// length.
+/// Size of an image's prefix before the payload of its head frame: magic (7), version (1), frame kind (1), and payload
+/// length (4).
 const IMAGE_START_BYTES: usize = 13;
-/// Maximum size of the payload of an image's first section, which is the history of modules.
+/// Upper bound for the payload of an image's head frame, which includes the history of modules.
 const HISTORY_BYTES_MAX: usize = 9 << 20;
 
-/// Produces the bytes of a saved snapshot from any offset. The files stay readable while this is held, even if the node
-/// deletes its image.
+/// Serves the bytes of a saved snapshot at any offset, without writing it to a file. Keeps the image's data file open,
+/// so reads succeed even if the node deletes the image.
 #[derive(Debug)]
 pub struct SavedSnapshotSource {
     /// The encoded head, followed by the modules.
     parts: Vec<Bytes>,
     data: ImageData,
-    /// Keeps the folder locked, so that no node starts there while it is read. None if a running node reads its own
-    /// folder.
+    /// Keeps the directory locked, so that no node starts there while it is read. `None` if a running node reads its
+    /// own directory.
     _node: Option<StoppedNode>,
 }
 
@@ -47,8 +47,8 @@ impl SavedSnapshotSource {
         self.parts.iter().map(|part| part.len() as u64).sum::<u64>() + self.data.manifest().data_bytes
     }
 
-    /// Reads up to `bytes_max` bytes (at least 1) from `offset`. May return fewer, and returns none only at the end of
-    /// the file. Bytes of the image aren't verified here, but by [`super::SavedSnapshotWriter`].
+    /// Reads up to `bytes_max` bytes at `offset`. `bytes_max` must be at least 1. The piece may be shorter, but is
+    /// empty only at the end. [`super::SavedSnapshotWriter`] verifies the content; this method doesn't.
     pub fn read_at(&self, offset: u64, bytes_max: usize) -> Result<ImagePiece, StorageError> {
         let mut begins = 0;
         for part in &self.parts {
@@ -66,13 +66,13 @@ impl SavedSnapshotSource {
 }
 
 impl NodeDir {
-    /// Opens the image at `index` in a stopped node's folder, or the newest one, with its module and the previous
-    /// module if available. Verifies every byte and changes nothing. No node can start in the folder while the result
-    /// is held. None if there is no such image.
+    /// Prepares a saved snapshot from a stopped node's image at `index`, or its newest image. Includes the active
+    /// module and, if available, an earlier module for rollbacks. Verifies every byte and changes nothing. The result
+    /// keeps the data directory locked. Returns `None` if there is no such image.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if a node is running there, [`StorageError::DamagedSnapshot`] or
-    /// [`StorageError::Damaged`] if the image or the module is damaged, or [`StorageError::NoModule`] if the module is
+    /// [`StorageError::Damaged`] if the image or the module is corrupt, or [`StorageError::NoModule`] if the module is
     /// missing.
     pub fn saved(
         path: impl AsRef<Path>,
@@ -102,8 +102,11 @@ impl NodeDir {
     }
 }
 
-/// Returns the module that was active before the current one, if the folder has it undamaged, so that the new cluster
-/// can roll back to it. An image begins with the history of modules, the latest last.
+/// Returns the most recently active module, other than `active`, that the node still has intact, so that a restored
+/// cluster can roll back to it.
+///
+/// This crate can't decode an image's head frame, so it searches the frame's bytes for the hashes of the stored
+/// modules. The frame lists modules in activation order, so the last match wins.
 fn previous_module(
     node: &StoppedNode,
     image: &mut ImageReader,

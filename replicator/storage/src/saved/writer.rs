@@ -1,4 +1,4 @@
-//! Writes a saved snapshot to a temporary file, which it finally moves into place.
+//! Writes a saved snapshot to a temporary file, verifies it, and renames it to its final path.
 
 use std::{
     fs, io,
@@ -20,7 +20,7 @@ pub struct SavedSnapshotWriter {
 }
 
 impl SavedSnapshotWriter {
-    /// Starts writing the file at `path`, whose folder must exist. With `replace`, [`Self::finish`] replaces an
+    /// Starts writing the file at `path`, whose directory must exist. With `replace`, [`Self::finish`] replaces an
     /// existing file.
     ///
     /// # Errors
@@ -32,7 +32,7 @@ impl SavedSnapshotWriter {
             return Err(StorageError::Exists(path));
         }
         let mut name = path.as_os_str().to_owned();
-        // The process id in the name keeps two processes apart that save to the same path.
+        // Include the process id, so that two processes that save to the same path don't share a temporary file.
         name.push(format!(".{}.{}", std::process::id(), atomic_file::TEMPORARY));
         let temporary = PathBuf::from(name);
         let file = GrowingFile::create(&temporary)?;
@@ -79,7 +79,7 @@ impl SavedSnapshotWriter {
             return fs::rename(&self.temporary, &self.path);
         }
         match renameat_with(CWD, &self.temporary, CWD, &self.path, RenameFlags::NOREPLACE) {
-            // Some file systems don't support renaming without replacement. There, check for an existing file instead.
+            // Some file systems don't support `RENAME_NOREPLACE`. Fall back to a non-atomic check for an existing file.
             Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) if !exists(&self.path) => {
                 fs::rename(&self.temporary, &self.path)
             }

@@ -1,8 +1,8 @@
-//! Writes a new file on a separate thread, while the caller produces its content.
+//! Writes a new file in the background, while the caller produces its content.
 //!
-//! The caller's thread compresses the bytes, a second one hashes them, and a third one writes them, bypassing the page
-//! cache: one piece at a time, each on the disk before the next. So the log's fsyncs wait for one piece at most, and
-//! the final fsync is short. With the page cache, the disk would get the image in bursts that delay the log.
+//! The pipeline has three threads: the caller compresses, a second thread hashes, and a third writes with direct I/O,
+//! one piece at a time. So a log flush waits behind one piece at most, and the final fsync is short. The page cache
+//! would write the image back in bursts that delay the log.
 
 use std::{
     mem,
@@ -18,15 +18,15 @@ use crate::StorageError;
 
 /// How many bytes are written at once.
 const PIECE_BYTES: usize = 512 << 10;
-/// How many pieces may wait to be written.
+/// Maximum number of pieces in the pipeline, besides the piece that the caller is filling.
 const PIECES_MAX: usize = 4;
 
-/// A file that is being written.
+/// A new file that background threads hash and write.
 #[derive(Debug)]
 pub(super) struct BackgroundFile {
     path: PathBuf,
     filling: Vec<u8>,
-    /// Sends full pieces to the thread. None once the file is complete.
+    /// Sends full pieces to the thread. `None` once the file is complete.
     full: Option<SyncSender<Vec<u8>>>,
     /// Receives the buffers of written pieces, to be filled again.
     empty: Receiver<Vec<u8>>,
@@ -41,8 +41,8 @@ pub(super) struct WrittenFile {
 }
 
 impl BackgroundFile {
-    /// Creates an empty file, private to its owner, and replaces an existing one. The writing thread has the caller's
-    /// priority.
+    /// Creates a file with mode 0600, or truncates the existing file. The background threads inherit the caller's
+    /// scheduling priority.
     pub(super) fn create(path: &Path) -> Result<Self, StorageError> {
         let file = GrowingFile::create(path)?;
         let (full, fulls) = mpsc::sync_channel(PIECES_MAX);
@@ -57,7 +57,7 @@ impl BackgroundFile {
         Ok(Self { path: path.to_owned(), filling, full: Some(full), empty, thread: Some(thread) })
     }
 
-    /// Queues the next bytes. They aren't durable yet.
+    /// Queues `bytes` for writing. Blocks while the pipeline is full. Nothing is durable before [`Self::finish`].
     ///
     /// # Errors
     /// The first error of earlier writes. After it, every call fails.
@@ -90,7 +90,7 @@ impl BackgroundFile {
         self.end()
     }
 
-    /// Returns the error because of which the thread no longer accepts bytes.
+    /// Joins the failed writing thread, and returns its error.
     fn failure(&mut self) -> StorageError {
         self.end().err().unwrap_or_else(|| self.failed_before())
     }
@@ -99,7 +99,8 @@ impl BackgroundFile {
         StorageError::failed(format!("{} couldn't be written before", self.path.display()))
     }
 
-    /// Ends the thread after its last write, and returns its result. Only the first caller gets the original error.
+    /// Closes the pipeline, joins the writing thread, and returns its result. Only the first call gets the original
+    /// error.
     fn end(&mut self) -> Result<WrittenFile, StorageError> {
         self.full = None;
         let Some(thread) = self.thread.take() else { return Err(self.failed_before()) };
@@ -110,7 +111,7 @@ impl BackgroundFile {
 
 impl Drop for BackgroundFile {
     fn drop(&mut self) {
-        let _ = self.end(); // wait for the thread, because it would write on after the caller has deleted the file
+        let _ = self.end(); // Join the thread, so that it doesn't keep writing after the caller deletes the file.
     }
 }
 
@@ -131,7 +132,8 @@ fn hash_and_write(
             }
             <[u8; 32]>::from(sha256.finalize())
         });
-        // This call owns both channels. If writing fails, they close, so that the caller isn't blocked.
+        // `write_all` owns both channel ends. If a write fails, it drops them, which unblocks the hasher and the
+        // caller.
         write_all(&mut file, to_write, emptied)?;
         let sha256 = hasher.join().map_err(|_| StorageError::failed("the thread that hashes an image panicked"))?;
         Ok(WrittenFile { bytes: file.bytes(), sha256 })
@@ -142,7 +144,7 @@ fn write_all(file: &mut GrowingFile, pieces: Receiver<Vec<u8>>, emptied: Sender<
     for mut piece in pieces {
         file.append(&piece)?;
         piece.clear();
-        let _ = emptied.send(piece); // fails only at the end, when nobody fills pieces any more
+        let _ = emptied.send(piece); // Fails only if the `BackgroundFile` is gone, and needs no more buffers.
     }
     file.finish()
 }

@@ -1,9 +1,9 @@
-//! The format of an image's data file: a header, chunks, and an end mark. `docs/formats.md` has it to the byte.
+//! The format of an image's data file: a header, chunks, and an end mark. `docs/formats.md` has the layout.
 //!
-//! Each chunk is compressed separately and contains its offset in the image, so reading can begin at any chunk. Its two
-//! checksums are seeded with the file's random tag, so a chunk of another image is never accepted. It uses LZ4, because
-//! the node needs its cores for the log: zstd at level 1 takes twice the time, for files that are between a tenth (half
-//! random pages) and two fifths (only text) smaller.
+//! Each chunk is compressed separately and records its offset in the image, so reading can begin at any chunk. Its two
+//! checksums are seeded with the file's random tag, so a chunk of another file never validates. The compression is LZ4,
+//! because the node needs its cores for the log: zstd at level 1 takes twice as long, for files that are 10% (half
+//! random pages) to 40% (only text) smaller.
 
 use replicator_types::codec::CodecError;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -16,7 +16,7 @@ pub(super) const WHAT: &str = "snapshot image";
 /// Size of the data file's header, of a chunk's header, and of the end mark.
 pub(super) const HEADER_BYTES: usize = 32;
 
-/// The largest uncompressed chunk, so that a damaged size can't exhaust memory.
+/// Maximum uncompressed size of a chunk, so that a corrupt size can't exhaust memory.
 pub(super) const CHUNK_BYTES_MAX: usize = 16 << 20;
 
 const FILE_HEADER: FixedHeader<HEADER_BYTES> = FixedHeader { magic: *b"RPLIMAG", version: VERSION, what: WHAT };
@@ -26,18 +26,18 @@ const HASHED: usize = 24;
 pub(super) struct FileHeader {
     /// A random number that identifies this file, and seeds the checksums of its chunks.
     pub(super) tag: u64,
-    /// The largest uncompressed chunk in this file.
+    /// Maximum uncompressed size of a chunk in this file.
     pub(super) chunk_bytes: usize,
 }
 
 /// The header of a chunk. The end mark is the header of an empty chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChunkHeader {
-    /// The size of the chunk in the file.
+    /// Size of the chunk's payload in the file, without this header.
     pub(super) stored_bytes: usize,
     /// The uncompressed size. Invariant: at least `stored_bytes`, and equal if the chunk isn't compressed.
     pub(super) image_bytes: usize,
-    /// The offset of the chunk in the image.
+    /// Offset of the chunk in the uncompressed image.
     pub(super) image_offset: u64,
     payload_hash: u64,
 }
@@ -47,7 +47,7 @@ impl FileHeader {
         FILE_HEADER.encode(&[self.tag, self.chunk_bytes as u64])
     }
 
-    /// Decodes the header. None if it is damaged.
+    /// Decodes the header. `None` if it is corrupt.
     ///
     /// # Errors
     /// If the header has another version, which the error names.
@@ -87,7 +87,8 @@ impl ChunkHeader {
         header
     }
 
-    /// Decodes the header of the chunk at the image's offset `expected`. None if it is damaged or belongs elsewhere.
+    /// Decodes a chunk header. Returns `None` if it is corrupt, belongs to another file, or its image offset isn't
+    /// `expected`.
     pub(super) fn decode(header: &[u8; HEADER_BYTES], file: FileHeader, expected: u64) -> Option<Self> {
         if xxh3_64_with_seed(&header[..HASHED], file.tag) != number(header, HASHED) {
             return None;
@@ -103,7 +104,7 @@ impl ChunkHeader {
         (fits && found.image_offset == expected).then_some(found)
     }
 
-    /// Whether `stored` are the chunk's bytes for which this header was created.
+    /// True if the payload `stored` has the size and checksum that this header records.
     pub(super) fn matches(&self, stored: &[u8], tag: u64) -> bool {
         stored.len() == self.stored_bytes && xxh3_64_with_seed(stored, tag) == self.payload_hash
     }

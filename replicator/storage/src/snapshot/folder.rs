@@ -1,4 +1,4 @@
-//! Manages the files in a folder of images: finds complete ones, installs and removes images, and cleans up after a
+//! Manages the files in a directory of images: finds complete ones, installs and removes images, and cleans up after a
 //! crash.
 
 use std::{
@@ -15,10 +15,10 @@ use super::{
 };
 use crate::{ImagesReport, StorageError, atomic_file};
 
-/// An item in the list of a folder's images.
+/// An item in the list of a directory's images.
 #[derive(Debug)]
 pub struct ImageListing {
-    /// The image's log position, from the manifest's name, since its content may be unreadable.
+    /// The image's log position. Parsed from the manifest's file name, so it is known even if the manifest is corrupt.
     pub position: Position,
     /// The manifest, or why it can't be read.
     pub manifest: Result<ImageManifest, StorageError>,
@@ -37,7 +37,7 @@ pub(crate) fn entries(dir: &Path) -> Result<Vec<ImageListing>, StorageError> {
     Ok(positions.filter_map(entry).collect())
 }
 
-/// Reads the manifest of the image at `position`. None if there is none.
+/// Reads the manifest of the image at `position`. `None` if there is none.
 pub(super) fn manifest(dir: &Path, position: Position) -> Result<Option<ImageManifest>, StorageError> {
     let path = manifest::path(dir, position);
     let found = ImageManifest::read(&path)?;
@@ -49,7 +49,8 @@ pub(super) fn manifest(dir: &Path, position: Position) -> Result<Option<ImageMan
     }
 }
 
-/// Installs the durable data file at `from`. A crash leaves either the previous image of this position or the new one.
+/// Installs the durable data file at `from`: renames it, writes its manifest, and deletes other data files of the same
+/// position. A crash leaves either the position's previous image or the new image.
 pub(super) fn install(dir: &Path, from: &Path, manifest: &ImageManifest) -> Result<(), StorageError> {
     let position = manifest.position();
     let image = dir.join(manifest.image_name());
@@ -57,8 +58,7 @@ pub(super) fn install(dir: &Path, from: &Path, manifest: &ImageManifest) -> Resu
     atomic_file::sync_dir(dir)?;
     let written = atomic_file::replace(&manifest::path(dir, position), &manifest.to_file());
     if let Err(error) = written {
-        // The new manifest couldn't be written. So delete the new data file, unless the old manifest names the same
-        // file because the content is the same.
+        // Writing the manifest failed. Delete the new data file, unless the manifest that is now on disk refers to it.
         if !matches!(self::manifest(dir, position), Ok(Some(found)) if found.image_name() == manifest.image_name()) {
             let _ = fs::remove_file(&image);
         }
@@ -84,18 +84,18 @@ fn remove_images(dir: &Path, position: Position, kept: Option<&Path>) -> Result<
     atomic_file::sync_dir(dir)
 }
 
-/// Deletes the unfinished files that a crash has left. Keeps a partly received image.
+/// Deletes the temporary files that a crash left behind. Keeps a partly received image.
 ///
-/// With `is_state_safe`, also deletes data files without a manifest. Otherwise it keeps them, since the manifest of the
-/// only image may have been lost. If a manifest can't be read, deletes no data file of its position, since it may
-/// belong to that manifest.
+/// Data files without a manifest are deleted only if `is_state_safe`, meaning that the log or another image covers the
+/// state. Otherwise such a file may be the only copy. If a manifest is unreadable, all data files of its position are
+/// kept, because it may refer to any of them.
 pub(super) fn clean(dir: &Path, is_state_safe: bool) -> Result<(), StorageError> {
     let receiving = ImageManifest::read(&dir.join(receiver::MANIFEST_FILE)).ok().flatten();
     if let Some(receiving) = &receiving
         && manifest(dir, receiving.position()).is_ok_and(|installed| installed.as_ref() == Some(receiving))
         && !dir.join(receiver::IMAGE_FILE).exists()
     {
-        receiver::delete_partial_image(dir)?; // the image was installed, but a crash came before this step
+        receiver::delete_partial_image(dir)?; // A crash came between installing the image and this cleanup.
     }
     for (path, name) in names(dir)? {
         match name {
@@ -106,8 +106,8 @@ pub(super) fn clean(dir: &Path, is_state_safe: bool) -> Result<(), StorageError>
                     Err(error) if error.is_damage() || error.is_unread() => {}
                     Err(error) => return Err(error),
                     Ok(Some(manifest)) if own(&manifest) => {}
-                    // The image was received completely, but the process ended before its manifest was written. Let the
-                    // transfer finish it.
+                    // The image was fully received, but the process exited before writing its manifest. Move the file
+                    // back, so that the resumed transfer can install it.
                     Ok(_) if receiving.as_ref().is_some_and(own) => {
                         let back = dir.join(receiver::IMAGE_FILE);
                         fs::rename(&path, &back).map_err(StorageError::io("rename", &path))?;

@@ -1,8 +1,8 @@
-//! A file that grows piece by piece, bypassing the page cache.
+//! An append-only file that is written with direct I/O.
 //!
-//! Only whole blocks can be written this way, so a remaining part waits in memory until the block is full or the file
-//! is closed. Each piece is on the disk before the next one is written, so the log's fsyncs are delayed only briefly,
-//! and the final fsync is short. With the page cache, the disk would get the file in bursts that delay the log.
+//! Direct I/O needs whole blocks, so a partial last block stays in memory until it is full or the file is closed. Each
+//! write reaches the device before the next one starts, so log flushes are delayed only briefly, and the final fsync is
+//! short. The page cache would write the file back in bursts that delay the log.
 
 use std::{fs::File, os::unix::fs::FileExt, path::Path};
 
@@ -14,8 +14,8 @@ use crate::{
 /// Maximum size of a single write.
 const PIECE_BYTES: usize = 512 << 10;
 
-/// A file that grows by appending. If it is dropped without [`Self::finish`], the remaining bytes are still written,
-/// but errors are ignored. So verify such a file before continuing it.
+/// An append-only file. If it is dropped without [`Self::finish`], the buffered bytes are still written, but without an
+/// fsync, and errors are ignored. So verify such a file before appending to it again.
 #[derive(Debug)]
 pub(crate) struct GrowingFile {
     file: BlockFile,
@@ -23,19 +23,19 @@ pub(crate) struct GrowingFile {
     written: u64,
     filling: BlockBuffer,
     filled: usize,
-    /// Whether the buffer in memory contains bytes that aren't in the file yet.
+    /// True if `filling` holds bytes that aren't in the file yet.
     waiting: bool,
 }
 
 impl GrowingFile {
-    /// Creates an empty file, private to its owner, and replaces an existing one.
+    /// Creates a file with mode 0600, or truncates the existing file.
     pub(crate) fn create(path: &Path) -> Result<Self, StorageError> {
         let file = BlockFile::create(path, true, Durability::OnceSynced)?;
         let filling = BlockBuffer::contiguous(PIECE_BYTES);
         Ok(Self { file, written: 0, filling, filled: 0, waiting: false })
     }
 
-    /// Continues a file that has exactly `bytes` bytes.
+    /// Opens an existing file for appending. Its size must be exactly `bytes`.
     pub(super) fn open(path: &Path, bytes: u64) -> Result<Self, StorageError> {
         let file = BlockFile::open(path, true, Durability::OnceSynced)?;
         let filled = (bytes % BLOCK_BYTES as u64) as usize;

@@ -15,12 +15,12 @@ const MAGIC: [u8; 8] = *b"RPLSNAP\n";
 const MANIFEST_ENDING: &str = ".manifest";
 const IMAGE_ENDING: &str = ".image";
 
-/// What is known about an image before it is written.
+/// The metadata of an image (state machine snapshot), which the caller supplies before writing it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageInfo {
     /// The last log entry that the image includes.
     pub position: Position,
-    /// The history of the cluster to which the image's last entry belongs (safety rule 3).
+    /// The id of the cluster history to which the image's last entry belongs (safety rule 3).
     pub lineage: Lineage,
     pub cluster: ClusterId,
     /// The module that was active at the image's position.
@@ -29,13 +29,14 @@ pub struct ImageInfo {
     pub engine: String,
     /// The running digest at the image's position: a hash of the results of all entries up to there.
     pub digest: u128,
-    /// The members of the group at the image's position, in the replication strategy's own encoding. Empty in a chain.
+    /// The Raft membership at the image's position, in the replication strategy's own encoding. Empty in a chain.
     pub extra: Vec<u8>,
     /// When the image was taken, in microseconds since 1970 by the clock of the node that took it. Only for display.
     pub created_us: i64,
 }
 
-/// Describes a complete image and its data file. A node sends it, in the common codec, before the file's bytes.
+/// Describes a complete image and its data file. Stored beside the data file, and sent to a peer before the file's
+/// bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageManifest {
     pub info: ImageInfo,
@@ -62,7 +63,7 @@ impl ImageManifest {
         sealed_file::encode(&MAGIC, self)
     }
 
-    /// Reads the manifest at `path`. None if the file doesn't exist.
+    /// Reads the manifest at `path`. `None` if the file doesn't exist.
     pub(super) fn read(path: &Path) -> Result<Option<Self>, StorageError> {
         let Some(bytes) = atomic_file::read(path)? else { return Ok(None) };
         let damaged = |what| StorageError::damaged_snapshot(path, None, what);
@@ -103,15 +104,15 @@ fn stem(position: Position) -> String {
     format!("{:020}-{:020}", position.epoch.0, position.index.0)
 }
 
-/// What a file in a folder of images is, according to its name.
+/// The kind of a file in an image directory, parsed from its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Name {
     Manifest(Position),
     /// The data file of an image.
     Image(Position),
-    /// A file that was being written when the process ended.
+    /// A temporary file, which is being written or was left by a crash.
     Unfinished,
-    /// A part of an image that is being received.
+    /// The manifest or data file of a partly received image.
     Receiving,
     /// A file that doesn't belong here.
     Foreign,
@@ -138,7 +139,7 @@ impl Name {
     }
 }
 
-/// Parses the position in a name with this ending. None if it isn't formatted as expected.
+/// Parses the position in a name with this ending. `None` if it isn't formatted as expected.
 fn position_in(name: &str, ending: &str) -> Option<Position> {
     let found = name.strip_suffix(ending)?;
     let (epoch, index) = found.split_once('-')?;

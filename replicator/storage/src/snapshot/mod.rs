@@ -1,9 +1,8 @@
-//! Stores images of the machine's state. This module doesn't interpret their content.
+//! Stores *images*: snapshots of the state machine at a log position. Their content is opaque to this module.
 //!
-//! An image consists of a data file, with compressed chunks ([`chunk`]), and a manifest, which describes the image and
-//! contains the SHA-256 of the data file ([`manifest`]). The manifest is written last, so an image without one doesn't
-//! exist. Damage is reported with its position. Unlike damage to the log, it loses nothing, because peers have images
-//! too.
+//! An image consists of a data file of compressed chunks ([`chunk`]), and a manifest with its metadata and the data
+//! file's SHA-256 ([`manifest`]). The manifest is written last and commits the image. Corruption is reported with its
+//! file and offset. A corrupt image isn't repaired, because any peer's image can replace it.
 
 mod background_file;
 mod chunk;
@@ -40,7 +39,7 @@ use crate::{
     node_dir::{Claim, FileKind},
 };
 
-/// Name of the folder with the application's images. Those of another log, such as `configuration`, are in
+/// Name of the directory with the application's images. The images of another log, such as `configuration`, are in
 /// `configuration-snapshots`.
 pub(crate) const FOLDER: &str = "snapshots";
 
@@ -49,7 +48,7 @@ pub(crate) const FOLDER: &str = "snapshots";
 pub struct ImageStoreOptions {
     /// Size of the chunks in which an image is compressed and verified. At most 16 MiB.
     pub chunk_bytes: usize,
-    /// How many bytes must stay free on the disk beside a new image, because the log grows in the meantime.
+    /// Disk space that must stay free beside a new image, because the log keeps growing.
     pub spare_bytes: u64,
 }
 
@@ -59,26 +58,26 @@ impl Default for ImageStoreOptions {
     }
 }
 
-/// A folder of images inside a node's folder. Clones share it.
+/// A directory of images (state machine snapshots) inside a node's data directory. Clones share it.
 #[derive(Debug, Clone)]
 pub struct ImageStore {
     path: PathBuf,
     options: ImageStoreOptions,
     dir: NodeDir,
-    /// Prevents the folder from being opened twice.
+    /// Prevents the directory from being opened twice.
     _claim: Arc<Claim>,
 }
 
 impl NodeDir {
-    /// Opens the store in the folder called `name`: `snapshots`, or for another log a name that ends with `-snapshots`.
-    /// Deletes what a crash has left unfinished, but keeps a partly received image for [`ImageStore::receive`].
+    /// Opens the image store in the directory `name`: `snapshots`, or `<log>-snapshots` for another log. Deletes
+    /// temporary files left by a crash, but keeps a partly received image for [`ImageStore::receive`].
     ///
     /// # Errors
-    /// [`StorageError::Locked`] if it is already open, or another error if the folder can't be created, read or
-    /// cleaned.
+    /// [`StorageError::Locked`] if the store is already open, or another error if the directory can't be created, read
+    /// or cleaned.
     ///
     /// # Panics
-    /// If the name has another ending, by which verification recognises these folders.
+    /// If `name` has another form, because [`Self::verify`] finds image directories by their names.
     pub fn snapshots(&self, name: &str, options: ImageStoreOptions) -> Result<ImageStore, StorageError> {
         assert!(is_folder_name(name), "{name:?} isn't the name of a folder of snapshots");
         let path = self.path().join(name);
@@ -90,15 +89,15 @@ impl NodeDir {
 }
 
 impl ImageStore {
-    /// Lists the images, oldest first. For a damaged manifest, the entry contains the error. Data files aren't checked.
+    /// Lists the images, oldest first. For a corrupt manifest, the entry contains the error. Data files aren't checked.
     pub fn list(&self) -> Result<Vec<ImageListing>, StorageError> {
         folder::entries(&self.path)
     }
 
-    /// Returns the manifest of the image with the highest position. None if there is none.
+    /// Returns the manifest of the image with the highest position. `None` if there is none.
     ///
     /// # Errors
-    /// If that manifest is damaged, or the folder can't be read.
+    /// If that manifest is corrupt, or the directory can't be read.
     pub fn latest(&self) -> Result<Option<ImageManifest>, StorageError> {
         self.list()?.pop().map(|entry| entry.manifest).transpose()
     }
@@ -140,9 +139,9 @@ impl ImageStore {
         self.open_listed(position, |manifest| ImageData::open(&self.path, manifest))
     }
 
-    /// Starts receiving another node's image, or continues if the same one was partly received before, even by an
-    /// earlier process. That part is verified again up to its last complete chunk. Another partly received image is
-    /// dropped. Only one image is received at a time.
+    /// Starts receiving a peer's image. If the same image was partly received before, even by an earlier process,
+    /// verifies that part and resumes after its last intact chunk. A different partly received image is deleted. Only
+    /// one image is received at a time.
     ///
     /// # Errors
     /// [`StorageError::Version`] if the peer uses another format version, [`StorageError::Full`] if the disk lacks
@@ -153,14 +152,14 @@ impl ImageStore {
         ImageReceiver::begin(self.clone(), manifest, claim)
     }
 
-    /// Returns the manifest of the partly received image. None if there is no such image, or if its manifest is
-    /// damaged.
+    /// Returns the manifest of the partly received image. `None` if there is no such image, or if its manifest is
+    /// corrupt.
     #[must_use]
     pub fn receiving(&self) -> Option<ImageManifest> {
         ImageManifest::read(&self.path.join(receiver::MANIFEST_FILE)).ok().flatten()
     }
 
-    /// Returns how many bytes of the partly received image are on the disk.
+    /// Returns how many bytes of the partly received image are on disk.
     #[must_use]
     pub fn received_bytes(&self) -> u64 {
         fs::metadata(self.path.join(receiver::IMAGE_FILE)).map_or(0, |file| file.len())
@@ -175,21 +174,21 @@ impl ImageStore {
         receiver::delete_partial_image(&self.path)
     }
 
-    /// Removes an image, durably. The caller must know that the log or another image replaces it.
+    /// Durably removes an image. The caller must ensure that the log or another image covers its state.
     pub fn remove(&self, position: Position) -> Result<(), StorageError> {
         let _changing = self.dir.lock_files(FileKind::Snapshots);
         folder::remove(&self.path, position)
     }
 
-    /// Removes the data files that have no manifest, durably. The caller must know that the log or an image replaces
-    /// them, and must not be writing an image.
+    /// Durably removes temporary files and data files without a manifest. The caller must ensure that the log or an
+    /// image covers their state, and that no image is being written.
     pub fn remove_unlisted(&self) -> Result<(), StorageError> {
         let _changing = self.dir.lock_files(FileKind::Snapshots);
         folder::clean(&self.path, true)
     }
 
-    /// Removes all but the `kept` newest images with an undamaged manifest (at least one). Damaged images older than
-    /// these are removed too. Durable on return. Returns the removed positions, oldest first.
+    /// Keeps the `max(kept, 1)` newest images with an intact manifest, and durably removes all older images, intact or
+    /// not. Returns the removed positions, oldest first.
     pub fn retain(&self, kept: usize) -> Result<Vec<Position>, StorageError> {
         let _changing = self.dir.lock_files(FileKind::Snapshots);
         let entries = folder::entries(&self.path)?;
@@ -202,7 +201,7 @@ impl ImageStore {
         Ok(old)
     }
 
-    /// Opens files of the image at `position` while no other thread changes them.
+    /// Calls `open` with the manifest of the image at `position`, under the lock that excludes installs and removals.
     fn open_listed<T>(
         &self,
         position: Position,
@@ -213,8 +212,7 @@ impl ImageStore {
         open(manifest.ok_or_else(|| StorageError::NoSnapshot { path: self.path.clone(), position })?)
     }
 
-    /// Reserves a data file for one writer. `what` is a participle for the error: what the other writer is doing with
-    /// the file.
+    /// Claims `file` for a single writer. `what` ("written" or "received") goes into the [`StorageError::Busy`] error.
     fn claim(&self, file: &Path, what: &'static str) -> Result<Claim, StorageError> {
         let busy = |_| StorageError::Busy { path: self.path.clone(), what };
         self.dir.claim(file).map_err(busy)
@@ -227,7 +225,7 @@ impl ImageStore {
     }
 }
 
-/// Whether a folder with this name in a node's folder contains images.
+/// True if a directory with this name in a node's data directory contains images.
 pub(crate) fn is_folder_name(name: &str) -> bool {
     name.strip_suffix(FOLDER).is_some_and(|before| before.is_empty() || before.ends_with('-')) && !name.contains('/')
 }

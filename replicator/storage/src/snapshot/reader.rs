@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{StorageError, atomic_file::none_if_missing};
 
-/// Reads the content of an image. Each chunk is verified before it is returned. The file as a whole is only verified
-/// when a read returns 0, so don't use the content before that. Errors contain a [`StorageError`].
+/// Reads the uncompressed content of an image. Each chunk is verified before it is returned, but the whole file's
+/// SHA-256 only at the end. So don't trust the content until a read has returned 0. I/O errors wrap a [`StorageError`].
 #[derive(Debug)]
 pub struct ImageReader {
     manifest: ImageManifest,
@@ -64,15 +64,16 @@ impl DataFile {
         Ok(Self { path, file, base, bytes, header, at: HEADER_BYTES as u64, image_at: 0, sha256 })
     }
 
-    /// Creates the error for damage of the chunk at offset `at` of the data file.
+    /// Creates the error for corruption of the chunk at offset `at` of the data file.
     fn damaged(&self, at: u64, what: impl Into<String>) -> StorageError {
         StorageError::damaged_snapshot(&self.path, self.base + at, what)
     }
 
-    /// Reads and verifies the next chunk or the end mark. `stored` receives the stored bytes.
+    /// Reads and verifies the next chunk or the end mark. Returns its header, and puts its payload, still compressed,
+    /// into `stored`.
     ///
     /// # Errors
-    /// [`StorageError::DamagedSnapshot`] if the chunk is damaged. The next call reads the same chunk again.
+    /// [`StorageError::DamagedSnapshot`] if the chunk is corrupt. The next call reads the same chunk again.
     pub(super) fn next(&mut self, stored: &mut Vec<u8>) -> Result<ChunkHeader, StorageError> {
         let damaged = |what: &str| self.damaged(self.at, what);
         let start = read_header(&self.path, &self.file, self.base + self.at, self.base + self.bytes)?;
@@ -97,7 +98,7 @@ impl DataFile {
     }
 }
 
-/// Reads the chunk or file header at offset `at` of `file`. None if it would extend beyond `end`.
+/// Reads the chunk or file header at offset `at` of `file`. `None` if it would extend beyond `end`.
 fn read_header(path: &Path, file: &File, at: u64, end: u64) -> Result<Option<[u8; HEADER_BYTES]>, StorageError> {
     let mut header = [0; HEADER_BYTES];
     if at + HEADER_BYTES as u64 > end {

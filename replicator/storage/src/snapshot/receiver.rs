@@ -1,4 +1,4 @@
-//! Receives another node's image, and continues after an interruption.
+//! Receives an image from a peer. An interrupted transfer can be resumed.
 
 use std::{
     fs::{File, OpenOptions},
@@ -16,8 +16,8 @@ pub(super) const MANIFEST_FILE: &str = "receiving.manifest";
 /// Name of the file with the received part of the image's data file.
 pub(super) const IMAGE_FILE: &str = "receiving.image";
 
-/// Receives the data file of an image piece by piece. If it is dropped before [`Self::finish`], the received part is
-/// kept, even after a crash, and [`super::ImageStore::receive`] with the same manifest continues there.
+/// Receives the data file of an image piece by piece. After a crash, or a drop before [`Self::finish`], the received
+/// part stays on disk, and [`super::ImageStore::receive`] with the same manifest resumes the transfer.
 #[derive(Debug)]
 pub struct ImageReceiver {
     store: ImageStore,
@@ -25,7 +25,7 @@ pub struct ImageReceiver {
     /// The received part of the image's data file.
     file: GrowingFile,
     sha256: Sha256,
-    /// Whether a write has failed, so that the file must be read again to know its content.
+    /// True after a failed write. The file's content is then unknown until a new receiver verifies it.
     failed: bool,
     _claim: Claim,
 }
@@ -34,10 +34,10 @@ impl ImageReceiver {
     pub(super) fn begin(store: ImageStore, manifest: ImageManifest, claim: Claim) -> Result<Self, StorageError> {
         let (manifest_path, path) = (store.path.join(MANIFEST_FILE), store.path.join(IMAGE_FILE));
         manifest.check_version(&manifest_path)?;
-        // Without a readable manifest, it isn't known to which image the received part belongs, so it isn't used.
+        // Reuse the received part only if its manifest is readable and describes the same image.
         let known = ImageManifest::read(&manifest_path).ok().flatten();
         if known.as_ref() != Some(&manifest) {
-            // Delete the old bytes first, so that they never lie beside another image's manifest.
+            // Delete the old data first, so that a crash can't pair it with the new manifest.
             delete_partial_image(&store.path)?;
             atomic_file::replace(&manifest_path, &manifest.to_file())
                 .map_err(|error| disk_room::full_or(error, &store.path, manifest.data_bytes))?;
@@ -59,8 +59,7 @@ impl ImageReceiver {
         &self.manifest
     }
 
-    /// Returns the offset from which on the data file is still missing. Equals the file's size when everything was
-    /// received.
+    /// Returns the offset of the next piece, which is the number of bytes received so far.
     #[must_use]
     pub fn resume_at(&self) -> u64 {
         self.file.bytes()
@@ -136,7 +135,7 @@ pub(super) fn delete_partial_image(dir: &Path) -> Result<(), StorageError> {
 /// before that. The rest may be incomplete after a crash, and is received again.
 fn verify_received_part(path: &Path, file: File) -> Result<(u64, Sha256), StorageError> {
     let mut data = match DataFile::open(path, file) {
-        // The file's header is damaged, or has another version than the manifest says.
+        // The file's header is corrupt, or has another version than the manifest says.
         Err(error) if error.is_damage() || error.is_unread() => return Ok((0, Sha256::new())),
         opened => opened?,
     };

@@ -1,4 +1,4 @@
-//! Sends the data file of an image to another node.
+//! Reads an image's data file in pieces, for transfer to a peer.
 
 use std::{
     fs::{File, OpenOptions},
@@ -19,7 +19,7 @@ use crate::{
     disk_log::block_file::{BLOCK_BYTES, BlockBuffer},
 };
 
-/// A part of a data file, as sent between nodes.
+/// A checksummed byte range of an image's data file or of a saved snapshot: the unit of transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImagePiece {
     pub offset: u64,
@@ -36,7 +36,7 @@ impl ImagePiece {
         Self { offset, bytes, checksum }
     }
 
-    /// Checks that the piece begins at offset `wanted`, and wasn't damaged during the transfer.
+    /// Checks that the piece begins at offset `wanted`, and wasn't corrupted in transit.
     pub(crate) fn check(&self, wanted: u64) -> Result<(), StorageError> {
         let offset = self.offset;
         if offset != wanted {
@@ -55,19 +55,19 @@ pub struct ImageData {
     file: File,
     /// Where the data file begins in `file`, which may be a saved snapshot.
     base: u64,
-    /// The data file, opened a second time to bypass the page cache. None if the file system doesn't support that.
+    /// The data file, opened a second time to bypass the page cache. `None` if the file system doesn't support that.
     direct: Option<File>,
     buffers: Buffers,
 }
 
-/// Buffers of pieces that were sent, for reuse. New memory would cost more, because the system clears it page by page.
+/// A pool of read buffers. Fresh memory would cost more, because the kernel zeroes it page by page.
 type Buffers = Arc<Mutex<Vec<BlockBuffer>>>;
 /// How many unused buffers are kept for reuse.
 const BUFFERS_MAX: usize = 4;
 
 /// The bytes of a piece, in a buffer that returns to the pool when it is dropped.
 struct BorrowedBuffer {
-    /// The buffer with the piece's bytes. None after it was returned to the pool.
+    /// The buffer with the piece's bytes. `None` after it was returned to the pool.
     buffer: Option<BlockBuffer>,
     bytes: Range<usize>,
     buffers: Buffers,
@@ -106,8 +106,8 @@ impl ImageData {
         &self.manifest
     }
 
-    /// Reads up to `bytes_max` bytes from `offset` on. Returns fewer at the end of the file, and none after it. The
-    /// bytes aren't verified here, but by the receiver.
+    /// Reads up to `bytes_max` bytes at `offset`. The piece is shorter at the end of the file, and empty beyond it. The
+    /// receiver verifies the content; this method doesn't.
     pub fn read_at(&self, offset: u64, bytes_max: usize) -> Result<ImagePiece, StorageError> {
         let rest = self.manifest.data_bytes.saturating_sub(offset);
         let bytes = usize::try_from(rest).unwrap_or(usize::MAX).min(bytes_max);

@@ -17,7 +17,8 @@ use crate::{
     node_dir::{self, Claim},
 };
 
-/// Receives the content of an image. If it is dropped before [`Self::finish`], it leaves no file.
+/// Compresses and stores the content of a new image, supplied through [`Write`]. If it is dropped before
+/// [`Self::finish`], it leaves no file.
 ///
 /// Nothing is durable before `finish` returns. After the first error, all later writes fail, and so does `finish`.
 #[derive(Debug)]
@@ -25,7 +26,7 @@ pub struct ImageWriter {
     store: ImageStore,
     info: ImageInfo,
     path: PathBuf,
-    /// The image's data file. None after it was finished, or after a write has failed.
+    /// The image's data file. `None` after it was finished, or after a write has failed.
     file: Option<BackgroundFile>,
     header: FileHeader,
     /// Bytes of the next chunk, until it is full.
@@ -69,11 +70,11 @@ impl ImageWriter {
         self.finish_after(|_, _| Ok(()))
     }
 
-    /// Like [`Self::finish`], but first lets `check` read the image back from the disk. Until it has passed, the image
-    /// isn't listed and replaces nothing.
+    /// Like [`Self::finish`], but first lets `check` read the image back from disk. The image is installed only if
+    /// `check` succeeds, so an unreadable image never replaces anything (safety rule 22).
     ///
     /// # Errors
-    /// Also that of `check`.
+    /// As [`Self::finish`], or the error of `check`.
     pub fn finish_checked<E: From<StorageError>>(
         self,
         check: impl FnOnce(ImageReader) -> Result<(), E>,
@@ -112,15 +113,15 @@ impl ImageWriter {
         })
     }
 
-    /// Compresses and writes a chunk. Stores it uncompressed if that is smaller.
+    /// Compresses and writes one chunk. Stores it uncompressed unless compression makes it smaller.
     fn write_chunk(&mut self, image: &[u8]) -> Result<(), StorageError> {
         // Check the free space for each chunk: the compressed size isn't known in advance, and the log grows in the
         // meantime.
         disk_room::require(&self.store.path, self.store.options.spare_bytes)?;
         let mut stored = mem::take(&mut self.stored);
         // Never shrink the buffer, because growing it again would clear bytes that are overwritten anyway.
-        let room = HEADER_BYTES + lz4_flex::block::get_maximum_output_size(image.len());
-        stored.resize(room.max(stored.len()), 0);
+        let capacity = HEADER_BYTES + lz4_flex::block::get_maximum_output_size(image.len());
+        stored.resize(capacity.max(stored.len()), 0);
         let mut bytes = lz4_flex::block::compress_into(image, &mut stored[HEADER_BYTES..])
             .expect("there is room for the largest output");
         if bytes >= image.len() {
@@ -159,11 +160,11 @@ impl Write for ImageWriter {
         }
         let taken = bytes.len();
         while !bytes.is_empty() {
-            let room = self.header.chunk_bytes - self.filling.len();
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let capacity = self.header.chunk_bytes - self.filling.len();
+            let (now, later) = bytes.split_at(capacity.min(bytes.len()));
             self.filling.extend_from_slice(now);
             bytes = later;
-            if now.len() == room {
+            if now.len() == capacity {
                 let mut chunk = mem::take(&mut self.filling);
                 if let Err(error) = self.write_chunk(&chunk) {
                     self.file = None;
@@ -192,7 +193,7 @@ impl Drop for ImageWriter {
     }
 }
 
-/// Wraps an error for the `Write` interface, and keeps the kind of a system error.
+/// Wraps `error` in an `io::Error` with a matching kind, for the `Read` and `Write` implementations.
 pub(super) fn into_io(error: StorageError) -> io::Error {
     let kind = match &error {
         StorageError::Io { source, .. } => source.kind(),
