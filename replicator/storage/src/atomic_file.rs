@@ -1,5 +1,5 @@
-//! Files that are always complete: they are written under another name, fsynced and renamed, and then their folder is
-//! fsynced.
+//! Atomic file replacement (write a temporary file, fsync it, rename it, fsync the directory), and other file system
+//! helpers.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use crate::{StorageError, latency::delay_flush};
 
-/// Extension of a file that is still being written. Nothing in such a file was ever reported as durable.
+/// Extension of a temporary file that is still being written. Nothing in such a file was ever reported as durable.
 pub(crate) const TEMPORARY: &str = "new";
 
 /// Replaces the content of `path` by `bytes`, durably. A crash leaves either the old or the new content.
@@ -22,8 +22,8 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     replace_all(&[path.to_owned()], bytes)
 }
 
-/// Replaces the content of each of these files by `bytes`, durably. All are in the same folder. A crash leaves each of
-/// them with either the old or the new content.
+/// Durably replaces the content of each of `paths`, which must share one directory, by `bytes`. A crash leaves each
+/// file with either its old or its new content.
 pub(crate) fn replace_all(paths: &[PathBuf], bytes: &[u8]) -> Result<(), StorageError> {
     let write = |path: &PathBuf| {
         let temporary = temporary_name(path);
@@ -45,26 +45,25 @@ pub(crate) fn replace_all(paths: &[PathBuf], bytes: &[u8]) -> Result<(), Storage
     paths.first().map_or(Ok(()), |path| sync_dir(path.parent().expect("a file in a node's folder has a parent")))
 }
 
-/// Creates an empty file that only its owner can read, or empties the existing one.
+/// Creates a file with mode 0600, or truncates the existing file.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     retry_shortage(|| OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path))
 }
 
-/// The pause before a file operation that lacked a system resource is repeated.
+/// Delay between the attempts of [`retry_shortage`].
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Repeats a file operation while the system has no file descriptor or memory for it. This isn't a failure of the disk,
-/// so the node must not stop because of it. Never use this for an fsync: after a failed one, the next one may succeed
-/// although data was lost.
+/// Retries a file operation, without limit, while it fails for lack of file descriptors or memory. That isn't a disk
+/// failure, so it must not stop the node. Never use this for an fsync: a retry may succeed although data was lost.
 pub(crate) fn retry_shortage<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let mut is_told = false;
+    let mut has_warned = false;
     loop {
         match attempt() {
             Err(error) if is_shortage(&error) => {
-                if !is_told {
+                if !has_warned {
                     tracing::warn!(%error, "a file operation lacks a system resource; trying again until it succeeds");
                 }
-                is_told = true;
+                has_warned = true;
                 thread::sleep(RETRY);
             }
             done => return done,
@@ -77,15 +76,15 @@ fn is_shortage(error: &io::Error) -> bool {
     matches!(code, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::AGAIN | Errno::NOBUFS))
 }
 
-/// Converts the error for a missing file or folder to None.
-pub(crate) fn none_if_missing<T>(answer: io::Result<T>) -> io::Result<Option<T>> {
-    match answer {
+/// Maps a `NotFound` error to `None`.
+pub(crate) fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        answer => answer.map(Some),
+        result => result.map(Some),
     }
 }
 
-/// Removes a file, and returns whether it existed. The removal is durable only after an fsync of the folder.
+/// Removes a file, and returns whether it existed. The removal is durable only after an fsync of the directory.
 pub(crate) fn remove(path: &Path) -> Result<bool, StorageError> {
     let removed = none_if_missing(fs::remove_file(path)).map_err(StorageError::io("remove", path))?;
     Ok(removed.is_some())
@@ -96,18 +95,18 @@ pub(crate) fn temporary_name(path: &Path) -> PathBuf {
     path.with_added_extension(TEMPORARY)
 }
 
-/// Reads a whole file. None if it doesn't exist.
+/// Reads a whole file. `None` if it doesn't exist.
 pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
     none_if_missing(retry_shortage(|| fs::read(path))).map_err(StorageError::io("read", path))
 }
 
-/// Makes created, renamed and removed names in `dir` durable.
+/// Fsyncs the directory `dir`, which makes file creations, renames and deletions in it durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), StorageError> {
     delay_flush();
     retry_shortage(|| File::open(dir)).and_then(|dir| dir.sync_all()).map_err(StorageError::io("fsync", dir))
 }
 
-/// Creates `dir` and its parents, durably and accessible only to their owner. Existing folders stay unchanged.
+/// Durably creates `dir` and its missing parents, with mode 0700. Existing directories stay unchanged.
 pub(crate) fn create_dir(dir: &Path) -> Result<(), StorageError> {
     if dir.is_dir() {
         return Ok(());
@@ -124,7 +123,7 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), StorageError> {
     sync_dir(parent_of(dir))
 }
 
-/// The parent folder. For a plain file name that is `.`, the current folder.
+/// The parent directory. For a plain file name that is `.`, the current directory.
 pub(crate) fn parent_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -132,7 +131,7 @@ pub(crate) fn parent_of(path: &Path) -> &Path {
     }
 }
 
-/// The sorted names in `dir`. Empty if the folder doesn't exist.
+/// The sorted names in `dir`. Empty if the directory doesn't exist.
 pub(crate) fn names(dir: &Path) -> Result<Vec<String>, StorageError> {
     let entries = none_if_missing(retry_shortage(|| fs::read_dir(dir))).map_err(StorageError::io("list", dir))?;
     let mut names = Vec::new();

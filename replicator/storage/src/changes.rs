@@ -1,8 +1,9 @@
-//! Lists changes of the cluster: what operators have changed through this node, and the primaries that it has seen. The
-//! lists are for people. The node itself never uses them.
+//! The node's audit trail: what operators have changed through this node, and the primaries that it has seen. The lists
+//! are only for display, and never affect the node's behaviour.
 //!
-//! A record is updated by appending it again. Each append begins with a line feed, so that it can't continue a torn
-//! line. Only a file whose oldest records were dropped begins without one, as in all releases.
+//! Each list is a text file with one line per record version: a record is updated by appending it again. Each append
+//! begins with a line feed, so that it can't continue a torn line. A file that doesn't begin with a line feed has had
+//! its oldest records dropped; all releases share this convention.
 
 mod record;
 
@@ -19,12 +20,13 @@ use self::record::LINE_BYTES_MAX;
 pub use self::record::RecordedChange;
 use crate::{NodeDir, StorageError, atomic_file, node_dir::FileKind};
 
-/// How many changes each list keeps.
+/// Maximum number of records in a list.
 const LISTED_MAX: usize = 1_000;
-/// At this size the file is replaced by one with the listed changes only.
+/// File size at which a list is compacted to the latest versions of its last [`LISTED_MAX`] records.
 const FILE_BYTES_MAX: u64 = 2 * (LISTED_MAX * LINE_BYTES_MAX) as u64;
 
-/// A list of changes. Each has a file and a limit of its own, so that frequent records don't push out rare ones.
+/// Identifies one list of the audit trail. Each list has its own file and limit, so that frequent records don't evict
+/// rare records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeList {
     /// Operators' changes of the cluster itself.
@@ -34,9 +36,9 @@ pub enum ChangeList {
     Snapshots,
     /// Requests of operators' tools, such as `sql` and `import`.
     Tools,
-    /// Requests that operators have sent as users, and the users whom they have logged out.
+    /// Requests that operators have sent on behalf of users, and forced logouts.
     Requests,
-    /// Queries that operators have sent as users.
+    /// Queries that operators have sent on behalf of users.
     Queries,
 }
 
@@ -56,12 +58,12 @@ impl ChangeList {
     }
 }
 
-/// The last thousand records of a list.
+/// The retained records of a [`ChangeList`]: at most the last 1,000.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct KeptChanges {
     /// The records, oldest first.
     pub records: Vec<RecordedChange>,
-    /// Whether older records were dropped.
+    /// True if older records were dropped.
     pub is_cut: bool,
 }
 
@@ -71,7 +73,8 @@ impl KeptChanges {
         Self::of(String::from_utf8_lossy(file).lines().filter_map(RecordedChange::parse), is_cut)
     }
 
-    /// Keeps the last version of each of the last thousand records.
+    /// Keeps the latest version of each of the last 1,000 records. Versions of one record have the same `time_us` and
+    /// the same nonzero `number`.
     pub fn of(versions: impl Iterator<Item = RecordedChange>, is_cut: bool) -> Self {
         let (mut records, mut places) = (Vec::new(), BTreeMap::new());
         for record in versions {
@@ -95,8 +98,8 @@ fn lines(records: &[RecordedChange]) -> String {
 }
 
 impl NodeDir {
-    /// Adds records to a list, or updates them. Operators' changes are durable on return. Elections aren't, since an
-    /// fsync could delay the first writes after them, and the other nodes record them too.
+    /// Adds or updates `records` in `list`. Durable on return, except for [`ChangeList::Elections`]: an fsync could
+    /// delay the first writes after an election, and the other nodes record it too.
     ///
     /// # Errors
     /// If the file can't be written. This does no harm to the node.
@@ -119,7 +122,7 @@ impl NodeDir {
         }
     }
 
-    /// Reads a list.
+    /// Reads the retained records of `list`.
     ///
     /// # Errors
     /// If its file can't be read.
@@ -127,8 +130,8 @@ impl NodeDir {
         Ok(KeptChanges::parse(&atomic_file::read(&self.path().join(list.file()))?.unwrap_or_default()))
     }
 
-    /// Removes users' data from the records before the erasure at this log index and log time, durably. Lines that
-    /// aren't listed any more are removed as a whole.
+    /// Durably removes user data from all records that precede the erasure at the log index `index` and log time
+    /// `time_us`. Also compacts each file, which drops superseded and evicted lines.
     ///
     /// # Errors
     /// If a file can't be read or replaced.

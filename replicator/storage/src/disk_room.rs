@@ -12,20 +12,21 @@ use crate::StorageError;
 
 const BLOCK_BYTES: u64 = 4 << 10;
 
-/// Returns the free space that this process may use on the disk of `path`, which must exist.
+/// Returns the bytes available to unprivileged users on the file system of `path`, which must exist.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64, StorageError> {
-    // Unlike rustix, nix calls the C library, whose function the simulation replaces.
+    // Use nix because, unlike rustix, it calls libc's `statvfs`, which the simulation intercepts.
     let stat = statvfs(path).map_err(|error| StorageError::io("ask for the free space of", path)(error.into()))?;
     Ok(stat.blocks_available().saturating_mul(stat.fragment_size()))
 }
 
-/// Returns `wanted`, or the size limit for files of this process (`ulimit -f`) in whole blocks if that is less.
+/// Returns `wanted`, capped at the process's file size limit (`ulimit -f`) rounded down to whole blocks.
 pub(crate) fn file_bytes(wanted: u64) -> u64 {
     let max = getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX);
     wanted.min(max & !(BLOCK_BYTES - 1))
 }
 
-/// Describes what to do if there isn't enough space.
+/// Returns the advice for a [`StorageError::Full`] message. If enough space is free, a quota or limit must be the
+/// cause.
 pub(crate) const fn remedy(needed: u64, free: u64) -> &'static str {
     if free < needed {
         "free some"
@@ -44,13 +45,13 @@ pub(crate) fn require(dir: &Path, needed: u64) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Whether the operating system reports that there is no space: a full disk, a quota, or a limit on file sizes.
+/// True for `ENOSPC`, `EDQUOT` and `EFBIG`: a full disk, an exhausted quota, or a file size limit.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge)
 }
 
-/// Turns a failed file operation in `dir` into [`StorageError::Full`] if it failed for lack of space. The operation
-/// needed `needed` bytes.
+/// Converts an out-of-space I/O error into [`StorageError::Full`] for `dir` and `needed` bytes. Returns other errors
+/// unchanged.
 pub(crate) fn full_or(error: StorageError, dir: &Path, needed: u64) -> StorageError {
     match &error {
         StorageError::Io { source, .. } if is_full(source) => {

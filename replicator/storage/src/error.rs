@@ -1,19 +1,19 @@
-//! The errors of a node's files, each with what to do next.
+//! The storage errors. Their messages tell the operator what to do next.
 
 use std::{fmt, io, path::PathBuf, sync::Arc};
 
 use replicator_types::{ModuleHash, Position, codec::CodecError};
 
-/// Advice about a damaged folder, for error messages.
+/// Advice about a corrupt directory, for error messages.
 const DAMAGE_REMEDY: &str = "Nothing was changed. If the disk is healthy and other nodes have the data, start the node with --rejoin: it takes \
                             everything from its peers, and keeps this folder's content. If this is the only copy, keep the folder, and restore a \
                             backup into another one";
 
-/// Advice about a damaged image.
+/// Advice about a corrupt image.
 const IMAGE_DAMAGE_REMEDY: &str = "Nothing was changed. Fetch this snapshot again from a peer, or take an older one, if the log \
                                      reaches back to it";
 
-/// Advice about a damaged saved snapshot.
+/// Advice about a corrupt saved snapshot.
 const SAVED_SNAPSHOT_DAMAGE_REMEDY: &str =
     "Nothing was changed. Use another copy of the file, or save the snapshot again";
 
@@ -28,103 +28,104 @@ pub enum StorageError {
         action: &'static str,
         source: io::Error,
     },
-    /// An fsync has failed, and not for lack of space. The content of the disk is then unknown, and a second fsync may
-    /// wrongly succeed, so the process must end immediately.
+    /// An fsync failed for a reason other than a full disk. The disk's content is then unknown, and a retry may falsely
+    /// succeed, so the process must exit immediately.
     #[error("can't fsync {}: {source}", path.display())]
     NotDurable { path: PathBuf, source: io::Error },
-    /// Durable data has changed. The damage is never cut off or modified; [`crate::DiskLog::repair_with_peers`] may be
-    /// able to repair it.
+    /// Durable data is corrupt or missing. The files are left unchanged. If they belong to a log,
+    /// [`crate::DiskLog::repair_with_peers`] may be able to repair it.
     #[error("{}{}: {what}. {DAMAGE_REMEDY}", path.display(), at_byte(*offset))]
     Damaged {
         path: PathBuf,
-        /// Where in the file the damage begins, if known.
+        /// Where in the file the corruption begins, if known.
         offset: Option<u64>,
-        /// The kind of damage.
+        /// Description of the corruption.
         what: String,
     },
-    /// Another process uses the folder.
+    /// Another process has locked the data directory, or this process already has the log or image store open.
     #[error("{} is in use by {}; two nodes can't share a folder", path.display(), holder(*pid))]
     Locked {
         path: PathBuf,
-        /// The id of the process that uses the folder, if it is known.
+        /// Process id of the lock's holder, if known.
         pid: Option<u32>,
     },
-    /// The folder isn't a node's data folder: it has no `meta` file.
+    /// The directory isn't a node's data directory: it has no `meta` file.
     #[error("{} holds no node: it has no file {:?}; name the folder that is `data_dir` in the node's configuration", .0.display(), crate::meta::META_FILE)]
     NoNode(PathBuf),
-    /// The folder isn't empty, but its files don't belong to a node.
+    /// The directory isn't empty, but its files don't belong to a node.
     #[error("{} is no node's folder: it holds {what}; name an empty folder, or the one that the node had", path.display())]
     Foreign {
         path: PathBuf,
-        /// The names of some files in the folder.
+        /// The names of some files in the directory.
         what: String,
     },
-    /// An operator's recovery or restore of the folder has begun and not ended.
+    /// An operator's recovery or restore of the data directory is unfinished.
     #[error(
         "{}: a recovery or restore of this folder was begun and has not ended; run the same command with it again: `replicator recover`, or \
          `replicator snapshot restore`",
         .0.display()
     )]
     Recovering(PathBuf),
-    /// The folder belongs to another node or cluster.
+    /// The data directory belongs to another node, or lacks the requested log.
     #[error("{}: {what}; give this node its own folder, or correct its configuration", path.display())]
     NotOurs {
         path: PathBuf,
-        /// What doesn't match: the folder belongs to another node, or doesn't have the requested log.
+        /// Description of the mismatch.
         what: String,
     },
-    /// Another version of replicator wrote the file.
+    /// The file has a format version that this program doesn't support.
     #[error("{}: {source}", path.display())]
     Version {
         path: PathBuf,
         /// The version in the file, and the supported one.
         source: CodecError,
     },
-    /// The file is as it was written, and this program can't interpret it. All replicas may have the same file, so it
-    /// must never be deleted or overwritten.
+    /// The file's checksums are valid, but this program can't decode it. That is a bug, not corruption. All replicas
+    /// may have the same file, so it must never be deleted or overwritten.
     #[error(
         "{}: this program can't read it, although its checksums are right: {what}. The program is at fault, and not the disk. Nothing was \
          changed; keep the folder, report this, and start the node with a newer program",
         path.display()
     )]
     Misread { path: PathBuf, what: String },
-    /// The given positions don't continue the log, which is unchanged.
+    /// An append, truncation or purge conflicts with the log's positions. The log is unchanged.
     #[error("the log ends at {}: {what}", end(*last))]
     NotContiguous {
         /// The last position of the log.
         last: Option<Position>,
-        /// The refused operation.
+        /// The rejected operation.
         what: String,
     },
-    /// The given record exceeds the size limit of the log, which is unchanged.
+    /// A record's payload exceeds the log's size limit. The log is unchanged.
     #[error("a record of {bytes} bytes; the log takes at most {bytes_max}")]
     TooLarge { bytes: usize, bytes_max: usize },
-    /// An image is damaged. Nothing is lost, because the caller can use an older image or one of a peer.
+    /// An image (state machine snapshot) is corrupt. The caller may fall back to an older image, or fetch one from a
+    /// peer.
     #[error("{}{}: {what}. {IMAGE_DAMAGE_REMEDY}", path.display(), at_byte(*offset))]
     DamagedSnapshot {
         path: PathBuf,
-        /// Where in the file the damage begins, if known.
+        /// Where in the file the corruption begins, if known.
         offset: Option<u64>,
-        /// The kind of damage.
+        /// Description of the corruption.
         what: String,
     },
-    /// A saved snapshot was damaged.
+    /// A saved snapshot (a backup file) is corrupt.
     #[error("{}{}: {what}. {SAVED_SNAPSHOT_DAMAGE_REMEDY}", path.display(), at_byte(*offset))]
     DamagedSave {
         path: PathBuf,
-        /// Where in the file the damage begins, if known.
+        /// Where in the file the corruption begins, if known.
         offset: Option<u64>,
-        /// The kind of damage.
+        /// Description of the corruption.
         what: String,
     },
     /// The file exists already and may not be replaced.
     #[error("{} exists already, and is left as it is; name another file, or say that it may be replaced", .0.display())]
     Exists(PathBuf),
-    /// The folder for a new node isn't empty.
+    /// The directory for a new node isn't empty.
     #[error("{} isn't empty: it holds {what}. Nothing was changed; name an empty folder, or one that doesn't exist", path.display())]
     NotEmpty {
         path: PathBuf,
-        /// The names of some files in the folder.
+        /// The names of some files in the directory.
         what: String,
     },
     /// The node's store lacks a module that an image needs.
@@ -141,17 +142,17 @@ pub enum StorageError {
         /// The offset at which the received part ends, where the next piece must begin.
         wanted: u64,
     },
-    /// A piece of an image was damaged during its transfer. Nothing was written.
+    /// A piece of an image was corrupted in transit. Nothing was written.
     #[error("the piece at byte {offset} of a snapshot was damaged on its way; send it again")]
     PieceDamaged { offset: u64 },
-    /// Another task of this process is doing the same work.
+    /// Another task of this process is writing or receiving the same image.
     #[error("{} is being {what} by somebody else in this process; wait for that to end", path.display())]
     Busy {
         path: PathBuf,
-        /// What the other task is doing, as a participle.
+        /// The other task's activity, for the message: "written" or "received".
         what: &'static str,
     },
-    /// The disk is full. Nothing was written, or the partly written file was deleted.
+    /// The disk is full, or a quota or file size limit was reached. The operation may succeed once space is freed.
     #[error("no room on the disk of {}: {needed} bytes are needed, and {free} are free; {}", path.display(), crate::disk_room::remedy(*needed, *free))]
     Full {
         path: PathBuf,
@@ -161,22 +162,21 @@ pub enum StorageError {
         /// exhausted.
         free: u64,
     },
-    /// An earlier write or fsync has failed, so the content of the disk is unknown. The process must end and start
-    /// again.
+    /// An earlier write or fsync failed, so the disk's content is unknown. The process must be restarted.
     #[error("storage has failed, and takes no more writes until the node is started again: {0}")]
     Failed(FirstFailure),
 }
 
-/// The first failed write, after which nothing more is written.
+/// The error that made a log or file stop accepting writes. All later writes return it as [`StorageError::Failed`].
 #[derive(Debug, Clone)]
 pub struct FirstFailure {
     what: Arc<str>,
-    /// Whether the first error was [damage](StorageError::is_damage).
+    /// The original error's [`StorageError::is_damage`].
     is_damage: bool,
 }
 
 impl FirstFailure {
-    /// Keeps the text of the first error, which all later operations return.
+    /// Captures the message and classification of `error`, which can't be cloned itself.
     pub(crate) fn of(error: &StorageError) -> Self {
         match error {
             StorageError::Failed(first) => first.clone(),
@@ -198,8 +198,8 @@ impl fmt::Display for FirstFailure {
 }
 
 impl StorageError {
-    /// Whether a file's content is damaged, or unknown after a failed fsync, or has a format that this program doesn't
-    /// read. Other I/O errors may be temporary, so they are no damage.
+    /// True if a file is corrupt, has unknown content after a failed fsync, or has a format that this program can't
+    /// read. False for other I/O errors, which may be transient.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
         matches!(
@@ -214,20 +214,20 @@ impl StorageError {
         )
     }
 
-    /// Whether an fsync has failed for another reason than a full disk ([`Self::NotDurable`]).
+    /// True if an fsync has failed for another reason than a full disk ([`Self::NotDurable`]).
     #[must_use]
     pub const fn is_failed_fsync(&self) -> bool {
         matches!(self, Self::NotDurable { .. })
     }
 
-    /// Whether the disk couldn't read data that was written ([`is_lost`]). A copy may replace the data. But the problem
-    /// may also be temporary, so nothing that could be intact may be deleted because of it.
+    /// True if opening or reading a file failed with `EIO`. The data may be replaced from a copy. But the error may be
+    /// transient, so it never justifies deleting data that could be intact.
     #[must_use]
     pub fn is_unread(&self) -> bool {
         matches!(self, Self::Io { action: "open" | "read", source, .. } if is_lost(source))
     }
 
-    /// Whether the disk was full. The operation can then be repeated.
+    /// True if the disk was full. The operation can then be repeated.
     #[must_use]
     pub fn is_full(&self) -> bool {
         match self {
@@ -237,8 +237,9 @@ impl StorageError {
         }
     }
 
-    /// Creates the error for a file operation. `action` is a verb. After an "fsync" that failed for lack of space, the
-    /// data can be written again; after any other failed one, nothing can be trusted.
+    /// Returns a `map_err` adapter for a file operation. `action` is a verb for the message, and also classifies the
+    /// error: a failed "fsync" becomes [`Self::NotDurable`], unless the disk was full, in which case the data can be
+    /// rewritten.
     pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| {
@@ -250,7 +251,7 @@ impl StorageError {
         }
     }
 
-    /// Treats data that the disk can't read as damage. For files that can be replaced by a copy.
+    /// Converts an `EIO` on read into [`Self::Damaged`]. Use it for files that can be restored from a copy.
     pub(crate) fn unread_is_damage(self) -> Self {
         match &self {
             Self::Io { path, source, .. } if self.is_unread() => {
@@ -294,13 +295,12 @@ impl StorageError {
     }
 }
 
-/// Whether a read failed because the disk can't deliver the data: a bad sector, a wrong checksum in the file system, or
-/// a disk that is temporarily unavailable.
+/// True for `EIO`: a bad sector, a checksum failure in the file system, or a temporarily unavailable disk.
 pub(crate) fn is_lost(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
 }
 
-/// Formats an optional offset, to follow a file's name.
+/// Formats an offset as a suffix for a file name, such as `, byte 4096`. Empty for `None`.
 pub(crate) fn at_byte(offset: Option<u64>) -> String {
     offset.map_or_else(String::new, |offset| format!(", byte {offset}"))
 }

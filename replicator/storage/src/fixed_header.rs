@@ -1,12 +1,12 @@
-//! A header of fixed size: magic bytes, a version, big-endian numbers, zeros, and in the last eight bytes the xxh3-64
-//! of everything before them.
+//! Fixed-size headers: 7 magic bytes, a version byte, big-endian `u64` fields, zero padding, and in the last 8 bytes
+//! the xxh3-64 of everything before them.
 
 use replicator_types::codec::CodecError;
 use xxhash_rust::xxh3::xxh3_64;
 
 const NUMBERS_AT: usize = 8;
 
-/// The properties of one header format.
+/// Describes a checksummed header format of `BYTES` bytes.
 pub(crate) struct FixedHeader<const BYTES: usize> {
     pub(crate) magic: [u8; 7],
     pub(crate) version: u8,
@@ -29,7 +29,7 @@ impl<const BYTES: usize> FixedHeader<BYTES> {
         header
     }
 
-    /// Returns the numbers in a header, or None if it is damaged.
+    /// Returns the first `COUNT` fields of `header`, or `None` if its length, checksum or magic is wrong.
     ///
     /// # Errors
     /// If the header has another version, which the error names.

@@ -1,8 +1,9 @@
-//! Durations counted by their order of magnitude, for histograms; and a delay of all flushes, to test slow disks.
+//! A latency histogram, and an injected flush delay with which tests simulate a slow disk.
 
 use std::{fs, path::PathBuf, sync::OnceLock, thread, time::Duration};
 
-/// Upper bounds of the buckets, in microseconds. Whatever takes longer is in one more bucket.
+/// Inclusive upper bounds of the buckets of a [`LatencyHistogram`], in microseconds. Longer durations go into an
+/// overflow bucket.
 pub const LATENCY_BOUNDS_US: [u64; 15] = [
     250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 512_000, 1_024_000, 4_096_000,
     16_384_000,
@@ -10,7 +11,7 @@ pub const LATENCY_BOUNDS_US: [u64; 15] = [
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LatencyHistogram {
-    /// How many durations fell into each bucket of [`LATENCY_BOUNDS_US`], and how many were longer.
+    /// The non-cumulative count for each bucket of [`LATENCY_BOUNDS_US`], followed by the overflow bucket.
     pub counts: [u64; LATENCY_BOUNDS_US.len() + 1],
     pub sum: Duration,
 }
@@ -27,13 +28,13 @@ impl LatencyHistogram {
 /// The file with the number of milliseconds by which each flush is delayed. Only tests set it.
 static FLUSH_DELAY: OnceLock<PathBuf> = OnceLock::new();
 
-/// Makes this process's disk slow, while the file `delay_ms` exists: delays each flush by the number of milliseconds in
-/// it. Only the first call has an effect.
+/// Simulates a slow disk for this process: while the file `delay_ms` exists, each flush sleeps for the number of
+/// milliseconds in that file. Only the first call has an effect.
 pub fn delay_flushes(delay_ms: PathBuf) {
     let _ = FLUSH_DELAY.set(delay_ms);
 }
 
-/// Call this before each fsync, and before each write that includes one.
+/// Sleeps for the delay injected by [`delay_flushes`], if any. Call it before each fsync or synchronous write.
 pub(crate) fn delay_flush() {
     let Some(file) = FLUSH_DELAY.get() else { return };
     if let Some(ms) = fs::read_to_string(file).ok().and_then(|text| text.trim().parse().ok()) {

@@ -1,8 +1,9 @@
-//! The files of a replicator node: its folder and lock, `meta`, the log, the modules, the images, and saved snapshots.
+//! A replicator node's persistent state: the locked data directory, `meta` (identity, votes and promises), the log,
+//! wasm modules, *images* (state machine snapshots), and *saved snapshots* (backup files).
 //!
-//! No other crate accesses these files. Data that a call reports as durable is on the disk. Damage to durable data is
-//! an error that names its place. It is never cut off or repaired silently: [`DiskLog::repair_with_peers`] reports each
-//! repair. `docs/formats.md` specifies every file to the byte.
+//! No other crate accesses these files. Data that a call reports as durable has been flushed to disk. Corruption of
+//! durable data is an error that names the file and offset. It is never truncated or repaired silently:
+//! [`DiskLog::repair_with_peers`] reports each repair. `docs/formats.md` specifies every file to the byte.
 
 mod atomic_file;
 mod changes;

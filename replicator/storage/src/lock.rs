@@ -1,4 +1,4 @@
-//! The lock that keeps a second process out of a node's folder.
+//! The lock that keeps a second process out of a node's data directory.
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
@@ -12,22 +12,22 @@ use crate::{StorageError, atomic_file::none_if_missing};
 /// The name of the lock file. It contains the holder's process id, for error messages only.
 pub(crate) const LOCK_FILE: &str = "lock";
 
-/// An exclusive `flock` on the folder's lock file. The kernel releases it when the process ends in any way.
+/// An exclusive or shared `flock` on the data directory's lock file. The kernel releases it however the process exits.
 #[derive(Debug)]
 pub(crate) struct DirLock {
     file: File,
 }
 
 impl Drop for DirLock {
-    /// Unlock explicitly: a child process that is being started has a copy of the file descriptor until it executes its
-    /// program, so closing ours wouldn't release the lock.
+    /// Unlocks explicitly. A forked child holds a copy of the file descriptor until its `exec`, so closing this
+    /// descriptor alone might not release the lock.
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }
 }
 
 impl DirLock {
-    /// Locks `dir`, which must exist.
+    /// Takes the exclusive lock on `dir`, which must exist, and records this process's id. Doesn't block.
     pub(crate) fn acquire(dir: &Path) -> Result<Self, StorageError> {
         let path = dir.join(LOCK_FILE);
         let mut file = OpenOptions::new()
@@ -38,7 +38,7 @@ impl DirLock {
             .mode(0o600)
             .open(&path)
             .map_err(StorageError::io("open", &path))?;
-        file.try_lock().map_err(|error| refusal(error, &mut file, dir))?;
+        file.try_lock().map_err(|error| lock_error(error, &mut file, dir))?;
         // Overwrite the old process id before truncating the file, so that its space stays reserved on a full disk.
         let id = format!("{}\n", std::process::id());
         let named = file.write_all_at(id.as_bytes(), 0).and_then(|()| file.set_len(id.len() as u64));
@@ -46,19 +46,19 @@ impl DirLock {
         Ok(Self { file })
     }
 
-    /// Locks `dir` for reading: no node can start in it, but other readers can open it. Changes nothing. None if there
-    /// is no lock file: no node was ever started in the folder, for example because it is a copy.
+    /// Takes a shared lock on `dir`, which keeps nodes out but admits other readers. Writes nothing. Returns `None`,
+    /// and locks nothing, if there is no lock file, as in some copies of a data directory.
     pub(crate) fn observe(dir: &Path) -> Result<Option<Self>, StorageError> {
         let path = dir.join(LOCK_FILE);
         let opened = none_if_missing(File::open(&path)).map_err(StorageError::io("open", &path))?;
         let Some(mut file) = opened else { return Ok(None) };
-        file.try_lock_shared().map_err(|error| refusal(error, &mut file, dir))?;
+        file.try_lock_shared().map_err(|error| lock_error(error, &mut file, dir))?;
         Ok(Some(Self { file }))
     }
 }
 
-/// Explains why `dir` can't be locked.
-fn refusal(error: TryLockError, file: &mut File, dir: &Path) -> StorageError {
+/// Converts a failed attempt to lock `dir` into an error, with the holder's process id if known.
+fn lock_error(error: TryLockError, file: &mut File, dir: &Path) -> StorageError {
     match error {
         TryLockError::WouldBlock => StorageError::Locked { path: dir.to_owned(), pid: holder(file) },
         TryLockError::Error(source) => StorageError::Io { path: dir.join(LOCK_FILE), action: "lock", source },

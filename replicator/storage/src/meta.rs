@@ -1,9 +1,9 @@
-//! Stores a node's identity, its votes, and its promises to other nodes, in two small files with the same content that
-//! are replaced as a whole.
+//! Stores a node's identity, votes and promises in `meta` and `meta.copy`, two identical files that are replaced
+//! atomically.
 //!
-//! Nobody else has this data, so one file is the backup of the other. An update replaces both before it returns. So
-//! each undamaged file contains everything that was promised, and the one with the higher generation is newer. Votes
-//! are more urgent, and are written to a third file ([`vote`]).
+//! No peer has this data, so each file is the other's backup. An update replaces both before it returns, so either file
+//! alone contains every promise made. If they differ, the higher generation is newer. Votes are latency-critical, and
+//! go to a third file ([`vote`]).
 
 pub(crate) mod vote;
 
@@ -25,46 +25,47 @@ const MAGIC: [u8; 8] = *b"RPLMETA\n";
 pub struct Meta {
     /// The node's name in the configuration. Invariant: never changes.
     pub node: String,
-    /// The disk id, created with the folder (safety rule 1). Invariant: changes only when a recovery ends.
+    /// The replica's random id, chosen when the data directory is created (safety rule 1). Invariant: changes only when
+    /// a recovery ends.
     pub disk: DiskId,
-    /// How often a node has started on this folder (safety rule 2). Invariant: never decreases.
+    /// How often a node has started in this data directory (safety rule 2). Invariant: never decreases.
     pub incarnation: Incarnation,
-    /// The ids of the cluster and of its history. None until the node has joined a cluster.
+    /// The cluster's id and lineage (the id of its history). `None` until the node has joined a cluster.
     pub cluster: Option<(ClusterId, Lineage)>,
-    /// This disk's role in the cluster, which also determines the cluster's mode. None until the node has joined a
+    /// The node's role, which also determines the cluster's replication mode. `None` until the node has joined a
     /// cluster.
     pub mode: Option<NodeKind>,
-    /// The strategy's last vote, or a later one that covers it, in the strategy's own encoding (safety rule 4).
-    /// [`crate::NodeDir::vote`] returns the last one itself. The strategy must make sure that it never regresses.
+    /// The strategy's last vote, or a *ceiling* that is an upper bound for it, in the strategy's own encoding (safety
+    /// rule 4). [`crate::NodeDir::vote`] returns the actual last vote. The strategy must ensure that votes never
+    /// regress.
     pub vote: Option<Vec<u8>>,
-    /// The highest epoch in which this disk has promised to acknowledge nothing more (safety rule 8). Invariant: never
-    /// decreases.
+    /// The highest chain epoch that this replica has sealed: it acknowledges nothing more in that epoch (safety rule
+    /// 8). Invariant: never decreases.
     pub sealed_epoch: Option<Epoch>,
-    /// The highest attempt to end an epoch that this disk has promised to obey, as epoch and attempt number (safety
-    /// rule 6). Invariant: never decreases.
+    /// The highest reconfiguration attempt, as `(epoch, attempt number)`, that this replica has promised to obey. Like
+    /// a Paxos promise, it rules out lower attempts (safety rule 6). Invariant: never decreases.
     pub seal_attempt: Option<(Epoch, u64)>,
-    /// What this node remembers of its peers' disks, to detect when a peer starts with an old copy of its folder
-    /// (safety rule 2).
+    /// The last known state of each peer, to detect a peer that starts from a stale copy of its data directory (safety
+    /// rule 2).
     pub peers: BTreeMap<DiskId, KnownDisk>,
-    /// The last known members of the cluster, which a starting node asks before it has read its log.
+    /// The last known members of the cluster. A starting node contacts them before it has read its log.
     pub members: Vec<KnownMember>,
-    /// The plan of an unfinished recovery, in the node's own encoding. Until the recovery ends, no node can start with
-    /// this folder, since its files may belong to different histories.
+    /// The plan of an unfinished recovery or restore, encoded by the node. While it is set, no node can start in this
+    /// data directory, whose files may belong to different histories.
     pub recovery: Option<Vec<u8>>,
-    /// The names of the logs in this folder, each with the random number in all its records, to detect a missing or
-    /// foreign log.
+    /// The tag of each log in the data directory, by name, to detect a missing or foreign log.
     pub(crate) logs: BTreeMap<String, LogTag>,
 }
 
-/// What a node remembers of a peer's disk.
+/// What a node remembers about a peer, to detect a stale or duplicated data directory (safety rule 2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownDisk {
-    /// The highest known incarnation of the peer's disk, which counts its starts.
+    /// The peer's highest known incarnation (its count of starts).
     pub incarnation: Incarnation,
-    /// The random number that the peer drew when it started. A message with the same incarnation and another number
-    /// comes from a second copy of the disk.
+    /// The nonce that the peer drew at that start. A message with the same incarnation but another nonce comes from a
+    /// copy of the peer's data directory.
     pub start: u64,
-    /// The highest log index that the peer's disk reported as committed and durable.
+    /// The highest log index that the peer reported as both committed and durable.
     pub durable: LogIndex,
 }
 
@@ -77,7 +78,7 @@ pub struct KnownMember {
     pub voter: bool,
 }
 
-/// A random number in every record of a log, so that records of another log are never accepted.
+/// A log's random id. It seeds the checksums of all records, so that another log's records never validate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct LogTag(pub(crate) u64);
 
@@ -100,19 +101,18 @@ impl Meta {
         Self { node: node.to_owned(), disk, ..Self::default() }
     }
 
-    /// The names of the logs in the folder.
+    /// The names of the logs in the directory.
     pub fn logs(&self) -> impl Iterator<Item = &str> {
         self.logs.keys().map(String::as_str)
     }
 
-    /// Checks that this `meta` may be replaced by `next` without breaking a promise. The error names the broken
-    /// promise.
+    /// Checks that the transition to `next` keeps the invariants of `Meta`. The error describes the violated invariant.
     pub(crate) fn may_become(&self, next: &Self) -> Result<(), String> {
         let require = |kept: bool, what: &str| if kept { Ok(()) } else { Err(what.to_owned()) };
         require(self.node == next.node, "a folder keeps its node")?;
         if self.recovery.is_some() && next.recovery.is_none() {
-            // A recovery begins a new history of the cluster. Because of the new ids, a promise from the old history
-            // can't be mistaken for one in the new history (safety rules 1 and 3).
+            // A recovery starts a new history. With a new replica id and lineage, no promise from the old history can
+            // be mistaken for a promise in the new history (safety rules 1 and 3).
             require(self.disk != next.disk, "a recovery ends with another disk id")?;
             require(self.cluster != next.cluster, "a recovery ends with another lineage")?;
         } else {
@@ -133,24 +133,25 @@ pub(crate) struct FoundMeta {
     pub(crate) meta: Meta,
     /// The generation of the newer file, or 0 if there are none yet.
     pub(crate) generation: u64,
-    /// Damage of one `meta` file, whose content the other one still has.
+    /// The error for a corrupt, missing or stale `meta` file, whose content the other file still has.
     pub(crate) damages: Vec<StorageError>,
-    /// Whether both files must be written although none is damaged: an update was interrupted, or there are none yet.
+    /// True if both files must be rewritten although neither is corrupt: an update was interrupted, or they don't exist
+    /// yet.
     pub(crate) outdated: bool,
 }
 
 impl FoundMeta {
-    /// The result for a blank folder, in which the `meta` files must still be written.
+    /// Returns the initial state for a new data directory, whose `meta` files are yet to be written.
     pub(crate) fn blank(meta: Meta) -> Self {
         Self { meta, outdated: true, ..Self::default() }
     }
 }
 
-/// Reads the two `meta` files of a node's folder. None if neither exists.
+/// Reads both `meta` files, and returns the content of the newest intact file, or `None` if neither exists.
 ///
 /// # Errors
-/// If both files are damaged or contradict each other, [`StorageError::Io`] if the disk may still be able to read one
-/// later, or [`StorageError::Version`] if another version wrote one.
+/// [`StorageError::Damaged`] if neither file is intact or they contradict each other, [`StorageError::Io`] if a read
+/// failed and a retry may succeed, or [`StorageError::Version`] for an unsupported format version.
 pub(crate) fn read(dir: &Path) -> Result<Option<FoundMeta>, StorageError> {
     let paths = META_FILES.map(|name| dir.join(name));
     let mut found = Vec::new();
@@ -171,19 +172,22 @@ pub(crate) fn read(dir: &Path) -> Result<Option<FoundMeta>, StorageError> {
     }
     found.sort_by_key(|stored| stored.generation);
     let Some(newest) = found.pop() else {
+        // Neither file is intact. Prefer a read error, which may be transient, to corruption, and that to a missing
+        // file.
         let is_missing = |damage: &StorageError| matches!(damage, StorageError::Damaged { offset: None, .. });
         damages.sort_by_key(|damage| (!damage.is_unread(), is_missing(damage)));
         let first = damages.swap_remove(0);
         return if is_missing(&first) { Ok(None) } else { Err(first) };
     };
     let mut damages: Vec<_> = damages.into_iter().map(StorageError::unread_is_damage).collect();
-    // Compare with the undamaged file, to report where the damage begins.
+    // Compare with the intact file, to report where the corruption begins.
     let whole = sealed_file::encode(&MAGIC, &newest);
     let differing = whole.iter().zip(&damaged).position(|(whole, damaged)| whole != damaged);
     let place = differing.unwrap_or(damaged.len().min(whole.len())) as u64;
     if let Some(StorageError::Damaged { offset: offset @ Some(_), .. }) = damages.first_mut() {
         *offset = Some(place);
     }
+    // Two intact files differ after an interrupted update, or if one is a stale copy. Anything else is a conflict.
     let mut outdated = false;
     if let Some(other) = found.pop().filter(|other| *other != newest) {
         let interrupted = other.generation + 1 == newest.generation && other.meta.may_become(&newest.meta).is_ok();
@@ -201,13 +205,13 @@ pub(crate) fn read(dir: &Path) -> Result<Option<FoundMeta>, StorageError> {
     Ok(Some(FoundMeta { meta: newest.meta, generation: newest.generation, damages, outdated }))
 }
 
-/// Whether the folder has at least one of the two `meta` files.
+/// True if the directory has at least one of the two `meta` files.
 pub(crate) fn exists(dir: &Path) -> bool {
     META_FILES.iter().any(|name| dir.join(name).is_file())
 }
 
-/// Replaces both `meta` files of the folder, durably. On a full disk, uses the space reserved for them. A crash leaves
-/// each file either old or new.
+/// Durably replaces both `meta` files. On a full disk, uses the space of the spare file. A crash leaves each file with
+/// either its old or its new content.
 pub(crate) fn write(dir: &Path, generation: u64, meta: &Meta) -> Result<(), StorageError> {
     let bytes = sealed_file::encode(&MAGIC, &Stored { generation, meta: meta.clone() });
     spare::with_reserved_space(dir, || atomic_file::replace_all(&META_FILES.map(|name| dir.join(name)), &bytes))

@@ -17,19 +17,19 @@ use crate::{ModulesReport, NodeDir, StorageError, atomic_file, disk_room, node_d
 const FOLDER: &str = "modules";
 const ENDING: &str = ".wasm";
 
-/// The modules in a node's folder. Clones share the store.
+/// The content-addressed store of wasm modules in a node's data directory. Clones share the store.
 #[derive(Debug, Clone)]
 pub struct ModuleStore {
     path: PathBuf,
-    /// Keeps the folder locked.
+    /// Keeps the directory locked.
     dir: NodeDir,
-    /// The checksums of the modules that this store has written. A swap reads a module several times, and a checksum
-    /// finds damage in a small part of the time of SHA-256.
+    /// The xxh3-128 of each module that this store has written. A swap reads a module several times, and verifying this
+    /// checksum is much faster than SHA-256.
     checksums: Arc<Mutex<BTreeMap<ModuleHash, u128>>>,
 }
 
 impl NodeDir {
-    /// Opens the module store of this folder.
+    /// Opens the module store of this directory.
     pub fn modules(&self) -> Result<ModuleStore, StorageError> {
         let path = self.path().join(FOLDER);
         let _changing = self.lock_files(FileKind::Modules);
@@ -42,7 +42,7 @@ impl NodeDir {
 }
 
 impl ModuleStore {
-    /// Stores a module durably under its hash. An existing file stays, unless it is damaged; then it is replaced.
+    /// Durably stores a module, and returns its hash. An existing file is kept if it is intact, and replaced otherwise.
     ///
     /// # Errors
     /// If the file can't be written, and [`StorageError::Full`] if the disk has too little space.
@@ -50,8 +50,7 @@ impl ModuleStore {
         let hash = hash_of(bytes);
         let path = path_in(&self.path, hash);
         let _changing = self.dir.lock_files(FileKind::Modules);
-        // The file may exist without being durable, after a crash of an earlier `put`. So this checks its content and
-        // fsyncs it.
+        // An earlier `put` may have crashed before the file was durable, so fsync even an existing, intact file.
         if atomic_file::read(&path).is_ok_and(|found| found.is_some_and(|found| found == bytes)) {
             let file =
                 atomic_file::retry_shortage(|| fs::File::open(&path)).map_err(StorageError::io("open", &path))?;
@@ -67,7 +66,7 @@ impl ModuleStore {
         Ok(hash)
     }
 
-    /// The module's bytes, checked against its hash. None if the module isn't stored.
+    /// The module's bytes, checked against its hash. `None` if the module isn't stored.
     ///
     /// # Errors
     /// [`StorageError::Damaged`] if the content is wrong. To repair it, [`Self::put`] the right bytes from a peer.
@@ -80,7 +79,7 @@ impl ModuleStore {
         self.checksums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The size of a module's file, whose content isn't checked. None if the module isn't stored.
+    /// The size of a module's file, whose content isn't checked. `None` if the module isn't stored.
     pub fn bytes(&self, hash: ModuleHash) -> Result<Option<u64>, StorageError> {
         let path = path_in(&self.path, hash);
         let file = atomic_file::none_if_missing(fs::metadata(&path)).map_err(StorageError::io("look at", path))?;
@@ -104,7 +103,7 @@ impl ModuleStore {
     }
 }
 
-/// Checks every module in the node's folder `dir`, without changing anything.
+/// Checks every module in the node's data directory `dir`, without changing anything.
 pub(crate) fn check(dir: &Path) -> Result<ModulesReport, StorageError> {
     let dir = dir.join(FOLDER);
     let mut report = ModulesReport::default();
@@ -117,12 +116,14 @@ pub(crate) fn check(dir: &Path) -> Result<ModulesReport, StorageError> {
     Ok(report)
 }
 
-/// The bytes of a module in the node's folder `dir`, checked against its hash. None if the module isn't stored.
+/// The bytes of a module in the node's data directory `dir`, checked against its hash. `None` if the module isn't
+/// stored.
 pub(crate) fn get_in(dir: &Path, hash: ModuleHash) -> Result<Option<Bytes>, StorageError> {
     read(&dir.join(FOLDER), hash, None)
 }
 
-/// The hashes in the sorted file names of the module folder, and an error for each other name.
+/// Parses the file names in the module directory, in sorted order: a hash for each module, and an error for each
+/// foreign name. Skips temporary files.
 fn list(dir: &Path) -> Result<Vec<Result<ModuleHash, StorageError>>, StorageError> {
     let names = atomic_file::names(dir)?;
     let hashes = names.iter().filter(|name| !name.ends_with(atomic_file::TEMPORARY)).map(|name| {
@@ -133,10 +134,11 @@ fn list(dir: &Path) -> Result<Vec<Result<ModuleHash, StorageError>>, StorageErro
     Ok(hashes.collect())
 }
 
-/// Reads and checks a module. `checksum` is that of bytes which are known to have the `hash`.
+/// Reads a module and verifies it against `hash`. If `checksum`, the xxh3-128 of the correct bytes, is given and
+/// matches, skips the SHA-256.
 fn read(dir: &Path, hash: ModuleHash, checksum: Option<u128>) -> Result<Option<Bytes>, StorageError> {
     let path = path_in(dir, hash);
-    // Treat a file that the disk can't read as damaged, because any peer with the module can replace it.
+    // Treat a file that the disk can't read as corrupt, because any peer with the module can replace it.
     let Some(bytes) = atomic_file::read(&path).map_err(StorageError::unread_is_damage)? else { return Ok(None) };
     let found = if checksum.is_some_and(|known| known == xxh3_128(&bytes)) { hash } else { hash_of(&bytes) };
     if found != hash {
@@ -150,6 +152,6 @@ fn path_in(dir: &Path, hash: ModuleHash) -> PathBuf {
 }
 
 pub(crate) fn hash_of(bytes: &[u8]) -> ModuleHash {
-    // Without the processor's instructions for SHA, ring is faster than sha2.
+    // On CPUs without SHA instructions, ring is faster than sha2.
     ModuleHash(digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }

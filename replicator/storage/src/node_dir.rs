@@ -1,4 +1,5 @@
-//! A node's data folder: locked, private, and accepted only if it is blank or complete.
+//! A node's data directory. Opening it locks it, makes it private, and checks that it is either *blank* (without node
+//! data) or has a valid `meta` file.
 
 use std::{
     collections::BTreeSet,
@@ -21,14 +22,14 @@ use crate::{
     spare,
 };
 
-/// The prefix of the folders made by [`NodeDir::set_aside`]. A number follows.
+/// The prefix of the directories made by [`NodeDir::set_aside`]. A number follows.
 const SET_ASIDE: &str = "set-aside-";
-/// The folder for compiled modules in a container, whose only volume is the data folder. Any command may create it,
-/// also before the node's first start.
+/// The directory for compiled modules in a container, whose only volume is the data directory. Any command may create
+/// it, even before the node's first start.
 const CACHE_DIR: &str = "cache";
 
-/// An open and locked data folder. Clones share it. The lock is held until all clones, and every log opened in the
-/// folder, are dropped.
+/// An open and locked data directory. Clones share it. The lock is held until all clones, and all logs and stores
+/// opened in it, are dropped.
 #[derive(Clone)]
 pub struct NodeDir {
     shared: Arc<Shared>,
@@ -42,8 +43,7 @@ struct Shared {
     meta: RwLock<Arc<Meta>>,
     meta_files: Mutex<MetaFiles>,
     vote_file: Mutex<VoteFile>,
-    /// Locked while modules, images or the list of repairs change, so that two writers of the same file don't use the
-    /// same temporary file.
+    /// One lock per [`FileKind`], so that two writers of a file never share its temporary file.
     file_locks: [Mutex<()>; 3],
     mended: Vec<Repair>,
     /// Paths of the open logs and image stores, and of the images that are being written.
@@ -58,7 +58,7 @@ pub(crate) struct MetaFiles {
     failed: Option<FirstFailure>,
 }
 
-/// The file `vote`.
+/// The cached state of the `vote` file.
 struct VoteFile {
     stored: Option<StoredVote>,
     /// The first failed write of the file. After it, its content is unknown.
@@ -66,8 +66,8 @@ struct VoteFile {
 }
 
 impl Drop for Shared {
-    /// Replaces the ceiling in the `meta` files by the last vote itself. Otherwise an older program, which doesn't know
-    /// the file `vote`, would begin in a later term than the other nodes, and cause an election.
+    /// Replaces the vote ceiling in `meta` by the actual last vote. Otherwise an older release, which ignores the
+    /// `vote` file, would start in the ceiling's term and force an election.
     fn drop(&mut self) {
         let files = self.meta_files.get_mut().unwrap_or_else(PoisonError::into_inner);
         let votes = self.vote_file.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -84,7 +84,8 @@ impl Drop for Shared {
 }
 
 impl VoteFile {
-    /// Returns the last vote, given the content of the `meta` files.
+    /// Returns the vote from the `vote` file if its ceiling matches `meta`, and otherwise the vote or ceiling in
+    /// `meta`.
     fn last(&self, meta: &Meta) -> Option<Vec<u8>> {
         let valid = self.stored.as_ref().filter(|stored| Some(&stored.ceiling) == meta.vote.as_ref());
         valid.map(|stored| stored.vote.clone()).or_else(|| meta.vote.clone())
@@ -98,14 +99,14 @@ impl fmt::Debug for NodeDir {
 }
 
 impl NodeDir {
-    /// Opens and locks the folder of the node called `node`. Creates it with a new disk id if it is blank; this is
-    /// durable on return.
+    /// Opens and locks the data directory of the node called `node`. If the directory is missing or has no node data,
+    /// durably initializes it with a new disk id.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another process uses it, [`StorageError::NotOurs`] if it belongs to another node,
-    /// [`StorageError::Foreign`] if its content isn't a node's, [`StorageError::Damaged`] if `meta` is damaged, or
-    /// missing although there are other files, so that the disk's promises are unknown, and
-    /// [`StorageError::Recovering`] if a recovery was interrupted.
+    /// [`StorageError::Foreign`] if it holds unrelated files, [`StorageError::Damaged`] if both `meta` files are
+    /// corrupt or lost, so that the replica's promises are unknown, and [`StorageError::Recovering`] if a recovery was
+    /// interrupted.
     pub fn open(path: impl Into<PathBuf>, node: &str) -> Result<Self, StorageError> {
         let path = path.into();
         refuse_foreign(&path)?;
@@ -125,8 +126,8 @@ impl NodeDir {
         Self::of(path, found, lock)
     }
 
-    /// Opens and locks an existing folder for an operator's recovery, whatever its node's name is, even if a recovery
-    /// was interrupted.
+    /// Opens and locks an existing data directory for an operator's recovery. Unlike [`Self::open`], accepts any node
+    /// name and an unfinished recovery.
     ///
     /// # Errors
     /// [`StorageError::NoNode`] if there is no `meta`; [`StorageError::Locked`] and [`StorageError::Damaged`] as for
@@ -143,12 +144,12 @@ impl NodeDir {
         }
     }
 
-    /// Creates and locks the folder of a node that will be restored, with a new disk id. `plan` turns this id into the
-    /// plan of the recovery. Until the recovery ends, no node can start with the folder. If a recovery was already
-    /// begun there, opens the folder unchanged. Durable on return.
+    /// Durably creates and locks a data directory for a restore, with a new disk id. `plan` encodes the restore's plan
+    /// for that id ([`Meta::recovery`]), which keeps nodes from starting until the restore ends. If the directory
+    /// already has an unfinished plan, opens it unchanged.
     ///
     /// # Errors
-    /// [`StorageError::NotEmpty`] if the folder has other content; [`StorageError::Locked`] and
+    /// [`StorageError::NotEmpty`] if the directory has other content; [`StorageError::Locked`] and
     /// [`StorageError::Damaged`] as for [`Self::open`].
     pub fn open_for_restore(
         path: impl Into<PathBuf>,
@@ -172,7 +173,7 @@ impl NodeDir {
         Self::of(path, FoundMeta::blank(meta), lock)
     }
 
-    /// Checks that a folder is blank, or doesn't exist. Changes nothing.
+    /// Checks that the directory at `path` is missing or has no content that would prevent a new node. Changes nothing.
     ///
     /// # Errors
     /// [`StorageError::NotEmpty`] if it has other content.
@@ -180,8 +181,8 @@ impl NodeDir {
         content(path)?.map_or(Ok(()), |what| Err(StorageError::NotEmpty { path: path.to_owned(), what }))
     }
 
-    /// Creates the handle of an open folder with the `meta` that was found in it. Repairs a damaged `meta` file, and
-    /// creates a missing one.
+    /// Creates the handle for a locked data directory. Rewrites both `meta` files if either is corrupt, missing or
+    /// outdated.
     fn of(path: PathBuf, found: FoundMeta, lock: DirLock) -> Result<Self, StorageError> {
         let FoundMeta { meta, mut generation, damages, outdated } = found;
         let created = generation == 0;
@@ -197,7 +198,7 @@ impl NodeDir {
             StorageError::Damaged { path, offset, what } => {
                 Some(Repair { path, offset, what: format!("{what}; written again from its copy") })
             }
-            _ => None, // META_FILES has no others
+            _ => None, // `meta::read` reports only `Damaged` here.
         });
         let mended = mended.collect();
         let dir = Self {
@@ -222,13 +223,13 @@ impl NodeDir {
         Ok(dir)
     }
 
-    /// The repairs made when the folder was opened: a damaged `meta` file was replaced by its copy.
+    /// Returns the repairs made on open, where a corrupt `meta` file was restored from its copy.
     #[must_use]
     pub fn mended(&self) -> &[Repair] {
         &self.shared.mended
     }
 
-    /// Whether [`Self::open`] created the folder, so that no other node knows this disk.
+    /// True if opening the data directory initialized it, so that no peer knows its disk id yet.
     #[must_use]
     pub fn created(&self) -> bool {
         self.shared.created
@@ -239,22 +240,23 @@ impl NodeDir {
         &self.shared.path
     }
 
-    /// Returns the node's identity, votes and promises as they are on the disk. Never waits for an update in progress.
+    /// Returns the node's identity, votes and promises as they are on disk. Never waits for an update in progress.
     #[must_use]
     pub fn meta(&self) -> Arc<Meta> {
         self.shared.meta.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Changes the content of the `meta` files, durably. Concurrent updates are carried out in the order of the calls.
-    /// Writes nothing if nothing changes.
+    /// Applies `change` to the [`Meta`] and persists the result. Concurrent updates are serialized. Writes nothing if
+    /// nothing changes.
     ///
     /// # Errors
-    /// [`StorageError::Full`] if the disk is full: nothing has changed, and a later attempt may succeed. After any
-    /// other error the content of the files is unknown, all later updates fail too, and the process must end.
+    /// [`StorageError::Full`] if the disk is full: [`Self::meta`] is unchanged, though the files may already have the
+    /// change, and a retry may succeed. After any other error the files' content is unknown, all later updates fail
+    /// too, and the process must exit.
     ///
     /// # Panics
-    /// If the change would break a promise of the disk: another node or disk id (except at the end of a recovery), or a
-    /// lower incarnation, sealed epoch or attempt.
+    /// If the change breaks an invariant of [`Meta`]: another node name, another disk id (except at the end of a
+    /// recovery), or a lower incarnation, sealed epoch or seal attempt.
     pub fn update(&self, change: impl FnOnce(&mut Meta)) -> Result<(), StorageError> {
         let mut files = self.meta_files();
         if let Some(first) = &files.failed {
@@ -273,7 +275,7 @@ impl NodeDir {
             if !error.is_full() {
                 files.failed = Some(FirstFailure::of(&error));
             } else if let Ok(Some(found)) = meta::read(&self.shared.path) {
-                // The files may have been replaced before the disk was full. Use their generation for nothing else.
+                // The files may have been replaced before the error. Never reuse their generation for other content.
                 files.generation = found.generation;
             }
             return Err(error);
@@ -283,16 +285,17 @@ impl NodeDir {
         Ok(())
     }
 
-    /// Returns the strategy's last vote, in its own encoding.
+    /// Returns the strategy's last vote in its own encoding, or the ceiling ([`Self::save_vote`]) if the `vote` file
+    /// was lost.
     #[must_use]
     pub fn vote(&self) -> Option<Vec<u8>> {
         self.vote_file().last(&self.meta())
     }
 
-    /// Stores a vote, durably and with a single flush. `ceiling` is a later vote, which covers this one and is never
-    /// given itself: it counts if the vote is lost by damage. It should be the same for many votes, since each new one
-    /// costs further flushes.
-    /// While the disk is full, waits for space.
+    /// Persists `vote`, usually with a single flush. Blocks while the disk is full.
+    ///
+    /// `ceiling` is a higher vote that is never cast itself. It takes the place of `vote` if the `vote` file is lost or
+    /// corrupt. Reuse one ceiling for many votes, because each new ceiling costs an update of `meta`.
     ///
     /// # Errors
     /// As [`Self::update`], except for a full disk.
@@ -306,8 +309,8 @@ impl NodeDir {
         if let Some(first) = &file.failed {
             return Err(StorageError::failed(first.clone()));
         }
-        // Write even the same vote again. One that was found when the folder was opened may be only in memory, if the
-        // process before ended during its flush.
+        // Write the vote even if it is unchanged. A vote that was read on open may be only in the page cache, if the
+        // previous process died during its flush.
         if let Err(error) = vote::write(&self.shared.path, stored) {
             if !error.is_full() {
                 file.failed = Some(FirstFailure::of(&error));
@@ -316,9 +319,9 @@ impl NodeDir {
         }
         file.stored = Some(stored.clone());
         if self.meta().vote.as_ref() == Some(&stored.ceiling) {
-            return Ok(()); // Without waiting for another update of `meta`, which takes several flushes.
+            return Ok(()); // Skip `update`, whose lock may be held for several flushes.
         }
-        // Change `meta` last. In the other order, an old vote in the file could become valid again by a crash.
+        // Update `meta` last. In the opposite order, a crash could make a stale vote in the `vote` file valid again.
         self.update(|meta| meta.vote = Some(stored.ceiling.clone()))
     }
 
@@ -326,7 +329,7 @@ impl NodeDir {
         self.shared.vote_file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Raises the incarnation by one, durably (safety rule 2). Call it once at each start, before any network I/O.
+    /// Durably increments the incarnation (safety rule 2). Call it once at each start, before any network I/O.
     ///
     /// # Errors
     /// As [`Self::update`].
@@ -339,14 +342,14 @@ impl NodeDir {
         Ok(raised)
     }
 
-    /// Moves the whole content of the folder at `path` into `set-aside-<n>` inside it, so that its node can join again
-    /// with a blank folder. Deletes nothing. Durable on return. Returns the new folder, or None if there was nothing to
-    /// move.
+    /// Durably moves all node data at `path` into a new subdirectory `set-aside-<n>`, so that the node can rejoin as a
+    /// new replica. Deletes nothing. Returns the subdirectory, or `None` if there was nothing to move.
     ///
-    /// If this is interrupted, the folder is refused as damaged, because its log is missing. Call it again.
+    /// If this is interrupted, call it again. Until then, a node may reject the directory as corrupt, because its log
+    /// is missing.
     ///
     /// # Errors
-    /// If the folder is in use or isn't a node's, or something can't be moved.
+    /// If the directory is in use or isn't a node's, or something can't be moved.
     pub fn set_aside(path: impl AsRef<Path>) -> Result<Option<PathBuf>, StorageError> {
         let path = path.as_ref();
         refuse_foreign(path)?;
@@ -360,7 +363,7 @@ impl NodeDir {
             .find(|target| !target.exists())
             .expect("a folder has fewer than 2^32 entries");
         atomic_file::create_dir(&target)?;
-        // Move `meta` last: while anything else remains, it shows that the folder isn't blank.
+        // Move `meta` last: while anything else remains, it shows that the directory isn't blank.
         let (metas, others): (Vec<_>, Vec<_>) =
             moving.into_iter().partition(|name| meta::META_FILES.contains(&name.as_str()));
         for name in others.iter().chain(&metas) {
@@ -371,8 +374,8 @@ impl NodeDir {
         Ok(Some(target))
     }
 
-    /// Reserves a file or folder inside the node's folder, so that this process opens it only once. A second opening
-    /// would repair it while it is being written.
+    /// Claims `path` inside the data directory, so that this process opens it only once. A second open would run crash
+    /// recovery on files that are being written.
     pub(crate) fn claim(&self, path: &Path) -> Result<Claim, StorageError> {
         if !self.claimed().insert(path.to_owned()) {
             return Err(StorageError::Locked { path: path.to_owned(), pid: Some(std::process::id()) });
@@ -384,7 +387,8 @@ impl NodeDir {
         self.shared.claimed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks one kind of files against other changes. Other kinds can still change, since writing an image takes long.
+    /// Locks the files of one `kind` against concurrent changes. Each kind has its own lock, because changing images
+    /// can be slow.
     pub(crate) fn lock_files(&self, kind: FileKind) -> MutexGuard<'_, ()> {
         self.shared.file_locks[kind as usize].lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -404,7 +408,8 @@ pub(crate) enum FileKind {
     Repairs,
 }
 
-/// The exclusive right to open a file or folder inside the node's folder. Also keeps the node's folder locked.
+/// The exclusive right to open one path inside the data directory, released on drop. Also keeps the data directory
+/// locked.
 #[derive(Debug)]
 pub(crate) struct Claim {
     dir: NodeDir,
@@ -417,19 +422,20 @@ impl Drop for Claim {
     }
 }
 
-/// Creates the folder if necessary, makes it private, and locks it.
+/// Creates the directory if necessary, makes it private, and locks it.
 fn lock_folder(path: &Path) -> Result<DirLock, StorageError> {
     atomic_file::create_dir(path)?;
     match fs::set_permissions(path, fs::Permissions::from_mode(0o700)) {
-        // The folder belongs to another user, and this process has access through its group, as with container volumes.
-        // The files in the folder are private anyway.
+        // The directory belongs to another user, and this process has access through its group, as with container
+        // volumes. The files in the directory are private anyway.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
         made => made.map_err(StorageError::io("make private", path))?,
     }
     DirLock::acquire(path)
 }
 
-/// Refuses a folder without a lock file or `meta`, because every folder in which a node was started has a lock file.
+/// Rejects a directory that has content but neither a lock file nor `meta`. No node ever ran there, because starting a
+/// node creates the lock file.
 fn refuse_foreign(path: &Path) -> Result<(), StorageError> {
     match content(path)? {
         Some(what) if !meta::exists(path) && !path.join(LOCK_FILE).is_file() => {
@@ -439,7 +445,7 @@ fn refuse_foreign(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Creates the identity of a new node, with a random disk id. Returns an error if the folder isn't blank.
+/// Creates the identity of a new node, with a random disk id. Returns an error if the directory isn't blank.
 fn create_meta(path: &Path, node: &str) -> Result<FoundMeta, StorageError> {
     if let Some(others) = content(path)? {
         let what = format!("the file is missing, though the folder holds {others}");
@@ -448,10 +454,11 @@ fn create_meta(path: &Path, node: &str) -> Result<FoundMeta, StorageError> {
     Ok(FoundMeta::blank(Meta::new(node, DiskId(random(path)?))))
 }
 
-/// How many files of a folder an error lists.
+/// Maximum number of file names listed in an error message.
 const NAMED_MAX: usize = 8;
 
-/// Lists content that a blank folder can't have. None if there is none.
+/// Lists the names in `path` that keep it from being a blank data directory, for an error message. Returns `None` if
+/// there are none.
 fn content(path: &Path) -> Result<Option<String>, StorageError> {
     let leftovers = meta::META_FILES.map(|name| format!("{name}.{}", atomic_file::TEMPORARY));
     let names = atomic_file::names(path)?.into_iter();
@@ -463,17 +470,17 @@ fn content(path: &Path) -> Result<Option<String>, StorageError> {
     })
 }
 
-/// Whether a file's name belongs to a node's data, and not to what a blank folder may contain.
+/// False for the names that a blank data directory may contain, and true for all others.
 fn is_content(name: &str) -> bool {
     ![LOCK_FILE, spare::SPARE_FILE, CACHE_DIR, "lost+found"].contains(&name) && !is_set_aside(name)
 }
 
-/// Whether the name belongs to a folder made by [`NodeDir::set_aside`].
+/// True if the name belongs to a directory made by [`NodeDir::set_aside`].
 pub(crate) fn is_set_aside(name: &str) -> bool {
     name.starts_with(SET_ASIDE)
 }
 
-/// Returns a number from the operating system's random generator.
+/// Returns a random number from the operating system. `path` is only for the error message.
 pub(crate) fn random(path: &Path) -> Result<u64, StorageError> {
     getrandom::u64().map_err(|error| {
         let source = std::io::Error::other(error.to_string());
@@ -481,8 +488,8 @@ pub(crate) fn random(path: &Path) -> Result<u64, StorageError> {
     })
 }
 
-/// Makes all files that this process creates from now on private to their owner. Files in the data folder are private
-/// anyway; this covers all others.
+/// Sets the umask to 077, so that all files that this process creates are private. Files in the data directory are
+/// private regardless.
 pub fn restrict_umask() {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
 }

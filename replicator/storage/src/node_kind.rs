@@ -1,25 +1,25 @@
-//! A disk's role in its cluster. `meta` stores it as text.
+//! A node's role in its cluster. `meta` stores it as text.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A disk's role in its cluster. Chosen when the cluster is created, and permanent.
+/// A node's role, and with it the cluster's replication mode. Set when the node founds or joins a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum NodeKind {
-    /// A replica in majority mode.
+    /// A replica in majority mode (Raft).
     Majority,
     /// A replica in chain mode.
     Chain,
-    /// A witness in chain mode, which has no application log.
+    /// A witness in chain mode: it votes in the chain's configuration group, but has no application log.
     Witness,
 }
 
 impl NodeKind {
     const ALL: [Self; 3] = [Self::Majority, Self::Chain, Self::Witness];
 
-    /// Whether the cluster runs in chain mode.
+    /// True if the cluster runs in chain mode.
     #[must_use]
     pub const fn is_of_chain(self) -> bool {
         matches!(self, Self::Chain | Self::Witness)

@@ -1,5 +1,4 @@
-//! Stores what a node must still know after a restart, each note in a file of its own. A note that can't be read counts
-//! as missing.
+//! Small values that must survive a restart, each in its own file. An unreadable *note* counts as missing.
 
 use replicator_types::{Position, codec::Format};
 use serde::{Deserialize, Serialize};
@@ -24,7 +23,7 @@ impl Note for LastBackup {
     const MAGIC: [u8; 8] = *b"RPLBACK\n";
 }
 
-/// The encoded records of the stores of continuous backups.
+/// What the node knows about the stores (buckets or directories) of continuous backups, encoded by the node.
 #[derive(Serialize, Deserialize)]
 struct BackupStores(Vec<u8>);
 
@@ -37,8 +36,8 @@ impl Note for BackupStores {
     const MAGIC: [u8; 8] = *b"RPLSTOR\n";
 }
 
-/// The note of release 0.6: until when the continuous backup is complete, in microseconds since 1970. None if the
-/// operator has ended it.
+/// Written only by release 0.6: the time up to which the continuous backup is complete, in microseconds since 1970.
+/// `None` if the operator has ended the backup.
 #[derive(Serialize, Deserialize)]
 struct ContinuousBackup(Option<i64>);
 
@@ -81,7 +80,7 @@ impl NodeDir {
         self.note().map(|LastBackup(began_us)| began_us)
     }
 
-    /// Notes when a complete backup began. Durable on return.
+    /// Durably records the start time of a completed backup.
     ///
     /// # Errors
     /// If the note can't be written.
@@ -89,19 +88,20 @@ impl NodeDir {
         self.set_note(&LastBackup(began_us))
     }
 
-    /// Returns until when release 0.6 has seen a complete continuous backup, in microseconds since 1970.
+    /// Returns the time up to which the continuous backup was complete, as recorded by release 0.6, in microseconds
+    /// since 1970.
     #[must_use]
     pub fn continuous_backup_us(&self) -> Option<i64> {
         self.note().and_then(|ContinuousBackup(complete_us)| complete_us)
     }
 
-    /// Returns the encoded records of the stores of continuous backups.
+    /// Returns the node's encoded records about the stores (buckets or directories) of continuous backups.
     #[must_use]
     pub fn backup_stores(&self) -> Option<Vec<u8>> {
         self.note().map(|BackupStores(encoded)| encoded)
     }
 
-    /// Notes the value of [`Self::backup_stores`]. Durable on return.
+    /// Durably stores the value for [`Self::backup_stores`].
     ///
     /// # Errors
     /// If the note can't be written.
@@ -109,14 +109,15 @@ impl NodeDir {
         self.set_note(&BackupStores(encoded))
     }
 
-    /// Returns the last log entry that ended the process by a panic. If the same entry does so again, the node halts at
-    /// it instead of ending again and again. If the note can't be read, the entry is tried once more.
+    /// Returns the last log entry whose execution crashed the process with a panic. If the same entry panics again, the
+    /// node halts its state machine instead of crash-looping. If the note is unreadable, the entry gets another
+    /// attempt.
     #[must_use]
     pub fn panicked_entry(&self) -> Option<Position> {
         self.note().map(|PanickedEntry(position)| position)
     }
 
-    /// Notes the log entry that ends the process by a panic. Durable on return.
+    /// Durably records the log entry whose execution panicked, before the process exits.
     ///
     /// # Errors
     /// If the note can't be written.

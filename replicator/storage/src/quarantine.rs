@@ -1,5 +1,5 @@
-//! Stores a note that this node's state differs from the other replicas'. It must survive a restart, because the
-//! folder's images may contain the wrong state.
+//! Persists the *quarantine*: a note that this node's state has diverged from the other replicas. It must survive a
+//! restart, because the node's images may contain the diverged state.
 
 use replicator_types::codec::Format;
 use serde::{Deserialize, Serialize};
@@ -18,10 +18,10 @@ impl Format for Stored {
 }
 
 impl NodeDir {
-    /// Returns the quarantine note in the node's own encoding. None if the state is trusted.
+    /// Returns the quarantine note, encoded by the node, or `None` if the state isn't known to have diverged.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`] if the note can't be read. The node must then assume that it is quarantined.
+    /// If the note can't be read or is corrupt. The node must then assume that it is quarantined.
     pub fn quarantine(&self) -> Result<Option<Vec<u8>>, StorageError> {
         let path = self.path().join(FILE);
         let Some(bytes) = atomic_file::read(&path)? else { return Ok(None) };
@@ -29,7 +29,7 @@ impl NodeDir {
         Ok(Some(note))
     }
 
-    /// Replaces the quarantine note, or removes it if `note` is None. Durable on return.
+    /// Replaces the quarantine note, or removes it if `note` is `None`. Durable on return.
     pub fn set_quarantine(&self, note: Option<Vec<u8>>) -> Result<(), StorageError> {
         let path = self.path().join(FILE);
         match note {

@@ -1,4 +1,4 @@
-//! Keeps a list of repaired damage, for operators to read. The node itself never uses it.
+//! The `repairs` file: a list of past repairs, for operators to read. It never affects the node's behaviour.
 
 use std::{
     fmt, fs,
@@ -13,14 +13,14 @@ pub(crate) const REPAIRS_FILE: &str = "repairs";
 /// How many repairs the file `repairs` keeps, one per line.
 const LINES_MAX: usize = 100;
 
-/// A damage that was repaired.
+/// A report of one repaired corruption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repair {
     /// The repaired file.
     pub path: PathBuf,
-    /// The byte at which the damage began, if known.
+    /// The byte at which the corruption began, if known.
     pub offset: Option<u64>,
-    /// What replaced the damaged part, and where it came from.
+    /// What replaced the corrupt part, and where it came from.
     pub what: String,
 }
 
@@ -49,8 +49,8 @@ impl NodeDir {
     }
 }
 
-/// Returns the recorded repairs of the node's folder `dir`, oldest first. Each line begins with its time in seconds
-/// since 1970. Empty if the file can't be read.
+/// Returns the recorded repairs of the node's data directory `dir`, oldest first. Each line begins with its time in
+/// seconds since 1970. Empty if the file can't be read.
 pub(crate) fn read(dir: &Path) -> Vec<String> {
     let text = fs::read(dir.join(REPAIRS_FILE)).unwrap_or_default();
     String::from_utf8_lossy(&text).lines().map(str::to_owned).collect()

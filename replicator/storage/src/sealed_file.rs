@@ -1,5 +1,5 @@
-//! The format of small files with one value: magic bytes, length, the value in the common codec, and the SHA-256 of
-//! everything before.
+//! The format of small files that hold one value: 8 magic bytes, the body's length as a big-endian `u32`, the body
+//! ([`codec`]), and the SHA-256 of everything before it.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ pub(crate) fn encode<T: Format>(magic: &[u8; 8], value: &T) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a file written by [`encode`], and detects any changed byte. `damaged` creates the error for damage from its
+/// Verifies and decodes a file written by [`encode`]. If the file is corrupt, `damaged` builds the error from a
 /// description.
 pub(crate) fn decode<T: Format>(
     magic: &[u8; 8],

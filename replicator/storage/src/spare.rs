@@ -1,8 +1,8 @@
-//! Reserves disk space for what must be written even on a full disk, by a file that can be deleted.
+//! The spare file: ballast that reserves disk space for writes that must succeed even on a full disk.
 //!
-//! A node's votes, promises and starts must be durable in `meta` before other nodes hear of them. If other programs
-//! have filled the disk, the node deletes this file to make space for `meta`, and creates it again at once. The log
-//! leaves this space free.
+//! A node's votes, promises and incarnation must be durable before peers learn of them. If other programs have filled
+//! the disk, the node deletes the spare file, writes `meta` or `vote`, and recreates the spare file immediately. The
+//! log leaves that much space free.
 
 use std::{
     fs::{self, File},
@@ -19,8 +19,8 @@ pub(crate) const SPARE_FILE: &str = "spare";
 /// Size of the spare file, which reserves space for `meta`: several times the size of any `meta` file.
 pub(crate) const SPARE_BYTES: u64 = 256 << 10;
 
-/// Calls `write`, which writes something small to the folder. If the disk is full, deletes the spare file and tries
-/// again. The second attempt must write everything again, because the first one may have failed in an fsync.
+/// Calls `write`, which must write only a small file in `dir`. If the disk is full, frees the spare file and retries
+/// once. The retry must rewrite all data, because the first attempt may have failed in an fsync.
 ///
 /// # Errors
 /// [`StorageError::Full`] if there isn't enough space even without the spare file, or any other error of `write`.
@@ -43,16 +43,16 @@ pub(crate) fn with_reserved_space(
     written.map_err(|error| disk_room::full_or(error, dir, SPARE_BYTES))
 }
 
-/// Frees the space of the spare file. Deleting it isn't enough while another process has it open, such as a backup program.
+/// Frees the spare file's space. Truncates it first, because deleting frees nothing while another process, such as a
+/// backup program, has it open.
 fn release(dir: &Path) -> io::Result<()> {
     let path = dir.join(SPARE_FILE);
     let truncated = File::options().write(true).truncate(true).open(&path).map(drop);
-    // On a full disk with copy-on-write, only one of both may be possible.
+    // On a full copy-on-write file system either operation may fail, and one success is enough.
     fs::remove_file(path).or(truncated)
 }
 
-/// Creates the spare file, or as much of it as fits on the disk. It isn't fsynced; after a power loss it is simply
-/// created again.
+/// Creates the spare file, or as much of it as fits. It needs no fsync, because it can be recreated after a power loss.
 fn create(dir: &Path) -> Result<(), StorageError> {
     let path = dir.join(SPARE_FILE);
     // Use varying bytes, since some file systems allocate no space for zeros or repeated blocks.
@@ -79,8 +79,8 @@ impl NodeDir {
         create(self.path())
     }
 
-    /// Changes the content of the `meta` files like [`Self::update`], but waits while the disk is full, even without
-    /// the reserved space. So the caller must not answer before this returns.
+    /// Like [`Self::update`], but if the disk is full and even the spare file's space isn't enough, blocks and retries
+    /// until space is freed.
     ///
     /// # Errors
     /// As [`Self::update`], except for a full disk.
@@ -89,7 +89,7 @@ impl NodeDir {
     }
 }
 
-/// Repeats `write`, which stores a vote or promise, while the disk is full.
+/// Retries `write`, which persists a vote or promise, every [`SPACE_RETRY`] while the disk is full.
 pub(crate) fn wait_for_space(mut write: impl FnMut() -> Result<(), StorageError>) -> Result<(), StorageError> {
     let mut has_waited = false;
     loop {

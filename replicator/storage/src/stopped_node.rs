@@ -1,4 +1,4 @@
-//! Read-only access to a stopped node's folder. Repairs and writes nothing, whatever it finds.
+//! Read-only access to a stopped node's data directory. Repairs and writes nothing, whatever it finds.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,8 @@ use crate::{
     module_store, snapshot,
 };
 
-/// The folder of a stopped node. No node can start in it while this is held, but other readers can open it.
+/// A read-only handle to a stopped node's data directory. If the directory has a lock file, the handle holds a shared
+/// lock, which keeps nodes out but admits other readers.
 #[derive(Debug)]
 pub struct StoppedNode {
     path: PathBuf,
@@ -21,12 +22,12 @@ pub struct StoppedNode {
 }
 
 impl StoppedNode {
-    /// Opens the folder at `path`.
+    /// Opens the directory at `path`.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] if a node is running there, [`StorageError::NoNode`] if it isn't a node's folder,
-    /// [`StorageError::Recovering`] if a recovery was interrupted, or [`StorageError::Damaged`] if both `meta` files
-    /// are damaged.
+    /// [`StorageError::Locked`] if a node is running there, [`StorageError::NoNode`] if it isn't a node's data
+    /// directory, [`StorageError::Recovering`] if a recovery was interrupted, or [`StorageError::Damaged`] if both
+    /// `meta` files are corrupt.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, StorageError> {
         let path = path.into();
         let lock = DirLock::observe(&path)?;
@@ -50,8 +51,8 @@ impl StoppedNode {
     /// Opens and verifies the log called `name`.
     ///
     /// # Errors
-    /// [`StorageError::NotOurs`] if the folder never had such a log, or [`StorageError::Damaged`] if anything durable
-    /// in it has changed.
+    /// [`StorageError::NotOurs`] if the directory never had such a log, or [`StorageError::Damaged`] if anything
+    /// durable in it has changed.
     pub fn log(&self, name: &str) -> Result<StoppedLog, StorageError> {
         let Some(tag) = self.meta.logs.get(name) else {
             let what =
@@ -65,7 +66,7 @@ impl StoppedNode {
         StoppedLog::read_in(&dir, *tag)
     }
 
-    /// Lists the images in the folder, oldest first, without checking their data files.
+    /// Lists the images in the directory, oldest first, without checking their data files.
     pub fn images(&self) -> Result<Vec<ImageListing>, StorageError> {
         snapshot::entries(&self.path.join(snapshot::FOLDER))
     }
@@ -78,7 +79,7 @@ impl StoppedNode {
         ImageReader::open(&self.path.join(snapshot::FOLDER), manifest)
     }
 
-    /// Returns a module's verified bytes, or None if the folder doesn't have it.
+    /// Returns a module's verified bytes, or `None` if the directory doesn't have it.
     ///
     /// # Errors
     /// [`StorageError::Damaged`] if the file's bytes have changed.

@@ -1,18 +1,18 @@
-//! Stores whether this node holds the cluster's feature level, so that an older program can return to the folder. The
-//! note is an empty file, which older programs ignore.
+//! Persists the *upgrade hold*: while it is set, this node keeps the cluster's feature level from rising, so that a
+//! downgrade stays possible. The marker is an empty file, which older releases ignore.
 
 use crate::{NodeDir, StorageError, atomic_file};
 
 const FILE: &str = "upgrade-held";
 
 impl NodeDir {
-    /// Whether this node holds the feature level.
+    /// True if this node keeps the cluster's feature level from rising.
     #[must_use]
     pub fn holds_upgrade(&self) -> bool {
         self.path().join(FILE).exists()
     }
 
-    /// Holds the feature level, or lets it rise again. Durable on return.
+    /// Durably sets or clears the hold that keeps the cluster's feature level from rising.
     pub fn set_upgrade_hold(&self, hold: bool) -> Result<(), StorageError> {
         let path = self.path().join(FILE);
         match hold {

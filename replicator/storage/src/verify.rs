@@ -1,4 +1,4 @@
-//! Verifies all files in a stopped node's folder, and reports every damage. Changes nothing.
+//! Read-only verification of a stopped node's data directory. Reports every corruption, not just the first.
 
 use std::{
     collections::BTreeSet,
@@ -14,46 +14,46 @@ use crate::{
     module_store, repairs, snapshot,
 };
 
-/// The result of verifying a node's folder.
+/// The result of verifying a node's data directory.
 #[derive(Debug)]
 pub struct NodeReport {
     pub path: PathBuf,
     /// The content of `meta`, or why it can't be read.
     pub meta: Result<Meta, StorageError>,
-    /// Damage of one `meta` file, whose content the other one still has.
+    /// The error for a corrupt, missing or stale `meta` file, whose content the other file still has.
     pub meta_damages: Vec<StorageError>,
     /// Earlier repairs, oldest first. Each line begins with its time in seconds since 1970.
     pub repairs: Vec<String>,
     /// The logs, sorted by name.
     pub logs: Vec<LogReport>,
     pub modules: ModulesReport,
-    /// The folders with images, sorted by name.
+    /// The directories with images, sorted by name.
     pub snapshots: Vec<ImagesReport>,
-    /// Folders that can't be read at all.
+    /// Errors for directories that can't be read at all, and for logs that `meta` doesn't list.
     pub unreadable: Vec<StorageError>,
 }
 
 /// The result of verifying the module store.
 #[derive(Debug, Default)]
 pub struct ModulesReport {
-    /// The hashes of the undamaged modules, sorted.
+    /// The hashes of the intact modules, sorted.
     pub whole: Vec<ModuleHash>,
-    /// The errors of damaged module files.
+    /// The errors of corrupt module files.
     pub damages: Vec<StorageError>,
 }
 
-/// The result of verifying a folder with images.
+/// The result of verifying a directory with images.
 #[derive(Debug)]
 pub struct ImagesReport {
     pub path: PathBuf,
-    /// The images, oldest first. If the manifest or the data file is damaged, the image's `manifest` is the error.
+    /// The images, oldest first. If the manifest or the data file is corrupt, the image's `manifest` is the error.
     pub snapshots: Vec<ImageListing>,
     /// Files that don't belong to an image. They do no harm.
     pub foreign: Vec<PathBuf>,
 }
 
 impl NodeReport {
-    /// Iterates over every damage that was found.
+    /// Iterates over the errors for all corruption that was found.
     pub fn damages(&self) -> impl Iterator<Item = &StorageError> {
         let logs = self.logs.iter().flat_map(|log| &log.damages);
         let entries = self.snapshots.iter().flat_map(|folder| &folder.snapshots);
@@ -62,7 +62,7 @@ impl NodeReport {
         self.meta.as_ref().err().into_iter().chain(&self.meta_damages).chain(logs).chain(others).chain(snapshots)
     }
 
-    /// Whether no file is damaged. A torn tail of a log isn't damage, because its entries were never acknowledged.
+    /// True if no file is corrupt. A torn tail of a log isn't corruption, because its entries were never acknowledged.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.damages().next().is_none()
@@ -70,11 +70,12 @@ impl NodeReport {
 }
 
 impl NodeDir {
-    /// Reads and verifies every byte of a stopped node's folder. Changes nothing. No node can start there meanwhile.
+    /// Reads and verifies every byte of a stopped node's data directory. Changes nothing. No node can start there
+    /// meanwhile.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] if a node is running there, or another error if the folder can't be read. Damage is
-    /// part of the report.
+    /// [`StorageError::Locked`] if a node is running there, or another error if the directory can't be read. Corruption
+    /// is part of the report.
     pub fn verify(path: impl AsRef<Path>) -> Result<NodeReport, StorageError> {
         let path = path.as_ref();
         let _lock = DirLock::observe(path)?;
@@ -112,20 +113,20 @@ impl NodeDir {
     /// Reads a stopped node's identity, votes and promises from its `meta` files.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] if a node is running there, or [`StorageError::Damaged`] if both are damaged or
-    /// missing.
+    /// [`StorageError::Locked`] if a node is running there, [`StorageError::NoNode`] if no node ever ran there, or
+    /// [`StorageError::Damaged`] if both files are corrupt or lost.
     pub fn verify_meta(path: impl AsRef<Path>) -> Result<Meta, StorageError> {
         let path = path.as_ref();
         let _lock = DirLock::observe(path)?;
         Ok(read_meta(path)?.meta)
     }
 
-    /// Iterates over the records of the log called `log` in a stopped node's folder, beginning with entry `from`,
-    /// including truncations and purges.
+    /// Iterates over the records of the log called `log` in a stopped node's data directory, including truncations and
+    /// purges. Skips records whose index is below `from`.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] if a node is running there, or [`StorageError::Damaged`] if `meta` is damaged or
-    /// doesn't know such a log.
+    /// [`StorageError::Locked`] if a node is running there, [`StorageError::Damaged`] if `meta` is corrupt, or
+    /// [`StorageError::NotOurs`] if `meta` lists no such log.
     pub fn dump(path: impl AsRef<Path>, log: &str, from: LogIndex) -> Result<LogDump, StorageError> {
         let path = path.as_ref();
         let lock = DirLock::observe(path)?;
@@ -146,7 +147,7 @@ fn read_meta(path: &Path) -> Result<FoundMeta, StorageError> {
     })
 }
 
-/// Lists the folders inside the node's folder, except those that were set aside.
+/// Lists the directories inside the node's data directory, except those that were set aside.
 fn folders(path: &Path) -> Result<Vec<String>, StorageError> {
     if !path.is_dir() {
         let source = std::io::ErrorKind::NotFound.into();

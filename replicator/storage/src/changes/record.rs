@@ -1,20 +1,21 @@
-//! One record of a change, and its line in a file.
+//! A record of the audit trail, and its encoding as a line of text.
 //!
-//! A line has the fields of [`RecordedChange`], separated by tabs, between `#` and a last field `.`, which a torn line
-//! lacks. Releases before 0.6 skip such lines. Their own have only time, epoch, node, user and a text.
+//! A line is `#`, then the tab-separated fields of [`RecordedChange`], then a last field `.`, whose absence reveals a
+//! torn line. Releases before 0.6 skip such lines. Their lines have only time, epoch, node, user and a text.
 
 use replicator_types::LogIndex;
 
 /// Maximum length of a line, in bytes. It follows from the limits of the fields.
 pub(super) const LINE_BYTES_MAX: usize = 2_500;
-/// Replaces the data of a record after an erasure.
+/// Replaces [`RecordedChange::data`] after an erasure.
 const ERASED: &str = "(erased)";
 /// Ends the text of a record with an unknown outcome, in releases before 0.6.
 const OLD_UNKNOWN: &str = " (it isn't known whether this happened)";
-/// Records of releases before 0.6 have only their node's time, which may have been this far ahead of the log's.
+/// Assumed maximum lead of a node's clock over log time. Records of releases before 0.6 have no log index, so an
+/// erasure selects them by their time.
 const CLOCK_AHEAD_MAX_US: i64 = 3_600 * 1_000_000;
 
-/// A command of an operator, or an election.
+/// A record of the audit trail: an operator's command, or an election.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecordedChange {
     /// When the change began, in microseconds since 1970 on this node's clock.
@@ -27,11 +28,12 @@ pub struct RecordedChange {
     pub log_index: LogIndex,
     /// Number of the command's calls that have succeeded.
     pub done: u64,
-    /// Number of the command's calls that were refused.
+    /// Number of the command's calls that were rejected.
     pub refused: u64,
-    /// Number of the command's calls that have begun, and have no known result.
+    /// Number of the command's calls whose outcome is unknown.
     pub unknown: u64,
-    /// Seconds from the first call to the last, if each is a request of its own. None for attempts at one change.
+    /// Seconds from the first call to the last, for a bulk command whose calls are separate requests. `None` if the
+    /// calls are retries of one change.
     pub bulk_s: Option<u64>,
     /// Name of the node that carried out the change, or became the primary.
     pub node: String,
@@ -39,16 +41,16 @@ pub struct RecordedChange {
     pub user: String,
     /// Identifies an import on all nodes. Empty for other changes.
     pub import_id: String,
-    /// Description of the change, without users' data.
+    /// Description of the change, without user data.
     pub what: String,
-    /// The rest of the description, which may have users' data: a statement, or a user's name.
+    /// The rest of the description, which may contain user data: a statement, or a user's name.
     pub data: String,
-    /// The reason for the last refusal, which may have users' data.
+    /// The reason for the last rejection, which may contain user data.
     pub error: String,
 }
 
 impl RecordedChange {
-    /// Removes users' data if the record is older than the erasure at this log index and log time.
+    /// Removes user data if the record precedes the erasure at the log index `index` and log time `time_us`.
     pub fn erase_before(&mut self, index: LogIndex, time_us: i64) {
         let is_later = self.number == 0 && self.time_us > time_us.saturating_add(CLOCK_AHEAD_MAX_US);
         if self.log_index >= index || is_later {
@@ -60,7 +62,7 @@ impl RecordedChange {
         self.error.clear();
     }
 
-    /// Formats the record as a line. The ends of long texts are cut off.
+    /// Encodes the record as a line. Truncates long texts, and replaces control characters by spaces.
     pub(super) fn line(&self) -> String {
         let Self { time_us, number, epoch, log_index: LogIndex(index), done, refused, unknown, .. } = self;
         let bulk_s = self.bulk_s.map(|seconds| seconds.to_string()).unwrap_or_default();
@@ -74,7 +76,7 @@ impl RecordedChange {
         ];
         let texts = texts.map(|(text, max)| text[..text.floor_char_boundary(max)].replace(char::is_control, " "));
         if *number == 0 {
-            // The node may go back to the release that wrote this record.
+            // Keep the old format, because the node may be downgraded to the release that wrote this record.
             let [node, user, _, what, data, _] = texts;
             let remark = if *unknown > 0 { OLD_UNKNOWN } else { "" };
             return format!("{time_us}\t{epoch}\t{node}\t{user}\t{what}{data}{remark}");
@@ -83,7 +85,7 @@ impl RecordedChange {
         format!("#{time_us}\t{number}\t{epoch}\t{index}\t{done}\t{refused}\t{unknown}\t{bulk_s}\t{texts}\t.")
     }
 
-    /// Parses a line. None if a crash has torn it.
+    /// Parses a line. `None` if a crash has torn it.
     pub(super) fn parse(line: &str) -> Option<Self> {
         let Some(line) = line.strip_prefix('#') else { return Self::parse_old(line) };
         let mut fields = line.split('\t');
@@ -107,7 +109,7 @@ impl RecordedChange {
         fields.next()?.starts_with('.').then_some(record)
     }
 
-    /// Parses a line of a release before 0.6, and finds users' data in its text.
+    /// Parses a line written by a release before 0.6, and splits the user data off its text.
     fn parse_old(line: &str) -> Option<Self> {
         let mut fields = line.splitn(5, '\t');
         let (time_us, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);

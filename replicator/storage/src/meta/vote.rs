@@ -1,8 +1,8 @@
-//! Stores the last vote in a file of its own that is overwritten in place, so that a vote costs one flush.
+//! Stores the last vote in its own file, which is overwritten in place so that a vote costs one flush.
 //!
-//! Meanwhile the `meta` files contain the *ceiling*: a vote in a later term, which this disk hasn't reached. It covers
-//! every vote before it. So if the file `vote` is damaged or lost, or unknown to an older program, the node votes only
-//! above the ceiling, and never twice in one term.
+//! Meanwhile `meta` holds the *ceiling*: a vote in a later term that this replica hasn't reached, and thus an upper
+//! bound for all its votes. If the `vote` file is corrupt or lost, or an older release ignores it, the node votes only
+//! above the ceiling, and so never twice in one term.
 
 use std::path::Path;
 
@@ -17,14 +17,14 @@ use crate::{
 
 pub(crate) const VOTE_FILE: &str = "vote";
 const MAGIC: [u8; 8] = *b"RPLVOTE\n";
-/// Where the length of the value is in a sealed file, and the bytes besides the value.
+/// Offset of the length field in a [`sealed_file`].
 const LENGTH_AT: usize = 8;
 const SEAL_BYTES: usize = 8 + 4 + 32;
 
 /// The content of the file `vote`: both votes are in the strategy's own encoding.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StoredVote {
-    /// The vote in the `meta` files while `vote` is valid. If they have another one, that is newer.
+    /// The ceiling that `meta` holds while `vote` is valid. If `meta` holds another value, that value counts instead.
     pub(crate) ceiling: Vec<u8>,
     pub(crate) vote: Vec<u8>,
 }
@@ -33,7 +33,8 @@ impl Format for StoredVote {
     const WHAT: &'static str = "file with a vote";
 }
 
-/// Reads the file `vote`. None if it doesn't exist. If it is damaged, the ceiling counts, so this is no error.
+/// Reads the `vote` file. Returns `None` if it is missing, unreadable or corrupt, which is safe because the ceiling in
+/// `meta` then counts.
 pub(crate) fn read(dir: &Path) -> Option<StoredVote> {
     let path = dir.join(VOTE_FILE);
     let damaged = |what| StorageError::damaged(&path, None, what);
@@ -46,7 +47,7 @@ pub(crate) fn read(dir: &Path) -> Option<StoredVote> {
     read.inspect_err(|error| tracing::warn!(%error, "the last vote is lost; this node votes in later terms")).ok()
 }
 
-/// Writes the file `vote`, durably. A crash may damage it.
+/// Durably writes the `vote` file. An existing file is overwritten in place, so a crash may tear it.
 pub(crate) fn write(dir: &Path, stored: &StoredVote) -> Result<(), StorageError> {
     let sealed = sealed_file::encode(&MAGIC, stored);
     let mut block = BlockBuffer::new(BLOCK_BYTES);
