@@ -1,8 +1,8 @@
 //! The binary codec for everything on disk and between peers: bincode 2 in its standard configuration, preceded by a
 //! byte with the format version.
 //!
-//! All data that replicator writes to a disk or sends to a peer as opaque bytes uses this codec. So formats can change,
-//! and unknown ones are refused by their version. `docs/formats.md` lists the formats.
+//! All data that replicator writes to a disk or sends to a peer as opaque bytes uses this codec. The version byte lets
+//! formats evolve, and lets a program reject formats that it doesn't know. `docs/formats.md` lists the formats.
 
 use std::{cell::RefCell, io};
 
@@ -12,7 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// Maximum size of a decoded value. It prevents a corrupt length from exhausting memory.
 pub const DECODE_BYTES_MAX: usize = 256 << 20;
 
-/// Bytes that don't contain the expected value.
+/// The error from decoding bytes that aren't a valid encoding of the expected type.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     #[error("{what}: empty")]
@@ -41,7 +41,7 @@ pub enum CodecError {
     Trailing {
         /// Name of the expected value.
         what: &'static str,
-        /// How many bytes follow the encoded value, although there should be none.
+        /// Number of trailing bytes.
         extra: usize,
     },
 }
@@ -56,14 +56,14 @@ pub trait Format: Serialize + DeserializeOwned {
     /// The newest version that this program reads.
     const VERSION_MAX: u8 = Self::VERSION;
 
-    /// The version to write this value with. Values that earlier programs can't read have a higher one, so that those
-    /// programs refuse them by number.
+    /// Returns the version byte for this value. A value that older programs can't decode must use a higher version, so
+    /// that they report a version error instead of corruption.
     fn version(&self) -> u8 {
         Self::VERSION
     }
 }
 
-/// Capacity that a thread's scratch buffer keeps between two values.
+/// Capacity that a thread's scratch buffer retains between calls of [`encode`].
 const SCRATCH_BYTES_KEPT: usize = 1 << 20;
 
 thread_local! {
@@ -101,10 +101,10 @@ pub fn encode_body<T: Serialize>(value: &T, buffer: &mut impl io::Write) {
         .expect("plain values in a growing buffer always encode");
 }
 
-/// Decodes a value that [`encode`] has written. It must take up all of `bytes`.
+/// Decodes the output of [`encode`]. The value must span all of `bytes`.
 ///
 /// # Errors
-/// If the version is unknown, or if the bytes are damaged, too few or too many.
+/// If the version is unsupported, or the bytes are corrupt, truncated or followed by trailing bytes.
 pub fn decode<T: Format>(bytes: &[u8]) -> Result<T, CodecError> {
     let what = T::WHAT;
     let (&found, body) = bytes.split_first().ok_or(CodecError::Empty { what })?;
@@ -119,8 +119,8 @@ thread_local! {
     static WHOLE: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
 }
 
-/// Runs `decode` on `whole`. Fields with the [`part`] encoding then share the memory of `whole` instead of being
-/// copied.
+/// Runs `decode`, which should read from `whole`. Fields with the [`part`] encoding then become zero-copy slices of
+/// `whole`.
 pub fn in_parts<T>(whole: &Bytes, decode: impl FnOnce() -> T) -> T {
     let before = WHOLE.replace(whole.clone());
     let decoded = decode();
@@ -139,7 +139,7 @@ pub mod part {
         serializer.serialize_bytes(bytes)
     }
 
-    /// Returns a slice of the bytes that are being decoded, or a copy outside of [`in_parts`].
+    /// Returns a slice of the buffer given to [`in_parts`](super::in_parts), or a copy if the input lies outside it.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
         let part = <&[u8]>::deserialize(deserializer)?;
         Ok(WHOLE.with_borrow(|whole| {
@@ -152,10 +152,10 @@ pub mod part {
     }
 }
 
-/// Decodes a value without a version byte. It must take up all of `body`.
+/// Decodes a value without a version byte. The value must span all of `body`. `what` names it in errors.
 ///
 /// # Errors
-/// If the bytes are damaged, too few or too many.
+/// If the bytes are corrupt, truncated or followed by trailing bytes.
 pub fn decode_body<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, CodecError> {
     let (value, used) = bincode::serde::borrow_decode_from_slice(body, config())
         .map_err(|source| CodecError::Damaged { what, source: Box::new(source) })?;
@@ -165,20 +165,20 @@ pub fn decode_body<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Resu
     }
 }
 
-/// Decodes a tuple of numbers, arrays, strings and byte strings, which has the same encoding as a struct or a variant
-/// with these fields. Returns the fields and the remaining bytes, or None if the bytes are damaged or too few.
+/// Decodes a tuple of numbers, arrays, strings and byte strings, which is encoded like a struct or variant with those
+/// fields. Returns the tuple and the remaining bytes, or `None` if the bytes are corrupt or truncated.
 ///
-/// This takes a fraction of the time that serde needs, so the most frequent values use it.
+/// This is several times faster than serde, so the most frequent values use it.
 #[must_use]
 pub fn decode_fields<'a, T: bincode::BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Option<(T, &'a [u8])> {
     let (fields, used) = bincode::borrow_decode_from_slice(bytes, config()).ok()?;
     Some((fields, &bytes[used..]))
 }
 
-/// How many bytes a few numbers take at most: 9 each.
+/// Buffer size for [`encode_numbers`]. A `u64` takes at most 9 bytes.
 const NUMBERS_BYTES_MAX: usize = 64;
 
-/// Appends a tuple of a few numbers, whose encoding [`decode_fields`] describes.
+/// Appends a small tuple of numbers to `buffer`, in the encoding that [`decode_fields`] reads.
 ///
 /// # Panics
 /// If the numbers take more than 64 bytes.

@@ -1,7 +1,7 @@
 //! Types that all layers share: log positions, identities, and the binary codec.
 //!
-//! This crate has only plain values: no files, network or clock. The chain protocol, the machine and the storage don't
-//! depend on each other, and share these types.
+//! This crate has only plain values: no files, network or clock. It lets the chain protocol, the state machine and the
+//! storage share types without depending on each other.
 
 pub mod codec;
 mod disk;
@@ -18,10 +18,10 @@ pub use planted::is_planted;
 pub use position::{Epoch, Incarnation, LogIndex, Position, Sequence};
 pub use user::{USER_BYTES_MAX, User, UserTooLong};
 
-/// The feature level of this program: which messages, log entries and rules it knows (`docs/operations/upgrading.md`, "Feature
-/// levels").
+/// This program's feature level, which determines the messages, log entries and rules that it supports
+/// (`docs/operations/upgrading.md`, "Feature levels").
 ///
-/// The releases before there were levels have level 1. Raise it once per release that adds a kind of message or log
-/// entry, or a rule that changes results. Messages begin with the level of their sender, so every node knows its peers'
-/// levels. The cluster's level is a part of the machine's state.
+/// Raise it once per release that adds a kind of message or log entry, or a rule that changes results. Releases that
+/// predate feature levels count as level 1. Messages begin with their sender's level, so every node knows its peers'
+/// levels. The cluster's level is part of the replicated state.
 pub const FEATURE_LEVEL: u8 = 6;

@@ -9,7 +9,7 @@ static PLANTED: OnceLock<String> = OnceLock::new();
 
 /// Enables the named bug for the rest of this process. Only the simulation calls this (`tests/layers.sh`).
 pub fn plant(bug: &str) {
-    let _ = PLANTED.set(bug.to_owned()); // A process has at most one.
+    let _ = PLANTED.set(bug.to_owned()); // Only the first bug planted in a process takes effect.
 }
 
 /// True if [`plant`] has enabled the named bug. In a release build this is the constant `false`, so the compiler

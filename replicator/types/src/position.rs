@@ -1,4 +1,4 @@
-//! Positions in the log, sequence numbers of sessions, and the number of a disk's starts.
+//! Log positions, session sequence numbers, and incarnation numbers.
 
 use std::fmt;
 
@@ -39,17 +39,19 @@ counter! {
     Epoch
 }
 counter! {
-    /// The number of a request in its session, beginning with 1.
+    /// A request's sequence number within its session, starting at 1.
     Sequence
 }
 counter! {
-    /// How often a node has started on a disk. Raised and fsynced before anything else at each start (safety rule 2).
+    /// The number of times that a node has started on its data directory. Incremented and fsynced at each start, before
+    /// the node sends anything, so that peers can detect a stale copy of the directory (safety rule 2).
     Incarnation
 }
 
-/// Identifies a log entry. Equal positions mean equal entries, and equal logs before them.
+/// Identifies a log entry. Two logs that share a position are identical up to it (Raft's log matching property).
 ///
-/// Positions are ordered by epoch first, so the greatest position belongs to the newest log, whatever its length.
+/// Positions are ordered by epoch first, so the log with the greatest last position is the most up to date, whatever
+/// its length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Position {
     /// The epoch in which the entry was first written.
@@ -58,7 +60,7 @@ pub struct Position {
 }
 
 impl LogIndex {
-    /// The index after `position`, or 0 if there is no position.
+    /// Returns the index that follows `position`, or 0 for `None`.
     #[must_use]
     pub fn after(position: Option<Position>) -> Self {
         position.map_or(Self(0), |position| position.index.next())
@@ -66,7 +68,6 @@ impl LogIndex {
 }
 
 impl Position {
-    /// Creates a position from the numbers of its epoch and index.
     #[must_use]
     pub const fn new(epoch: u64, index: u64) -> Self {
         Self { epoch: Epoch(epoch), index: LogIndex(index) }

@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 /// Maximum length of a user's name, in bytes. Modules rely on it (docs/reference/guest-abi.md, "Users").
 pub const USER_BYTES_MAX: usize = 512;
 
-/// The name of a user whom a node has identified: `SOURCE:AUTHORITY#SUBJECT`. The same subject at two authorities means
-/// two users.
+/// The name of an authenticated user, usually `SOURCE:AUTHORITY#SUBJECT`, such as `certificate:shop#ann`. The same
+/// subject at two authorities is two different users.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct User(String);
 
-/// The name of a user is too long.
+/// The error for a user name longer than [`USER_BYTES_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the user's name has {0} bytes; it can have {USER_BYTES_MAX}")]
 pub struct UserTooLong(usize);
 
 impl User {
-    /// The user with this name in a certificate of the cluster.
+    /// Returns the user for a certificate that `cluster` has issued to `name`.
     ///
     /// # Errors
     /// If the name is too long.
@@ -27,8 +27,8 @@ impl User {
         format!("certificate:{cluster}#{name}").try_into()
     }
 
-    /// The user of an OpenID Connect provider with this `sub` claim. An issuer's URL contains no `#`, so the first `#`
-    /// in the name ends it.
+    /// Returns the user for an OpenID Connect `issuer` and `sub` claim. An issuer URL contains no `#`, so the name is
+    /// unambiguous.
     ///
     /// # Errors
     /// If the name is too long.
@@ -36,14 +36,14 @@ impl User {
         format!("openid:{issuer}#{subject}").try_into()
     }
 
-    /// The user who has the login secret with this SHA-256.
+    /// Returns the user `login:HEX` for the login secret whose SHA-256 is `hash`.
     #[must_use]
     pub fn of_login(hash: &[u8; 32]) -> Self {
         let digits = hash.iter().flat_map(|byte| [byte >> 4, byte & 15]);
         Self("login:".chars().chain(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))).collect())
     }
 
-    /// The sender of a webhook for `method`, whose signature a node has checked.
+    /// Returns the user for a webhook to `method` whose signature a node has verified.
     ///
     /// # Errors
     /// If the name is too long.
@@ -51,15 +51,15 @@ impl User {
         format!("webhook:{scheme}#{method}").try_into()
     }
 
-    /// Returns the name under which a node reports what an OpenID Connect provider says about this user. Both prefixes
-    /// have the same length.
+    /// Replaces an `openid:` prefix with `claims:`, giving the name under which a node passes the user's OpenID Connect
+    /// profile to the module. Both prefixes have the same length, so the length limit still holds.
     #[must_use]
     pub fn as_claims(&self) -> Self {
         self.0.strip_prefix("openid:").map_or_else(|| self.clone(), |name| Self(format!("claims:{name}")))
     }
 
-    /// Whether this is a name under which an operator's tool calls a module, such as `operator:timers`. No source of
-    /// users gives such a name, so only operators can have it: they may act as any user.
+    /// Returns true for the names under which operators' tools call a module, such as `operator:timers`. No
+    /// authentication method yields such a name, so only operators, who may act as any user, can have one.
     #[must_use]
     pub fn is_operator(&self) -> bool {
         self.0.starts_with("operator:")
