@@ -1,4 +1,4 @@
-//! A certificate authority in a folder: issues and revokes certificates.
+//! A file-based certificate authority (CA), which issues and revokes certificates.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -22,21 +22,21 @@ use x509_parser::{
 
 use crate::{Role, Subject, TlsError, pem};
 
-/// The authority's files: its certificate, its key, and the revocation list.
+/// The CA's file names: its certificate, its key, and the revocation list.
 const CERTIFICATE: &str = "authority.pem";
 const KEY: &str = "authority.key";
 pub(crate) const REVOKED: &str = "revoked.pem";
-/// Extension of the file beside `NAME.pem` with the serial numbers of all certificates of that name, so that each can
-/// be revoked.
+/// Extension of `NAME.issued`, which lists the serial numbers of all certificates issued to `NAME`, so that all can be
+/// revoked.
 const ISSUED: &str = "issued";
 
 const DAY: Duration = Duration::from_hours(24);
-/// How long an authority's certificate is valid: ten years.
+/// Validity period of the CA certificate: ten years.
 const AUTHORITY: Duration = DAY.saturating_mul(3_650);
-/// Certificates are valid from this long before they are issued, as clocks differ.
+/// Certificates are backdated by this much, to tolerate clock skew.
 const BEFORE: Duration = Duration::from_hours(1);
 
-/// An authority: the folder with its key and the certificates that it has issued.
+/// A certificate authority (CA), backed by a directory with its key and the certificates that it has issued.
 pub struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
@@ -57,19 +57,19 @@ pub struct Issued {
 }
 
 impl Authority {
-    /// Whether `dir` has any of an authority's files. [`Self::open`] says which are missing.
+    /// Returns true if `dir` contains a CA's certificate or key. [`Self::open`] reports which is missing.
     #[must_use]
     pub fn is_in(dir: &Path) -> bool {
         [CERTIFICATE, KEY].iter().any(|file| dir.join(file).exists())
     }
 
-    /// Makes an authority in `dir` for the cluster called `cluster`.
+    /// Creates a CA for `cluster` in `dir`. Overwrites an existing CA, so check [`Self::is_in`] first.
     pub fn make(dir: &Path, cluster: &str) -> Result<Self, TlsError> {
         fs::create_dir_all(dir).map_err(TlsError::at(dir))?;
         let made = || -> Result<_, rcgen::Error> {
             let pair = KeyPair::generate()?;
-            // Each authority gets a unique name: rustls finds the revocation list of a certificate by its issuer's
-            // name, and refuses the certificate if that list has another issuer's signature.
+            // Each CA needs a unique name: rustls looks up a certificate's revocation list by issuer name, and rejects
+            // the certificate if another key signed that list.
             let name = pair.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect::<String>();
             let mut params = params(&format!("authority {name}"), cluster, AUTHORITY, Vec::new())?;
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -96,12 +96,12 @@ impl Authority {
         Ok(Self { dir: dir.to_owned(), issuer, certificate, cluster: subject.cluster })
     }
 
-    /// Issues a certificate, and writes it to `NAME.pem` in place of an older one. `addresses` are the host names and
-    /// IP addresses of a node, which clients other than replicator's own verify. Without any, those of the older
-    /// certificate are kept.
+    /// Issues a certificate and writes it to `NAME.pem`, replacing any previous certificate. `addresses` are a node's
+    /// host names and IP addresses, which only third-party clients verify. If it is empty, the previous certificate's
+    /// addresses are kept.
     ///
     /// # Errors
-    /// If a name or an address can't be in a certificate, the older one has another role, or the file can't be written.
+    /// If `name` or an address is invalid, the previous certificate has another role, or a file can't be written.
     pub fn issue(&self, name: &str, role: Role, addresses: &[String], days: u32) -> Result<Issued, TlsError> {
         let file = self.file(name)?;
         if name.is_empty() || name.len() > 64 || name.contains(['/', '\0', '\n']) {
@@ -142,7 +142,7 @@ impl Authority {
         Ok(Issued { file, subject, renewed })
     }
 
-    /// The file of the certificate called `name`, which must be none of the authority's own files.
+    /// Returns the path `NAME.pem`. Fails if that is one of the CA's own files.
     fn file(&self, name: &str) -> Result<PathBuf, TlsError> {
         let file = self.dir.join(format!("{name}.pem"));
         if file.ends_with(CERTIFICATE) || file.ends_with(REVOKED) {
@@ -230,8 +230,7 @@ fn serials(file: &Path) -> Result<Vec<String>, TlsError> {
     let listed = if list.exists() { read_text(&list).map_err(TlsError::at(&list))? } else { String::new() };
     let mut serials: Vec<String> = listed.lines().map(str::to_owned).collect();
     if file.exists() {
-        // The newest certificate may be missing in the list, as programs that kept no list have issued certificates
-        // too.
+        // The list may lack the newest certificate, if a release that kept no list issued it.
         let newest = serial(&pem::certificate(file)?).map_err(TlsError::at(file))?;
         if !serials.contains(&newest) {
             serials.push(newest);
@@ -269,7 +268,7 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&beside, path)?;
-        // Without this fsync, a power loss could bring back an older `revoked.pem`, and let a revoked certificate in.
+        // Without the directory fsync, a power loss could restore an older `revoked.pem`, and undo a revocation.
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
     };

@@ -25,7 +25,7 @@ impl Tls {
         secure(endpoint).connect_with_connector(self.connector()).await
     }
 
-    /// Returns a channel that connects at its first call.
+    /// Returns a channel that connects on first use.
     #[must_use]
     pub fn lazy_channel(self: Arc<Self>, endpoint: Endpoint) -> Channel {
         secure(endpoint).connect_with_connector_lazy(self.connector())
@@ -44,7 +44,7 @@ impl Tls {
     }
 }
 
-/// Sets the scheme of the requests to `https`. The endpoint's own stays `http`, or tonic would start TLS itself.
+/// Sets the requests' scheme to `https`. The endpoint's URI keeps `http`, or tonic would start TLS itself.
 fn secure(endpoint: Endpoint) -> Endpoint {
     let mut parts = endpoint.uri().clone().into_parts();
     parts.scheme = Some(http::uri::Scheme::HTTPS);

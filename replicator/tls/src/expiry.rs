@@ -1,4 +1,4 @@
-//! Finds out when the certificates of this process expire.
+//! The expiry times of this process's certificates.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -8,11 +8,11 @@ use crate::identity::OwnCertificate;
 /// What a certificate of this process is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CertificateUse {
-    /// Shown to nodes, operators and clients.
+    /// Presented to nodes, operators and clients.
     Own,
-    /// The authority that has issued the own certificate. Programs that use OpenSSL refuse an expired one.
+    /// The CA in the `Own` certificate's chain that expires first. Programs that use OpenSSL reject an expired CA.
     Authority,
-    /// Shown to browsers, for the node's public host names.
+    /// Presented to browsers, for the node's public host names.
     Public,
 }
 
@@ -20,7 +20,7 @@ pub enum CertificateUse {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CertificateExpiry {
     pub used_as: CertificateUse,
-    /// In seconds since 1970.
+    /// The expiry time, in Unix seconds.
     pub until_s: i64,
 }
 
@@ -28,16 +28,16 @@ fn parse<'a>(certificate: &'a CertificateDer<'static>) -> Option<X509Certificate
     X509Certificate::from_der(certificate).ok().map(|(_, parsed)| parsed)
 }
 
-/// Returns when the first of the authorities behind `own` expires, in seconds since 1970. None if they aren't among
-/// `trusted` and the intermediate ones of `own`.
+/// Returns the earliest expiry among the CAs in the issuer chain of `own`, in Unix seconds. Returns `None` if the
+/// issuer is in neither `trusted` nor `own.chain`.
 pub(crate) fn of_authorities(own: &OwnCertificate, trusted: &[CertificateDer<'static>]) -> Option<i64> {
     let authorities: Vec<_> = own.chain[1..].iter().chain(trusted).filter_map(parse).collect();
     let mut issued = parse(&own.chain[0])?;
     let mut first = None;
-    // Each step leads to another authority, so there are at most as many steps as authorities.
+    // Walk up the issuer chain. Bounding the steps by the number of CAs guards against cycles.
     for _ in &authorities {
         let is_issuer = |authority: &&X509Certificate<'_>| authority.subject().as_raw() == issued.issuer().as_raw();
-        // A renewed authority may be there twice, with the same key.
+        // A renewed CA may appear twice with the same key. The later expiry counts.
         let issuer = authorities.iter().filter(is_issuer).max_by_key(|authority| authority.validity().not_after);
         let Some(issuer) = issuer.filter(|issuer| issuer.subject().as_raw() != issued.subject().as_raw()) else {
             break;

@@ -1,4 +1,4 @@
-//! Reads a process's certificate, its key and its authorities from a PEM file, or from a folder of them.
+//! Reads a process's certificate, key and trusted CAs from a PEM file, or from a directory of PEM files.
 
 use std::{
     fs, io,
@@ -18,16 +18,16 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::{Subject, TlsError, authority::REVOKED, pem, provider};
 
-/// Extensions of the files that are read in a folder.
-const ENDINGS: [&str; 5] = ["pem", "crt", "cer", "key", "crl"];
+/// Extensions of the files that are read from a directory.
+const EXTENSIONS: [&str; 5] = ["pem", "crt", "cer", "key", "crl"];
 
 const IS_AUTHORITY: &str = "the private key's certificate is an authority's own (CA:TRUE), which nobody accepts as that \
      of a node or client; create one with `replicator certificates`";
 
-/// Paths, inodes, times and sizes of the certificate files. If this value changes, the files have changed.
+/// `(path, inode, mtime, size)` of each certificate file, to detect changes.
 pub(crate) type FileStamps = Vec<(PathBuf, u64, SystemTime, u64)>;
 
-/// Returns the times and sizes of the certificate files at `path`, to detect changes. None if they can't be read now.
+/// Stats the certificate files at `path`. Returns `None` on any error.
 pub(crate) fn stamp(path: &Path) -> Option<FileStamps> {
     let stamp = |file: PathBuf| {
         let metadata = fs::metadata(&file).ok()?;
@@ -39,11 +39,12 @@ pub(crate) fn stamp(path: &Path) -> Option<FileStamps> {
 /// The content of the certificate files.
 pub(crate) struct Identity {
     pub(crate) own: Option<OwnCertificate>,
+    /// The trust anchors: the root CAs, or all CA certificates if the files contain no root.
     pub(crate) authorities: Vec<CertificateDer<'static>>,
     pub(crate) revoked: Vec<CertificateRevocationListDer<'static>>,
 }
 
-/// This process's certificate with its chain to the authority, and its key.
+/// This process's certificate and key. `chain` holds the leaf, followed by the intermediates.
 pub(crate) struct OwnCertificate {
     pub(crate) subject: Subject,
     pub(crate) chain: Vec<CertificateDer<'static>>,
@@ -113,8 +114,8 @@ impl CertificateFiles {
     }
 }
 
-/// Lists the files to read: a PEM file and the `revoked.pem` beside it, or all PEM files of a folder. In Kubernetes,
-/// these files are symbolic links.
+/// Lists the files to read: a PEM file and any `revoked.pem` beside it, or a directory's files with one of the
+/// [`EXTENSIONS`]. Follows symbolic links, which Kubernetes uses for these files.
 fn files(path: &Path) -> Result<Vec<PathBuf>, TlsError> {
     if !fs::metadata(path).map_err(TlsError::reading(path))?.is_dir() {
         let revoked = path.with_file_name(REVOKED);
@@ -125,7 +126,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, TlsError> {
     let entries =
         fs::read_dir(path).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(TlsError::reading(path))?;
     let wanted = |file: &PathBuf| {
-        file.extension().is_some_and(|ending| ENDINGS.iter().any(|known| ending.eq_ignore_ascii_case(known)))
+        file.extension().is_some_and(|ending| EXTENSIONS.iter().any(|known| ending.eq_ignore_ascii_case(known)))
             && file.is_file()
     };
     let mut files: Vec<PathBuf> = entries.into_iter().map(|entry| entry.path()).filter(wanted).collect();
@@ -133,20 +134,21 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, TlsError> {
     Ok(files)
 }
 
+/// Fails if the key `file` grants any permission to "others". Group access is allowed.
 pub(crate) fn check_secret(file: &Path) -> Result<(), TlsError> {
     let exposed = fs::metadata(file).map_err(TlsError::at(file))?.permissions().mode() & 0o007 != 0;
     let why = "others on this computer can read the private key in it; chmod o-rwx it, and consider the key known";
     if exposed { Err(TlsError::new(file, why)) } else { Ok(()) }
 }
 
-/// Whether a certificate belongs to an authority, and with `root` also whether it is self-signed.
+/// Returns true for a CA certificate. If `root` is set, its issuer must also equal its subject.
 fn is_authority(certificate: &CertificateDer<'_>, root: bool) -> bool {
     X509Certificate::from_der(certificate)
         .is_ok_and(|(_, parsed)| parsed.is_ca() && (!root || parsed.subject().as_raw() == parsed.issuer().as_raw()))
 }
 
-/// Finds the certificate of `key`, and the intermediate ones. An authority's certificate is returned only if no other
-/// one belongs to the key.
+/// Finds the certificate that matches `key`, and the intermediates. Chooses a CA certificate only if no other
+/// certificate matches.
 pub(crate) fn find_own(
     certificates: &[CertificateDer<'static>],
     key: PrivateKeyDer<'static>,

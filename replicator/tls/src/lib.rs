@@ -1,11 +1,11 @@
 //! Authenticates nodes, operators and clients by their certificates.
 //!
-//! The subject of a certificate names its holder: CN is the name, OU the [`Role`], O the cluster. [`Tls`] holds this
-//! process's certificate, accepts and makes connections, and reads the files again when they change. [`Authority`]
-//! issues certificates for users without an authority of their own.
+//! A certificate's subject names its holder: CN is the name, OU the [`Role`], O the cluster. [`Tls`] holds this
+//! process's certificate, accepts and opens connections, and reloads the files when they change. [`Authority`] is a
+//! certificate authority (CA) for users who don't have their own.
 //!
-//! *Invariant:* the handshake accepts every client certificate. The result is a [`Caller`], so that the server can
-//! refuse each call with the reason, which a failed handshake can't tell.
+//! *Invariant:* the handshake accepts every client certificate. It is verified afterwards, yielding a [`Caller`], so
+//! that the server can reject each call with a reason, which a failed handshake couldn't convey.
 
 mod authority;
 mod connecting;
@@ -53,11 +53,11 @@ use self::{
 /// Application protocols, for ALPN. gRPC needs the first one.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
-/// A certificate, key or revocation list can't be used.
+/// The error for an unusable certificate, key or revocation list.
 #[derive(Debug, thiserror::Error)]
 #[error("{place}: {what}")]
 pub struct TlsError {
-    /// The file or folder, in some errors with a line number.
+    /// The file or directory, sometimes with a line number.
     place: String,
     what: String,
 }
@@ -71,7 +71,7 @@ impl TlsError {
         Self { place: format!("{}, line {line}", name(path)), what: what.to_owned() }
     }
 
-    /// Makes an error from the reason why `path` can't be read.
+    /// Returns a `map_err` closure for a failure to read `path`.
     fn reading(path: &Path) -> impl FnOnce(io::Error) -> Self {
         |error| match error.kind() {
             io::ErrorKind::PermissionDenied => Self::new(path, "the user that runs this program may not read it"),
@@ -79,14 +79,14 @@ impl TlsError {
         }
     }
 
-    /// Makes an error about `path` from its cause.
+    /// Returns a `map_err` closure that attributes an error to `path`.
     fn at<E: ToString>(path: &Path) -> impl FnOnce(E) -> Self {
         |error| Self::new(path, error)
     }
 }
 
-/// Returns `path` for error messages. Hides it if a user has given a file's content instead, which may include the
-/// private key.
+/// Formats `path` for error messages. Redacts it if the user passed PEM content instead of a path, because the content
+/// may include a private key.
 fn name(path: &Path) -> String {
     let path = path.display().to_string();
     match path.contains("-----BEGIN") {
@@ -95,13 +95,13 @@ fn name(path: &Path) -> String {
     }
 }
 
-/// The client refused the node's certificate.
+/// The error for a server certificate that this process, as the client, has rejected.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct CertificateRefused(String);
 
 impl CertificateRefused {
-    /// Finds the refusal of a certificate among the causes of `error`.
+    /// Searches the source chain of `error` for a `CertificateRefused`.
     #[must_use]
     pub fn cause_of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Self> {
         let mut causes = std::iter::successors(Some(error), |error| (**error).source());
@@ -110,7 +110,7 @@ impl CertificateRefused {
     }
 }
 
-/// The client at the other end of a connection, as far as it is authenticated.
+/// The result of authenticating a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
     /// This node has no TLS, so callers aren't authenticated.
@@ -121,20 +121,22 @@ pub enum Caller {
     Unknown(String),
 }
 
-/// This process's certificate, and the authorities that it trusts.
+/// This process's TLS configuration: its certificate and the CAs that it trusts. Reloaded when the files change.
 pub struct Tls {
     own: Reloaded<Loaded>,
     /// The certificate for this node's public host names, if there is one.
     public: Option<Reloaded<PublicServer>>,
 }
 
-/// Limit of the cache of verified tokens. A full cache is cleared.
+/// Capacity of the cache of verified tokens. A full cache is cleared.
 const TOKENS_MAX: usize = 4_096;
 
+/// The state built from one version of the certificate files.
 struct Loaded {
+    /// Cache of verified bearer tokens. A reload discards it, so that revocations take effect.
     tokens: Mutex<HashMap<String, Subject>>,
     own: Option<Subject>,
-    /// When the first of the authorities behind `own` expires, in seconds since 1970.
+    /// The earliest expiry among the CAs in the chain of `own`, in Unix seconds.
     authority_until_s: Option<i64>,
     server: Option<Arc<ServerConfig>>,
     client: Arc<ClientConfig>,
@@ -142,35 +144,34 @@ struct Loaded {
 }
 
 impl Tls {
-    /// Reads `path`: a PEM file with a certificate, its key and its authority's certificate; or a folder with such
-    /// files.
+    /// Reads `path`: a PEM file with a certificate, its key and the CA certificate, or a directory of PEM files.
     ///
     /// # Errors
-    /// If something is missing or doesn't belong together, or others can read the key.
+    /// If a part is missing, the key doesn't match the certificate, or the key file is world-accessible.
     pub fn read(path: &Path) -> Result<Self, TlsError> {
         Ok(Self { own: Reloaded::read(path)?, public: None })
     }
 
-    /// Adds a certificate for public host names. Connections to these names use it, and need no client certificate.
-    /// `path` is a PEM file with the certificate and its key, or a folder with such files.
+    /// Adds a certificate for public host names. Connections whose SNI matches it use it, and aren't asked for a client
+    /// certificate. `path` is a PEM file with the certificate and its key, or a directory of PEM files.
     ///
     /// # Errors
-    /// If something is missing or doesn't belong together, or others can read the key.
+    /// If a part is missing, the key doesn't match the certificate, or the key file is world-accessible.
     pub fn with_public(self, path: &Path) -> Result<Self, TlsError> {
         Ok(Self { public: Some(Reloaded::read(path)?), ..self })
     }
 
-    /// The holder of this process's certificate. None if the files have only certificates of authorities.
+    /// Returns the subject of this process's certificate, or `None` if the files contain no private key.
     #[must_use]
     pub fn own(&self) -> Option<Subject> {
-        self.own.now().own.clone()
+        self.own.current().own.clone()
     }
 
-    /// Returns when the certificates expire that this process shows to others.
+    /// Returns the expiry times of this process's own, CA and public certificates.
     #[must_use]
     pub fn expiries(&self) -> Vec<CertificateExpiry> {
-        let own = self.own.now();
-        let public = self.public.as_ref().map(|public| public.now().until_s);
+        let own = self.own.current();
+        let public = self.public.as_ref().map(|public| public.current().until_s);
         let expiries = [
             (CertificateUse::Own, own.own.as_ref().map(|own| own.until_s)),
             (CertificateUse::Authority, own.authority_until_s),
@@ -182,8 +183,8 @@ impl Tls {
             .collect()
     }
 
-    /// Makes a bearer token for the holder of this certificate. It expires after `lasts`, and with the certificate at
-    /// the latest.
+    /// Creates a bearer token for the holder of this process's certificate. The token expires after `lasts`, or with
+    /// the certificate if that is sooner.
     ///
     /// # Errors
     /// If there is no key, or tokens can't be signed with its algorithm.
@@ -200,7 +201,7 @@ impl Tls {
     /// Verifies a bearer token, and returns its holder.
     #[must_use]
     pub fn bearer(&self, token: &str) -> Caller {
-        self.own.now().bearer(token, UnixTime::now())
+        self.own.current().bearer(token, UnixTime::now())
     }
 
     /// Accepts a TLS connection, and returns the caller.
@@ -211,13 +212,13 @@ impl Tls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let now = self.own.now();
+        let now = self.own.current();
         let server = now.server.clone().ok_or_else(|| io::Error::other("there is no certificate to show"))?;
         let stream = match &self.public {
             None => TlsAcceptor::from(server).accept(stream).await?,
             Some(public) => {
                 let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-                let public = public.now();
+                let public = public.current();
                 let is_public = start.client_hello().server_name().is_some_and(|name| public.is_for(name));
                 start.into_stream(if is_public { public.server.clone() } else { server }).await?
             }
@@ -226,7 +227,7 @@ impl Tls {
         Ok((stream, caller))
     }
 
-    /// Makes a TLS connection to the node at `host`, a name or an IP address.
+    /// Performs the client handshake on `stream` with the node at `host`, a name or an IP address.
     ///
     /// # Errors
     /// If the handshake fails, or the other end isn't a node of this cluster.
@@ -234,10 +235,10 @@ impl Tls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        // The name of an interface, as in `fe80::1%eth0`, is no part of the server's name.
+        // An IPv6 zone, as in `fe80::1%eth0`, isn't part of the server name.
         let host = host.split('%').next().unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let connected = TlsConnector::from(self.own.now().client.clone()).connect(name, stream).await;
+        let connected = TlsConnector::from(self.own.current().client.clone()).connect(name, stream).await;
         connected.map_err(|error| match error.get_ref().and_then(|error| error.downcast_ref()) {
             // Removes the words "unexpected error" that rustls puts in front of the reason.
             Some(rustls::Error::General(why)) => io::Error::other(CertificateRefused(why.clone())),
@@ -324,6 +325,7 @@ impl Loaded {
         Caller::Known(subject)
     }
 
+    /// Verifies the certificate chain `shown`, leaf first, and checks that it belongs to this cluster.
     fn caller(&self, shown: Option<&[CertificateDer<'static>]>, now: UnixTime) -> Caller {
         let Some((shown, intermediates)) = shown.and_then(<[_]>::split_first) else {
             return Caller::Unknown("no certificate was shown".to_owned());
@@ -410,7 +412,7 @@ mod tests {
         let ann = read(&dir, "ann.pem");
         let shown = Identity::read(&dir.path().join("ann.pem")).unwrap().own.unwrap().chain;
         let tomorrow = UnixTime::since_unix_epoch(Duration::from_secs(ann.own().unwrap().until_s as u64 + 1));
-        let late = n1.own.now().caller(Some(&shown), tomorrow);
+        let late = n1.own.current().caller(Some(&shown), tomorrow);
         assert_eq!(late, Caller::Unknown("the certificate of client \"ann\" has expired".to_owned()));
         authority_here.revoke("ann").unwrap();
         assert_eq!(why(&read(&dir, "n1.pem"), &ann).await, "the certificate of client \"ann\" was revoked");

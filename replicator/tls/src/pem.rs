@@ -1,7 +1,7 @@
 //! Reads PEM files (RFC 7468).
 //!
-//! *Invariant:* no error repeats anything of what is in a file, since that may be a private key. The errors of
-//! `rustls-pki-types` do, so they are reduced to the line and the reason.
+//! *Invariant:* no error quotes a file's content, which may be a private key. The errors of `rustls-pki-types` do, so
+//! they are reduced to a line number and a reason.
 
 use std::{fs, path::Path};
 
@@ -59,19 +59,19 @@ pub(crate) fn missing(file: &Path) -> TlsError {
     TlsError::new(file, format!("no PEM: {seems}"))
 }
 
-/// The first certificate of a file.
+/// Returns the first certificate in `file`.
 pub(crate) fn certificate(file: &Path) -> Result<CertificateDer<'static>, TlsError> {
     let found = read(file)?.into_iter().find_map(|(kind, der)| CertificateDer::from_pem(kind, der));
     found.ok_or_else(|| TlsError::new(file, "there is no certificate in it"))
 }
 
-/// The first private key of a file.
+/// Returns the first private key in `file`.
 pub(crate) fn key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let found = read(file)?.into_iter().find_map(|(kind, der)| PrivateKeyDer::from_pem(kind, der));
     found.ok_or_else(|| TlsError::new(file, "there is no private key in it"))
 }
 
-/// Splits the text of a PEM file before each line that begins a section.
+/// Splits PEM text before each `-----BEGIN` line, so that an error can name its section's line number.
 fn parts(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let begins = |at: &usize| text[*at..].starts_with(BEGIN) && (*at == 0 || matches!(text[at - 1], b'\n' | b'\r'));
     let mut cuts: Vec<usize> = (0..text.len()).filter(begins).collect();

@@ -26,7 +26,7 @@ use crate::{
     reloaded::Certified,
 };
 
-/// How long the system's trusted authorities are used before they are read again.
+/// How long the system's trust store is cached.
 const AUTHORITIES_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// The certificate for this node's public host names. For these names the node requests no client certificate, because
@@ -73,8 +73,8 @@ impl PublicServer {
     }
 }
 
-/// Reads a certificate, its key and the intermediate certificates, from files of certbot or cert-manager. These can
-/// have several files, and contain a certificate twice.
+/// Reads a certificate, its key and its intermediates. Accepts the layouts of certbot and cert-manager, which use
+/// several files and may repeat a certificate.
 fn read(path: &Path) -> Result<OwnCertificate, TlsError> {
     let CertificateFiles { certificates: all, mut keys, without_pem, .. } = CertificateFiles::read(path)?;
     let mut certificates = Vec::new();
@@ -92,7 +92,7 @@ fn read(path: &Path) -> Result<OwnCertificate, TlsError> {
     find_own(&certificates, key).map_err(TlsError::at(path))
 }
 
-/// Returns why browsers may refuse a certificate, which is the first of `chain`. `now_s` is in seconds since 1970.
+/// Returns why browsers may reject the leaf certificate `chain[0]`, if there is a reason. `now_s` is in Unix seconds.
 fn find_problem(chain: &[CertificateDer<'_>], now_s: i64) -> Result<Option<&'static str>, String> {
     let parsed: Result<Vec<_>, _> = chain.iter().map(|one| X509Certificate::from_der(one)).collect();
     let parsed: Vec<_> = parsed.map_err(|error| error.to_string())?.into_iter().map(|(_, parsed)| parsed).collect();
@@ -103,8 +103,8 @@ fn find_problem(chain: &[CertificateDer<'_>], now_s: i64) -> Result<Option<&'sta
     if own.validity().not_before.timestamp() > now_s {
         return Ok(Some("it isn't valid yet, or this computer's clock is wrong"));
     }
-    // Certificates of public authorities say where their issuer's certificate is. Those of private ones rarely do, and
-    // may come from a root directly, which needn't be in the file.
+    // Only warn about a missing issuer if the leaf has a `caIssuers` URL, as those from public CAs do. A private CA may
+    // issue directly from its root, which needn't be in the file.
     let names_issuer = own.extensions().iter().any(|extension| match extension.parsed_extension() {
         ParsedExtension::AuthorityInfoAccess(access) => {
             access.iter().any(|access| access.access_method == OID_PKIX_ACCESS_DESCRIPTOR_CA_ISSUERS)
@@ -128,7 +128,7 @@ fn names_of(certificate: &CertificateDer<'_>) -> Result<Vec<String>, String> {
     Ok(names.collect())
 }
 
-/// The authorities whose certificates of web servers are accepted. By default, those that this system trusts.
+/// The CAs that are trusted for connections to web servers. Defaults to the system's trust store.
 #[derive(Clone, Default)]
 pub struct WebTrust(Option<Arc<ClientConfig>>);
 
@@ -160,7 +160,7 @@ impl WebTrust {
     }
 }
 
-/// Returns the settings for connections to public web servers. The system's authorities are read again after
+/// Returns the default client configuration for web servers. Reloads the system's trust store after
 /// [`AUTHORITIES_AGE_MAX`].
 fn web_config() -> io::Result<Arc<ClientConfig>> {
     static LAST_READ: Mutex<Option<(Instant, Arc<ClientConfig>)>> = Mutex::new(None);
@@ -173,7 +173,7 @@ fn web_config() -> io::Result<Arc<ClientConfig>> {
     Ok(last_read.insert((Instant::now(), build_web_config(RootCertStore::empty())?)).1.clone())
 }
 
-/// Returns settings that trust `roots` and the system's authorities.
+/// Builds a client configuration that trusts `roots` and the system's trust store.
 fn build_web_config(mut roots: RootCertStore) -> io::Result<Arc<ClientConfig>> {
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();

@@ -18,7 +18,7 @@ pub(crate) const CHECK_PERIOD: Duration = Duration::from_secs(1);
 pub(crate) trait Certified: Sized {
     fn read(path: &Path) -> Result<Self, TlsError>;
 
-    /// When the certificate expires, as text. None if the files contain only an authority's certificate.
+    /// Returns the certificate's expiry time as text, or `None` if the files contain only CA certificates.
     fn until(&self) -> Option<String>;
 }
 
@@ -38,14 +38,15 @@ struct Newest<T> {
 
 impl<T: Certified> Reloaded<T> {
     pub(crate) fn read(path: &Path) -> Result<Self, TlsError> {
-        // Note the files' times and sizes before reading them, so that a change during the read is detected later.
+        // Stat the files before reading them, so that a change during the read is detected later.
         let stamp = stamp(path).unwrap_or_default();
         let newest = Newest { loaded: Arc::new(T::read(path)?), stamp, checked_at: Instant::now(), logged_error: None };
         Ok(Self { path: path.to_owned(), newest: Mutex::new(newest) })
     }
 
-    /// Returns the newest value. Invalid files are ignored with a warning.
-    pub(crate) fn now(&self) -> Arc<T> {
+    /// Returns the current value, after reloading it if a check is due and the files have changed. If the new files are
+    /// invalid, logs a warning and keeps the old value.
+    pub(crate) fn current(&self) -> Arc<T> {
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         if newest.checked_at.elapsed() >= CHECK_PERIOD {
             newest.checked_at = Instant::now();
@@ -55,7 +56,7 @@ impl<T: Certified> Reloaded<T> {
                         *newest = read.newest.into_inner().unwrap_or_else(PoisonError::into_inner);
                         tracing::info!(until = newest.loaded.until(), "goes on with the new certificate");
                     }
-                    // The next check tries again, because the reason may be the system and not the files.
+                    // Keep the old stamp, so that the next check retries: the error may be transient.
                     Err(error) => {
                         let why = error.to_string();
                         if newest.logged_error.as_ref() != Some(&why) {
@@ -72,7 +73,7 @@ impl<T: Certified> Reloaded<T> {
         newest.loaded.clone()
     }
 
-    /// Makes the next call of [`Self::now`] check for changes.
+    /// Makes the next call of [`Self::current`] check for changes.
     #[cfg(test)]
     pub(crate) fn check_next_time(&self) {
         let before = Instant::now().checked_sub(2 * CHECK_PERIOD).expect("it has run for longer");

@@ -50,7 +50,8 @@ pub struct Subject {
     pub role: Option<Role>,
     /// The cluster's name (O).
     pub cluster: String,
-    /// When the certificate expires, in seconds since 1970.
+    /// When the certificate expires, in Unix seconds. For a bearer token, the earlier of its own expiry and its
+    /// certificate's.
     pub until_s: i64,
 }
 
@@ -69,7 +70,7 @@ impl Subject {
         })
     }
 
-    /// When the certificate expires, as text.
+    /// Formats the expiry time, for example as `2030-01-31 12:00 UTC`.
     #[must_use]
     pub fn until(&self) -> String {
         let until = x509_parser::time::ASN1Time::from_timestamp(self.until_s).map(|until| {

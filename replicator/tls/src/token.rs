@@ -1,7 +1,7 @@
-//! Bearer tokens, for programs that can't show a certificate of their own, such as browsers.
+//! Bearer tokens, for programs that can't present a client certificate, such as browsers.
 //!
-//! A token is a JSON Web Token (RFC 7519) that holds a certificate (`x5c`, RFC 7515, section 4.1.6) and is signed with
-//! its key. So the token names the certificate's holder, expires with the certificate at the latest, and is revoked
+//! A token is a JSON Web Token (RFC 7519) that embeds a certificate (`x5c`, RFC 7515, section 4.1.6) and is signed with
+//! that certificate's key. So it identifies the certificate's holder, can't outlive the certificate, and is revoked
 //! with it.
 
 use std::collections::BTreeMap;
@@ -56,8 +56,8 @@ pub(crate) fn make(own: &OwnCertificate, until_s: i64) -> Result<String, String>
     Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
-/// Whether a text has the form of a certificate's token, valid or not. Other parties' tokens may hold certificates too,
-/// but they have other claims besides `exp`.
+/// Returns true if `text` has the form of this crate's bearer tokens, without verifying it. Third-party tokens may
+/// embed certificates too, but they have claims other than `exp`.
 #[must_use]
 pub fn has_token_form(text: &str) -> bool {
     let part =
@@ -66,8 +66,8 @@ pub fn has_token_form(text: &str) -> bool {
         && serde_json::from_slice::<BTreeMap<String, i64>>(&part(1)).is_ok_and(|claims| claims.keys().eq(["exp"]))
 }
 
-/// Checks a token's signature, and returns its certificates and when it expires. The caller must verify the
-/// certificates.
+/// Verifies a token's signature and expiry, and returns its certificate chain and expiry time. The caller must still
+/// verify the chain.
 pub(crate) fn read(token: &str, now: UnixTime) -> Result<(Vec<CertificateDer<'static>>, i64), String> {
     let parts: Vec<&str> = token.split('.').collect();
     let [header, claims, signature] = parts[..] else {

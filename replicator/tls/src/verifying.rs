@@ -1,4 +1,4 @@
-//! Verifies certificates.
+//! The rustls verifiers for client and server certificates.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ fn roots(identity: &Identity) -> Result<Arc<RootCertStore>, String> {
     Ok(Arc::new(roots))
 }
 
-/// Verifies the certificates of clients: valid now, issued by a trusted authority, and not revoked.
+/// Builds the verifier for client certificates, which must be currently valid, issued by a trusted CA, and not revoked.
 pub(crate) fn callers(
     identity: &Identity,
     provider: Arc<CryptoProvider>,
@@ -36,7 +36,7 @@ pub(crate) fn callers(
     callers.allow_unknown_revocation_status().build().map_err(|error| error.to_string())
 }
 
-/// Says what is wrong with a certificate, as the end of a sentence that begins with its holder.
+/// Describes a verification error as a predicate that completes "the certificate of NAME …".
 pub(crate) fn describe_error(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => "has expired",
@@ -52,8 +52,8 @@ pub(crate) fn describe_error(error: &Error) -> String {
     .to_owned()
 }
 
-/// Accepts every client that has the key to its certificate, or shows none. [`callers`] verifies the certificate after
-/// the handshake.
+/// A handshake verifier that accepts any client certificate whose key the client holds, or no certificate. The verifier
+/// from [`callers`] checks the certificate after the handshake.
 #[derive(Debug)]
 pub(crate) struct AnyClient(pub(crate) Arc<dyn ClientCertVerifier>);
 
@@ -63,7 +63,7 @@ impl ClientCertVerifier for AnyClient {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[] // With hints, a client wouldn't show a certificate of another authority, or learn why it is refused.
+        &[] // With hints, a client would withhold a certificate from another CA, and never learn why it is rejected.
     }
 
     fn verify_client_cert(
@@ -98,9 +98,9 @@ impl ClientCertVerifier for AnyClient {
     }
 }
 
-/// Verifies the certificates of nodes by cluster and role, whatever their address: a node that moves keeps its
-/// certificate. Clients also accept a certificate without a role if it is for the address that was called, as a proxy
-/// may have one.
+/// Verifies a server's certificate by cluster and role instead of by host name, so that a node can move and keep its
+/// certificate. Processes other than nodes also accept a certificate without a role, such as a proxy's, if it matches
+/// the host name.
 #[derive(Debug)]
 pub(crate) struct Nodes {
     authority: Arc<WebPkiServerVerifier>,
@@ -143,7 +143,7 @@ impl ServerCertVerifier for Nodes {
             Some(own) if is_node && own.cluster != subject.cluster => {
                 refused(format!("is for the cluster {:?}, and not for {:?}", subject.cluster, own.cluster))
             }
-            // rustls compares the name last, so the certificate is valid otherwise.
+            // rustls checks the name last, so the certificate is otherwise valid.
             _ if is_node && other_name => Ok(ServerCertVerified::assertion()),
             _ => verified.or_else(|error| refused(describe_error(&error))),
         }
