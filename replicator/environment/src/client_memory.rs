@@ -1,13 +1,14 @@
-//! Limits the memory that a node holds for its clients: their calls, requests and answers.
+//! Limits the memory that a node holds for its clients' calls, requests and responses.
 //!
-//! Limits on the number of connections, calls and bytes multiply, so they don't protect the node. Therefore everything
-//! whose size a client chooses is counted against one limit, for as long as it is held.
+//! Separate limits on connections, calls and message sizes multiply, so they don't protect the node. Instead, every
+//! allocation whose size a client controls counts against one limit for as long as it is held.
 //!
-//! Most memory belongs to a connection. If a connection needs more than is free, the connection that holds the most is
-//! closed, provided that it holds far more. Otherwise the new need is refused. So a client that doesn't read its
-//! answers can't lock out the others, and clients with equal needs don't disconnect each other.
+//! Most memory belongs to a connection. If a reservation doesn't fit, the largest connection is evicted, provided that
+//! it holds more than twice as much as the requester would. Otherwise the reservation fails. So a client that doesn't
+//! read its responses can't lock out the others, and clients with similar usage don't evict each other.
 //!
-//! *Shared* memory belongs to no connection: entries on their way to the log, and replies and pushes on their way from the module.
+//! *Shared* memory belongs to no connection: entries on their way to the log, and replies and pushes on their way from
+//! the module.
 
 use std::{
     collections::BTreeMap,
@@ -20,17 +21,18 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-/// A connection that holds at most this much may use a part of the limit that others must leave free.
+/// A connection that holds at most this much may fill the total to 7/8 of the limit. Larger connections may fill it to
+/// 6/8.
 const MODEST_BYTES: usize = 256 << 10;
-/// Shared buffers below this size aren't counted. The limits on their number bound them.
+/// Shared buffers below this size aren't counted. Limits on their number bound their total.
 pub const COUNTED_BYTES_MIN: usize = 1 << 10;
 
-/// The limit on clients' memory is reached.
+/// The error for a reservation that exceeds the limit on client memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this node's memory for clients is full (client_memory_bytes); try again later, or another node")]
 pub struct MemoryFull;
 
-/// The memory of all clients of a node. Clones share it.
+/// Accounts for the memory of all of a node's clients. Clones share the counters.
 #[derive(Debug, Clone)]
 pub struct ClientMemory(Arc<Totals>);
 
@@ -44,7 +46,7 @@ struct Totals {
     connections: Mutex<BTreeMap<u64, Arc<Usage>>>,
 }
 
-/// What one connection holds.
+/// One connection's memory usage and eviction state.
 #[derive(Debug, Default)]
 struct Usage {
     bytes: AtomicUsize,
@@ -75,7 +77,7 @@ impl ClientMemory {
         self.0.max
     }
 
-    /// Begins to count the memory of a new connection.
+    /// Registers a new connection for accounting.
     #[must_use]
     pub fn add_connection(&self) -> ConnectionMemory {
         let (number, usage) = (self.0.next_connection.fetch_add(1, Relaxed), Arc::<Usage>::default());
@@ -83,7 +85,8 @@ impl ClientMemory {
         ConnectionMemory(Arc::new(Registration { memory: self.clone(), number, usage }))
     }
 
-    /// Counts shared memory, which may take half of the limit.
+    /// Reserves shared memory, which belongs to no connection and may total half of the limit. Sizes below
+    /// [`COUNTED_BYTES_MIN`] aren't counted.
     ///
     /// # Errors
     /// If it doesn't fit.
@@ -91,7 +94,7 @@ impl ClientMemory {
         if bytes < COUNTED_BYTES_MIN { Ok(HeldMemory::default()) } else { Holder::Shared(self.clone()).hold(bytes) }
     }
 
-    /// Returns shared memory of no size, for [`HeldMemory::hold_more`].
+    /// Returns an empty reservation of shared memory, for [`HeldMemory::hold_more`].
     #[must_use]
     pub fn shared(&self) -> HeldMemory {
         HeldMemory { holder: Holder::Shared(self.clone()), bytes: AtomicUsize::new(0) }
@@ -105,10 +108,11 @@ impl ClientMemory {
         Ok(self.hold(buffer.len())?.attach(buffer))
     }
 
-    /// Adds `bytes` to the total if there is room. `own` is what their holder has with them.
+    /// Adds `bytes` to the total, evicting a connection if necessary. Returns false if they don't fit. `own` is the
+    /// requesting connection's usage including `bytes`, or just `bytes` for shared memory.
     fn take(&self, bytes: usize, own: usize) -> bool {
         let Totals { max, used, .. } = &*self.0;
-        // The rest of the limit is for new needs while evicted connections are being closed.
+        // The remainder is headroom for new reservations while evicted connections are closing.
         let allowed = max / 8 * if own <= MODEST_BYTES { 7 } else { 6 };
         let total = used.fetch_add(bytes, Relaxed) + bytes;
         let fits = total <= allowed || self.evict(total - allowed, 2 * own) && total <= *max;
@@ -118,8 +122,8 @@ impl ClientMemory {
         fits
     }
 
-    /// Closes the largest connection if it holds more than `bytes_min`, unless `missing` bytes are about to be freed
-    /// anyway. Returns false if nothing will be freed.
+    /// Evicts the largest connection if it holds more than `bytes_min`, unless earlier evictions will free `missing`
+    /// bytes. Returns false if they won't, and no connection qualifies.
     fn evict(&self, missing: usize, bytes_min: usize) -> bool {
         let connections = self.connections();
         let bytes = |usage: &&Arc<Usage>| usage.bytes.load(Relaxed);
@@ -136,7 +140,7 @@ impl ClientMemory {
     }
 }
 
-/// The memory of one connection. Clones share it.
+/// Accounts for one connection's memory. Clones share the counter.
 #[derive(Debug, Clone)]
 pub struct ConnectionMemory(Arc<Registration>);
 
@@ -154,7 +158,7 @@ impl Drop for Registration {
 }
 
 impl ConnectionMemory {
-    /// Counts memory of this connection.
+    /// Reserves `bytes` for this connection.
     ///
     /// # Errors
     /// If it doesn't fit, or the connection is being closed.
@@ -182,7 +186,7 @@ impl Holder {
         held.grow(bytes).map(|()| held)
     }
 
-    /// Returns the memory of all clients, and the counter of this holder's part.
+    /// Returns the node-wide accounting, and this holder's own counter.
     fn counters(&self) -> Option<(&ClientMemory, &AtomicUsize)> {
         match self {
             Self::Uncounted => None,
@@ -192,7 +196,7 @@ impl Holder {
     }
 }
 
-/// Memory that is counted until this value is dropped. The default value counts nothing, and never fails to grow.
+/// A memory reservation, released on drop. The default value counts nothing, and never fails to grow.
 #[derive(Debug, Default)]
 pub struct HeldMemory {
     holder: Holder,
@@ -206,7 +210,7 @@ impl HeldMemory {
         !matches!(self.holder, Holder::Uncounted)
     }
 
-    /// Counts `bytes` more.
+    /// Grows the reservation by `bytes`.
     ///
     /// # Errors
     /// If they don't fit. Then nothing changes.
@@ -225,7 +229,8 @@ impl HeldMemory {
         Ok(())
     }
 
-    /// Counts other memory of the same holder, which is released separately.
+    /// Makes a separate reservation of `bytes` for the same connection, or of shared memory if this reservation is
+    /// shared.
     ///
     /// # Errors
     /// If it doesn't fit.
@@ -233,14 +238,14 @@ impl HeldMemory {
         self.holder.clone().hold(bytes)
     }
 
-    /// Closes the connection that holds this memory.
+    /// Evicts the connection that owns this reservation, if any.
     pub fn evict_connection(&self) {
         if let Holder::Connection(connection) = &self.holder {
             connection.0.usage.evict();
         }
     }
 
-    /// Keeps this memory counted until the last clone of the returned buffer is dropped.
+    /// Keeps this reservation until the last clone of the returned buffer is dropped.
     #[must_use]
     pub fn attach(self, buffer: Bytes) -> Bytes {
         if self.is_counted() { Bytes::from_owner(CountedBuffer { buffer, _held: self }) } else { buffer }

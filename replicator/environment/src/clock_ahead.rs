@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 
 use crate::Clock;
 
-/// Adds the number of seconds in a file to the wall clock. Without the file, the clock is right.
+/// Adds the number of seconds in the file `ahead_s` to the wall clock. A missing or invalid file adds nothing.
 pub(crate) struct ClockAhead {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) ahead_s: PathBuf,

@@ -1,9 +1,9 @@
-//! Limits the number of connections, since each needs a file descriptor, and a process may have only so many.
+//! Limits the number of connections, because each needs a file descriptor.
 //!
-//! When all slots are taken, the connection that has been idle for longest is closed: without a call in progress it
-//! loses nothing, and its client connects again when needed. So that there is always an idle connection, calls on idle
-//! connections are refused when nearly all others are busy. Long-lasting calls, such as subscriptions, must leave more
-//! slots free than others, so that writers can connect however many subscribers there are.
+//! When all slots are taken, the longest-idle connection is evicted. It has no call in progress, so its client loses
+//! nothing and reconnects on demand. To guarantee that an idle connection exists, calls on idle connections are
+//! rejected when nearly all slots are busy. Long-lived calls, such as subscriptions, are rejected earlier, so that
+//! subscribers can't lock out writers.
 
 use std::{
     collections::BTreeMap,
@@ -17,19 +17,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// File descriptors reserved for the process itself: log, images, timers, threads and connections to peers.
 const OWN_FILES: usize = 128;
-/// The most connections from peers. Eight nodes need only a few each; the rest ensures that strangers can't take them
-/// all.
+/// Connection limit of the peer listener. Eight peers need only a few each; the surplus keeps unauthenticated
+/// connections from crowding them out.
 const PEER_CONNECTIONS_MAX: usize = 256;
-/// The most connections from clients, whatever the system allows, since each costs some memory.
+/// Upper bound of the client connection limit, regardless of the file limit, because each connection costs memory.
 const CLIENTS_MAX: usize = 16_384;
-/// The fewest connections for clients, however little the system allows.
+/// Lower bound of the client connection limit, regardless of the file limit.
 const CLIENTS_MIN: usize = 32;
-/// One in this many connection slots stays free of long-lasting calls, such as subscriptions.
+/// A long-lived call can't make a connection busy unless `1 / FREE_SHARE_FOR_SHORT_CALLS` of the slots stay idle or
+/// free.
 const FREE_SHARE_FOR_SHORT_CALLS: usize = 8;
-/// One in this many connection slots stays free of any calls, so that there is an idle connection to close for a new
-/// one.
+/// `1 / FREE_SHARE` of the slots always stay idle or free, so that a new connection can get a slot.
 const FREE_SHARE: usize = 16;
-/// How long the slots count as full after a call was refused for lack of one.
+/// How long the slots are reported as full after a rejected call.
 const FULL_TIME: Duration = Duration::from_secs(60);
 
 /// The connection slots of one listener.
@@ -45,19 +45,19 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct SlotUsage {
-    /// Key in `idle` of the connection that has become idle last.
+    /// The last key assigned in `idle`.
     idle_key: u64,
-    /// The idle connections, the longest idle one first, each with a channel to close it.
+    /// The idle connections, longest idle first, each with the sender that evicts it.
     idle: BTreeMap<u64, oneshot::Sender<()>>,
     busy: usize,
     /// All connections in the order of their arrival.
     connections: BTreeMap<u64, Weak<(ConnectionSlots, Mutex<Calls>)>>,
     counts: ConnectionCounts,
-    /// When a call was last refused because too many connections were busy.
+    /// When a call was last rejected because too many connections were busy.
     refused_at: Option<Instant>,
 }
 
-/// The connections of a listener, now and since its start.
+/// A listener's connection statistics. `open` and `busy` are gauges, and the other fields are cumulative counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ConnectionCounts {
     /// Connections that are open, with or without calls in progress.
@@ -66,7 +66,7 @@ pub struct ConnectionCounts {
     pub busy: usize,
     /// Idle connections that were closed to free their slot for a new one.
     pub evicted: u64,
-    /// Calls that were refused because too many connections were busy.
+    /// Calls that were rejected because too many connections were busy.
     pub refused_calls: u64,
     /// Connections that ended before their first call: they sent no HTTP in time, or TLS failed.
     pub failed_handshakes: u64,
@@ -74,12 +74,12 @@ pub struct ConnectionCounts {
     pub not_accepted: u64,
 }
 
-/// Who uses a connection.
+/// Describes the client of a connection.
 #[derive(Debug, Clone)]
 pub struct SlotHolder {
-    /// The remote address, once the client has sent something.
+    /// The remote address. `None` until the handshake completes.
     pub address: Option<SocketAddr>,
-    /// Name and role, from the certificate or from the token of the last call.
+    /// The client's name and role, from its certificate or its last valid bearer token.
     pub who: Option<(String, &'static str)>,
     /// The number of requests on this connection.
     pub requests: u64,
@@ -93,13 +93,13 @@ impl ConnectionSlots {
         Self(Arc::new(Shared { max, free: Arc::new(Semaphore::new(max)), usage: Mutex::default() }))
     }
 
-    /// Allows as many connections as the peers of a node need.
+    /// Creates the slots for the peer listener.
     #[must_use]
     pub fn of_peers() -> Self {
         Self::new(PEER_CONNECTIONS_MAX)
     }
 
-    /// Allows as many client connections as a process with `files_max` file descriptors can have.
+    /// Creates the slots for the client listener of a process that may open `files_max` files.
     #[must_use]
     pub fn of_clients(files_max: u64) -> Self {
         let files_max = usize::try_from(files_max).unwrap_or(usize::MAX);
@@ -131,7 +131,7 @@ impl ConnectionSlots {
         ConnectionSlot { calls: SlotCalls(calls), arrival, evicted: evicted.fuse(), _permit: permit }
     }
 
-    /// Lists who is connected, in the order of arrival.
+    /// Lists the connected clients, in order of arrival.
     #[must_use]
     pub fn holders(&self) -> Vec<SlotHolder> {
         let connections: Vec<_> = self.usage().connections.values().filter_map(Weak::upgrade).collect();
@@ -144,7 +144,7 @@ impl ConnectionSlots {
         ConnectionCounts { open: usage.connections.len(), busy: usage.busy, ..usage.counts }
     }
 
-    /// Describes the lack of slots, if calls were refused for it in the last minute.
+    /// Returns a warning if a call was rejected for lack of slots in the last minute.
     #[must_use]
     pub fn describe_problem(&self) -> Option<String> {
         let refused_at = self.usage().refused_at?;
@@ -176,8 +176,7 @@ impl SlotUsage {
         self.idle_key
     }
 
-    /// Counts a call that is refused because too many connections are busy. Returns whether it is the first one for a
-    /// while, and must be logged.
+    /// Counts a rejected call. Returns true if it is the first for [`FULL_TIME`], and so should be logged.
     fn count_refused_call(&mut self) -> bool {
         self.counts.refused_calls += 1;
         let before = self.refused_at.replace(Instant::now());
@@ -229,21 +228,21 @@ pub struct SlotCalls(Arc<(ConnectionSlots, Mutex<Calls>)>);
 #[derive(Debug)]
 struct Calls {
     in_progress: usize,
-    /// Key of this connection among the idle ones, while it is idle.
+    /// This connection's key in [`SlotUsage::idle`], while it is idle.
     idle_key: u64,
-    /// The channel to close this connection, kept here while it is busy.
+    /// The sender that evicts this connection, parked here while the connection is busy.
     evict: Option<oneshot::Sender<()>>,
     holder: SlotHolder,
 }
 
 impl SlotCalls {
-    /// Updates who uses the connection.
+    /// Updates the description of the connection's client.
     pub fn update_holder(&self, change: impl FnOnce(&mut SlotHolder)) {
         change(&mut self.lock().holder);
     }
 
-    /// Starts a call, which lasts until the returned value is dropped. `lasts` marks calls of unlimited duration. None
-    /// if too many connections are busy.
+    /// Starts a call, which lasts until the guard is dropped. `lasts` marks a long-lived call, such as a subscription.
+    /// Returns `None` if the connection is idle and either too many others are busy or it has been evicted.
     #[must_use]
     pub fn begin(&self, lasts: bool) -> Option<CallGuard> {
         let mut calls = self.lock();
@@ -259,7 +258,7 @@ impl SlotCalls {
                 }
                 return None;
             }
-            // The key is missing if the connection was told to close in the meantime. Then the call is refused.
+            // The key is missing if the connection has been evicted, in which case the call is rejected.
             calls.evict = Some(usage.idle.remove(&calls.idle_key)?);
             usage.busy += 1;
         }

@@ -56,12 +56,12 @@ pub use self::{
     runtime::build_runtime,
 };
 
-/// The clock that gives entries their `time`. Timeouts use the runtime's timers.
+/// The clock that timestamps log entries. Timeouts use tokio's timers instead.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the wall clock in microseconds since 1970. It may be wrong, and may jump.
     fn now_us(&self) -> i64;
 
-    /// Returns a monotonic clock in microseconds, which continues while the machine is suspended.
+    /// Returns a monotonic time in microseconds, which keeps advancing while the computer is suspended.
     fn steady_us(&self) -> i64;
 
     /// Sleeps for `duration`, accurate to some tens of microseconds. The runtime's timers have a resolution of one
@@ -77,7 +77,7 @@ pub trait Entropy: Send + Sync + 'static {
 
 /// Connects to nodes, and accepts connections.
 pub trait Network: Send + Sync + 'static {
-    /// Returns a channel that connects at its first call.
+    /// Returns a gRPC channel that connects on first use.
     fn channel(&self, endpoint: Endpoint) -> Channel;
 
     /// Listens on `address` (`host:port`). `slots` limits the number of connections. Returns the address that was
@@ -94,7 +94,7 @@ pub trait Network: Send + Sync + 'static {
         outside::connect(host, port, may_connect).boxed()
     }
 
-    /// When the certificates expire that this node uses. Empty without TLS.
+    /// Returns the expiry times of this node's certificates. Empty without TLS.
     fn certificate_expiries(&self) -> Vec<CertificateExpiry> {
         Vec::new()
     }
@@ -102,10 +102,10 @@ pub trait Network: Send + Sync + 'static {
 
 /// Starts threads and runtimes.
 pub trait Threads: Send + Sync + 'static {
-    /// Starts the runtime of the replication group: one thread reads, handles and answers the messages of peers.
+    /// Starts the replication group's single-threaded runtime, which receives, handles and responds to peers' messages.
     fn start_replication_runtime(&self, name: &str) -> io::Result<ReplicationRuntime>;
 
-    /// Runs the apply loop on a thread of its own, with a stack of `stack_bytes`.
+    /// Runs `body`, the apply loop, on a dedicated thread with a stack of `stack_bytes`.
     fn start_apply(&self, name: &str, stack_bytes: usize, body: BoxFuture<'static, ()>) -> io::Result<()>;
 
     /// Runs `body` on a low-priority thread, for long background work. If the system can't start a thread now, `body`
@@ -147,7 +147,8 @@ impl Environment {
         }
     }
 
-    /// Moves the wall clock ahead by the number of seconds in the file `ahead_s`, while that file exists.
+    /// Offsets the wall clock by the number of seconds in the file `ahead_s`, while that file exists. For fault
+    /// injection.
     #[must_use]
     pub fn with_clock_ahead(self, ahead_s: PathBuf) -> Self {
         Self { clock: Arc::new(clock_ahead::ClockAhead { clock: self.clock, ahead_s }), ..self }
@@ -173,8 +174,7 @@ impl fmt::Debug for Environment {
     }
 }
 
-/// Raises this process's limit of open files from the soft limit, which is usually low, to the hard limit, and returns
-/// it.
+/// Raises this process's soft limit on open files, which is usually low, to the hard limit. Returns the new limit.
 ///
 /// # Errors
 /// If the limit can't be raised. It is then unchanged.
@@ -207,7 +207,7 @@ pub struct Connection {
     read_ahead: Vec<u8>,
     from: ConnectionOrigin,
     slot: Option<ConnectionSlot>,
-    /// Resolves when the connection must be closed after its certificate was refused.
+    /// Resolves when the connection must be closed because its client certificate is invalid.
     refused: Option<BoxFuture<'static, ()>>,
 }
 
@@ -222,20 +222,20 @@ pub struct ConnectionOrigin {
     pub address: Option<SocketAddr>,
     /// Counts the calls in progress on this connection.
     pub calls: Option<SlotCalls>,
-    /// Tells the connection apart from all others of this process.
+    /// A connection id that is unique within this process.
     pub number: u64,
     refusals: Arc<Refusals>,
 }
 
-/// Whether any call of a connection was refused.
+/// Records and signals the first rejected call on a connection.
 #[derive(Debug, Default)]
 struct Refusals {
     any: AtomicBool,
     first: Notify,
 }
 
-/// How long a connection stays open after a call was refused because of its certificate. The client can read the answer
-/// in that time. It must then connect again, and uses its newest certificate.
+/// How long a connection with an invalid certificate stays open after its first rejected call, so that the client can
+/// read the error. Closing it makes the client reconnect with its newest certificate.
 const OPEN_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
 impl ConnectionOrigin {
@@ -252,8 +252,8 @@ impl ConnectionOrigin {
         self.tls.is_some()
     }
 
-    /// Returns the identity behind a call with the header `authorization`: the holder of the bearer token, or else of
-    /// the connection's certificate.
+    /// Returns the caller of a request with the given `Authorization` header: the bearer token's holder if there is a
+    /// token and the connection uses TLS, otherwise the connection's caller.
     #[must_use]
     pub fn caller(&self, authorization: Option<&str>) -> Arc<Caller> {
         let bearer = authorization.and_then(|given| given.split_once(' '));
@@ -274,8 +274,8 @@ impl ConnectionOrigin {
         }
     }
 
-    /// Records that a call was refused. Returns whether it is the first one of this connection; only that one is
-    /// logged.
+    /// Records a rejected call. Returns true for the connection's first, which is the only one to be logged. If the
+    /// connection's certificate is invalid, this also schedules its closing.
     #[must_use]
     pub fn is_first_refusal(&self) -> bool {
         let is_first = !self.refusals.any.swap(true, Ordering::Relaxed);
@@ -285,7 +285,7 @@ impl ConnectionOrigin {
         is_first
     }
 
-    /// Returns a future that completes `since` after the first call on this connection was refused.
+    /// Returns a future that completes after the first rejected call on this connection, plus the delay `since`.
     fn closed_after_refusal(&self, since: Duration) -> BoxFuture<'static, ()> {
         let refusals = self.refusals.clone();
         async move {
@@ -303,7 +303,7 @@ impl Connection {
         Self { io: Box::new(io), read_ahead: Vec::new(), from, slot: None, refused: None }
     }
 
-    /// Whether the client speaks HTTP/1. False if the server hasn't read any bytes ahead, as in a simulated network.
+    /// Returns true if the client speaks HTTP/1. False if no read-ahead bytes are buffered, as in a simulated network.
     #[must_use]
     pub fn is_http1(&self) -> bool {
         !self.read_ahead.is_empty() && self.read_ahead != listener::PREFACE
@@ -397,7 +397,7 @@ impl Clock for SystemClock {
             if let Ok(timer) = timer(duration) {
                 let _ = timer.readable().await;
             } else {
-                tokio::time::sleep(duration).await; // No exact timer is available without a free file descriptor.
+                tokio::time::sleep(duration).await; // A precise timer needs a free file descriptor.
             }
         }
         .boxed()
@@ -423,8 +423,8 @@ struct SystemEntropy;
 
 impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        // `rand::rng` is cryptographic, and seeded by the operating system. A system call for each entry's random bytes
-        // would take longer than all other work for the entry.
+        // `rand::rng` is a CSPRNG seeded by the operating system. A system call for each entry's seed would cost more
+        // than all other work for the entry.
         rand::rng().fill_bytes(bytes);
     }
 }
@@ -439,15 +439,16 @@ impl Threads for OsThreads {
     }
 
     fn start_apply(&self, name: &str, stack_bytes: usize, body: BoxFuture<'static, ()>) -> io::Result<()> {
-        // tokio makes a system call before it returns from a task to the future of `block_on`, but none between tasks.
+        // Run `body` as a task: tokio makes a system call when it switches from a task to the `block_on` future, but
+        // not between tasks.
         let as_task = async { drop(tokio::spawn(body).await) };
         start(name, Some(stack_bytes), as_task.boxed()).map(drop)
     }
 
     fn start_low_priority(&self, name: &str, body: Box<dyn FnOnce() + Send>) -> io::Result<()> {
         let lowered = move || {
-            // Lowers the priority of this thread and of the threads that it starts. If the system refuses that, the
-            // background work slows down the log.
+            // Threads started by this thread inherit the priority. If lowering fails, the background work competes with
+            // the log.
             if let Err(error) = setpriority_process(None, LOW_PRIORITY_NICE) {
                 tracing::warn!(%error, "can't lower the priority of a background thread");
             }
@@ -458,8 +459,8 @@ impl Threads for OsThreads {
     }
 }
 
-/// Nice value of background threads, which get a tenth of the CPU time of others on a busy machine. With much less, the
-/// log would grow faster than an image can be written.
+/// Nice value of background threads. Under contention, they get a tenth of a normal thread's CPU time. With much less,
+/// the log would grow faster than an image (a state machine snapshot) can be written.
 const LOW_PRIORITY_NICE: i32 = 10;
 
 fn start(name: &str, stack_bytes: Option<usize>, body: BoxFuture<'static, ()>) -> io::Result<Handle> {

@@ -1,11 +1,11 @@
-//! A TCP listener with a limit of connections and a deadline for the first bytes.
+//! A TCP listener with a connection limit and a handshake timeout.
 //!
-//! tonic keeps every socket, also one that never sends anything, and thousands of those would exhaust the process. So
-//! each connection takes a [`ConnectionSlot`] when it is accepted, and the server gets it only after the whole HTTP/2
-//! preface, or the beginning of an HTTP/1.1 request.
+//! tonic keeps every socket open, even one that never sends anything, and thousands of those would exhaust the
+//! process's file descriptors. So each accepted connection takes a [`ConnectionSlot`], and reaches the server only
+//! after sending the whole HTTP/2 preface, or an HTTP/1.1 method.
 //!
-//! On a node with TLS, a connection without it is accepted as [`Caller::Unknown`]: its calls are refused with the
-//! reason, and health checks work without a certificate.
+//! A node with TLS accepts a plaintext connection as [`Caller::Unknown`], so that its calls are rejected with a reason,
+//! and health checks work without a certificate.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -26,14 +26,14 @@ use crate::{
     connection_slots::ConnectionSlot, contain_panics,
 };
 
-/// Methods of the accepted HTTP/1.1 requests. Some of them are only answered with an error that names the right method.
+/// The accepted HTTP/1.1 methods. Some are accepted only to respond with an error that names the right method.
 const HTTP1: [&[u8]; 7] = [b"GET ", b"HEAD ", b"POST ", b"OPTIONS ", b"PUT ", b"PATCH ", b"DELETE "];
 
-/// The system closes a connection whose other end doesn't acknowledge data for this long.
+/// `TCP_USER_TIMEOUT`: the kernel closes a connection whose peer doesn't acknowledge data for this long.
 const UNREAD_MAX_MS: u32 = 10_000;
-/// Interval of TCP keepalive probes on an idle connection. The system closes the connection [`UNREAD_MAX_MS`] after the
-/// last answer, so several probes must fit into that time, in case one is lost.
-const SILENT_MAX: Duration = Duration::from_secs(3);
+/// Interval of TCP keepalive probes on an idle connection. The kernel closes the connection [`UNREAD_MAX_MS`] after the
+/// last acknowledgement, so several probes must fit into that time, in case one is lost.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The HTTP/2 connection preface (RFC 9113, section 3.4).
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -41,14 +41,15 @@ pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The first byte of a TLS connection (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: [u8; 1] = [22];
 
-/// Why a node with TLS refuses a plain connection. The caller may be a command, a browser or another node.
+/// The error for calls on a plaintext connection to a node with TLS. The client may be the CLI, a browser or another
+/// node.
 const WITHOUT_TLS: &str =
     "this node speaks TLS, and the connection has none; to a command, pass your certificate with --tls";
 
 /// Deadline for the TLS handshake and the preface of a new connection.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// TCP with limits, and with TLS if the node has a certificate.
+/// The production [`Network`]: TCP with connection limits, and with TLS if the node has a certificate.
 #[derive(Debug, Clone, Default)]
 pub struct TcpNetwork {
     /// This node's certificate. Without one, clients aren't authenticated.
@@ -79,11 +80,11 @@ impl Network for TcpNetwork {
     }
 }
 
-/// Listens on `address` (`host:port`). Unlike the standard library, accepts an IPv6 address with the name of its
-/// interface, as in `[fe80::1%eth0]:7101`: the system's resolver knows these names, but not the brackets.
+/// Listens on `address` (`host:port`). Unlike the standard library, accepts a named IPv6 zone, as in
+/// `[fe80::1%eth0]:7101`. The system's resolver understands zones, but only without the brackets.
 ///
 /// # Errors
-/// If the host is unknown, or this machine can't listen there.
+/// If `address` is malformed, or can't be resolved or bound.
 pub async fn bind(address: &str) -> io::Result<TcpListener> {
     let split = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     let (host, port) = split.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is no host:port"))?;
@@ -118,7 +119,7 @@ async fn accept(
 }
 
 impl TcpNetwork {
-    /// Passes a connection to the server after its first bytes have arrived, unless its slot is revoked before.
+    /// Passes a connection to the server once its handshake succeeds, unless it times out or is evicted first.
     async fn hand_over(
         &self,
         stream: TcpStream,
@@ -145,10 +146,10 @@ impl TcpNetwork {
     async fn accept_handshake(&self, stream: TcpStream, from: SocketAddr) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
         set_tcp_user_timeout(&stream, UNREAD_MAX_MS)?;
-        // HTTP/1.1 has no pings. Without keepalive, a call whose body never arrives would occupy its slot for ever.
+        // HTTP/1.1 has no pings. Without keepalive, a client that vanishes mid-request would hold its slot forever.
         set_socket_keepalive(&stream, true)?;
-        set_tcp_keepidle(&stream, SILENT_MAX)?;
-        set_tcp_keepintvl(&stream, SILENT_MAX)?;
+        set_tcp_keepidle(&stream, KEEPALIVE_INTERVAL)?;
+        set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
         let mut is_certified = false;
         let (mut io, caller, tls): (Box<dyn Io>, Caller, Option<Arc<Tls>>) = match &self.tls {
             None => (Box::new(stream), Caller::Anybody, None),
@@ -176,7 +177,8 @@ impl TcpNetwork {
             }
         }
         let from = ConnectionOrigin { tls, ..ConnectionOrigin::new(caller, Some(from), None) };
-        // A connection without a certificate stays open: some of its calls may have a valid token.
+        // Only a connection with an invalid certificate is closed after a rejection. Without a certificate, other calls
+        // may carry a valid token.
         let refused = (is_certified && matches!(*from.caller, Caller::Unknown(_)))
             .then(|| from.closed_after_refusal(OPEN_AFTER_REFUSAL));
         Ok(Connection { io, read_ahead, from, slot: None, refused })

@@ -10,16 +10,15 @@ use tokio::{
 
 use crate::Io;
 
-/// How long to try one of a host's addresses. In some networks, those of IPv6 lead nowhere.
+/// Connect timeout for each of a host's addresses. Some networks silently drop IPv6 traffic.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Interval of TCP keepalive probes. During a slow answer they keep NAT gateways from forgetting the connection, and
-/// notice a server that is gone.
-const SILENT_MAX: Duration = Duration::from_secs(15);
+/// Interval of TCP keepalive probes. During a slow response, they keep NAT mappings alive and detect a dead server.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Why there is no connection to a server.
+/// The error from connecting to a server outside the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The caller refuses all addresses of the host.
+    /// `may_connect` rejected all of the host's addresses.
     #[error("{host} has the address {address}, to which no connection is allowed")]
     ForbiddenAddress { host: String, address: IpAddr },
     #[error(transparent)]
@@ -29,12 +28,12 @@ pub enum ConnectError {
 fn keep_alive(stream: TcpStream) -> io::Result<TcpStream> {
     stream.set_nodelay(true)?;
     set_socket_keepalive(&stream, true)?;
-    set_tcp_keepidle(&stream, SILENT_MAX)?;
-    set_tcp_keepintvl(&stream, SILENT_MAX)?;
+    set_tcp_keepidle(&stream, KEEPALIVE_INTERVAL)?;
+    set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
     Ok(stream)
 }
 
-/// Connects to the first of a host's addresses that answers.
+/// Tries the addresses of `host` that `may_connect` allows, in order, and returns the first connection that succeeds.
 pub(crate) async fn connect(
     host: &str,
     port: u16,

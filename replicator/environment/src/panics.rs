@@ -1,8 +1,8 @@
 //! Ends the process when any of its threads or tasks panics.
 //!
-//! Rust ends only the thread or task that panics. A node would go on without this part, and still say that it is ready.
-//! Exceptions are panics that somebody can cause at will: by a call, by what is sent over a connection, or by a module.
-//! They fail only that call, connection or check. Otherwise one client could end all nodes, one after the other.
+//! By default, a panic ends only its thread or task, so a node would keep reporting itself ready with a dead component.
+//! The exceptions are *contained* panics, in code that a call, a connection or a module can drive. They fail only that
+//! call, connection or module check. Otherwise one client could crash every node in turn.
 
 use std::{
     any::Any,
@@ -17,14 +17,14 @@ use std::{
 
 /// The exit code after a panic. A supervisor should restart the process.
 const EXIT_CODE: i32 = 1;
-/// The name of threads whose panics are repeated by the thread that waits for them
-/// (`replicator_machine::with_apply_stack`). Only the repetition counts, since that one may be contained.
+/// Name of the threads whose panics are re-raised by the joining thread (`replicator_machine::with_apply_stack`). The
+/// original panic doesn't end the process, because the joining thread may contain it.
 const REPEATED_THREAD: &str = "apply-stack";
-/// How long logging a panic may take. It could wait for ever for a lock of the thread that has panicked.
+/// Timeout for logging a fatal panic. Logging could deadlock on a lock that the panicking thread holds.
 const LOG_MAX: Duration = Duration::from_secs(5);
 
 thread_local! {
-    /// Whether a panic of this thread is caught at the moment.
+    /// True while this thread runs inside [`catch_panic`] or [`contain_panics`].
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -48,7 +48,8 @@ impl fmt::Display for Panicked {
 
 impl error::Error for Panicked {}
 
-/// While this exists, a panic in any thread or task ends the process with exit code 1, unless it is contained.
+/// A guard that installs a panic hook. While it exists, a panic in any thread or task exits the process with code 1,
+/// unless it is inside [`catch_panic`] or [`contain_panics`].
 #[derive(Debug)]
 #[must_use]
 pub struct EndsOnPanic(());
@@ -61,7 +62,7 @@ impl EndsOnPanic {
 }
 
 impl Drop for EndsOnPanic {
-    /// The process is about to end by itself. Its exit code must not depend on tasks that lose their runtime meanwhile.
+    /// Removes the hook, so that tasks that panic while their runtime shuts down can't change the exit code.
     fn drop(&mut self) {
         if !thread::panicking() {
             drop(panic::take_hook());
@@ -89,7 +90,7 @@ fn on_panic(panicked: &PanicHookInfo<'_>) {
     process::exit(EXIT_CODE);
 }
 
-/// Marks this thread's panics as contained until it is dropped.
+/// A guard that marks this thread's panics as contained.
 struct Containment {
     before: bool,
 }
@@ -106,7 +107,7 @@ impl Drop for Containment {
     }
 }
 
-/// Runs `work` and catches its panic. The caller must drop or repair whatever `work` may have left half changed.
+/// Runs `work` and catches its panic. The caller must drop or repair any state that `work` may have left inconsistent.
 ///
 /// # Errors
 /// If `work` panics.
@@ -115,7 +116,8 @@ pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
     panic::catch_unwind(AssertUnwindSafe(work)).map_err(|payload| Panicked::of(&*payload))
 }
 
-/// Runs `call`, whose panic ends only the current task. Tasks that it spawns aren't included.
+/// Awaits `call`. A panic in it ends only the current task, not the process. This doesn't cover tasks that `call`
+/// spawns.
 pub async fn contain_panics<T>(call: impl Future<Output = T>) -> T {
     let mut call = pin!(call);
     std::future::poll_fn(|context| {

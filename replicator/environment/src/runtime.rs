@@ -1,8 +1,8 @@
 //! Runtimes and threads that still work while the system can't start new threads.
 //!
-//! `tokio::task::spawn_blocking` panics if the system can't start a thread and the pool has none. So does the
-//! resolution of a host name, because tokio and hyper use the same pool for it. A runtime from [`build_runtime`] always
-//! has threads in its pool, and work waits for them if no more can be started.
+//! `tokio::task::spawn_blocking` panics if the system can't start a thread and the blocking pool is empty. So does DNS
+//! resolution, for which tokio and hyper use that pool. A runtime from [`build_runtime`] always has threads in its
+//! pool, and work queues for them if no more can be started.
 
 use std::{
     io,
@@ -13,15 +13,14 @@ use std::{
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Maximum number of threads that access files and resolve host names. They stay alive once started.
+/// Maximum size of the blocking pool, which does file I/O and DNS resolution. Its threads never exit when idle.
 const BLOCKING_THREADS_MAX: usize = 64;
-/// How many threads for files and host names are started in advance, so that votes can be saved while one thread waits
-/// for a name server.
+/// Number of blocking threads started in advance, so that a vote can be persisted while another thread waits for DNS.
 const BLOCKING_THREADS_MIN: usize = 4;
-/// How long the threads that are started in advance wait for one another. The system may not allow all of them.
+/// Timeout for the pre-started threads to wait for each other, in case the system doesn't allow all of them.
 const START_MAX: Duration = Duration::from_millis(100);
 
-/// Delay before the system is asked for a thread again.
+/// Delay before retrying a failed thread spawn.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Builds a runtime on which `spawn_blocking` and host name resolution never panic for lack of threads.
@@ -29,7 +28,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// # Errors
 /// If the system can't start a thread now.
 pub fn build_runtime(builder: &mut Builder) -> io::Result<Runtime> {
-    // The pool panics if its first thread can't be started, so start one here first.
+    // The pool panics if it can't start its first thread, so test with a throwaway thread, which fails with an error.
     thread::Builder::new().spawn(|| ())?.join().map_err(|_| io::Error::other("an empty thread panicked"))?;
     let threads = builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).thread_keep_alive(Duration::MAX);
     let runtime = threads.build()?;
@@ -49,15 +48,15 @@ pub fn build_runtime(builder: &mut Builder) -> io::Result<Runtime> {
     Ok(runtime)
 }
 
-/// Runs `body` on a thread from `thread`. If the system can't start one now, the caller's runtime keeps trying.
+/// Runs `body` on a thread built by `thread`. If spawning fails, a task on the current tokio runtime keeps retrying.
 ///
 /// # Errors
-/// If the thread can't be started, and the caller doesn't run on a runtime.
+/// If spawning fails outside a tokio runtime.
 pub(crate) fn start_when_possible(
     thread: impl Fn() -> thread::Builder + Send + 'static,
     body: impl FnOnce() + Send + 'static,
 ) -> io::Result<()> {
-    // If a thread can't be started, its closure is dropped. `body` must survive that.
+    // A failed spawn drops its closure, so share `body` to keep it for the retry.
     let body = Arc::new(Mutex::new(Some(body)));
     let start = move || {
         let body = body.clone();
