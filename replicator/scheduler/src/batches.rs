@@ -1,26 +1,26 @@
-//! Decides how many brief queries are answered in one batch, and on how many threads.
+//! Sizes the batches of brief queries, and chooses the number of threads for each batch.
 //!
-//! Waking a thread costs more than most queries, so each thread must get enough work. The time of recent queries tells
-//! how much that is. If they took 100 µs each, 5 waiting queries stay on the apply thread, and 40 get up to ten threads.
+//! Waking a thread costs more than most queries, so each thread must get enough work, as estimated from recent queries.
+//! At 100 µs per query, 5 queries stay on the apply thread, and 40 get up to ten threads.
 
 use std::time::Duration;
 
 use crate::brief::BATCH_TIME;
 
-/// The least work for which another thread is woken.
+/// Minimum estimated work per thread in a multi-threaded batch.
 const SHARE_MIN: Duration = Duration::from_micros(400);
-/// A batch with this many queries for each thread is full, however quick they seem.
+/// Number of queries per thread at which a batch is full, however cheap they seem.
 const THREAD_QUERIES_MAX: usize = 256;
-/// How many queries the earlier estimate counts for, beside those of a new batch.
+/// Weight of the previous estimate in the moving average, in queries.
 const ESTIMATE_WEIGHT: u32 = 32;
 
-/// Plans batches of brief queries.
+/// Chooses the size and thread count of each batch of brief queries.
 #[derive(Debug)]
 pub struct BatchPlanner {
     cores: usize,
-    /// How many threads a full batch is planned for: fewer than `cores` while the node lacks memory for more.
+    /// Number of threads that a full batch is sized for. Less than `cores` while the node lacks memory for more.
     usable_cores: usize,
-    /// The expected time of a query.
+    /// Moving average of a query's execution time.
     query_time: Duration,
 }
 
@@ -30,32 +30,32 @@ impl BatchPlanner {
         Self { cores, usable_cores: cores, query_time: Duration::ZERO }
     }
 
-    /// Returns how many threads should answer this many `queries`.
+    /// Returns the number of threads for a batch of size `queries`.
     #[must_use]
     pub fn threads(&self, queries: usize) -> usize {
         self.shares(queries, SHARE_MIN).min(self.cores).min(queries).max(1)
     }
 
-    /// Whether a batch of this many `queries` should take another group.
+    /// Returns true if a batch of size `queries` should take another group of queries.
     #[must_use]
     pub fn has_room(&self, queries: usize) -> bool {
         self.shares(queries, BATCH_TIME) < self.usable_cores && queries < THREAD_QUERIES_MAX * self.threads(queries)
     }
 
-    /// Records that a batch has `got` some of the threads that it `wanted`.
+    /// Records that a batch requested `wanted` threads and received `got`.
     pub fn record_threads(&mut self, wanted: usize, got: usize) {
         self.usable_cores = if got < wanted { got } else { self.usable_cores.max(got) };
     }
 
-    /// Updates the expected time of a query from the `times` of a batch's queries. Each counts for at most the planned
-    /// time of a batch, because a brief query takes longer only if its thread is interrupted.
+    /// Updates the moving average with a batch's query `times`. Each is capped at `BATCH_TIME`, because a brief query
+    /// takes longer only if its thread was preempted.
     pub fn record(&mut self, times: impl Iterator<Item = Duration>) {
         let earlier = (ESTIMATE_WEIGHT * self.query_time, ESTIMATE_WEIGHT);
         let (sum, count) = times.fold(earlier, |(sum, count), took| (sum + took.min(BATCH_TIME), count + 1));
         self.query_time = sum / count;
     }
 
-    /// Returns how many times this many `queries` are expected to take `share`.
+    /// Returns `queries * query_time / share`, rounded down.
     fn shares(&self, queries: usize, share: Duration) -> usize {
         queries * self.query_time.subsec_nanos() as usize / share.subsec_nanos() as usize
     }

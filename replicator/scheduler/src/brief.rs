@@ -1,38 +1,41 @@
-//! Shares the apply thread: between the log and the queries, and among the callers of the queries.
+//! Time-slices the apply thread between log entries and queries, and among the queries' callers.
 
 use std::{collections::VecDeque, time::Duration};
 
 use crate::{CallerId, FairQueue};
 
-/// After this time, the rest of a group of queries waits for another turn of its caller.
+/// Time slice for one group of queries. The group's remaining queries wait for their caller's next slice.
 pub const GROUP_TIME: Duration = Duration::from_millis(5);
-/// The shortest turn of all queries together, and the planned time of a batch of them. An entry that arrives during a
-/// flood of queries waits for about this long.
+/// Minimum time slice for queries, and the target duration of a query batch. An entry that arrives during a flood of
+/// queries waits about this long.
 pub(crate) const BATCH_TIME: Duration = Duration::from_millis(1);
-/// The longest turn of all queries together.
+/// Maximum time slice for queries. Also the total query time within one batch of entries after which [`CATCH_UP_RATIO`]
+/// applies.
 const TURN_MAX: Duration = Duration::from_millis(100);
-/// In a long batch of entries, the log gets this many times as much time as the queries.
+/// Ratio of log time to query time in a long batch of entries.
 const CATCH_UP_RATIO: u32 = 8;
-/// How many groups of queries may wait.
+/// Maximum number of queued query groups.
 const WAITING_MAX: usize = 65_536;
 
-/// The log and waiting queries take turns. A turn of queries lasts as long as the log's turn before it, within bounds.
+/// Alternates the apply thread between log entries and queries. The queries' time slice is as long as the log's
+/// preceding slice, clamped to `BATCH_TIME..=TURN_MAX`.
 #[derive(Debug, Default)]
 pub struct MachineTurns {
-    /// The remaining time of the queries' turn.
+    /// Time left in the queries' current slice.
     left: Duration,
-    /// The time of all queries since the log's last batch began.
+    /// Total query time since the last batch of entries began.
     in_batch: Duration,
 }
 
 impl MachineTurns {
-    /// Whether waiting queries come before log entries now.
+    /// Returns true if queued queries currently have priority over log entries.
     #[must_use]
     pub const fn prefers_queries(&self) -> bool {
         !self.left.is_zero()
     }
 
-    /// Begins a turn of queries, after the log has taken `log_time`. That is zero if it had no entries.
+    /// Starts a time slice for queries. `log_time` is the length of the log's preceding slice, or zero if it had no
+    /// entries.
     pub fn begin_queries(&mut self, log_time: Duration) {
         self.left = log_time.clamp(BATCH_TIME, TURN_MAX);
     }
@@ -41,8 +44,8 @@ impl MachineTurns {
         self.in_batch = Duration::ZERO;
     }
 
-    /// Returns how much of `log_time` counts for a turn of queries within a batch, or None if the log goes on. A long
-    /// batch means that the node is behind, and with only half of the time it might never catch up.
+    /// In the middle of a batch of entries, returns the argument for [`Self::begin_queries`], or `None` to keep
+    /// applying. A long batch means that the node is behind, and with only half of the time it might never catch up.
     #[must_use]
     pub fn turn_within_batch(&self, log_time: Duration) -> Option<Duration> {
         if self.in_batch < TURN_MAX {
@@ -57,7 +60,7 @@ impl MachineTurns {
     }
 }
 
-/// The work for queries that waits for the apply thread.
+/// Query work that waits for the apply thread, in fair order by caller.
 pub struct BriefQueue<T> {
     scheduled: VecDeque<(CallerId, T)>,
     waiting: FairQueue<T>,
@@ -75,13 +78,13 @@ impl<T> BriefQueue<T> {
         self.scheduled.is_empty() && self.waiting.is_empty()
     }
 
-    /// Adds a group of queries. Returns the group that is refused for it, if too many wait.
+    /// Queues a group of queries. If the queue overflows, evicts and returns the busiest caller's newest group.
     pub fn push(&mut self, caller: CallerId, work: T) -> Option<T> {
         self.waiting.push_within(caller, work, WAITING_MAX)
     }
 
-    /// Adds work that has got its turn from [`crate::LongQueue`] or [`crate::LiveQueue`], which also limit its amount.
-    /// It doesn't wait a second time.
+    /// Queues work with priority, because it has already waited in [`crate::LongQueue`] or [`crate::LiveQueue`]. Those
+    /// queues also bound its amount.
     pub fn push_scheduled(&mut self, caller: CallerId, work: T) {
         self.scheduled.push_back((caller, work));
     }
@@ -90,7 +93,8 @@ impl<T> BriefQueue<T> {
         self.scheduled.pop_front().or_else(|| self.waiting.pop())
     }
 
-    /// Undoes [`Self::pop`] for work from [`Self::push`]. Call this before [`Self::charge`], or the caller loses its turn.
+    /// Undoes [`Self::pop`] for work from [`Self::push`]. Call this before [`Self::charge`], or `caller` loses its
+    /// position.
     pub fn put_back(&mut self, caller: CallerId, work: T) {
         self.waiting.push_front(caller, work);
     }

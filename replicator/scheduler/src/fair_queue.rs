@@ -1,8 +1,9 @@
-//! A queue that serves the caller which has used the least time, and of its connections again the one with the least.
+//! A two-level fair queue: serves the caller that has used the least time, and within it the connection that has used
+//! the least.
 //!
-//! This is start-time fair queueing (Goyal, Vin and Cheng, 1996), with costs that are charged after the work. Each
-//! account has a virtual time, which grows by the time that it uses. An account that was idle begins at the queue's own
-//! virtual time, so nobody can save up turns.
+//! This is start-time fair queueing (Goyal, Vin and Cheng, 1996), with costs charged after the work. Each account has a
+//! virtual time, which grows by the time that the account uses. An idle account resumes no earlier than the queue's
+//! virtual time, so it can't accumulate credit.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -11,10 +12,10 @@ use std::{
 
 use crate::CallerId;
 
-/// Idle accounts are first searched for when there are this many accounts.
+/// Minimum number of accounts at which idle accounts are swept.
 const SWEEP_MIN: usize = 64;
 
-/// Waiting work, each piece represented by a `T`. The work of one connection keeps its order.
+/// Work items in fair order by caller and connection. Each connection's items are FIFO.
 pub(crate) struct FairQueue<T> {
     callers: Shares<Shares<VecDeque<T>>>,
     len: usize,
@@ -44,7 +45,8 @@ impl<T> FairQueue<T> {
         self.resize(id, 1).push_front(work);
     }
 
-    /// Adds `work`. If more than `len_max` pieces wait then, returns the newest one of the caller that has the most.
+    /// Adds `work`. If the length then exceeds `len_max`, evicts and returns the newest item of the busiest caller's
+    /// busiest connection, by item count.
     pub(crate) fn push_within(&mut self, id: CallerId, work: T, len_max: usize) -> Option<T> {
         self.push(id, work);
         if self.len <= len_max {
@@ -55,12 +57,12 @@ impl<T> FairQueue<T> {
         self.resize(busiest, -1).pop_back()
     }
 
-    /// Takes the work whose turn is next. Its time must be [charged](Self::charge).
+    /// Dequeues the next item. Its duration must be [charged](Self::charge) afterwards.
     pub(crate) fn pop(&mut self) -> Option<(CallerId, T)> {
         self.pop_where(|_| true, |_| true)
     }
 
-    /// Like [`Self::pop`], but passes over the callers and connections that aren't eligible.
+    /// Like [`Self::pop`], but skips ineligible callers and connections.
     pub(crate) fn pop_where(
         &mut self,
         is_eligible_caller: impl Fn(u64) -> bool,
@@ -75,25 +77,26 @@ impl<T> FairQueue<T> {
         Some((id, self.resize(id, -1).pop_front().expect("a connection with a turn has work")))
     }
 
-    /// Removes the first work of a connection that `is_wanted`.
-    pub(crate) fn remove(&mut self, id: CallerId, is_wanted: impl Fn(&T) -> bool) -> Option<T> {
+    /// Removes the first item of the connection `id` for which `is_match` returns true.
+    pub(crate) fn remove(&mut self, id: CallerId, is_match: impl Fn(&T) -> bool) -> Option<T> {
         let connections = &self.callers.accounts.get(&id.caller)?.content;
-        let place = connections.accounts.get(&id.connection)?.content.iter().position(is_wanted)?;
+        let place = connections.accounts.get(&id.connection)?.content.iter().position(is_match)?;
         self.resize(id, -1).remove(place)
     }
 
-    /// Counts time that was used for a connection.
+    /// Charges `took` to the connection `id` and its caller.
     pub(crate) fn charge(&mut self, id: CallerId, took: Duration) {
-        // Even work without a measurable time counts a little, so that callers take turns.
+        // Charge at least 1 µs, so that callers alternate even if their work takes no measurable time.
         let took_ns = took.as_nanos().max(1_000);
         self.callers.charge(id.caller, took_ns).charge(id.connection, took_ns);
     }
 
-    /// Returns the work of a connection, whose number of pieces the caller changes by `change`.
+    /// Adjusts the item counts by `change`, and returns the connection's items. The calling code must then add or
+    /// remove that many.
     fn resize(&mut self, id: CallerId, change: isize) -> &mut VecDeque<T> {
         self.len = self.len.strict_add_signed(change);
         let work = self.callers.resize(id.caller, change).resize(id.connection, change);
-        work.shrink_to(4 * work.len() + 4); // An idle account may stay for long.
+        work.shrink_to(4 * work.len() + 4); // An idle account may be retained for a long time.
         work
     }
 }
@@ -102,23 +105,24 @@ impl<T> FairQueue<T> {
 #[derive(Default)]
 struct Shares<C> {
     accounts: BTreeMap<u64, Account<C>>,
-    /// The keys of the accounts with waiting work: by their turns, and by their amounts of work.
+    /// The keys of the accounts with queued work: in service order, and by item count.
     by_turn: BTreeMap<Turn, u64>,
     by_len: BTreeSet<(usize, u64)>,
-    /// The time that each account with work would have got if all were served at once.
+    /// The queue's virtual time: the service that each active account would have received under ideal processor
+    /// sharing.
     virtual_ns: u128,
     arrivals: u64,
-    /// The number of accounts after the last search for idle ones.
+    /// The number of accounts after the last sweep.
     swept_len: usize,
 }
 
-/// An account's virtual time, and its place among those with an equal one.
+/// An account's virtual time in nanoseconds, and its arrival number to break ties.
 type Turn = (u128, u64);
 
 #[derive(Default)]
 struct Account<C> {
     turn: Turn,
-    /// How many pieces of work wait.
+    /// Number of queued items.
     len: usize,
     content: C,
 }
@@ -135,6 +139,7 @@ impl<C: Default> Shares<C> {
     fn resize(&mut self, key: u64, change: isize) -> &mut C {
         self.sweep();
         let account = self.accounts.entry(key).or_default();
+        // An account that was idle resumes no earlier than the queue's virtual time.
         if !self.by_len.remove(&(account.len, key)) {
             self.arrivals += 1;
             account.turn = (account.turn.0.max(self.virtual_ns), self.arrivals);
@@ -158,7 +163,8 @@ impl<C: Default> Shares<C> {
             let owner = self.by_turn.remove(&account.turn);
             assert_eq!(owner, Some(key), "an account with work owns its turn {:?}", account.turn);
         }
-        // Newcomers begin at the virtual time, so it must neither lag behind the other accounts, nor run ahead of them.
+        // New accounts start at `virtual_ns`, so it must neither lag behind the existing accounts nor run ahead of
+        // them.
         let least = self.by_turn.first_key_value().map_or(account.turn.0, |(turn, _)| turn.0.min(account.turn.0));
         account.turn.0 += took_ns;
         let advanced = self.virtual_ns + took_ns / (self.by_turn.len() as u128 + 1);
@@ -169,7 +175,8 @@ impl<C: Default> Shares<C> {
         &mut account.content
     }
 
-    /// Forgets the idle accounts that are like new ones, whenever the number of accounts has doubled.
+    /// Whenever the number of accounts has doubled, drops the idle accounts that aren't ahead of `virtual_ns`. They are
+    /// equivalent to new accounts.
     fn sweep(&mut self) {
         if self.accounts.len() >= SWEEP_MIN.max(2 * self.swept_len) {
             self.accounts.retain(|_, account| account.len > 0 || account.turn.0 > self.virtual_ns);

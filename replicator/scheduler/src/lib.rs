@@ -1,7 +1,7 @@
-//! Decides whose work a node does next.
+//! Fair scheduling and admission control for a node's requests and queries.
 //!
-//! There is one rule for all kinds of work: callers get equal parts of the time, a caller's part is divided among its
-//! connections, and if too much waits, the busiest caller is refused first. So a quiet caller hardly notices a flood.
+//! One policy covers all kinds of work: callers get equal shares of time, a caller's share is divided among its
+//! connections, and on overload the busiest caller is rejected first. So a flood barely affects a quiet caller.
 //!
 //! ```text
 //! requests, imports ──▶ Places ──▶ Gate ──▶ log ──┐
@@ -11,10 +11,10 @@
 //!                       a thread for each core ◀── StepQueue ◀── LongQueue, TrialQueue
 //! ```
 //!
-//! A request can't be taken back once it is in the log, so it is ordered by its estimated cost. Queries are ordered by
-//! the time that their callers have really used (`fair_queue.rs`). Sessions and logins pass none of these queues.
+//! A request can't be withdrawn once it is in the log, so requests are ordered by estimated cost. Queries are ordered
+//! by the time that their callers have actually used (`fair_queue.rs`). Session and login commands bypass these queues.
 //!
-//! This crate has no threads, locks or clock. The node reports what has happened and when, and asks what is next.
+//! This crate has no threads, locks or clock. The node reports events with their times, and asks what to run next.
 
 mod batches;
 mod brief;
@@ -40,7 +40,7 @@ pub use self::{
     trials::{TRIAL_TIME, TrialQueue},
 };
 
-/// Tells apart the callers that take turns.
+/// The identity by which work is scheduled fairly: hashes of a caller and of one of its connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallerId {
     caller: u64,
@@ -48,14 +48,14 @@ pub struct CallerId {
 }
 
 impl CallerId {
-    /// Stands for work that is done for several callers at once.
+    /// The pseudo-caller for work that serves several callers at once.
     pub const SHARED: Self = Self { caller: 1, connection: 0 };
 
-    /// The caller of all queries that start again after a lack of memory.
+    /// The pseudo-caller of all queries that restart after running out of memory.
     const REPEATER: u64 = 2;
 
-    /// Returns the id with which a query of this caller starts again after a lack of memory. All such queries count as
-    /// one caller, so that they wait for each other's memory. Their real callers take turns as its connections.
+    /// Returns the id under which this caller's query restarts after running out of memory. All restarted queries share
+    /// one pseudo-caller, so that they wait for each other's memory. The real callers are scheduled as its connections.
     #[must_use]
     pub const fn repeating(self) -> Self {
         Self { caller: Self::REPEATER, connection: self.caller }

@@ -1,8 +1,9 @@
-//! Decides when outdated live queries are evaluated again, and in which order.
+//! Schedules the re-evaluation of stale live queries.
 //!
-//! Each query rests after its evaluation, the longer the more time it has taken. Then it waits for its caller's turn.
-//! Queries go to the machine in small groups, after each of which all updates rest, so that most of the machine's time
-//! remains for requests. First results for new watchers don't rest. A long query leaves its group, and delays no other.
+//! After an evaluation, a query has a cooldown (`rest`) proportional to its execution time, and then waits in a fair
+//! queue. Queries go to the state machine in small groups. Each group of updates is followed by a global cooldown,
+//! which leaves most of the time for requests. First results for new watchers skip both cooldowns. A long query leaves
+//! its group, so it delays no other query.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,25 +13,25 @@ use std::{
 
 use crate::{CallerId, FairQueue, GROUP_TIME};
 
-/// The shortest time between two updates of a query.
+/// Minimum interval between two updates of a live query.
 pub const LIVE_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// After its evaluation, a query rests for this many times as long.
-const REST_OF_QUERY: u32 = 20;
-/// After a group was evaluated and sent, all updates rest for this many times as long.
-const REST_OF_ALL: u32 = 9;
-/// The least that a query counts towards the time of its group.
+/// A query's cooldown, as a multiple of its execution time.
+const QUERY_COOLDOWN_FACTOR: u32 = 20;
+/// The global cooldown, as a multiple of the time taken to evaluate and send a group of updates.
+const GLOBAL_COOLDOWN_FACTOR: u32 = 9;
+/// Minimum cost that a query adds to its group.
 const COST_MIN: Duration = Duration::from_micros(20);
-/// What a long query costs the apply thread, which gives it up and prepares it for another.
+/// The assumed cost of a long query to the apply thread, which aborts it and prepares it for another thread.
 const COST_OF_LONG: Duration = Duration::from_millis(1);
 
-/// The number of a live query. No other query ever gets it.
+/// The id of a live query. Never reused.
 pub type LiveId = u64;
 
-/// Queries that go to the machine together.
+/// Live queries that are sent to the state machine together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LiveGroup {
     pub ids: Vec<LiveId>,
-    /// Whether the results are for all watchers, and not only for new ones.
+    /// True if the results are for all watchers, false if only for new watchers.
     pub is_update: bool,
 }
 
@@ -38,7 +39,7 @@ pub struct LiveGroup {
 enum State {
     /// The query needs no update.
     Current,
-    /// The query is outdated, and in [`LiveQueue::resting`].
+    /// The query is stale, and waits in [`LiveQueue::resting`] for its cooldown to end.
     Resting,
     /// The query is in [`LiveQueue::updates`], or in the last group.
     Due,
@@ -48,10 +49,10 @@ enum State {
 
 struct Query {
     caller: CallerId,
-    /// The time of the last evaluation. None before the first one.
+    /// Duration of the last evaluation, if any.
     took: Option<Duration>,
     state: State,
-    /// When the query's rest ends. None before its first result.
+    /// When the query's cooldown ends. `None` before its first result.
     rested_at: Option<Instant>,
     /// Whether the query is in [`LiveQueue::first_results`].
     is_awaited: bool,
@@ -63,9 +64,10 @@ impl Query {
         self.took.unwrap_or_default().clamp(COST_MIN, COST_OF_LONG)
     }
 
-    /// Returns the caller for which the query runs if it is long. The [`crate::LongQueue`] keeps places for connections
-    /// and callers that have none. So queries whose last times differ by a power of ten count as different connections,
-    /// and a query of 50 ms doesn't wait for reports of 5 s. Shared queries count as different callers in the same way.
+    /// Returns the id under which the query is scheduled if it is long. [`crate::LongQueue`] reserves slots for
+    /// connections and callers without a running query. So each order of magnitude of `took` counts as a separate
+    /// connection, and a 50 ms query doesn't wait behind 5 s queries. For shared queries, each magnitude counts as a
+    /// separate caller.
     fn long_caller(&self) -> CallerId {
         let magnitude = self.took.map(|took| took.as_millis().clamp(1, 1_000).ilog10());
         let own = CallerId::new((self.caller.caller, magnitude), (self.caller.connection, magnitude));
@@ -73,7 +75,7 @@ impl Query {
     }
 }
 
-/// The live queries of a node. The two fair queues may have ids that need no turn any more.
+/// Schedules a node's live queries. Its two fair queues may hold obsolete ids, which are skipped when dequeued.
 #[derive(Default)]
 pub struct LiveQueue {
     queries: BTreeMap<LiveId, Query>,
@@ -81,12 +83,13 @@ pub struct LiveQueue {
     updates: FairQueue<LiveId>,
     first_results: FairQueue<LiveId>,
     last_group: LiveGroup,
-    /// Until this time, queries are evaluated only for new watchers.
+    /// End of the global cooldown. Until then, queries are evaluated only for new watchers.
     rested_at: Option<Instant>,
 }
 
 impl LiveQueue {
-    /// Records a watcher of a query, which may be new. A query that several callers watch counts for none of them.
+    /// Registers a watcher, and the query if it is new. A query with several callers is charged to
+    /// [`CallerId::SHARED`].
     pub fn watch(&mut self, id: LiveId, caller: CallerId) {
         let new = Query { caller, took: None, state: State::Current, rested_at: None, is_awaited: false };
         let query = self.queries.entry(id).or_insert(new);
@@ -108,7 +111,7 @@ impl LiveQueue {
         }
     }
 
-    /// Queues a current query for an update.
+    /// Marks an up-to-date query as stale, so that it is updated after its cooldown.
     pub fn outdate(&mut self, id: LiveId) {
         self.set_state(id, State::Resting);
     }
@@ -118,46 +121,47 @@ impl LiveQueue {
         self.queries[&id].state == State::Current
     }
 
-    /// Records that a query goes on as a long one. It gets no turn until it is evaluated. Returns for whom it runs, and
-    /// whether an update was due: a stream of new watchers would otherwise put that off for ever.
+    /// Marks a query as running on another thread, which suspends its scheduling until its result is recorded. Returns
+    /// its [`Self::long_caller`], and whether an update was due. The result must then go to all watchers, or a stream
+    /// of new watchers could postpone the update forever.
     pub fn detach(&mut self, id: LiveId) -> (CallerId, bool) {
         let is_due = self.queries[&id].state == State::Due;
         (self.set_state(id, State::Long).long_caller(), is_due)
     }
 
-    /// Returns for whom a long query runs now. That changes when a second caller watches it.
+    /// Returns the id under which a long query is scheduled. The id changes when a second caller watches the query.
     #[must_use]
     pub fn long_caller(&self, id: LiveId) -> CallerId {
         self.queries[&id].long_caller()
     }
 
-    /// Records an evaluation that took so long. The query is current now. `is_update` is false if only new watchers
-    /// got the result.
+    /// Records an evaluation of duration `took`, and marks the query as up to date. `is_update` is false if only new
+    /// watchers got the result, which doesn't restart the cooldown.
     pub fn record_result(&mut self, id: LiveId, took: Duration, is_update: bool, now: Instant) {
         let query = self.set_state(id, State::Current);
         query.took = Some(took);
         if is_update || query.rested_at.is_none() {
-            query.rested_at = Some(now + LIVE_INTERVAL_MIN.max(REST_OF_QUERY * took));
+            query.rested_at = Some(now + LIVE_INTERVAL_MIN.max(QUERY_COOLDOWN_FACTOR * took));
         }
     }
 
-    /// Delays the next updates. The last group took so long, besides its `long` queries.
+    /// Starts the global cooldown. `took` is the last group's duration, and `long` is its number of long queries.
     pub fn rest(&mut self, took: Duration, long: u32, now: Instant) {
-        self.rested_at = Some(now + REST_OF_ALL * (took + long * COST_OF_LONG));
+        self.rested_at = Some(now + GLOBAL_COOLDOWN_FACTOR * (took + long * COST_OF_LONG));
     }
 
-    /// Chooses the next group, or else returns when there will be one. Updates and first results alternate.
-    /// `has_newcomers` tells whether a new watcher of a query still waits.
+    /// Chooses the next group to evaluate. Groups of updates and of first results alternate. `has_newcomers` tells
+    /// whether a query still has a watcher that awaits its first result.
     ///
     /// # Errors
-    /// The time at which a rest ends, or None if no query is outdated.
+    /// If no group is ready: the time at which an update becomes due, or `None` if no query awaits an update.
     pub fn next_group(
         &mut self,
         now: Instant,
         mut has_newcomers: impl FnMut(LiveId) -> bool,
     ) -> Result<&LiveGroup, Option<Instant>> {
         let LiveGroup { ids, is_update: was_update } = mem::take(&mut self.last_group);
-        // The machine may have answered only a part of the last group.
+        // Requeue the updates of the last group that the state machine didn't get to.
         for id in ids.into_iter().filter(|_| was_update) {
             if let Some(query) = self.queries.get(&id).filter(|query| query.state == State::Due) {
                 self.updates.push(query.caller, id);

@@ -1,36 +1,38 @@
-//! Decides which long queries may start.
+//! Admission control for long queries.
 //!
-//! A started query takes memory, and makes the pages that requests write more expensive. So there are few *places*.
-//! The common ones go to the callers that have used the least time. Some more are kept for connections and callers
-//! without a started query, so that these wait for nobody's reports. Started queries then take turns, step by step.
+//! A running query uses memory, and makes requests' writes to memory pages more expensive, so there are few slots. The
+//! common slots go to the callers that have used the least time. Extra slots are reserved for connections and callers
+//! without a running query, so that they needn't wait for others' slow queries. Running queries are then time-sliced.
 //!
-//! When a query loses its memory, the common places shrink to those in use. They return one by one.
+//! When a query loses its memory to other work, the common slots shrink to fewer than are in use. They return one by
+//! one.
 
 use std::time::Duration;
 
 use crate::{CallerId, FairQueue};
 
-/// The fewest common places while memory suffices. With more threads, there is one for each.
+/// While memory suffices, there are `max(threads, COMMON_MIN)` common slots.
 const COMMON_MIN: usize = 8;
-/// The further places for the first query of a connection, and for the first one of a caller.
+/// Number of extra slots that are open to any connection without a running query.
 const CONNECTION_PLACES: usize = 4;
+/// Total number of extra slots. Those beyond [`CONNECTION_PLACES`] are only for callers without a running query.
 const CALLER_PLACES: usize = 24;
-/// How many long queries may wait for a place.
+/// Maximum number of queued long queries.
 const WAITING_MAX: usize = 1_024;
-/// What a start is charged, so that several free places don't all go to one caller.
+/// Time charged for starting a query, so that several free slots don't all go to one caller.
 const START_TIME: Duration = Duration::from_millis(1);
-/// A common place returns after queries have computed for this long without a lack of memory.
+/// One common slot is restored after this much query time without a memory shortage.
 const RECOVERY_TIME: Duration = Duration::from_secs(1);
 
-/// The long queries that wait for a place, each represented by a `T`.
+/// A fair queue of the long queries that wait for a slot to run in.
 pub struct LongQueue<T> {
     waiting: FairQueue<T>,
     /// The caller of each started query.
     started: Vec<CallerId>,
-    /// The number of common places. Invariant: `1 <= common <= common_max`.
+    /// The number of common slots. Invariant: `1 <= common <= common_max`.
     common: usize,
     common_max: usize,
-    /// The time of all queries since `common` last changed.
+    /// Total query time since the last memory shortage or recovery step.
     computed: Duration,
 }
 
@@ -47,17 +49,17 @@ impl<T> LongQueue<T> {
         }
     }
 
-    /// Adds a query. Returns the query that is refused for it, if too many wait.
+    /// Queues a query. If the queue overflows, evicts and returns the busiest caller's newest query.
     pub fn push(&mut self, caller: CallerId, query: T) -> Option<T> {
         self.waiting.push_within(caller, query, WAITING_MAX)
     }
 
-    /// Removes a waiting query whose caller has left.
+    /// Removes a queued query that was cancelled.
     pub fn remove(&mut self, caller: CallerId, is_abandoned: impl Fn(&T) -> bool) {
         self.waiting.remove(caller, is_abandoned);
     }
 
-    /// Takes the next query that may start. It has a place until [`Self::end`].
+    /// Dequeues the next query that may start. It holds a slot until [`Self::end`].
     pub fn start(&mut self) -> Option<(CallerId, T)> {
         let started = &self.started;
         let has_none = |caller| started.iter().all(|id| id.caller != caller);
@@ -76,7 +78,7 @@ impl<T> LongQueue<T> {
         Some((caller, query))
     }
 
-    /// Counts the time of a step of a started query. Returns whether there is one more common place now.
+    /// Charges a step's duration to `caller`. Returns true if a common slot was restored.
     pub fn charge(&mut self, caller: CallerId, took: Duration) -> bool {
         let before = self.common;
         self.waiting.charge(caller, took);
@@ -87,12 +89,12 @@ impl<T> LongQueue<T> {
         self.common > before
     }
 
-    /// Records that a started query has lost its memory to other work.
+    /// Shrinks the common slots, because a running query has lost its memory to other work.
     pub fn note_shortage(&mut self) {
         (self.common, self.computed) = (self.common.min(self.started.len()).saturating_sub(1).max(1), Duration::ZERO);
     }
 
-    /// Frees the place of a started query.
+    /// Frees the slot of a running query.
     pub fn end(&mut self, caller: CallerId) {
         let place = self.started.iter().position(|id| *id == caller).expect("a query ends once after its start");
         self.started.swap_remove(place);

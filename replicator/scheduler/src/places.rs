@@ -1,19 +1,20 @@
-//! Limits how much work may be under way, so that the busiest caller is refused first.
+//! Limits in-flight work so that the busiest caller is rejected first.
 //!
-//! Up to a common limit, places go to whoever comes. Beyond it there is a reserve, in which a caller gets a place only
-//! while it holds less than remains free. So no caller can fill the reserve, and a caller that holds much shrinks while
-//! others grow. Network switches share their buffers in this way (Choudhury and Hahne, 1998).
+//! Up to a common limit, slots are first come, first served. Beyond it lies a reserve, where a caller gets a slot only
+//! if it holds no more than remains free. So no caller can fill the reserve, and a heavy caller's share shrinks while
+//! others grow. Network switches share their buffers by such dynamic thresholds (Choudhury and Hahne, 1998).
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use crate::CallerId;
 
-/// The common limit divided by this number is the size of the reserve.
+/// The reserve's size is `common / RESERVE_SHARE`.
 const RESERVE_SHARE: usize = 4;
-/// A connection of a busy caller may use the first half of the reserve, while this many times its own amount is free.
+/// Even a busy caller's connection may use the first half of the reserve, while the free part of that half is at least
+/// `CONNECTION_RATIO` times the connection's own usage.
 const CONNECTION_RATIO: usize = 64;
 
-/// A number of pieces of work, and their size.
+/// A number of work items, and their total size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
     pub count: usize,
@@ -21,7 +22,7 @@ pub struct Amount {
 }
 
 impl Amount {
-    /// Returns the amount with one more piece of `bytes`.
+    /// Returns this amount plus one item of size `bytes`.
     const fn with(self, bytes: usize) -> Self {
         Self { count: self.count + 1, bytes: self.bytes + bytes }
     }
@@ -36,7 +37,8 @@ impl Amount {
     }
 }
 
-/// The work that is under way. Work without a caller costs less to count, and gets nothing of the reserve.
+/// Slots for in-flight work, limited by count and bytes. Work without a caller is cheaper to track, but can't use the
+/// reserve.
 #[derive(Debug, Default)]
 pub struct Places {
     common: Amount,
@@ -51,7 +53,7 @@ impl Places {
         Self { common, ..Self::default() }
     }
 
-    /// Whether there is a place for a piece of work of `bytes`.
+    /// Returns true if `caller` may take a slot for an item of size `bytes`.
     #[must_use]
     #[inline]
     pub fn has_room(&self, caller: Option<CallerId>, bytes: usize) -> bool {
@@ -73,7 +75,7 @@ impl Places {
         self.change(caller, |amount| amount.with(bytes));
     }
 
-    /// Frees a place that was taken with the same arguments.
+    /// Frees a slot. The arguments must match those of [`Self::take`].
     #[inline]
     pub fn release(&mut self, caller: Option<CallerId>, bytes: usize) {
         self.change(caller, |amount| amount.without(bytes));

@@ -1,8 +1,8 @@
-//! Holds back the requests for which the log has no room, lets them in when it is their turn, and refuses those that
-//! would wait too long.
+//! Admission control: holds requests while the [`Backlog`] is full, admits them to the log in fair order, and rejects
+//! those that would wait too long.
 //!
-//! A held request was never proposed, so its refusal is certain to mean that it has no effect (safety rule 14). The
-//! held requests of a session are refused together, so none is admitted behind a gap.
+//! A held request was never proposed, so a rejection guarantees that it had no effect (safety rule 14). A session's
+//! held requests are rejected together, so that none is admitted after a gap in the sequence numbers.
 
 mod backlog;
 mod turns;
@@ -18,13 +18,14 @@ pub use self::backlog::{Backlog, Charge, MethodId, MethodUse, TimeUse};
 use self::turns::Turns;
 use crate::CallerId;
 
-/// How long a session may have to wait for its turn. After an overload, the queue is gone within this time. Only the
-/// measured work of the machine counts towards it, not the time for disks and the network.
+/// Maximum estimated queueing delay of a session, so that the queue drains within this time after an overload. Only the
+/// state machine's measured work counts, not disk or network latency.
 const WAIT_MAX: Duration = Duration::from_millis(750);
-/// So many sessions may wait for as long as their deadlines allow, so that a few calls of a slow method all succeed.
-const PATIENT_LANES: usize = 8;
+/// Up to this many held sessions are exempt from [`WAIT_MAX`] and limited only by their deadlines, so that a few calls
+/// of a slow method all succeed.
+const EXEMPT_LANES: usize = 8;
 
-/// What decides when a client's request enters the log.
+/// The attributes by which the [`Gate`] schedules a client's request.
 #[derive(Debug, Clone, Copy)]
 pub struct Ticket {
     pub caller: CallerId,
@@ -33,24 +34,24 @@ pub struct Ticket {
     pub deadline: Instant,
 }
 
-/// The node's record of its held requests, on which the gate acts.
+/// The node's bookkeeping of held requests, through which the [`Gate`] admits and rejects them.
 pub trait HeldRequests<T> {
     fn backlog(&self) -> &Backlog;
 
-    /// How many held requests still have a client.
+    /// Returns the number of held requests whose client is still waiting.
     fn count_wanted(&self) -> usize;
 
     /// Whether a client still waits for the request.
     fn is_wanted(&self, request: &T) -> bool;
 
-    /// Adds the request to the backlog. Returns false if there is no room for it.
+    /// Adds the request to the backlog. Returns false if the request must stay held.
     fn admit(&mut self, request: &T) -> bool;
 
-    /// Tells the request's client that the machine is busy for about `retry_after`.
+    /// Rejects the request, telling its client that the state machine is busy for about `retry_after`.
     fn refuse(&mut self, request: T, retry_after: Duration);
 }
 
-/// The held requests, each represented by a `T`, with their deadlines.
+/// A fair queue of the requests that await admission to the log, with their deadlines.
 pub struct Gate<T>(Turns<(Instant, T)>);
 
 impl<T> Default for Gate<T> {
@@ -75,9 +76,9 @@ impl<T> Gate<T> {
         self.0.push(caller, session, (method, (deadline, request)), |method| backlog.cost(method));
     }
 
-    /// Passes the requests for which there is room to `propose`, and refuses those that would wait too long.
+    /// Passes the requests that fit into the backlog to `propose`, and rejects those that would wait too long.
     pub fn pass(&mut self, held: &mut impl HeldRequests<T>, now: Instant, propose: impl FnMut(T)) {
-        // Searching for requests whose clients have gone reads all, so it waits until there are enough.
+        // Purging abandoned requests scans the whole queue, so wait until enough have accumulated.
         if self.0.len() > held.count_wanted() + held.count_wanted() / 8 {
             self.0.retain(|(_, request)| held.is_wanted(request));
         }
@@ -87,6 +88,8 @@ impl<T> Gate<T> {
         }
     }
 
+    /// Admits requests in fair order until the backlog accepts no more. Drops abandoned requests. If the state machine
+    /// is saturated, rejects sessions whose next request would miss its deadline.
     fn admit(&mut self, held: &mut impl HeldRequests<T>, now: Instant, mut propose: impl FnMut(T)) {
         while let Some((method, (deadline, request))) = self.0.first() {
             let (backlog, is_wanted) = (held.backlog(), held.is_wanted(request));
@@ -105,19 +108,19 @@ impl<T> Gate<T> {
         }
     }
 
-    /// Refuses the sessions with the last turns, until the others can be served in time. A session's own earlier
-    /// requests don't count, because its client has chosen to send that many.
+    /// Sheds load: rejects sessions from the back of the queue until the last session can be served in time. Only each
+    /// session's first request counts, because a pipelining client has chosen to wait behind its own requests.
     fn shed(&mut self, held: &mut impl HeldRequests<T>, now: Instant) {
         let mut ahead = self.0.round_cost(|method| held.backlog().cost(method));
         while let Some((method, (deadline, _))) = self.0.last() {
             let backlog = held.backlog();
             let answered_in = backlog.wait_behind(ahead);
             ahead -= backlog.cost(*method);
-            let is_crowded = self.0.lanes() > PATIENT_LANES && backlog.wait_behind(ahead) > WAIT_MAX;
+            let is_crowded = self.0.lanes() > EXEMPT_LANES && backlog.wait_behind(ahead) > WAIT_MAX;
             if !is_crowded && now + answered_in <= *deadline {
                 return;
             }
-            // The requests that stay decide when there is room again, not those that are refused too.
+            // Cap the retry hint: `answered_in` may include requests that are about to be rejected too.
             refuse(self.0.remove_last_lane(), held, answered_in.min(WAIT_MAX));
         }
     }

@@ -1,32 +1,33 @@
-//! Decides which of the started long queries makes the next step.
+//! Chooses which running long query gets the next time slice, or *step*.
 //!
-//! Callers take turns by time. A caller's steps are divided among its queries like this:
+//! Callers get equal shares of time. A caller's steps are divided among its queries:
 //!
-//! - Half go to the oldest query. If all reports advanced equally, they could all miss their deadlines.
-//! - A quarter go to the query that has had the least time, so that a page overtakes reports.
-//! - A quarter go to each query in turn, so that none stands still.
+//! - Half go to the oldest query. If all slow queries advanced equally, they could all miss their deadlines.
+//! - A quarter go to the query that has used the least time, so that a short query overtakes slow ones.
+//! - A quarter go round-robin, so that no query starves.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{CallerId, FairQueue};
 
-/// A long query that has started, represented by a `T`.
+/// A running long query, with its scheduling state.
 pub struct Started<T> {
     pub query: T,
     pub caller: CallerId,
-    /// The time of its steps so far.
+    /// Total duration of the query's steps so far.
     pub took: Duration,
-    /// The query's place in the order of starts.
+    /// Sequence number in start order.
     number: u64,
 }
 
-/// The started queries that wait for a thread. [`crate::LongQueue`] limits them to a few dozen.
+/// The run queue of started long queries that wait for a thread. [`crate::LongQueue`] and [`crate::TrialQueue`] limit
+/// them to a few dozen.
 pub struct StepQueue<T> {
-    /// In the order in which they began to wait.
+    /// In enqueue order.
     ready: Vec<Started<T>>,
-    /// A turn for each query in `ready`.
+    /// One token for each query in `ready`. Selects the next caller.
     turns: FairQueue<()>,
-    /// How many steps each caller has got since it has several queries in `ready`.
+    /// Each caller's step count since it has had several queries in `ready`.
     steps: BTreeMap<u64, u64>,
     starts: u64,
 }
@@ -53,7 +54,7 @@ impl<T> StepQueue<T> {
         self.put_back(Started { query, caller, took: Duration::ZERO, number: self.starts });
     }
 
-    /// Takes the query whose step is next.
+    /// Dequeues the query that runs the next step.
     pub fn pop(&mut self) -> Option<Started<T>> {
         assert_eq!(self.turns.len(), self.ready.len(), "each ready query has one turn");
         let caller = self.turns.pop()?.0.caller;
@@ -69,13 +70,13 @@ impl<T> StepQueue<T> {
         Some(self.ready.remove(place))
     }
 
-    /// Counts the time of a step.
+    /// Charges a step's duration to the query and its caller.
     pub fn charge(&mut self, started: &mut Started<T>, took: Duration) {
         started.took += took;
         self.turns.charge(started.caller, took);
     }
 
-    /// Adds a query that needs a further step.
+    /// Requeues a query that needs another step.
     pub fn put_back(&mut self, started: Started<T>) {
         self.turns.push(started.caller, ());
         self.ready.push(started);

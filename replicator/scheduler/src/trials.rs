@@ -1,22 +1,23 @@
-//! Gives each long query that waits for a place a short *trial*, so that a page needn't wait for a report to end.
+//! Gives each queued long query a short speculative run, a *trial*, so that a moderately long query needn't wait for
+//! very long ones.
 //!
-//! Nobody knows in advance how long a query takes, and a place of the [`LongQueue`](crate::LongQueue) may be taken for
-//! minutes. A trial ends after [`TRIAL_TIME`]. If the query isn't answered by then, its work is lost, and it goes on
-//! waiting for a place. A caller has one trial at a time, which limits that loss. Its methods take turns, so that a
-//! stream of reports doesn't hold back a page. A method's newest query is tried first, because the oldest ones get the
-//! next places anyway.
+//! A query's duration is unknown in advance, and a [`LongQueue`](crate::LongQueue) slot may be held for minutes. A
+//! trial that hasn't finished after [`TRIAL_TIME`] is discarded, and the query keeps waiting for a slot. Each caller
+//! has one trial at a time, which bounds the wasted work. A caller's methods alternate, so that a stream of slow
+//! queries can't starve a faster method. A method's newest query is tried first, because the oldest get the next slots
+//! anyway.
 
 use std::time::Duration;
 
 use crate::{CallerId, FairQueue, MethodId};
 
-/// How long a query may compute in its trial.
+/// Execution time limit of a trial, the speculative run of a queued long query.
 pub const TRIAL_TIME: Duration = Duration::from_millis(20);
-/// How many trials run at once.
+/// Maximum number of concurrent trials.
 const TRIALS_MAX: usize = 4;
 
-/// The queries that wait for their trial, each represented by a `T`. All of them also wait for a place, which limits
-/// their number.
+/// Long queries that await a trial: a speculative run of at most [`TRIAL_TIME`]. Each also waits in the
+/// [`LongQueue`](crate::LongQueue), which bounds their number.
 pub struct TrialQueue<T> {
     waiting: FairQueue<T>,
     /// The callers whose trials are running.
@@ -31,15 +32,16 @@ impl<T> Default for TrialQueue<T> {
 
 impl<T> TrialQueue<T> {
     pub fn push(&mut self, caller: CallerId, method: MethodId, query: T) {
+        // Using the method as the connection makes the fair queue alternate between a caller's methods.
         self.waiting.push_front(CallerId { connection: method.0 as u64, ..caller }, query);
     }
 
-    /// Removes a waiting query that has got a place, or whose caller has left.
+    /// Removes a queued query that has obtained a slot or was cancelled.
     pub fn remove(&mut self, caller: CallerId, method: MethodId, is_abandoned: impl Fn(&T) -> bool) {
         self.waiting.remove(CallerId { connection: method.0 as u64, ..caller }, is_abandoned);
     }
 
-    /// Takes the next query whose trial may start. The trial lasts until [`Self::end`].
+    /// Dequeues the next query whose trial may start. The trial counts as running until [`Self::end`].
     pub fn start(&mut self) -> Option<T> {
         if self.started.len() == TRIALS_MAX {
             return None;
@@ -50,7 +52,7 @@ impl<T> TrialQueue<T> {
         Some(query)
     }
 
-    /// Records that the query which a caller had on trial has ended, so that its next one may start.
+    /// Ends the caller's running trial, so that its next trial may start.
     ///
     /// # Panics
     /// If the caller has no running trial.

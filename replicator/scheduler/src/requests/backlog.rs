@@ -1,76 +1,80 @@
-//! Estimates how long the machine needs for the requests that this node has admitted to the log, and limits that time.
+//! Estimates and limits the state machine's execution time for the requests that this node has admitted to the log.
 //!
-//! An entry in the log must be executed, even if its client has gone, and all later entries wait for it. So a request
-//! enters the log only while the backlog is within a budget. Its cost is the time that earlier requests of its method
-//! took. That estimate may be wrong, so each method also has a window, as in TCP's slow start: it may have twice as many
-//! requests in the log as it recently had. Times are in seconds.
+//! A logged entry must be executed even if its client has gone, and all later entries wait for it. So a request is
+//! admitted only while the backlog is within a time budget. Its cost is estimated from earlier requests of the same
+//! method. The estimate may be wrong, so each method also has a window, as in TCP slow start: it may have twice as many
+//! requests in flight as it recently had. All `f64` times are in seconds.
 //!
-//! Requests also pile up while a disk hangs, or the majority is far or lost. The machine then has *pauses*: requests are
-//! in the log, but none is committed. It isn't blamed during a pause, nor for the burst of entries that follows one. The
-//! durations here only weigh measurements, and end no call.
+//! Requests also pile up while a disk hangs, or the quorum is distant or lost. The state machine then sees a *pause*:
+//! requests are in flight, but none commits. It doesn't count as overloaded during a pause, or during the burst of
+//! entries that follows. The durations here only interpret measurements; none is a timeout.
 
 use std::time::{Duration, Instant};
 
-/// The work that one node may have in the log. Three busy nodes have about 100 ms together.
+/// Base limit on the estimated execution time of one node's in-flight requests, in seconds. Three busy nodes total 120
+/// ms.
 const BUDGET: f64 = 0.04;
-/// If replication is slow, the machine runs out of entries while requests wait. The budget then grows by the idle time:
-/// for each pause by at most this much plus its growth so far, so that an election has little effect and a lasting
-/// distance soon has enough, and by at most this much in all.
+/// With slow replication, the state machine idles while requests are held, so the budget grows by the idle time. Each
+/// increase is at most `EXTRA_STEP_MAX + extra`: an election has little effect, while lasting latency grows the budget
+/// exponentially.
 const EXTRA_STEP_MAX: f64 = 0.025;
+/// Upper bound of the extra budget, in seconds.
 const EXTRA_MAX: f64 = 1.0;
-/// How fast the extra budget shrinks. It is stable if the machine is idle for this part of its busy time.
+/// Decay rate of the extra budget. The budget is in equilibrium when `idle time = EXTRA_DECAY * busy time`.
 const EXTRA_DECAY: f64 = 1.0 / 8.0;
-/// A method's cost is *known* if its mean rests on this many recent executions.
+/// A method's cost is *known* once its mean is based on this many executions.
 const KNOWN_EXECUTIONS: f64 = 7.0;
-/// The smallest window of a method whose cost isn't known, and of one whose cost is.
+/// Minimum window, in requests, of a method whose cost isn't known yet.
 const WINDOW_UNKNOWN: u32 = 8;
+/// Minimum window of a method whose cost is known.
 const WINDOW_MIN: u32 = 64;
 /// Each execution multiplies a method's longest duration by this factor, so that an old outlier is forgotten.
 const LONGEST_DECAY: f64 = 1.0 - 1.0 / 5_000.0;
-/// Windows follow the last two periods of this length, and the reported shares of time halve with each.
+/// Measurement period. Windows depend on the current and the previous period, and the recent times halve each period.
 const PERIOD: Duration = Duration::from_secs(2);
-/// The time over which the machine's utilisation is averaged.
+/// Time constant of the moving averages of utilisation, in seconds.
 const UTILISATION_TIME: f64 = 0.1;
-/// From this utilisation on, the machine counts as the reason why requests wait.
+/// Utilisation at which the state machine counts as the bottleneck.
 const SATURATED: f64 = 0.5;
-/// A longer time without entries is a pause. A turn of queries is shorter.
+/// Minimum wait for committed entries that counts as a pause. It exceeds the longest time slice for queries.
 const PAUSE_MIN: Duration = Duration::from_millis(150);
-/// After a pause of this length, a full queue is blamed on replication. This only chooses the error, and ends nothing.
+/// After a pause this long, a full queue is attributed to replication. This only selects the error; it is no timeout.
 const STALL_MIN: Duration = Duration::from_secs(1);
-/// After a pause, the machine may work for this many times as long, up to a maximum, before it is blamed.
+/// After a pause, the state machine doesn't count as saturated for `min(CATCH_UP_RATIO * pause, CATCH_UP_MAX)`.
 const CATCH_UP_RATIO: u32 = 3;
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
-/// The smallest part of the machine's time that this node's requests are assumed to get.
+/// Lower bound on the assumed fraction of the state machine's time that this node's requests get.
 const OWN_SHARE_MIN: f64 = 0.25;
-/// How long a node counts as overloaded after the last sign of it.
+/// How long the node reports overload after the last [`Backlog::note_overload`].
 const OVERLOADED_LATELY: Duration = Duration::from_secs(3);
 
-/// Numbers the methods of the active module from 1. 0 stands for requests whose method is unknown.
+/// Identifies a method of the active module, starting at 1. 0 stands for requests whose method is unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MethodId(pub usize);
 
-/// A request's part of the backlog.
+/// An admitted request's claim on the [`Backlog`], to be returned with [`Backlog::release`].
 #[derive(Debug, Clone, Copy)]
 pub struct Charge {
     method: MethodId,
-    /// How many requests of the method were in the log with this one.
+    /// Number of the method's in-flight requests at admission, including this request.
     depth: u32,
 }
 
-/// Estimates the cost of a method. A single long execution, as when the process was suspended, changes it little.
+/// Estimates a method's execution time. Robust against a single outlier, such as from a suspended process.
 #[derive(Debug, Clone, Default)]
 struct CostEstimate {
-    /// The sum and number of recent durations. Their mean includes long executions that recur.
+    /// The sum and count of recent durations. Their mean includes long executions that recur.
     time: f64,
     count: f64,
-    /// The longest recent duration. It stays out of `time` and `count` until a longer one takes its place.
+    /// The longest recent duration. It is excluded from `time` and `count` until a longer duration replaces it.
     longest: Option<f64>,
-    /// A moving average that ignores outliers. It follows a method that has become expensive within a few executions.
+    /// A moving average that clamps outliers. It adapts within a few executions when a method becomes expensive.
     latest: f64,
 }
 
 impl CostEstimate {
     fn add(&mut self, took: f64) {
+        // Halve the weight of old samples, so that the mean follows changes.
         if self.count >= 2_048.0 || self.time >= 2.0 {
             (self.time, self.count) = (self.time / 2.0, self.count / 2.0);
         }
@@ -96,9 +100,9 @@ struct MethodLoad {
     estimate: CostEstimate,
     /// How many requests of the method are admitted and not applied yet.
     in_log: u32,
-    /// The highest [`Charge::depth`] of an applied request, in this period and in the one before.
+    /// The highest [`Charge::depth`] of an applied request, in the current and the previous period.
     depths: [u32; 2],
-    /// The time that the method has taken: in all, and recently.
+    /// The method's execution time: cumulative, and halved every [`PERIOD`].
     total: f64,
     recent: f64,
 }
@@ -110,53 +114,53 @@ impl MethodLoad {
     }
 }
 
-/// How the machine's time is used.
+/// A breakdown of the state machine's busy time.
 #[derive(Debug, Clone, Default)]
 pub struct TimeUse {
     pub is_overloaded: bool,
     /// Indexed by [`MethodId`].
     pub methods: Vec<MethodUse>,
-    /// The part of the recent busy time that queries have taken.
+    /// The fraction of recent busy time spent on queries.
     pub query_share: f64,
 }
 
-/// What the requests of this node's clients for one method take.
+/// The load of one method, counting only requests that this node admitted.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MethodUse {
     /// How many requests are admitted and not applied yet.
     pub in_log: u32,
     pub total_seconds: f64,
-    /// The method's part of the recent busy time.
+    /// The method's fraction of recent busy time.
     pub share: f64,
 }
 
-/// The admitted requests that aren't applied yet, and the load of the machine.
+/// Tracks the requests that are admitted but not yet applied, and the state machine's load.
 #[derive(Debug, Default)]
 pub struct Backlog {
     methods: Vec<MethodLoad>,
-    /// The estimated time for all admitted requests.
+    /// Estimated execution time of all admitted requests, in seconds.
     work: f64,
-    /// What the budget has beyond [`BUDGET`].
+    /// Budget in addition to [`BUDGET`], which compensates for replication latency.
     extra: f64,
-    /// Since when the budget holds requests back, if it did so after the last results.
+    /// When the budget first blocked a request since the last [`Self::on_results`].
     limited_since: Option<Instant>,
-    /// When the machine last reported results, and its total times for entries and for queries then.
+    /// The arguments of the last [`Self::on_results`]: `(now, executed, queried)`.
     reported: Option<(Instant, f64, f64)>,
-    /// The time for this node's requests since the last results.
+    /// Execution time of this node's requests since the last [`Self::on_results`].
     own_time: f64,
-    /// The part of the time in which the machine works: in all, and for this node's requests.
+    /// The fraction of time that the state machine is busy: overall, and with this node's requests.
     utilisation: f64,
     own_utilisation: f64,
-    /// The machine's recent busy time: in all, and for queries.
+    /// The state machine's busy time, halved every [`PERIOD`]: overall, and with queries.
     recent_busy: f64,
     recent_queries: f64,
-    /// When the machine began the batch of entries that it is applying. None between batches.
+    /// When the state machine began its current batch of entries. `None` between batches.
     batch_began: Option<Instant>,
-    /// Since when admitted requests have been in the log without any results.
+    /// Since when requests have been in flight without any entry being applied.
     awaited_since: Option<Instant>,
-    /// The length of the pause since the last results, or 0.
+    /// Length of the pause since the last [`Self::on_results`], or 0.
     paused: f64,
-    /// Until when the machine works off what has piled up during pauses.
+    /// End of the grace period in which the state machine works off the entries that piled up during pauses.
     catches_up_until: Option<Instant>,
     period_began: Option<Instant>,
     overloaded_at: Option<Instant>,
@@ -170,7 +174,7 @@ impl Backlog {
         &mut self.methods[index]
     }
 
-    /// Adds a request to the backlog. None if it must wait.
+    /// Admits a request. Returns `None` if the budget or the method's window is exhausted.
     pub fn admit(&mut self, method: MethodId, now: Instant) -> Option<Charge> {
         if self.work >= BUDGET + self.extra {
             self.limited_since.get_or_insert(now);
@@ -196,7 +200,7 @@ impl Backlog {
         self.work = (self.work - cost).max(0.0);
     }
 
-    /// Records that the machine has got committed entries, which may end a pause.
+    /// Records that the state machine has received committed entries, which may end a pause.
     pub fn begin_batch(&mut self, now: Instant) {
         self.batch_began = Some(now);
         let waited = self.awaited_since.map(|since| now.saturating_duration_since(since));
@@ -210,7 +214,8 @@ impl Backlog {
         self.batch_began = None;
     }
 
-    /// Learns from an applied request. `took` is None if the module didn't execute it, for example a repeated one.
+    /// Updates the method's window and cost estimate. `took` is `None` if the module didn't execute the request, for
+    /// example a duplicate.
     pub fn on_applied(&mut self, charge: Charge, took: Option<Duration>) {
         let load = self.method(charge.method);
         load.depths[0] = load.depths[0].max(charge.depth);
@@ -221,8 +226,8 @@ impl Backlog {
         }
     }
 
-    /// Updates the estimates after some entries were applied. `executed` and `queried` are the machine's total times
-    /// for entries and for queries.
+    /// Updates the utilisation and the budget after entries were applied. `executed` and `queried` are the state
+    /// machine's cumulative times for entries and for queries.
     pub fn on_results(&mut self, now: Instant, executed: Duration, queried: Duration) {
         self.work = self.methods.iter().map(|load| f64::from(load.in_log) * load.estimate.cost()).sum();
         self.awaited_since = self.methods.iter().any(|load| load.in_log > 0).then_some(now);
@@ -240,6 +245,8 @@ impl Backlog {
         self.utilisation = average(self.utilisation, busy);
         self.own_utilisation = average(self.own_utilisation, own_time);
         (self.recent_busy, self.recent_queries) = (self.recent_busy + busy, self.recent_queries + queries);
+        // If the budget blocked requests, grow it by the idle time since then. Otherwise let it decay, except for a
+        // pause.
         let change = match limited_since {
             Some(since) => (seconds_since(since) - busy).clamp(0.0, EXTRA_STEP_MAX + self.extra) - busy * EXTRA_DECAY,
             None => -(passed - paused) * EXTRA_DECAY,
@@ -247,7 +254,7 @@ impl Backlog {
         self.extra = (self.extra + change).clamp(0.0, EXTRA_MAX);
     }
 
-    /// Begins another period if the current one is over.
+    /// Starts a new measurement period if the current period is over.
     pub fn advance(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(*self.period_began.get_or_insert(now));
         if passed < PERIOD {
@@ -261,7 +268,7 @@ impl Backlog {
         (self.recent_busy, self.recent_queries) = (self.recent_busy / 2.0, self.recent_queries / 2.0);
     }
 
-    /// Forgets what was learned about the methods, because another module is active.
+    /// Resets the cost estimates and windows. Called when another module becomes active.
     pub fn forget_methods(&mut self) {
         for load in &mut self.methods {
             *load = MethodLoad { in_log: load.in_log, ..MethodLoad::default() };
@@ -269,24 +276,25 @@ impl Backlog {
         self.work = 0.0;
     }
 
-    /// The estimated time for one request of a method. 0 if none was executed yet.
+    /// Returns the estimated execution time of one request of a method, in seconds. 0 if none has been executed.
     pub fn cost(&self, MethodId(index): MethodId) -> f64 {
         self.methods.get(index).map_or(0.0, |load| load.estimate.cost())
     }
 
-    /// Whether the machine is the reason why requests wait, and not the disks or the network.
+    /// Returns true if the state machine is the bottleneck, rather than the disks or the network.
     pub fn is_saturated(&self, now: Instant) -> bool {
         let has_entries = self.batch_began.is_some() || self.has_recent_results(now);
         self.utilisation >= SATURATED && has_entries && !self.is_catching_up(now)
     }
 
-    /// Whether the machine is saturated, or is in one long execution that its utilisation doesn't include yet.
+    /// Returns true if the state machine is saturated, or is in a long execution that its utilisation doesn't reflect
+    /// yet.
     pub fn is_busy(&self, now: Instant) -> bool {
         let is_long = self.batch_began.is_some_and(|began| now >= began + PAUSE_MIN) && !self.has_recent_results(now);
         self.is_saturated(now) || (is_long && !self.is_catching_up(now))
     }
 
-    /// Whether admitted requests have waited for [`STALL_MIN`] while the machine got no entries.
+    /// Returns true if admitted requests have waited for `STALL_MIN` while the state machine received no entries.
     pub fn is_stalled(&self, now: Instant) -> bool {
         self.batch_began.is_none() && self.awaited_since.is_some_and(|since| now >= since + STALL_MIN)
     }
@@ -299,14 +307,14 @@ impl Backlog {
         self.catches_up_until.is_some_and(|until| now < until)
     }
 
-    /// Estimates how long a request waits for its execution behind the backlog and `ahead` seconds of other requests
-    /// of this node. The machine also works for other nodes, and answers queries.
+    /// Estimates a request's queueing delay behind the backlog and `ahead` seconds of this node's other requests.
+    /// Scales the delay up, because the state machine also executes queries and other nodes' requests.
     pub fn wait_behind(&self, ahead: f64) -> Duration {
         let share = (self.own_utilisation / self.utilisation.max(SATURATED)).clamp(OWN_SHARE_MIN, 1.0);
         Duration::from_secs_f64((self.work + ahead.max(0.0)) / share)
     }
 
-    /// Records that a request was refused, or has waited for long, because the machine is busy.
+    /// Records that a request was rejected or long delayed because the state machine is busy.
     pub fn note_overload(&mut self, now: Instant) {
         self.overloaded_at = Some(now);
     }

@@ -1,9 +1,9 @@
-//! Orders the requests that wait outside of the log, so that callers get equal parts of the machine's time.
+//! Orders held requests so that callers get equal shares of the state machine's time.
 //!
-//! This is weighted fair queueing. The requests of a session form a *lane*, which keeps their order. The first request
-//! of each lane has the virtual time at which it would end if all callers shared the machine, and the earliest one is
-//! next. A caller's part is divided among its connections, and a connection's part among its sessions, so more of these
-//! bring little advantage.
+//! This is weighted fair queueing. A session's requests form a FIFO *lane*. Each lane's first request has a virtual
+//! finish time, at which it would complete if all callers shared the state machine, and the earliest goes next. A
+//! caller's share is divided among its connections, and a connection's share among its sessions, so opening more of
+//! either gains little.
 
 use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 
@@ -11,7 +11,7 @@ use replicator_types::SessionId;
 
 use crate::{CallerId, MethodId};
 
-/// Estimates the seconds that the machine takes for a request of a method.
+/// Estimates the execution time of one request of a method, in seconds.
 pub(super) trait Costs: Fn(MethodId) -> f64 + Copy {}
 
 impl<F: Fn(MethodId) -> f64 + Copy> Costs for F {}
@@ -23,17 +23,17 @@ struct Lane<T> {
     requests: VecDeque<(MethodId, T)>,
 }
 
-/// The waiting requests, each represented by a `T`.
+/// A weighted fair queue of held requests, with one FIFO lane per session.
 pub(super) struct Turns<T> {
     lanes: BTreeMap<SessionId, Lane<T>>,
-    /// The lanes, by the virtual time of their first request and by the order of arrival.
+    /// The lanes, keyed by `(virtual finish time in ns, arrival number)` of their first request.
     order: BTreeMap<(u64, u64), SessionId>,
     /// The number of lanes of each connection, and the number of connections of each caller.
     lane_counts: BTreeMap<CallerId, u64>,
     connection_counts: BTreeMap<u64, u64>,
     /// How many lanes begin with a request of each method.
     first_methods: BTreeMap<MethodId, u64>,
-    /// The cost of each method on which the turns are based, give or take a factor of two.
+    /// The cost of each method that the finish times in `order` assume, to within a factor of two.
     assumed_ns: BTreeMap<MethodId, u64>,
     virtual_ns: u64,
     arrivals: u64,
@@ -77,7 +77,7 @@ impl<T> Turns<T> {
             increment(&mut self.connection_counts, caller.caller);
         }
         let (cost_ns, parts) = (self.follow_cost(request.0, costs), self.parts(caller));
-        // A connection without waiting requests gets an early turn, so that a quiet client hardly notices a busy one.
+        // A newly active connection gets an early finish time, so that a busy client barely delays a quiet client.
         let turn_ns = match is_new_connection {
             true => cost_ns.saturating_mul((parts - 1).max(1)) / 2,
             false => cost_ns.saturating_mul(parts),
@@ -86,8 +86,9 @@ impl<T> Turns<T> {
         self.lanes.insert(session, Lane { caller, requests: VecDeque::from([request]) });
     }
 
-    /// Returns the cost of a method in nanoseconds. If that has changed much, the turns of its lanes are stretched to
-    /// match. Otherwise a burst that has arrived before its cost was known would come before all other callers.
+    /// Returns a method's cost in nanoseconds. If the cost has changed by more than a factor of two, rescales the
+    /// finish times of the lanes that begin with the method. Otherwise a burst that arrived before its cost was known
+    /// would precede all other callers.
     fn follow_cost(&mut self, method: MethodId, costs: impl Costs) -> u64 {
         let cost_ns = nanoseconds(costs(method));
         let assumed_ns = self.assumed_ns.entry(method).or_insert(cost_ns);
@@ -106,34 +107,34 @@ impl<T> Turns<T> {
         cost_ns
     }
 
-    /// Returns by how much a caller's time is divided for one session of this connection.
+    /// Returns the divisor of a caller's share for one session: the connection's lanes times the caller's connections.
     fn parts(&self, caller: CallerId) -> u64 {
         self.lane_counts[&caller] * self.connection_counts[&caller.caller]
     }
 
-    /// Gives a lane its next turn, which ends at the virtual time `end_ns`.
+    /// Schedules a lane's first request with the virtual finish time `end_ns`.
     fn schedule(&mut self, session: SessionId, method: MethodId, end_ns: u64) {
         self.arrivals += 1;
         self.order.insert((end_ns, self.arrivals), session);
         increment(&mut self.first_methods, method);
     }
 
-    /// Returns the request whose turn is next.
+    /// Returns the request with the earliest finish time.
     pub(super) fn first(&self) -> Option<&(MethodId, T)> {
         self.lanes[self.order.first_key_value()?.1].requests.front()
     }
 
-    /// Returns the first request of the lane whose turn is last.
+    /// Returns the first request of the lane with the latest finish time.
     pub(super) fn last(&self) -> Option<&(MethodId, T)> {
         self.lanes[self.order.last_key_value()?.1].requests.front()
     }
 
-    /// Estimates the time for one turn of each lane.
+    /// Estimates the total execution time of the first request of every lane, in seconds.
     pub(super) fn round_cost(&self, costs: impl Costs) -> f64 {
         self.first_methods.iter().map(|(method, count)| *count as f64 * costs(*method)).sum()
     }
 
-    /// Removes the request whose turn is next.
+    /// Dequeues the request with the earliest finish time, and schedules its lane's next request.
     pub(super) fn pop(&mut self, costs: impl Costs) -> Option<T> {
         assert_eq!(self.order.len(), self.lanes.len(), "each lane has one turn");
         let ((end_ns, _), session) = self.order.pop_first()?;
@@ -142,6 +143,8 @@ impl<T> Turns<T> {
         let (caller, next) = (lane.caller, lane.requests.front().map(|(method, _)| *method));
         self.len -= 1;
         decrement(&mut self.first_methods, method);
+        // Virtual time advances by the cost divided among the active callers. It never decreases, or advances past
+        // `end_ns`.
         let passed_ns = self.follow_cost(method, costs) / self.connection_counts.len() as u64;
         self.virtual_ns = self.virtual_ns.saturating_add(passed_ns).min(end_ns).max(self.virtual_ns);
         match next {
@@ -154,17 +157,17 @@ impl<T> Turns<T> {
         Some(request)
     }
 
-    /// Removes all requests of the lane whose turn is next.
+    /// Removes the lane with the earliest finish time, and returns its requests.
     pub(super) fn remove_first_lane(&mut self) -> VecDeque<(MethodId, T)> {
         self.order.pop_first().map(|(_, session)| self.remove_lane(session)).unwrap_or_default()
     }
 
-    /// Removes all requests of the lane whose turn is last.
+    /// Removes the lane with the latest finish time, and returns its requests.
     pub(super) fn remove_last_lane(&mut self) -> VecDeque<(MethodId, T)> {
         self.order.pop_last().map(|(_, session)| self.remove_lane(session)).unwrap_or_default()
     }
 
-    /// Removes the requests for which `keep` returns false. The lanes keep their turns.
+    /// Removes the requests for which `keep` returns false. The remaining lanes keep their finish times.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
         for (turn, session) in std::mem::take(&mut self.order) {
             let requests = &mut self.lanes.get_mut(&session).expect("a turn has a lane").requests;
@@ -182,7 +185,7 @@ impl<T> Turns<T> {
         }
     }
 
-    /// Removes a lane that has no turn any more, and returns its requests.
+    /// Removes a lane that is no longer in `order`, and returns its requests.
     fn remove_lane(&mut self, session: SessionId) -> VecDeque<(MethodId, T)> {
         let Lane { caller, requests } = self.lanes.remove(&session).expect("a turn has a lane");
         if let Some((method, _)) = requests.front() {
@@ -206,7 +209,7 @@ impl<T> Turns<T> {
     }
 }
 
-/// Converts a cost. Even a request whose cost is unknown counts a little, so that lanes take turns.
+/// Converts seconds to nanoseconds, with a minimum of 1 µs, so that lanes alternate even if costs are unknown.
 fn nanoseconds(cost: f64) -> u64 {
     ((cost * 1e9) as u64).max(1_000)
 }
