@@ -1,4 +1,4 @@
-//! The events that a steward takes, and the effects that it returns.
+//! The steward's input events and output effects.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,140 +11,144 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Join, Lag, Member, Peer, Report};
 
-/// An event that a steward takes.
+/// An input to [`Steward::step`](crate::Steward::step).
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// What this node sees now. This comes several times a second, and before each other event.
+    /// This node's current view. Sent several times a second, and before every other event.
     Observed(Situation),
-    /// A member was asked for its report, with this result.
+    /// The result of polling a member for its report.
     Reported(DiskId, Peer),
-    /// Somebody wants a change. The steward returns exactly one [`Effect::Answer`] with this number.
+    /// A request for a change, with its request number. The steward emits exactly one [`Effect::Answer`] with that
+    /// number.
     Asked(u64, Change),
-    /// The driver has finished the change that an [`Effect`] has started, with this result.
+    /// The result of the operation that an [`Effect`] started.
     Ended(Answer),
 }
 
-/// What a node sees of itself and of its group.
+/// A node's view of itself and of its Raft group.
 #[derive(Debug, Clone, Default)]
 pub struct Situation {
-    /// The time since the steward's start.
+    /// Monotonic time since the steward started.
     pub now: Duration,
     /// This node's report. The steward fills in [`Report::lag`] and [`Report::is_stopping`].
     pub report: Report,
-    /// The members, committed or not. During a joint configuration, the voters are the old ones.
+    /// The latest membership, even if uncommitted. In a joint configuration, only the old voters are marked as voters.
     pub members: Arc<[Member]>,
-    /// The disks of the chain, from primary to tail. None by majority.
+    /// The chain's replicas, from primary to tail. `None` in majority mode.
     pub chain: Option<Vec<DiskId>>,
-    /// None unless this node is the leader of the Raft group.
+    /// `None` unless this node is the Raft leader.
     pub leadership: Option<Leadership>,
 }
 
-/// What only the leader of the Raft group knows.
+/// State that only the Raft leader has.
 #[derive(Debug, Clone, Default)]
 pub struct Leadership {
-    /// The last index of the group's log.
+    /// The last index of the Raft log.
     pub last: LogIndex,
-    /// For each member, the last index of the group's log that is known to be durable on its disk.
+    /// Each member's match index: the last index of the Raft log that it is known to have persisted.
     pub stored: BTreeMap<DiskId, LogIndex>,
-    /// The followers that answer heartbeats.
+    /// The followers that currently acknowledge heartbeats.
     pub in_contact: BTreeSet<DiskId>,
-    /// The followers that have answered a heartbeat in the last seconds, or haven't had the time to.
+    /// The followers that acknowledged a heartbeat in the last few seconds, or haven't had time to yet.
     pub may_be_alive: BTreeSet<DiskId>,
     pub membership: MembershipState,
 }
 
-/// How far the last change of the members has come.
+/// The progress of the latest membership change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum MembershipState {
     #[default]
     Committed,
     /// Another leader may still undo the change.
     Uncommitted,
-    /// A joint configuration is committed, and these voters are to follow it.
+    /// A joint configuration is committed. Holds the new voters, whose final configuration is still to be appended.
     Joint(BTreeSet<DiskId>),
 }
 
-/// A planned change. Nodes pass it to each other, so new variants come last.
+/// A planned change of the cluster. Sent between nodes, so new variants must be added last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Add this node as a learner. It then asks for its vote itself.
+    /// Add this node as a learner. The node then requests its promotion itself, with [`Self::Join`].
     Add(Member),
-    /// Remove this member for good.
+    /// Remove this member permanently.
     Remove(DiskId),
-    /// Give a vote to this replica, which never gets one by itself.
+    /// Make this [non-voting replica](crate::Placement::NeverVotes) a voter.
     Promote(DiskId),
     /// Make this voter the primary.
     Transfer(DiskId),
-    /// Take the next step of this disk's way into the cluster. The disk repeats that until it is the member that it wants
-    /// to be. The answer comes at once, or when the disk has become a learner.
+    /// Advance this replica's join by one step. The replica repeats the request until its membership is as requested.
+    /// The response comes immediately, or once the step's membership change has ended.
     Join(Join),
-    /// Make this preferred node of release 0.6 the primary, unless its flushes, which take this long, are too slow.
+    /// Transfer leadership to this preferred node, which runs release 0.6. Rejected if its flush latency, the
+    /// `Duration`, is much higher than the primary's.
     Claim(DiskId, Duration),
-    /// Give up this node's duties, because its process is about to end.
+    /// Hand off leadership and leave the chain, because this process is shutting down.
     Stop,
 }
 
-/// The result of a change. Nodes pass it to each other, so new variants come last.
+/// The result of a [`Change`]. Sent between nodes, so new variants must be added last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     Done,
-    /// The change isn't made yet, for a reason that is likely to end. The caller may ask again.
+    /// Not done yet, for a reason that is probably transient. The caller may retry.
     Waiting(String),
-    /// The change isn't made, for this reason.
+    /// Rejected, for this reason.
     Refused(String),
-    /// The change has begun, and may still be completed.
+    /// The change has started and may still complete.
     Unknown(String),
-    /// The steward of this member decides about the change.
+    /// A redirect to the member whose steward decides the change.
     Elsewhere(DiskId),
 }
 
-/// What a steward asks its driver to do. The first five effects start a change, and the driver answers each by
-/// [`Event::Ended`]. No other change starts before that.
+/// A command from the steward to its driver. The variants from `ChangeMembers` to `Claim` each start an operation,
+/// whose result the driver reports with [`Event::Ended`]. Only one operation runs at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Commit a change of the members, unless they differ from those of the last [`Event::Observed`].
+    /// Commit a membership change, unless the membership has changed since the last [`Event::Observed`].
     ChangeMembers(MemberChange),
-    /// Give the primary role to this voter. By majority, that ends when the voter was asked to take over.
+    /// Make this voter the primary. In majority mode, the operation ends once the voter was told to start an election.
     Transfer(DiskId),
-    /// In a chain, let this voter lead the Raft group. That ends when the voter was asked to take over.
+    /// In chain mode, transfer the Raft group's leadership to this voter. Ends once the voter was told to start an
+    /// election.
     Resign(DiskId),
-    /// Take this node out of the chain until its next start.
+    /// Remove this node from the chain until it restarts.
     LeaveChain,
-    /// Take this replica out of the chain, before it loses its vote.
+    /// Remove this replica from the chain, ahead of its removal from the voters.
     RemoveFromChain(DiskId),
-    /// Ask this primary of release 0.6 for its role.
+    /// Ask this primary, which runs release 0.6, to transfer leadership to this node.
     Claim(DiskId),
-    /// Append a blank entry to the log of the Raft group.
+    /// Append a no-op entry to the Raft log, to test which members persist it.
     Probe,
-    /// Answer the [`Event::Asked`] with this number.
+    /// Respond to the [`Event::Asked`] with this request number.
     Answer(u64, Answer),
-    /// Log and record a change that no operator has asked for.
+    /// Log and record an automatic change, which no operator requested.
     Record {
         /// The node or the setting that has caused the change.
         cause: String,
-        /// The change, beginning with a verb.
+        /// A description that begins with a verb, such as "give n3 a vote".
         what: String,
     },
-    /// Tell elections or the chain's coordinator that these replicas can't answer clients, while another one can.
+    /// Tell elections or the chain's coordinator which replicas can't serve clients. Empty if no other replica can
+    /// either.
     Unfit(BTreeSet<DiskId>),
 }
 
-/// A change of the members, which takes effect as a whole.
+/// An atomic membership change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberChange {
-    /// A member that is new, or has new details.
+    /// A member to add or update.
     pub set: Option<Member>,
     /// All voters after the change. Former voters leave the cluster.
     pub voters: BTreeSet<DiskId>,
-    /// Members without a vote that leave the cluster.
+    /// Non-voting members to remove.
     pub removed: BTreeSet<DiskId>,
 }
 
-/// What a steward has found about its own node.
+/// A steward's assessment of its own node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// Why the node doesn't keep up, and so isn't ready.
+    /// Why the node isn't caught up, and so fails its readiness check.
     pub lag: Option<Lag>,
-    /// Why the node isn't going to be the primary, although it is preferred.
+    /// Why the node won't become the primary although it is preferred.
     pub passed_over: Option<String>,
 }

@@ -1,13 +1,13 @@
-//! Decides who keeps up.
+//! Decides which members are caught up.
 //!
-//! Entries may have any size, so their number says little about how far a member is behind. Time does. [`Marks`] remember
-//! when the log had reached which index, and a member keeps up if it has all entries that are older than its
-//! [`patience`](Steward::patience). For example, a learner on a thin link that lacks only 20 entries of 1 MB each, which
-//! were written a minute ago, doesn't keep up. A far follower that always lacks the 5,000 entries of the last 200 ms does.
+//! Entry sizes vary, so lag is measured in time, not in entries. [`Marks`] records when the log reached each index, and
+//! a member is caught up if it has all entries older than its [lag limit](Steward::lag_limit). For example, a learner
+//! on a low-bandwidth link that lacks only 20 entries of 1 MB, written a minute ago, is lagging. A distant follower
+//! that always lacks the 5,000 entries of the last 200 ms is caught up.
 //!
-//! The leader judges its followers by the Raft log, and each node judges itself by the application's log and its state
-//! machine. Both tests are relative: overload slows down all replicas, and the best one always keeps up.
-//! A disk can also be too full or too slow, however much it has stored ([`crate::disks`]).
+//! The leader judges its followers by the Raft log. Each node judges itself by the application's log and its state
+//! machine. Both tests are relative: overload slows all replicas, and the most advanced replica never lags. A disk can
+//! also be too full or too slow, regardless of lag ([`crate::disks`]).
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -19,28 +19,28 @@ use crate::{
     steward::{Hold, Obstacle, Request},
 };
 
-/// How far a member with a fast disk may be behind, in one room.
+/// The lag limit of a member with a fast disk on a LAN.
 const LAG_MAX: Duration = Duration::from_secs(3);
-/// A longer flush or round trip adds no further time to the limits.
+/// Cap on the flush latency and the round-trip time that count towards [`Steward::allowance`].
 const DELAY_MAX: Duration = Duration::from_secs(10);
-/// The longest [`Steward::patience`].
-const PATIENCE_MAX: Duration = LAG_MAX.saturating_add(DELAY_MAX.saturating_mul(5));
-/// Indexes that are seen within this period share a mark.
+/// Upper bound of [`Steward::lag_limit`].
+const LAG_LIMIT_CAP: Duration = LAG_MAX.saturating_add(DELAY_MAX.saturating_mul(5));
+/// Indexes recorded within this interval share one mark, which bounds the number of marks.
 const MARK_PERIOD: Duration = Duration::from_millis(100);
 
-/// When a log, or a state machine, had reached which index.
+/// A history of when a log or state machine reached each index.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
-    /// The highest index that is too old for any patience.
+    /// The highest index that counts as older than every lag limit.
     old: LogIndex,
-    /// Later indexes, each with the time at which it was first seen. Invariant: times and indexes rise.
+    /// `(first seen, index)` for recent indexes. Invariant: both components increase.
     recent: VecDeque<(Duration, LogIndex)>,
 }
 
 impl Marks {
     /// Records that `index` is reached `now`.
     pub(crate) fn record(&mut self, index: LogIndex, now: Duration) {
-        while let Some((_, old)) = self.recent.pop_front_if(|(seen, _)| *seen + PATIENCE_MAX < now) {
+        while let Some((_, old)) = self.recent.pop_front_if(|(seen, _)| *seen + LAG_LIMIT_CAP < now) {
             self.old = self.old.max(old);
         }
         match self.recent.back_mut() {
@@ -50,23 +50,23 @@ impl Marks {
         }
     }
 
-    /// Records that `index` was reached at an unknown time, such as during a cut.
+    /// Records that `index` was reached at an unknown time, such as during a partition. It counts as old.
     pub(crate) fn record_old(&mut self, index: LogIndex) {
         self.old = self.old.max(index);
     }
 
-    /// Whether a member at `index` lacks an entry that is older than `patience`.
-    fn is_behind(&self, index: LogIndex, now: Duration, patience: Duration) -> bool {
+    /// Returns true if a member at `index` lacks an entry older than `lag_limit`.
+    fn is_behind(&self, index: LogIndex, now: Duration, lag_limit: Duration) -> bool {
         let oldest_lacked = self.recent.iter().find(|(_, marked)| *marked > index);
-        index < self.old || oldest_lacked.is_some_and(|(seen, _)| *seen + patience < now)
+        index < self.old || oldest_lacked.is_some_and(|(seen, _)| *seen + lag_limit < now)
     }
 }
 
-/// A group of members, of which a change needs some to keep up.
+/// A precondition of a change: `count` of the members in `among` must be caught up.
 pub(crate) struct Need<'a> {
     pub(crate) among: Vec<&'a Member>,
     pub(crate) count: usize,
-    /// Begins the explanation if the need isn't met. The names of the members that are missed follow.
+    /// Prefix of the error message, which the names of the unavailable members follow. May be empty.
     pub(crate) lack: String,
 }
 
@@ -77,7 +77,8 @@ impl<'a> Need<'a> {
 }
 
 impl Steward {
-    /// How much longer than in one room a member may need for an entry: for its way, the flush in flight and its own.
+    /// Returns the extra time that timeouts grant a member: `2 * round trip + 3 * flush latency`. This covers an
+    /// entry's transmission, the flush already in flight, and the entry's own flush.
     pub(crate) fn allowance(&self, disk: DiskId) -> Duration {
         let report = self.report_of(disk).unwrap_or(self.report());
         let own_round_trip = self.report().round_trips.get(&disk);
@@ -85,31 +86,34 @@ impl Steward {
         2 * round_trip.min(DELAY_MAX) + 3 * report.condition.completed_flush.min(DELAY_MAX)
     }
 
-    /// How old the entries may be that a member lacks.
-    pub(crate) fn patience(&self, disk: DiskId) -> Duration {
+    /// Returns the maximum age of the entries that a caught-up member may lack.
+    pub(crate) fn lag_limit(&self, disk: DiskId) -> Duration {
         LAG_MAX + self.allowance(disk)
     }
 
-    /// Finds out whether this node keeps up.
+    /// Returns why this node isn't caught up, or `None` if it is.
     pub(crate) fn find_own_lag(&self) -> Option<Lag> {
-        let (Report { condition, stored, .. }, patience) = (self.report(), self.patience(self.own));
+        let (Report { condition, stored, .. }, lag_limit) = (self.report(), self.lag_limit(self.own));
         let is_replica = self.member(self.own).is_some_and(|own| !own.witness);
-        // If all disks stall together, the nodes still answer reads.
+        // A hang counts only if another disk is much faster: if all disks stall, the nodes still serve reads.
         let is_faster = |other: &Report| is_slower(condition.flush, other.condition.longest_flush());
         let hangs = self.hangs(self.own) && self.replica_reports().any(|(_, other)| is_faster(other));
-        if hangs || self.is_too_slow_to_serve() || is_replica && self.committed.is_behind(*stored, self.now(), patience)
+        if hangs
+            || self.is_too_slow_to_serve()
+            || is_replica && self.committed.is_behind(*stored, self.now(), lag_limit)
         {
             return Some(Lag::Log);
         }
         let is_ahead = |other: &Report| other.condition.is_sound && other.condition.applied > condition.applied;
         let is_overtaken = self.replica_reports().any(|(_, other)| is_ahead(other));
-        if is_replica && is_overtaken && self.applied.is_behind(condition.applied, self.now(), patience) {
+        if is_replica && is_overtaken && self.applied.is_behind(condition.applied, self.now(), lag_limit) {
             return Some(Lag::Machine);
         }
-        (is_replica && self.lacks_room(self.own)).then_some(Lag::Room)
+        (is_replica && self.is_full_and_dispensable(self.own)).then_some(Lag::Room)
     }
 
-    /// On the leader, fails with the reason and the remedy if a member doesn't keep up.
+    /// Fails, with the reason and a remedy, unless `member` is reachable, healthy and caught up. Only for the Raft
+    /// leader.
     pub(crate) fn check_keeps_up(&self, member: &Member, request: &Request) -> Result<(), Obstacle> {
         let (Member { node, disk, .. }, leadership) = (member, self.leadership());
         if *disk != self.own && !leadership.in_contact.contains(disk) {
@@ -117,7 +121,7 @@ impl Steward {
         }
         self.check_report(member, request)?;
         let stored = leadership.stored.get(disk).copied().unwrap_or_default();
-        if !self.logged.is_behind(stored, self.now(), self.patience(*disk)) {
+        if !self.logged.is_behind(stored, self.now(), self.lag_limit(*disk)) {
             return Ok(());
         }
         let behind = match leadership.last.0.saturating_sub(stored.0) {
@@ -138,7 +142,8 @@ impl Steward {
         self.check_disk(member, request)
     }
 
-    /// On the leader, succeeds when the members that keep up and have stored the probe of `request` meet all `needs`.
+    /// Succeeds if every need is met by caught-up members that have persisted the probe of `request`. Returns
+    /// [`Hold::Probing`] if only the probe is outstanding. Only for the Raft leader.
     pub(crate) fn check_needs(&self, needs: &[Need], request: &Request) -> Result<(), Hold> {
         let mut is_confirmed = true;
         for Need { among, count, lack } in needs {
@@ -180,6 +185,6 @@ mod tests {
         let mut marks = Marks::default();
         (0..100_000).for_each(|ms| marks.record(LogIndex(ms), Duration::from_millis(ms)));
         assert!(marks.recent.len() <= 531, "{} marks", marks.recent.len());
-        assert!(marks.is_behind(LogIndex(40_000), Duration::from_secs(100), PATIENCE_MAX));
+        assert!(marks.is_behind(LogIndex(40_000), Duration::from_secs(100), LAG_LIMIT_CAP));
     }
 }

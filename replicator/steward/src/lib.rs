@@ -1,34 +1,34 @@
-//! The steward decides about every planned change of a cluster: who is a member, who votes, and who is the primary.
+//! The *steward* decides every planned change of a cluster: membership, voting rights, and the choice of the primary.
 //!
-//! Raft makes such changes safe, but it doesn't ask whether they are wise. Take three nodes, of which n2 has a hung
-//! disk. n1 and n3 commit everything, and n2 still answers heartbeats. Raft would agree to remove n3, and from then on
-//! every write would wait for n2. The steward refuses that, by the first of its two rules:
+//! Raft makes such changes safe, but doesn't check that the cluster stays available. Take three nodes, of which n2 has
+//! a hung disk. n1 and n3 commit everything, and n2 still acknowledges heartbeats. Raft would agree to remove n3, and
+//! every later write would wait for n2. The steward rejects that, by the first of its two rules:
 //!
-//! 1. **A change may depend only on members that keep up** ([`keeping_up`]). A member keeps up if it has stored all
-//!    entries that are older than a few seconds. Before a change of the voters, the steward appends a blank entry, the
-//!    *probe*. It goes on when the probe was stored by members that keep up, and these are a majority of the old voters
-//!    and of the new ones. The next primary must pass the same test, and a node that doesn't keep up isn't ready.
-//! 2. **One ranking chooses the next primary** ([`ranking`]). The role moves to the best replica when the primary stops,
-//!    is removed or can't serve clients, and when a preferred node has been the best for a while.
+//! 1. **A change may depend only on caught-up members** ([`keeping_up`]), which have persisted all entries older than a
+//!    few seconds. Before changing the voters, the steward appends a no-op entry, the *probe*. It proceeds once
+//!    caught-up members that form a quorum of both the old and the new voters have persisted the probe. The next
+//!    primary must be caught up too, and a lagging node fails its readiness check.
+//! 2. **One ranking chooses the next primary** ([`ranking`]). Leadership moves to the best replica when the primary
+//!    stops, is removed or can't serve clients, and when a preferred node has ranked first for a while.
 //!
 //! ```text
 //! Asked(Remove(n3))                  → Probe
 //! Observed(n1 and n3 have the probe) → nothing yet
-//! Observed(5 s later, n2 lacks it)   → Answer(Refused("the 2 nodes that would be left have no majority without n2. …"))
+//! Observed(5 s later, n2 lacks it)   → Answer(Refused("the 2 nodes that would be left have no majority …"))
 //! ```
 //!
-//! The steward is a state machine without I/O: [`Steward::step`] takes an [`Event`], and returns [`Effect`]s. Every node
-//! has one, and gives it a [`Report`] from each member about once a second. The steward of the Raft leader changes the
-//! members ([`members`]), and that of the primary gives the role away ([`role`]). The others say whom to ask. By
-//! majority, the leader is the primary. In a chain, the Raft group only decides who is in the chain, so its leader may
-//! be another node. Each steward runs one change at a time.
+//! The steward is a state machine without I/O: [`Steward::step`] takes an [`Event`] and returns [`Effect`]s. Every node
+//! runs a steward, and feeds it a [`Report`] from each member about once a second. The Raft leader's steward changes
+//! the membership ([`members`]), the primary's steward transfers leadership ([`role`]), and the others redirect. In
+//! majority mode, the leader is the primary. In chain mode, the Raft group only decides the chain's configuration, so
+//! its leader may be another node. Each steward runs one change at a time.
 //!
-//! Failover is none of its business: elections and a chain's coordinator must not wait for reports. They only learn from
-//! the steward which replicas can't answer clients. Nor does safety rest on it, but on Raft's changes of the membership
-//! and the chain's compare-and-set. The exceptions are two checks in [`members`], which keep a new disk from replacing a
-//! living one, or the last copy of a chain.
+//! The steward takes no part in failover, because elections and the chain's coordinator must not wait for reports. They
+//! only learn from it which replicas can't serve clients. Safety rests on Raft's membership changes and the chain's
+//! compare-and-set, not on the steward. The exceptions are two checks in [`members`], which keep a new replica from
+//! replacing a live replica, or a chain's last copy of the data.
 //!
-//! `tests/stories` shows what the steward does, story by story.
+//! `tests/stories` shows the steward's behaviour in scenarios.
 
 mod disks;
 mod interface;

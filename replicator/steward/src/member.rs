@@ -1,47 +1,48 @@
-//! The members of a cluster, and a disk's request to be one.
+//! Cluster members, and a replica's request to join.
 
 use replicator_types::DiskId;
 use serde::{Deserialize, Serialize};
 
-/// The most nodes of a cluster, including witnesses. Each node costs every write a message and an answer.
+/// Maximum number of nodes in a cluster, including witnesses. Each node adds a message and an acknowledgement to every
+/// write.
 pub const MEMBERS_MAX: usize = 9;
 
-/// A node of the cluster, as its Raft group lists it.
+/// A node, as listed in the Raft group's membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub node: String,
-    /// The id of the node's disk, which identifies the voter.
+    /// The replica id. It identifies the voter, which the name in `node` doesn't (safety rule 1).
     pub disk: DiskId,
     pub client_address: String,
     pub peer_address: String,
-    /// Whether the member is a voter. A learner isn't.
+    /// False for a learner.
     pub voter: bool,
-    /// Whether the member is a witness, which votes in a chain's configuration group and has no application data.
+    /// True for a witness, which votes in a chain's Raft group but holds no application data.
     pub witness: bool,
     pub placement: Placement,
 }
 
 impl Member {
-    /// Whether the member gets no vote when it has caught up.
+    /// Returns true if the member stays a learner even after it has caught up.
     #[must_use]
     pub fn never_votes(&self) -> bool {
         self.placement == Placement::NeverVotes && !self.voter
     }
 
-    /// Whether the primary role should return to this member.
+    /// Returns true if leadership should return to this member.
     #[must_use]
     pub fn is_preferred(&self) -> bool {
         self.placement == Placement::Preferred
     }
 
-    /// Whether the member votes and has the application's data, as a primary must.
+    /// Returns true if the member can be the primary: it votes, and holds the application's data.
     #[must_use]
     pub const fn may_lead(&self) -> bool {
         self.voter && !self.witness
     }
 }
 
-/// Which roles an operator wants a replica to have.
+/// The role that the operator has configured for a replica.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placement {
     /// The replica votes, and is the primary if it happens to be elected.
@@ -49,44 +50,44 @@ pub enum Placement {
     Ordinary,
     /// The replica serves clients, but no commit or election waits for it. Only in majority mode.
     NeverVotes,
-    /// The replica votes, and the primary role returns to it.
+    /// The replica votes, and the steward transfers leadership back to it.
     Preferred,
 }
 
 impl Placement {
-    /// The feature level from which a member can have another placement than [`Self::Ordinary`].
+    /// The lowest feature level that allows placements other than [`Self::Ordinary`].
     pub const LEVEL: u8 = 6;
 }
 
-/// A disk's request to be a member with its current details. A new disk first becomes a learner, and then replaces the
-/// old disk of the same node. A disk that has moved gets its new addresses.
+/// A replica's request to become a member, or to update its addresses or placement. A new replica first becomes a
+/// learner. On promotion, it replaces any older replica with the same node name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
     pub node: String,
     pub disk: DiskId,
-    /// The address for clients in the node's configuration. Empty if other nodes can't use it, such as 0.0.0.0.
+    /// The node's configured client address. Empty if other nodes can't use it, such as `0.0.0.0`.
     pub client_address: String,
-    /// The address for peers in the node's configuration. Empty if other nodes can't use it.
+    /// The node's configured peer address. Empty if other nodes can't use it.
     pub peer_address: String,
     pub witness: bool,
     /// Whether the node is configured for chain mode.
     pub chain: bool,
-    /// Whether an operator wants to add the node although no member has had its name.
+    /// True if an operator is adding the node, so that its name needn't belong to an existing member.
     pub invited: bool,
-    /// Sent beside the released fields, which can't grow.
+    /// Transmitted separately, because the released encoding of this struct can't gain fields.
     #[serde(skip)]
     pub placement: Placement,
 }
 
 impl Join {
-    /// Returns the request with which an operator adds `member` to a cluster, which may be a `chain`.
+    /// Builds the request by which an operator adds `member`. `chain` is true if the cluster runs in chain mode.
     #[must_use]
     pub fn inviting(member: &Member, chain: bool) -> Self {
         let Member { node, disk, client_address, peer_address, witness, placement, .. } = member.clone();
         Self { node, disk, client_address, peer_address, witness, placement, chain, invited: true }
     }
 
-    /// Whether this disk, known as `member`, reports new addresses or another placement.
+    /// Returns true if this request has other addresses or another placement than `member`. Ignores empty addresses.
     #[must_use]
     pub fn differs_from(&self, member: &Member) -> bool {
         let moved = |now: &str, before: &str| !now.is_empty() && now != before;
@@ -95,7 +96,7 @@ impl Join {
             || self.placement != member.placement
     }
 
-    /// Describes the disk as a member without a vote. Addresses that are missing here stay as they were `before`.
+    /// Converts this request to a non-voting member. Empty addresses are taken from `before`.
     pub(crate) fn to_member(&self, before: Option<&Member>) -> Member {
         let or_before =
             |now: &String, before: Option<&String>| before.filter(|_| now.is_empty()).unwrap_or(now).clone();

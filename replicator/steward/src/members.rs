@@ -1,11 +1,11 @@
-//! Decides about changes of the members, on the leader of the Raft group.
+//! Plans membership changes, on the Raft leader.
 //!
-//! A new disk first joins as a learner, and becomes a voter when it keeps up: as an additional member if an operator
-//! wants that, or in place of the old disk with the same name. A disk that has moved gets its new addresses. A replica
-//! that never votes stays a learner until it is promoted.
+//! A new replica joins as a learner, and is promoted once it is caught up: as an additional voter if an operator
+//! invited it, or in place of the old replica with the same node name. A replica that has moved gets its addresses
+//! updated. A replica configured never to vote stays a learner until an operator promotes it.
 //!
-//! By safety rule 1 a new disk is a new voter. If it counted as the old one, the promises of the old disk would be lost.
-//! The change that makes the new disk a voter also removes the old one.
+//! By safety rule 1, a new data directory is a new voter. If it counted as the old voter, the old voter's promises
+//! would be lost. So the change that promotes the new replica also removes the old replica.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,11 @@ use crate::{
     steward::{Hold, Obstacle, Request, Step, done, refused},
 };
 
-/// What a learner is told once it is a member.
+/// The response to a join that has just added or updated a learner.
 const LEARNS: &str = "learns";
 
 impl Steward {
-    /// Succeeds if this node is the leader, and the last change of the members is complete.
+    /// Succeeds if this node is the Raft leader and no membership change is in progress.
     fn check_settled(&self) -> Result<(), Hold> {
         self.check_leads()?;
         match self.leadership().membership {
@@ -30,12 +30,13 @@ impl Steward {
         }
     }
 
-    /// Returns a change that changes nothing yet.
+    /// Returns a no-op change, for the caller to modify.
     fn unchanged(&self) -> MemberChange {
         MemberChange { voters: self.voters().map(|voter| voter.disk).collect(), ..MemberChange::default() }
     }
 
-    /// Returns what a change to these `voters` needs: a majority of them, and one of the present voters, which decide.
+    /// Returns the quorums that a change to `voters` needs: of the new voters, and of the current voters, which must
+    /// commit it. `which` is a verb for the error message.
     fn majorities(&self, voters: &BTreeSet<DiskId>, which: &str) -> Vec<Need<'_>> {
         let next = self.situation.members.iter().filter(|member| voters.contains(&member.disk)).collect();
         let next =
@@ -49,7 +50,8 @@ impl Steward {
         self.check_settled()?;
         let member = self.member(disk).ok_or_else(done)?;
         let mut change = self.unchanged();
-        // The node's other disks go too, unless they vote. A learner would otherwise take the place that becomes free.
+        // Also remove learners with the same node name. Otherwise such a learner would be promoted in the member's
+        // place.
         change.removed = self.namesakes(&member.node, disk).filter(|it| !it.voter).map(|it| it.disk).collect();
         if !change.voters.remove(&disk) {
             change.removed.insert(disk);
@@ -60,8 +62,9 @@ impl Steward {
         }
         let mut needs = self.majorities(&change.voters, "be left");
         let chain = self.situation.chain.as_ref();
-        // A chain goes on without a replica that doesn't keep up. So its operator may believe in copies that it lacks.
-        // A replica outside the chain is no copy, even if it keeps up with the Raft group's short log.
+        // A chain drops a lagging replica, so it may hold fewer copies than the operator assumes. Require two remaining
+        // copies if the cluster has enough replicas. A replica outside the chain is no copy, even if it is caught up
+        // with the Raft group's short log.
         let is_linked = |member: &Member| chain.is_some_and(|chain| chain.contains(&member.disk));
         let others = self.possible_primaries().filter(|other| other.disk != disk && is_linked(member));
         let (copies, outside): (Vec<_>, Vec<_>) = others.partition(|other| is_linked(other));
@@ -82,7 +85,8 @@ impl Steward {
         if let Some(handover) = resignation.or(transfer) {
             return Ok(handover.into());
         }
-        // The coordinator refuses to remove the last copy. Then it keeps the replica out until that has lost its vote.
+        // Leave the chain first. The coordinator rejects the removal of the last copy. Otherwise it keeps the replica
+        // out of the chain until the replica is no longer a voter.
         let leave = Effect::RemoveFromChain(disk);
         match chain.filter(|_| !member.witness) {
             Some(_) if !request.completed.contains(&leave) => Ok(leave.into()),
@@ -101,7 +105,7 @@ impl Steward {
         Ok(Effect::ChangeMembers(MemberChange { set, ..self.grant_vote(member, request)? }).into())
     }
 
-    /// Plans the vote of a learner that has asked to join.
+    /// Plans the automatic promotion of a learner that has asked to join.
     pub(crate) fn plan_vote(&self, disk: DiskId, request: &Request) -> Result<Step, Hold> {
         self.check_settled()?;
         let member = self.member(disk).filter(|member| !member.never_votes()).ok_or_else(done)?;
@@ -113,7 +117,7 @@ impl Steward {
         Ok(Step::recorded(change, &member.node, what))
     }
 
-    /// Returns the change that gives `member` a vote, and removes the older disks of its node.
+    /// Returns the change that promotes `member` and removes all other replicas with its node name.
     fn grant_vote(&self, member: &Member, request: &Request) -> Result<MemberChange, Hold> {
         if member.voter {
             return Err(done());
@@ -151,7 +155,7 @@ impl Steward {
                     join.node
                 )));
             } else {
-                // Other disks replace their predecessors when they get their vote.
+                // A replica normally replaces its predecessors on promotion, but this replica is never promoted.
                 change.removed = self.namesakes(&join.node, join.disk).map(|old| old.disk).collect();
             }
         }
@@ -181,7 +185,7 @@ impl Steward {
         Ok(self.plan_join(&Join::inviting(member, self.situation.chain.is_some()), request)?.effect.into())
     }
 
-    /// Refuses a disk that isn't a member yet, unless it may become one.
+    /// Checks that a replica that isn't a member yet may join.
     fn check_newcomer(&self, join: &Join) -> Result<(), Hold> {
         let (members, old) = (&self.situation.members, self.namesakes(&join.node, join.disk).next());
         if old.is_none() && !join.invited {
@@ -212,21 +216,21 @@ impl Steward {
         Err(Hold::Blocked(Obstacle::lasting(why)))
     }
 
-    /// Returns the members called `node` that have another disk than `disk`.
+    /// Returns the members named `node`, other than the replica `disk`.
     fn namesakes(&self, node: &str, disk: DiskId) -> impl Iterator<Item = &Member> {
         self.situation.members.iter().filter(move |member| member.node == node && member.disk != disk)
     }
 
-    /// Finds another disk of `node` that is alive, and so must not be replaced: the leader's own, or one that has recently
-    /// answered a heartbeat, or hasn't had the time to.
+    /// Finds another replica named `node` that may be alive, and so must not be replaced (safety rule 1): the leader
+    /// itself, or a follower that recently acknowledged a heartbeat or hasn't had time to.
     fn find_living_namesake(&self, node: &str, disk: DiskId) -> Option<DiskId> {
         let is_own = |disk: &DiskId| *disk == self.own && !is_planted("replaced-leader");
         let is_alive = |disk: &DiskId| is_own(disk) || self.leadership().may_be_alive.contains(disk);
         self.namesakes(node, disk).map(|old| old.disk).find(is_alive)
     }
 
-    /// Refuses a new `disk` of `node` if the old one is the last member of the chain, as no other disk is known to have
-    /// all acknowledged writes then. By majority there always is one, since the voters that decide have them.
+    /// Rejects the new replica `disk` of `node` if the old replica is the chain's last member, because no other replica
+    /// is then known to hold all acknowledged writes. In majority mode, the quorum that commits the change holds them.
     fn check_last_copy(&self, node: &str, disk: DiskId) -> Result<(), Hold> {
         let holders: Vec<_> = self.situation.chain.iter().flatten().filter_map(|disk| self.member(*disk)).collect();
         let is_replaced = |holder: &&Member| holder.node == node && holder.disk != disk;
@@ -247,7 +251,7 @@ impl Steward {
             || self.voters().any(|voter| voter.disk == disk)
     }
 
-    /// Plans the second half of a change of the voters that was interrupted.
+    /// Plans the second phase of an interrupted joint-consensus change.
     pub(crate) fn plan_completion(&self) -> Result<Step, Hold> {
         self.check_leads()?;
         let MembershipState::Joint(voters) = self.leadership().membership.clone() else { return Err(done()) };

@@ -1,12 +1,12 @@
-//! Ranks the replicas as primaries. Every planned move of the role uses this order:
+//! Ranks the replicas as candidates for primary. When the steward chooses a successor, it compares, in this order:
 //!
-//! 1. The replica is fit: it can answer clients, keeps up, has room, and isn't stopping.
-//! 2. Its disk isn't much slower than another fit replica's.
-//! 3. It reaches most of the running voters. A node that the primary doesn't reach serves nobody.
-//! 4. It is preferred.
-//! 5. It is nearest to a majority.
+//! 1. Fitness: the replica can serve clients, is caught up, has free space, and isn't stopping.
+//! 2. Disk speed: its disk isn't much slower than that of another fit replica.
+//! 3. Connectivity: it misses the fewest running voters. A node that the primary can't reach serves no clients.
+//! 4. Preference: the operator has marked it as preferred.
+//! 5. Latency: it has the shortest round trip to a quorum.
 //!
-//! Equal replicas stay in the order of the chain, or of their names.
+//! Ties are broken by position in the chain, then by node name.
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
@@ -14,10 +14,10 @@ use replicator_types::{DiskId, SLOW_FLUSH};
 
 use crate::{Member, Peer, Report, Steward};
 
-/// Distances are compared in steps of this length, so that noise decides nothing.
+/// Granularity for comparing round-trip times, so that jitter rarely changes the ranking.
 const DISTANCE_STEP: Duration = Duration::from_millis(10);
 
-/// How good a primary a replica would be. A greater rank is better.
+/// A replica's suitability as primary. Greater is better, and the fields are in order of priority.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     pub(crate) fitness: Fitness,
@@ -25,7 +25,7 @@ pub(crate) struct Rank {
     /// How many running voters the replica doesn't reach.
     unreached: Reverse<usize>,
     is_preferred: bool,
-    /// The round trip to the farthest voter that a majority needs, in steps.
+    /// The round-trip time to the farthest voter of the nearest quorum, in units of [`DISTANCE_STEP`].
     distance: Reverse<u128>,
 }
 
@@ -34,18 +34,18 @@ pub(crate) enum Fitness {
     #[default]
     Silent,
     Unfit,
-    /// The replica's release sends no report.
+    /// The replica runs a release that sends no reports.
     Unknown,
     Fit,
 }
 
-/// Whether a disk is much slower than another one, by the times of their flushes.
+/// Returns true if the latency `flush` is much higher than `other`: `flush >= max(SLOW_FLUSH, 2 * other)`.
 pub(crate) fn is_slower(flush: Duration, other: Duration) -> bool {
     flush >= SLOW_FLUSH.max(other.saturating_mul(2))
 }
 
 impl Steward {
-    /// Returns the members that may be the primary, the best one first.
+    /// Returns the possible primaries, best first.
     pub(crate) fn ranking(&self) -> Vec<&Member> {
         let place = |disk| self.situation.chain.iter().flatten().take_while(|other| **other != disk).count();
         let mut ranking: Vec<&Member> = self.possible_primaries().collect();
@@ -67,6 +67,7 @@ impl Steward {
         let others = self.voters().filter(|voter| voter.disk != member.disk && self.is_heard(voter.disk));
         let mut round_trips: Vec<_> = others.filter_map(|voter| report.round_trips.get(&voter.disk)).collect();
         round_trips.sort_unstable();
+        // The replica counts towards its own quorum, so it needs `voters / 2` others.
         let needed = round_trips.iter().take(self.voters().count() / 2).next_back();
         Rank {
             fitness: if report.is_fit() && !is_left_out { Fitness::Fit } else { Fitness::Unfit },
@@ -77,15 +78,15 @@ impl Steward {
         }
     }
 
-    /// Finds a fit replica whose disk is much faster than that of `report`.
+    /// Finds a fit replica whose flush latency is much lower than the latency in `report`.
     fn find_faster(&self, report: &Report) -> Option<&Member> {
         let is_faster = |other: &Report| other.is_fit() && is_slower(report.condition.flush, other.condition.flush);
         self.replica_reports().find(|(_, other)| is_faster(other)).map(|(member, _)| member)
     }
 
-    /// Returns the running voters that don't answer the node with this `disk` and `report`.
+    /// Returns the running voters that the replica `disk` can't reach, according to its `report`.
     fn unreached_by(&self, disk: DiskId, report: &Report) -> impl Iterator<Item = &Member> {
-        // This node may be the one that is cut off from a voter, so the reports of the others count too.
+        // This node may itself be partitioned from a voter, so other replicas' reports count as evidence too.
         let answers = move |other| self.replica_reports().any(|(_, it)| it.round_trips.contains_key(&other));
         let is_running = move |other| {
             (self.is_heard(other) || answers(other)) && self.report_of(other).is_none_or(|it| !it.is_stopping)
@@ -95,7 +96,7 @@ impl Steward {
         })
     }
 
-    /// Explains why this node, which is preferred and fit, ranks below a replica that isn't preferred.
+    /// If this node is preferred and fit, but ranks below a replica that isn't preferred, returns the reason.
     pub(crate) fn explain_passed_over(&self) -> Option<String> {
         self.member(self.own).filter(|own| own.is_preferred() && self.rank(own).fitness == Fitness::Fit)?;
         let primary = self.member(self.primary()?.disk)?;
@@ -108,7 +109,8 @@ impl Steward {
         })
     }
 
-    /// Returns the replicas that can't answer clients, if another one can.
+    /// Returns the possible primaries whose state machine is unhealthy or lagging. Empty if that is true of all that
+    /// report.
     pub(crate) fn find_unfit(&self) -> BTreeSet<DiskId> {
         let (able, unable): (Vec<_>, Vec<_>) = self.replica_reports().partition(|(_, report)| report.is_able());
         unable.iter().filter(|_| !able.is_empty()).map(|(member, _)| member.disk).collect()

@@ -1,9 +1,10 @@
-//! Decides about moves of the primary role: for an operator, before a stop or a removal, away from a primary that can't
+//! Plans leadership transfers: on an operator's request, before a stop or a removal, away from a primary that can't
 //! serve clients, and back to a preferred node.
 //!
-//! Elections ignore the preference, so it never delays a failover. Each move pauses writes, so a preferred node must rank
-//! first for a while. That wait doubles with each move that fails, and each further time that the node has become the
-//! primary within an hour, like one that crashes whenever it leads. A preferred primary keeps the role.
+//! Elections ignore the preference, so it never delays a failover. Each transfer pauses writes, so a preferred node
+//! must first rank highest for a while. That delay doubles with each failed transfer, and with each repeated election
+//! of the node within an hour, which damps a node that crashes whenever it leads. A preferred primary never yields to
+//! another preferred node.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -16,26 +17,27 @@ use crate::{
     steward::{Hold, Obstacle, Request, Step, Task, done, refused},
 };
 
-/// How long a primary with a sound state machine must be unfit until it gives its role away. A machine that is merely busy
-/// catches up by itself, and a disk may be full only for a moment.
+/// How long a primary with a healthy state machine must be unfit before it transfers leadership. A busy state machine
+/// catches up by itself, and a disk may be full only briefly. Also the interval between attempts.
 const UNFIT_MAX: Duration = Duration::from_secs(2);
-/// How long a preferred node must rank first, at least.
+/// How long a preferred node must rank first before it gets leadership. Doubled up to [`DOUBLINGS_MAX`] times.
 const PREFERRED_MIN: Duration = Duration::from_secs(30);
 const DOUBLINGS_MAX: u32 = 5;
 
-/// What a steward remembers in order to move the role by itself.
+/// Timers and backoff state for automatic leadership transfers.
 #[derive(Debug, Default)]
 pub(crate) struct RoleWatch {
-    /// Since when this node has been an unfit primary, or when it last tried to give its role away.
+    /// When this node became an unfit primary, or last tried to transfer leadership for that reason.
     unfit_since: Option<Duration>,
-    /// The preferred replica that ranks first, the primary that it would follow, and since when that has been so.
+    /// `((candidate, primary), since)`: the preferred replica that ranks first, the primary that it would replace, and
+    /// since when this pair has been unchanged.
     favourite: Option<((DiskId, DiskId), Duration)>,
-    /// How often the role was to move to a preferred node since one last had it.
+    /// Number of attempted transfers to a preferred node since a preferred node was last the primary.
     attempts: u32,
 }
 
 impl Steward {
-    /// Returns a move of the role that is due now, although nobody has asked for it.
+    /// Updates the timers, and returns the automatic leadership transfer that is due, if any.
     pub(crate) fn watch_role(&mut self) -> Option<Task> {
         let (now, primary) = (self.now(), self.primary().and_then(|primary| self.member(primary.disk)).cloned());
         let is_unfit = self.is_primary(self.own) && self.explain_unfitness().is_some();
@@ -48,6 +50,7 @@ impl Steward {
         watch.favourite = favourite.map(|pair| watch.favourite.filter(|(old, _)| *old == pair).unwrap_or((pair, now)));
         let is_news = watch.unfit_since.is_none();
         watch.unfit_since = is_unfit.then(|| watch.unfit_since.unwrap_or(now));
+        // An unhealthy state machine skips the grace period before the first attempt.
         if watch.unfit_since.is_some_and(|since| is_news && !is_sound || now >= since + UNFIT_MAX) {
             watch.unfit_since = Some(now);
             return Some(Task::Relieve);
@@ -58,7 +61,8 @@ impl Steward {
         Some(Task::Prefer(disk))
     }
 
-    /// Explains why this node shouldn't be the primary. A node that is only starting needs no relief, unless it lags.
+    /// Returns why this node shouldn't be the primary, if there is a reason. Still starting up is no reason, unless it
+    /// lags.
     fn explain_unfitness(&self) -> Option<&'static str> {
         let report = self.report();
         match report.lag {
@@ -69,8 +73,8 @@ impl Steward {
         }
     }
 
-    /// Returns the preferred replica that should follow `primary`, if this steward has to see to that. It does so on the
-    /// primary, and on the preferred node itself if the primary has no steward.
+    /// Returns the preferred replica that should replace `primary`, if this steward is responsible for the transfer.
+    /// The primary's steward is responsible, or the preferred node's if the primary runs a release without a steward.
     fn find_favourite(&self, primary: &Member) -> Option<DiskId> {
         self.possible_primaries().find(|member| member.is_preferred() && !primary.is_preferred())?;
         let best = *self.ranking().first().filter(|best| best.is_preferred())?;
@@ -83,7 +87,7 @@ impl Steward {
         if self.is_primary(to) && self.is_heard(to) {
             return Err(done());
         }
-        // In a chain, any node can ask the coordinator.
+        // In chain mode, any node can request the transfer from the coordinator.
         if self.situation.chain.is_none() {
             self.check_leads()?;
         }
@@ -93,9 +97,9 @@ impl Steward {
         Ok(self.transfer_to(member, request)?.into())
     }
 
-    /// Fails if the role must not move to `member` now. A chain's coordinator waits for its own reasons too.
+    /// Fails if `member` must not become the primary now. In chain mode, the coordinator makes further checks.
     fn check_successor(&self, member: &Member, request: &Request) -> Result<(), Obstacle> {
-        self.check_room(member)?;
+        self.check_free_space(member)?;
         if self.situation.chain.is_some() {
             return self.check_report(member, request);
         }
@@ -103,7 +107,7 @@ impl Steward {
         self.check_serves(member)
     }
 
-    /// Fails if `member` can't answer clients, and another replica can.
+    /// Fails if `member` can't serve clients but another replica can.
     fn check_serves(&self, member: &Member) -> Result<(), Obstacle> {
         let serves = self.report_of(member.disk).map_or(self.is_heard(member.disk), |report| report.serves());
         if serves || self.replica_reports().all(|(_, other)| !other.serves()) {
@@ -115,8 +119,8 @@ impl Steward {
         })
     }
 
-    /// Returns the transfer to `member`, once that has shown that it stores entries. The members of a chain do so with
-    /// every commit.
+    /// Returns the transfer to `member` once it has persisted the probe. Chain mode needs no probe, because every
+    /// commit proves that all chain members persist entries.
     fn transfer_to(&self, member: &Member, request: &Request) -> Result<Effect, Hold> {
         if self.situation.chain.is_none() {
             self.check_needs(&[Need { among: vec![member], count: 1, lack: String::new() }], request)?;
@@ -124,7 +128,8 @@ impl Steward {
         Ok(Effect::Transfer(member.disk))
     }
 
-    /// Returns the best replica that can follow the primary, and hasn't failed to for `request`.
+    /// Returns the best-ranked replica that can replace the primary, skipping those to which a transfer for `request`
+    /// has failed.
     fn find_successor(&self, request: &Request) -> Result<&Member, Hold> {
         let mut obstacles = Vec::new();
         for member in self.ranking().into_iter().filter(|member| !self.is_primary(member.disk)) {
@@ -144,23 +149,24 @@ impl Steward {
         Err(Hold::Blocked(Obstacle { why: format!("no other node can be the primary now: {why}"), is_passing }))
     }
 
-    /// Returns the transfer that must come before the member `disk` goes, if there is one. Fails if that member is the
-    /// primary, and has no successor.
+    /// Returns the leadership transfer, if any, that must precede the departure of the member `disk`. Fails if `disk`
+    /// is the primary and has no successor.
     pub(crate) fn plan_departure(&self, disk: DiskId, request: &Request) -> Result<Option<Effect>, Hold> {
-        // The coordinator refuses to let a chain's last member go, and says why.
+        // The coordinator rejects the departure of a chain's last member, with its own explanation.
         if !self.is_primary(disk) || self.situation.chain.as_ref().is_some_and(|chain| chain.len() == 1) {
             return Ok(None);
         }
         let successor = self.find_successor(request)?;
         let Some(chain) = &self.situation.chain else { return self.transfer_to(successor, request).map(Some) };
-        // The second member of a chain follows by itself, which saves one pause.
+        // A chain's second member takes over without a transfer, which saves one pause of writes.
         let needs_transfer = chain.get(1) != Some(&successor.disk) && self.is_heard(disk) && request.is_untried();
         Ok(needs_transfer.then_some(Effect::Transfer(successor.disk)))
     }
 
-    /// Returns the step with which the leader of a chain's Raft group leaves its own removal to another voter. A probe
-    /// shows only whom the leader reaches, so a leader that goes can't know whether the others reach each other. By
-    /// majority, the transfer of the primary role does the same. None if only nodes of release 0.6 could lead.
+    /// In chain mode, returns the transfer of Raft leadership that must precede the leader's own removal. A probe shows
+    /// only which voters the leader reaches, not whether they reach each other, so the new leader must decide the
+    /// removal. Returns `None` in majority mode, where the primary's transfer has the same effect, or if no other voter
+    /// is caught up and runs a steward.
     pub(crate) fn plan_resignation(&self, request: &Request) -> Result<Option<Effect>, Hold> {
         let has_probe = |voter: &Member| request.is_probed(self.leadership().stored.get(&voter.disk));
         let able = self.voters().filter(|voter| voter.disk != self.own && self.check_keeps_up(voter, request).is_ok());
@@ -176,14 +182,15 @@ impl Steward {
         untried.map(Some).ok_or_else(|| Hold::Blocked(Obstacle::lasting(why)))
     }
 
+    /// Plans a graceful shutdown: transfers leadership if this node is the primary, and leaves the chain.
     pub(crate) fn plan_stop(&self, request: &Request) -> Result<Step, Hold> {
         let is_linked = self.situation.chain.as_ref().is_some_and(|chain| chain.contains(&self.own));
         let has_left = [&request.completed, &request.failed].iter().any(|tried| tried.contains(&Effect::LeaveChain));
         if is_linked && !has_left {
-            // The process ends with or without a successor.
+            // The process exits anyway, so leave the chain even without a successor.
             return Ok(self.plan_departure(self.own, request).unwrap_or_default().unwrap_or(Effect::LeaveChain).into());
         }
-        // When all nodes stop together, none must wait for the others.
+        // If the whole cluster is shutting down, no node should wait for a successor.
         let is_out = |other: &Member| match self.fresh_peer(other.disk, request) {
             Some(Peer::Reported(report)) => report.is_stopping,
             peer => other.disk == self.own || peer == Some(&Peer::Silent),
@@ -194,7 +201,7 @@ impl Steward {
         self.hand_over(self.find_successor(request)?, request).map(Step::from)
     }
 
-    /// Plans to give the role of this node, which is unfit, to a better one.
+    /// Plans a transfer from this node, an unfit primary, to a fitter replica.
     pub(crate) fn plan_relief(&self, request: &Request) -> Result<Step, Hold> {
         let why = self.explain_unfitness().filter(|_| self.is_primary(self.own)).ok_or_else(done)?;
         let (best, own) = (self.find_successor(request)?, self.name(self.own));
@@ -210,7 +217,7 @@ impl Steward {
         self.transfer_to(successor, request)
     }
 
-    /// Plans to give the role to the preferred node `disk`, which has ranked first for long enough.
+    /// Plans a transfer to the preferred node `disk`, which has ranked first for long enough.
     pub(crate) fn plan_preference(&self, disk: DiskId, request: &Request) -> Result<Step, Hold> {
         let primary = self.primary().and_then(|primary| self.member(primary.disk));
         let primary = primary.filter(|primary| self.find_favourite(primary) == Some(disk) && request.is_untried());
@@ -221,7 +228,8 @@ impl Steward {
         Ok(Step::recorded(effect, "prefer_primary", format!("make {} the primary", self.name(disk))))
     }
 
-    /// Answers a preferred node of release 0.6, which judges its own health, waits, and records the move itself.
+    /// Plans a transfer requested by a preferred node of release 0.6. That node checks its own health, waits, and
+    /// records the transfer itself.
     pub(crate) fn plan_claim(&self, disk: DiskId, flush: Duration, request: &Request) -> Result<Step, Hold> {
         let name = self.name(self.own);
         if !self.is_primary(self.own) {

@@ -1,7 +1,7 @@
-//! Keeps what the steward knows, and takes each request from step to step until it has its answer.
+//! The steward's event handler, which drives each request step by step to its response.
 //!
-//! A request has no script. After every event, its next step is planned anew from the present situation. So it doesn't
-//! matter what has happened in between, or whether another node has begun the same change.
+//! Requests follow no fixed script. After every event, a request's next step is planned afresh from the current state.
+//! So planning tolerates anything that happened in between, including another node starting the same change.
 
 mod knowledge;
 mod request;
@@ -20,54 +20,54 @@ use crate::{
     role::RoleWatch,
 };
 
-/// How long a request waits for an obstacle to go. Then it is refused, unless there is progress. Distance and slow disks
-/// are added to this and the next two limits.
+/// Timeout for a blocked request. This timeout and the next two are extended by an [allowance](Steward::allowance) for
+/// network and disk latency.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long a stopping node waits for a successor. After that, the others go on as after a crash.
+/// How long a stopping node waits for a successor. After that, the cluster fails over as after a crash.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long a successor may take to become the primary after it was asked.
+/// Timeout for a successor to win its election after a leadership transfer.
 const TAKEOVER_MAX: Duration = Duration::from_secs(15);
-/// The pause before a failed step, or a probe that wasn't appended, is repeated.
+/// Delay before retrying a failed step, or a probe that wasn't appended.
 const RETRY: Duration = Duration::from_millis(250);
-/// How many requests may wait.
+/// Queue length at which new requests, except [`Change::Stop`], get [`Answer::Waiting`].
 const REQUESTS_MAX: usize = 64;
 
-/// The steward of one node.
+/// One node's steward: a state machine without I/O that decides membership changes and leadership transfers.
 #[derive(Debug, Default)]
 pub struct Steward {
     pub(crate) own: DiskId,
     pub(crate) situation: Situation,
     peers: BTreeMap<DiskId, PeerRecord>,
     progress: BTreeMap<DiskId, Progress>,
-    /// On the leader, the end of the Raft group's log.
+    /// History of the Raft log's last index. Recorded only on the leader.
     pub(crate) logged: Marks,
-    /// The commit index of the application's log.
+    /// History of the highest known commit index of the application's log.
     pub(crate) committed: Marks,
-    /// The applied index of the most advanced voter.
+    /// History of the highest applied index reported by another voter with a healthy state machine.
     pub(crate) applied: Marks,
     pub(crate) role_watch: RoleWatch,
-    /// The requests without an answer, the oldest one first, except for that of `running`.
+    /// The pending requests, in planning order. Excludes the request in `running`.
     requests: Vec<Request>,
     running: Option<Running>,
     /// The content of the last [`Effect::Unfit`].
     unfit: BTreeSet<DiskId>,
-    /// The effects of the current event.
+    /// The effects emitted so far for the current event.
     effects: Vec<Effect>,
 }
 
-/// The step that is being carried out.
+/// The step in progress, with its request.
 #[derive(Debug)]
 struct Running {
     request: Request,
     step: Step,
-    /// Who had the role that the step may move, when it began.
+    /// The primary when the step started, or the Raft leader for [`Effect::Resign`].
     holder: Option<Tenure>,
-    /// When the successor was asked to take over, if the step is a transfer that only waits for its election.
+    /// When the successor was told to take over. Set only while a transfer awaits the election's result.
     handed_over_at: Option<Duration>,
 }
 
 impl Steward {
-    /// Creates the steward of the node with the disk `own`.
+    /// Creates the steward of the replica `own`.
     #[must_use]
     pub fn new(own: DiskId) -> Self {
         Self { own, ..Self::default() }
@@ -105,7 +105,7 @@ impl Steward {
         Standing { lag: self.report().lag, passed_over: self.explain_passed_over() }
     }
 
-    /// Whether a change is waiting or running, so that news should reach the steward at once.
+    /// Returns true if a request is queued or running. The driver should then observe and poll more often.
     #[must_use]
     pub const fn is_busy(&self) -> bool {
         self.running.is_some() || !self.requests.is_empty()
@@ -120,6 +120,7 @@ impl Steward {
         self.requests.push(Request::new(Some(number), Task::Asked(change), self.now()));
     }
 
+    /// Queues the automatic task that is due, if any: a leadership transfer, or leaving a joint configuration.
     fn add_own_tasks(&mut self) {
         let is_joint = matches!(self.leadership().membership, MembershipState::Joint(_));
         let task = self.watch_role().or((is_joint && self.running.is_none()).then_some(Task::Complete));
@@ -148,9 +149,10 @@ impl Steward {
         }
     }
 
-    /// Starts the request's next step, answers the request, or puts it back into the queue.
+    /// Starts the next step of `request`, responds to it, or requeues it.
     fn advance(&mut self, mut request: Request) {
         let now = self.now();
+        // A probe's index is meaningful only in the log of the leader that assigned it.
         request.probe = request.probe.filter(|(tenure, _)| Some(*tenure) == self.report().leader);
         let obstacle = match self.plan(&request) {
             Err(Hold::Answer(answer)) => return self.answer(&request, answer),
@@ -171,7 +173,8 @@ impl Steward {
                 }
             },
         };
-        // A stop outlasts a step that is running, which may be moving the role to this node or away from it.
+        // A stop doesn't time out while a step is running, because the step may be moving leadership to or from this
+        // node.
         let outlasts = request.is_stop() && self.running.is_some() && self.check_majority_answers().is_ok();
         if now < self.deadline(&request) || outlasts {
             return self.requests.push(request);
@@ -184,10 +187,10 @@ impl Steward {
         (failed_at + RETRY..self.deadline(request)).contains(&self.now())
     }
 
-    /// Returns until when a request waits for its obstacles to go.
+    /// Returns the time at which `request` times out if it is still blocked.
     fn deadline(&self, request: &Request) -> Duration {
         match request.task {
-            // These tasks come again by themselves.
+            // These tasks recur anyway, so they don't wait.
             Task::Asked(Change::Join(_)) | Task::Vote(_) | Task::Relieve => request.waits_since,
             _ if request.is_stop() => request.waits_since + STOP_WAIT_MAX + self.largest_allowance(),
             _ => request.waits_since + WAIT_MAX + self.largest_allowance(),
@@ -199,7 +202,8 @@ impl Steward {
         awaited.map(|voter| self.allowance(voter.disk)).max().unwrap_or_default()
     }
 
-    /// Appends the request's probe. Returns false if the leader hasn't done so for too long.
+    /// Assigns `request` a probe index, and emits [`Effect::Probe`] until the log reaches it. Returns false if there is
+    /// no leader, or the probe isn't appended within [`WAIT_MAX`].
     fn probe(&mut self, request: &mut Request) -> bool {
         let (Some(leader), last, now) = (self.report().leader, self.leadership().last, self.now()) else {
             return false;
@@ -212,7 +216,7 @@ impl Steward {
         last >= index || now < request.waits_since + WAIT_MAX
     }
 
-    /// Sees to the vote of a learner that has asked to join, and tells it how that stands.
+    /// Starts promoting the learner `disk` if possible, and responds to its `join` request with the promotion's status.
     fn ask_for_vote(&mut self, join: &Request, disk: DiskId) {
         let vote = Request::new(None, Task::Vote(disk), self.now());
         let answer = match self.plan(&vote) {
@@ -248,18 +252,19 @@ impl Steward {
         }
     }
 
-    /// Returns who has the role that `effect` may move: the leader of the Raft group, or the primary.
+    /// Returns the current holder of the role that `effect` may transfer: the Raft leader or the primary.
     fn holder_for(&self, effect: &Effect) -> Option<Tenure> {
         if matches!(effect, Effect::Resign(_)) { self.latest(|report| report.leader) } else { self.primary() }
     }
 
-    /// Ends a transfer when its election has a result. Tells the caller of a step that can't end without a majority.
+    /// Ends a running transfer once its election is decided or has timed out. If a step is overdue and no quorum
+    /// responds, sends its caller [`Answer::Unknown`] and leaves the step running.
     fn watch_running(&mut self) {
         let Some(Running { request, step, holder, handed_over_at }) = &self.running else { return };
         let successor = if let Effect::Transfer(disk) | Effect::Resign(disk) = step.effect { disk } else { self.own };
         let name = self.name(successor);
         if let Some(at) = *handed_over_at {
-            // A primary whose disk hangs can't store the next term, so it learns of its successor only from reports.
+            // A primary with a hung disk can't persist the next term, so it learns of its successor only from reports.
             match self.holder_for(&step.effect).filter(|next| Some(*next) > *holder) {
                 Some(next) if next.disk == successor || matches!(step.effect, Effect::Resign(_)) => {
                     return self.end_step(Answer::Done);
@@ -283,6 +288,8 @@ impl Steward {
         }
     }
 
+    /// Finishes the running step. Responds to its request, or puts the request at the front of the queue to be planned
+    /// again.
     fn end_step(&mut self, answer: Answer) {
         let Running { mut request, step, .. } = self.running.take().expect("a step is running");
         let (now, is_last) = (self.now(), request.ends_with(&step.effect));

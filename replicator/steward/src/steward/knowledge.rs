@@ -1,4 +1,4 @@
-//! What a steward knows about the members, from its own node and from their reports.
+//! The steward's view of the members, built from local observations and from their reports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use replicator_types::{DiskId, LogIndex};
 use super::{Hold, Obstacle, Request, Steward, WAIT_MAX};
 use crate::{Answer, Leadership, Member, MembershipState, Peer, Report, Situation, Tenure, keeping_up::Marks};
 
-/// What a node knows as the leader while it isn't one.
+/// The empty leader state, used while this node isn't the Raft leader.
 static NO_LEADERSHIP: Leadership = Leadership {
     last: LogIndex(0),
     stored: BTreeMap::new(),
@@ -19,19 +19,19 @@ static NO_LEADERSHIP: Leadership = Leadership {
     membership: MembershipState::Committed,
 };
 
-/// The last result of asking a member for its report, and when that arrived.
+/// The last result of polling a member for its report, and its arrival time.
 #[derive(Debug)]
 pub(super) struct PeerRecord {
     peer: Peer,
     at: Duration,
 }
 
-/// When a member was last seen to advance.
+/// When a member was last seen to make progress.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// When it stored further entries of the Raft group.
+    /// When its match index in the Raft log last rose.
     pub(crate) stored_at: Option<Duration>,
-    /// When its state machine applied further entries.
+    /// When its applied index last rose, or its reports resumed.
     pub(crate) applied_at: Option<Duration>,
 }
 
@@ -63,9 +63,10 @@ impl Steward {
         let (Some(member), now) = (self.member(disk), self.now()) else { return };
         if let Peer::Reported(Report { condition, committed, .. }) = &peer {
             let applied = if member.may_lead() && condition.is_sound { condition.applied } else { LogIndex(0) };
-            // After a start or a cut, this node doesn't know since when it has lacked these entries.
-            let patience = self.patience(self.own);
-            if self.peers.values().any(|known| matches!(known.peer, Peer::Reported(_)) && now < known.at + patience) {
+            // Without a recent report, as after a start or a partition, the age of these indexes is unknown. They then
+            // count as old.
+            let lag_limit = self.lag_limit(self.own);
+            if self.peers.values().any(|known| matches!(known.peer, Peer::Reported(_)) && now < known.at + lag_limit) {
                 self.committed.record(*committed, now);
                 self.applied.record(applied, now);
             } else {
@@ -99,7 +100,7 @@ impl Steward {
         self.situation.members.iter().filter(|member| member.may_lead())
     }
 
-    /// Returns the possible primaries that have a report, with that.
+    /// Returns each possible primary that has a report, with its report.
     pub(crate) fn replica_reports(&self) -> impl Iterator<Item = (&Member, &Report)> {
         self.possible_primaries().filter_map(|member| Some((member, self.report_of(member.disk)?)))
     }
@@ -108,7 +109,7 @@ impl Steward {
         self.peers.get(&disk).map_or(&Peer::Silent, |known| &known.peer)
     }
 
-    /// Returns the result of asking a member for its report, unless that is older than `request`.
+    /// Returns a member's last poll result, if it arrived after `request.waits_since`.
     pub(crate) fn fresh_peer(&self, disk: DiskId, request: &Request) -> Option<&Peer> {
         self.peers.get(&disk).filter(|known| known.at > request.waits_since).map(|known| &known.peer)
     }
@@ -122,17 +123,17 @@ impl Steward {
         }
     }
 
-    /// Whether a member is this node, or has answered it when it was last asked.
+    /// Returns true if `disk` is this node, or responded to the last poll for its report.
     pub(crate) fn is_heard(&self, disk: DiskId) -> bool {
         disk == self.own || self.peer(disk) != &Peer::Silent
     }
 
-    /// Whether a member [is heard](Self::is_heard), or answers this node's heartbeats.
+    /// Returns true if a member [responds to polls](Self::is_heard), or acknowledges this node's heartbeats.
     pub(crate) fn answers(&self, disk: DiskId) -> bool {
         self.is_heard(disk) || self.leadership().in_contact.contains(&disk)
     }
 
-    /// Whether a member has made this kind of `progress` within the time that a request waits.
+    /// Returns true if the timestamp that `progress` selects is younger than [`WAIT_MAX`] plus the member's allowance.
     pub(crate) fn is_recent(&self, disk: DiskId, progress: impl Fn(&Progress) -> Option<Duration>) -> bool {
         let at = self.progress.get(&disk).and_then(progress);
         at.is_some_and(|at| self.now() < at + WAIT_MAX + self.allowance(disk))
@@ -142,7 +143,7 @@ impl Steward {
         self.situation.leadership.as_ref().unwrap_or(&NO_LEADERSHIP)
     }
 
-    /// Returns the latest holder of a role that any member knows.
+    /// Returns the newest tenure in any member's report. `role` selects the primary or the Raft leader.
     pub(super) fn latest(&self, role: impl Fn(&Report) -> Option<Tenure>) -> Option<Tenure> {
         let reports = self.peers.keys().chain([&self.own]).filter_map(|disk| self.report_of(*disk));
         reports.filter_map(role).max()
@@ -156,7 +157,7 @@ impl Steward {
         self.primary().is_some_and(|primary| primary.disk == disk)
     }
 
-    /// Fails if half of the voters or more don't answer this node. What it knows may then be outdated too.
+    /// Fails unless a quorum of the voters responds to this node. Without a quorum, this node's view may be stale too.
     pub(crate) fn check_majority_answers(&self) -> Result<(), Hold> {
         let silent: Vec<&str> = self.voters().filter(|it| !self.answers(it.disk)).map(|it| it.node.as_str()).collect();
         if silent.is_empty() || 2 * silent.len() < self.voters().count() {
@@ -169,7 +170,8 @@ impl Steward {
         ))))
     }
 
-    /// Succeeds if this node leads the Raft group. Otherwise it says whom to ask, or why it can't.
+    /// Succeeds if this node is the Raft leader and a quorum responds. Redirects if another reachable node leads, and
+    /// blocks otherwise.
     pub(crate) fn check_leads(&self) -> Result<(), Hold> {
         match self.latest(|report| report.leader).map(|leader| leader.disk) {
             Some(leader) if leader != self.own && self.is_heard(leader) => Err(Hold::Answer(Answer::Elsewhere(leader))),

@@ -1,4 +1,4 @@
-//! A change that a steward is working on, and what planning it can result in.
+//! The steward's pending requests, and the results of planning their next step.
 
 use std::time::Duration;
 
@@ -6,30 +6,31 @@ use replicator_types::{DiskId, LogIndex};
 
 use crate::{Answer, Change, Effect, Tenure};
 
-/// What a steward wants to achieve.
+/// The goal of a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Task {
-    /// A change that somebody has asked for.
+    /// A change from an [`Event::Asked`](crate::Event::Asked). The steward creates all other tasks itself.
     Asked(Change),
-    /// Give this learner its vote.
+    /// Promote this learner to a voter.
     Vote(DiskId),
-    /// Complete a change of the voters that was interrupted.
+    /// Leave the joint configuration of an interrupted membership change.
     Complete,
-    /// Give away the primary role, for which this node is unfit.
+    /// Transfer leadership away from this node, which is unfit to be the primary.
     Relieve,
-    /// Give the primary role to this preferred node.
+    /// Transfer leadership to this preferred node.
     Prefer(DiskId),
 }
 
-/// A task, and how far it has come.
+/// A [`Task`] and its progress.
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// The number that [`Effect::Answer`] gives to the answer of this request. None if nobody waits for an answer.
+    /// The request number for [`Effect::Answer`]. `None` if no caller awaits a response.
     pub(crate) number: Option<u64>,
     pub(crate) task: Task,
-    /// When the request arrived, or completed its last step.
+    /// When the request arrived or its last step succeeded. Its timeout counts from here.
     pub(crate) waits_since: Duration,
-    /// The index of the first entry that was appended after the request, and the leader whose log has it.
+    /// The probe: a Raft leader, and the first index of its log that was still unwritten when probing began. Any entry
+    /// at that index serves as the probe.
     pub(crate) probe: Option<(Tenure, LogIndex)>,
     /// When the last [`Effect::Probe`] was returned for this request.
     pub(crate) probed_at: Option<Duration>,
@@ -37,7 +38,7 @@ pub(crate) struct Request {
     pub(crate) completed: Vec<Effect>,
     /// The steps that have failed.
     pub(crate) failed: Vec<Effect>,
-    /// When and why the last step has failed.
+    /// When and why the last step failed. Cleared when a step succeeds.
     pub(crate) failure: Option<(Duration, Obstacle)>,
 }
 
@@ -51,17 +52,17 @@ impl Request {
         matches!(self.task, Task::Asked(Change::Stop))
     }
 
-    /// Whether no step of the request has run yet.
+    /// Returns true if no step of the request has finished yet.
     pub(crate) const fn is_untried(&self) -> bool {
         self.completed.is_empty() && self.failed.is_empty()
     }
 
-    /// Whether a member that has `stored` the log up to this index has the probe.
+    /// Returns true if a member whose match index is `stored` has persisted the probe.
     pub(crate) fn is_probed(&self, stored: Option<&LogIndex>) -> bool {
         self.probe.is_some_and(|(_, probe)| stored >= Some(&probe))
     }
 
-    /// Whether the request is done when `step` has succeeded.
+    /// Returns true if the success of `step` completes the request. Otherwise the request is planned again.
     pub(crate) const fn ends_with(&self, step: &Effect) -> bool {
         match self.task {
             Task::Asked(Change::Remove(_)) => matches!(step, Effect::ChangeMembers(_)),
@@ -71,11 +72,12 @@ impl Request {
     }
 }
 
-/// The next step of a request: an effect that starts a change.
+/// The next step of a [`Request`]: an effect that starts an operation.
 #[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) effect: Effect,
-    /// The cause and the description to record after a success. None if an operator's command has a record already.
+    /// The cause and description for an [`Effect::Record`] on success. `None` if the step needs no record, for example
+    /// because an operator's command has its own.
     pub(crate) record: Option<(String, String)>,
 }
 
@@ -91,15 +93,15 @@ impl From<Effect> for Step {
     }
 }
 
-/// Why a request has no next step now.
+/// Why planning a [`Request`] produced no [`Step`].
 #[derive(Debug)]
 pub(crate) enum Hold {
-    /// The request is over, with this answer.
+    /// The request is finished, with this response.
     Answer(Answer),
-    /// The members that the request needs seem to keep up, but haven't stored its probe yet.
+    /// The required members seem caught up, but too few have persisted the request's probe yet.
     Probing,
     Blocked(Obstacle),
-    /// The request comes from this learner, which waits for its vote.
+    /// The request is a join by this learner, which awaits promotion.
     Learning(DiskId),
 }
 
@@ -111,11 +113,12 @@ pub(crate) fn refused(why: impl Into<String>) -> Hold {
     Hold::Answer(Answer::Refused(why.into()))
 }
 
-/// What is in the way of a request.
+/// The reason why a [`Request`] is blocked.
 #[derive(Debug, Clone)]
 pub(crate) struct Obstacle {
     pub(crate) why: String,
-    /// Whether the obstacle is about to go by itself, like the lag of a member that is catching up.
+    /// True if the obstacle is transient, like the lag of a member that is catching up. On timeout, the response is
+    /// then [`Answer::Waiting`] instead of [`Answer::Refused`].
     pub(crate) is_passing: bool,
 }
 
@@ -128,12 +131,12 @@ impl Obstacle {
         Self { why: why.into(), is_passing: false }
     }
 
-    /// Released commands recognise the end of this text, and ask again.
+    /// Released CLI versions match the end of this message to decide to retry, so it must not change.
     pub(crate) fn another_change() -> Self {
         Self::passing("another change of the members is in progress")
     }
 
-    /// Combines obstacles, of which one may be enough to go.
+    /// Combines obstacles of which only one may need to clear, so the result is transient if any of them is.
     pub(crate) fn join(obstacles: Vec<Self>) -> Self {
         let is_passing = obstacles.iter().any(|obstacle| obstacle.is_passing);
         Self { why: obstacles.into_iter().map(|obstacle| obstacle.why).collect::<Vec<_>>().join("; "), is_passing }
