@@ -1,9 +1,9 @@
-//! Answers brief queries in batches, between log entries.
+//! Evaluates queries on the apply loop, in batches between log entries.
 //!
-//! A batch has the groups of queries whose turn is next, such as one query from each of 40 connections. They all read
-//! the same state, on several threads if that pays, and their replies leave together. A batch ends early if its time is
-//! over, or if it has much output. Then a group may get answers to only its first queries. A group that gets no answer
-//! waits for another turn.
+//! A batch consists of the query groups that the scheduler picks next, such as one query from each of 40 connections.
+//! All its queries read the same state, in parallel if worthwhile, and their replies are sent together. A batch ends
+//! early at its time limit or output limit. A group may then get results for only a prefix of its queries, and a group
+//! without any result is requeued.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
@@ -21,25 +21,27 @@ use super::{
     replies::{GroupAnswers, Reply},
 };
 
-/// A batch ends once its queries have this much output, which counts as clients' memory only afterwards.
+/// A batch ends once its output reaches this size. The output is charged to the client memory budget only after the
+/// batch, so it needs its own limit.
 const OUTPUT_BYTES_MAX: usize = 4 << 20;
 /// A batch of queries also ends once its output reaches `client_memory_bytes / OUTPUT_SHARE`.
 const OUTPUT_SHARE: usize = 16;
 
-/// Queries that arrived together.
+/// One caller's queries, which are scheduled as a unit.
 pub(super) struct QueryGroup {
     pub(super) turn: Turn,
     pub(super) reads: Vec<QueryRequest>,
     pub(super) time: QueryTime,
-    /// The answers end before the first query that needs a more recent time, so there may be none.
+    /// Receives the results for a prefix of `reads`. The prefix ends with the batch, or before a query that needs a
+    /// fresher `time`, so it may be empty.
     pub(super) reply: oneshot::Sender<GroupAnswers>,
 }
 
-/// The result of running a query briefly.
+/// The result of running a query with the small fuel budget of a batch.
 enum Attempt {
     Answered(Result<QueryOutcome, Panicked>),
     Long,
-    /// The query has a different outcome at the present time.
+    /// The query's outcomes at the stale query time and at the current time differ.
     Outdated,
 }
 
@@ -54,7 +56,7 @@ impl Attempt {
 }
 
 impl ApplyLoop {
-    /// Answers the next batch, which ends at the first work for a long query.
+    /// Dequeues and evaluates one batch. An item for a long query ends the batch, and is served after it.
     pub(super) fn answer_batch(&mut self) -> Result<(), Halt> {
         let (mut groups, mut count, mut for_long) = (Vec::new(), 0, None);
         while for_long.is_none() && self.planner.has_room(count) {
@@ -79,7 +81,8 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Whether the state is trusted. Otherwise queries are dropped, and their callers find the reason in the node's state.
+    /// Returns false if the state machine is dropped or quarantined. Queries are then dropped, and their callers look
+    /// up the reason.
     fn may_answer(&self) -> bool {
         if self.machine_dropped || self.quarantine.is_silent() {
             return false;
@@ -96,7 +99,8 @@ impl ApplyLoop {
             return Ok(());
         }
         self.planner.record(attempts.iter().map(|(_, took)| *took));
-        // These groups go back before anybody is charged, so that their callers keep their turns.
+        // Requeue the groups that weren't reached. Do so before charging any caller, so that their callers keep their
+        // positions in the fair queue.
         let mut planned: usize = groups.iter().map(|group| group.reads.len()).sum();
         while groups.len() > 1
             && let Some(group) = groups.pop_if(|last| planned - last.reads.len() >= attempts.len())
@@ -112,8 +116,8 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Evaluates the groups' queries in order until `end`, but at least one. A panic ends only its query: otherwise a
-    /// client could end one node after the other.
+    /// Evaluates a prefix of the groups' queries: at least one, and more until the time `end` or the output limit. A
+    /// panic fails only one query, because otherwise a client could crash every node in turn.
     fn evaluate_all(&mut self, groups: &[QueryGroup], end: Instant) -> Result<Vec<(Attempt, Duration)>, Halt> {
         let reads = groups.iter().flat_map(|group| group.reads.iter().map(|read| (read, group.time)));
         let reads: Vec<_> = reads.map(|(read, time)| (read, time, self.is_session_expired(read))).collect();
@@ -143,7 +147,8 @@ impl ApplyLoop {
         })
     }
 
-    /// Takes one of the `attempts` for each query of the `group`, and charges their time to its caller.
+    /// Builds the reply to `group`, consuming up to one of `attempts` per query, and charges their time to the group's
+    /// caller. Results from the first [`Attempt::Outdated`] on are discarded.
     fn reply_to(&mut self, group: QueryGroup, attempts: impl Iterator<Item = (Attempt, Duration)>) -> Reply {
         let (mut answers, index) = (Vec::with_capacity(group.reads.len()), self.applied_index());
         let (mut total, mut is_outdated) = (Duration::ZERO, false);

@@ -18,44 +18,46 @@ use super::{
 };
 use crate::{error::NodeError, quarantine::Quarantine, shelf::ModuleCache};
 
-/// The common places for its clients' requests that a node has, and their total size. Sessions have as many again.
+/// Number of client requests that may await their outcomes, excluding the reserve for light callers.
+/// `WAITING_BYTES_MAX` limits their total size. Session commands have a separate pool of the same size.
 const WAITERS_MAX: usize = 32_768;
 const WAITING_BYTES_MAX: usize = 512 << 20;
 
-/// A closure that inspects the machine and its subscriptions on the apply thread, and sends its own reply.
+/// A closure that runs on the apply thread, with access to the state machine and the subscriptions. It sends its own
+/// reply.
 pub(crate) type MachineQuestion = Box<dyn FnOnce(&mut Machine, &mut SubscriptionHub) + Send>;
 
 /// A message to the apply loop.
 pub(crate) enum Work {
     /// Runs a task on the apply loop's runtime.
     Spawn(BoxFuture<'static, ()>),
-    /// Applies committed entries, and replies when that is done.
+    /// Applies committed entries, and replies when done. Doesn't reply at an engine barrier or after a halt.
     Apply(Vec<CommittedEntry>, oneshot::Sender<()>),
-    /// Delivers pushes that queries made at other nodes.
+    /// Delivers the pushes of queries that ran on other nodes.
     Deliver(Vec<Push>),
-    /// Runs a [`MachineQuestion`]. While the machine's state isn't trusted, only if `anyway` is true.
+    /// Runs `question`. It is discarded if the state machine is dropped, or is quarantined and `anyway` is false.
     Ask { question: MachineQuestion, anyway: bool },
-    /// Takes an image of the machine in memory. The caller writes it to the disk.
+    /// Captures an in-memory image (snapshot) of the state machine. The caller persists the image.
     Image(oneshot::Sender<Result<Image, ImageUnavailable>>),
-    /// Replaces the machine by this one, unless the current machine has applied more.
+    /// Installs this state machine, unless the current state machine is ahead of it.
     AdoptMachine(Box<Machine>, oneshot::Sender<()>),
-    /// Drops the machine to free its memory for its successor, and replies whether there was any to free. With
-    /// `only_wrong`, only if the state is still known to be wrong.
+    /// Drops the state machine to free memory for its replacement, and replies whether there was anything to free. With
+    /// `only_wrong`, does nothing unless the state machine is marked as divergent.
     DropMachine { only_wrong: bool, done: oneshot::Sender<bool> },
-    /// Halts the machine for good, for this reason.
+    /// Halts the state machine until the node restarts, for the given reason.
     Halt(String),
-    /// Drops all waiting clients and subscribers, because the machine's state isn't trusted.
+    /// Drops all waiters and subscribers, because the replica is quarantined.
     DropClients,
-    /// Replaces a machine whose state is wrong by a new one, after the new one has applied the same entries.
+    /// Replaces a divergent state machine with `machine`, after replaying the log on `machine`.
     Renew {
         machine: Box<Machine>,
-        /// The entries that the new machine needs to catch up.
+        /// Provides the entries for the replay.
         log: CommittedLog,
         done: oneshot::Sender<Result<(), ApplyError>>,
     },
 }
 
-/// Sends work to the apply loop. Clones share it.
+/// A cloneable handle for sending work to the apply loop and watching its state.
 #[derive(Clone)]
 pub(crate) struct ApplyHandle {
     work: mpsc::Sender<Work>,
@@ -71,8 +73,8 @@ pub(crate) struct ApplyHandle {
 }
 
 impl ApplyHandle {
-    /// Starts the apply loop on its own thread. Pushes made by queries go to `ephemeral`, for the other nodes. Outcomes
-    /// are sent on the caller's runtime.
+    /// Starts the apply loop on its own thread. Queries' pushes go to `ephemeral`, for forwarding to the other nodes.
+    /// Replies are sent by a task on the current runtime.
     pub(crate) fn start(
         shelf: &Arc<ModuleCache>,
         quarantine: Arc<Quarantine>,
@@ -130,12 +132,12 @@ impl ApplyHandle {
         })
     }
 
-    /// Whether the loop has ended, so that it answers nobody.
+    /// Returns true if the apply loop has exited. A halted loop hasn't: it keeps discarding work.
     pub(crate) fn has_ended(&self) -> bool {
         self.work.is_closed()
     }
 
-    /// Checks that the machine is running and its state is trusted.
+    /// Fails if the state machine has halted, the apply loop has exited, or the replica is quarantined.
     pub(crate) fn check_halted(&self) -> Result<(), NodeError> {
         if let Some(reason) = &self.state.borrow().halted {
             return Err(NodeError::Halted(reason.clone()));
@@ -151,7 +153,8 @@ impl ApplyHandle {
         let _ = self.work.send(work).await; // Fails only when the node ends.
     }
 
-    /// Sends work to the loop and waits for its reply. None if the machine has halted.
+    /// Sends work to the apply loop, and waits for the reply. Returns `None` if the loop discards the work, as after a
+    /// halt.
     pub(crate) async fn ask<T>(&self, work: impl FnOnce(oneshot::Sender<T>) -> Work) -> Option<T> {
         let (answer, answered) = oneshot::channel();
         self.send_work(work(answer)).await;

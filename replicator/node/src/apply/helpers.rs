@@ -1,7 +1,7 @@
-//! The threads that help the apply thread with a batch of brief queries.
+//! A thread pool that evaluates a batch of brief queries in parallel with the apply thread.
 //!
-//! Each thread takes the next query that nobody has begun, until none is left or the time is over. So a helper that
-//! wakes up late only answers fewer of them. The apply thread waits for all helpers before it goes on with the log.
+//! Each thread claims the next unclaimed query, until none is left or the batch ends. So a helper thread that wakes up
+//! late just evaluates fewer queries. The apply thread joins all helpers before it applies further entries.
 
 use std::{
     num::NonZero,
@@ -13,15 +13,15 @@ use std::{
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
 use tokio::time::Instant;
 
-/// The most threads for a batch, including the apply thread.
+/// Maximum number of threads per batch, including the apply thread.
 const THREADS_MAX: usize = 32;
-/// How long the apply thread works alone after the system has refused a thread.
+/// Delay before another attempt to spawn the pool. Meanwhile the apply thread evaluates all queries alone.
 const RETRY: Duration = Duration::from_mins(1);
 
 pub(super) struct Helpers {
-    /// How many threads a batch may have, including the apply thread.
+    /// Maximum number of threads per batch on this host, including the apply thread.
     pub(super) threads_max: usize,
-    /// None until a batch needs helpers. The error says when the system has refused their threads.
+    /// `None` until a batch needs helpers. `Err` holds the time at which spawning the threads failed.
     pool: Option<Result<ThreadPool, Instant>>,
 }
 
@@ -30,10 +30,10 @@ impl Helpers {
         Self { threads_max: thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX), pool: None }
     }
 
-    /// Does `work` for the first `items`: at least one, and more while `goes_on` holds for the present time. Returns
-    /// each result with its duration.
+    /// Runs `work` in parallel on a prefix of `items`. Each thread claims one item, and then more while `goes_on(now)`
+    /// is true. Returns the results in item order, each with its duration.
     ///
-    /// Each of the `workers` stays on one thread, and the first one on the caller's.
+    /// `workers` holds per-thread state, and must not be empty. The first worker runs on the calling thread.
     pub(super) fn share<W: Send, I: Sync, T: Send>(
         &mut self,
         mut workers: Vec<W>,

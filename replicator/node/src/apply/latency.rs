@@ -5,27 +5,26 @@ use std::time::{Duration, Instant};
 use replicator_machine::{Outcome, RequestResult};
 pub use replicator_storage::{LATENCY_BOUNDS_US, LatencyHistogram};
 
-/// Counts the outcomes of clients' entries, and measures how long they wait and how long replication takes.
+/// Cumulative outcome counters and latency histograms of this node's entries and queries.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RequestMetrics {
     /// The time from an entry's arrival until it was first sent to the primary.
     pub queued: LatencyHistogram,
     /// The time from when an entry was first sent to the primary until this node applied it.
     pub replicated: LatencyHistogram,
-    /// How many entries were executed successfully: requests, and other commands.
+    /// Number of applied entries that count as neither `trapped` nor `refused`.
     pub done: u64,
-    /// How many requests trapped.
+    /// Number of requests that trapped, excluding traps that carry the module's own answer, such as a method's refusal.
     pub trapped: u64,
-    /// How many entries the machine refused, for example because their session had expired.
+    /// Number of entries that the state machine rejected, for example because their session had expired.
     pub refused: u64,
-    /// How many entries weren't applied before their deadline.
+    /// Number of entries whose waiters gave up, normally at their deadline.
     pub late: u64,
-    /// How long the module took for each request, tick and session command of the log, whichever node has sent it.
-    /// Replayed ones aren't counted.
+    /// Execution time of each request, tick and session command in the log, from any node. Excludes replayed entries.
     pub executed: LatencyHistogram,
-    /// How long the module took for each query of this node's clients.
+    /// Execution time of each query on the apply loop. Excludes the time of long queries on other threads.
     pub queried: LatencyHistogram,
-    /// How long batches of queries have kept the apply thread from the log. Their queries may have run side by side.
+    /// Total wall-clock time that the apply thread spent on query batches. A batch's queries may run in parallel.
     pub query_batches: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Reports calls of the module that take long. The log and all queries of this node wait for each of them.
+//! Reports slow module calls on the apply loop, which block all other entries and queries on this node.
 
 use std::{
     sync::{
@@ -11,30 +11,30 @@ use std::{
 use bytes::Bytes;
 use replicator_types::{LogIndex, User};
 
-/// Calls that take longer than this are reported.
+/// Module calls on the apply loop that take longer than this are reported.
 pub const LONG_EXECUTION: Duration = Duration::from_millis(100);
 
 /// A call of the module that took longer than [`LONG_EXECUTION`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LongExecution {
     pub is_query: bool,
-    /// The request or query. None for a tick, or the beginning or end of a session.
+    /// The payload of the request or query. `None` for a tick, or for opening or closing a session.
     pub request: Option<Bytes>,
-    /// The user who sent the request. None for an anonymous caller, or if the module doesn't ask for users.
+    /// The calling user. `None` for an anonymous caller, or if the module doesn't use user identities.
     pub user: Option<User>,
-    /// Log index of the entry, or the one whose state the query has read.
+    /// The entry's log index or, for a query, the index of the state that it read.
     pub index: LogIndex,
     pub took: Duration,
 }
 
 type Report = Box<dyn Fn(LongExecution) + Send + Sync>;
 
-/// Passes long executions to the layer that can name the methods of the module. Clones share the receiver.
+/// Passes slow calls to a callback of the server layer, which can decode method names. Clones share the callback.
 #[derive(Clone, Default)]
 pub(crate) struct LongExecutions(Arc<OnceLock<Report>>);
 
 impl LongExecutions {
-    /// Passes all further ones to `report`, which must return quickly. Only the first call has an effect.
+    /// Registers the callback `report`, which must return quickly. Only the first registration has an effect.
     pub(crate) fn report_to(&self, report: Report) {
         let _ = self.0.set(report);
     }
@@ -49,9 +49,9 @@ impl LongExecutions {
     }
 }
 
-/// The log index up to which entries were executed before: by an earlier process, by an earlier machine, or by the
-/// other nodes while this one was off. What they log or report isn't news, so it is left out when they are replayed.
-/// Clones share the index.
+/// The log index up to which entries count as replayed: they were already executed by an earlier process, by a replaced
+/// state machine, or by the other nodes while this node was down. Their log output and reports are suppressed. Clones
+/// share the index.
 #[derive(Clone, Default)]
 pub(crate) struct ReportedEntries(Arc<AtomicU64>);
 

@@ -1,4 +1,4 @@
-//! Passes work for queries to the apply thread, in the order that the scheduler chooses.
+//! Queues query work for the apply thread, which dequeues it in the scheduler's order.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -10,16 +10,16 @@ use tokio::sync::Notify;
 
 use super::{batches::QueryGroup, queries::QueryWork};
 
-/// Says for whom work is done, and whether it must wait for this caller's turn.
+/// The caller that is charged for query work, and whether the work must wait in the fair queue.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Turn {
     Awaited(CallerId),
-    /// The work has got its turn from the queue of long or of live queries.
+    /// The work bypasses the fair queue, because the queue of long or live queries has already scheduled it.
     Granted(CallerId),
 }
 
 pub(super) struct QueryQueue {
-    /// None once the apply loop answers no more queries.
+    /// `None` once the apply loop has stopped serving queries.
     waiting: Mutex<Option<BriefQueue<QueryWork>>>,
     has_work: Notify,
 }
@@ -34,7 +34,7 @@ impl QueryQueue {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds work. Work that is refused, now or later, is dropped with its channel for the reply.
+    /// Enqueues `work`. Work that is rejected, now or later, is dropped, which closes its reply channel.
     pub(super) fn push(&self, turn: Turn, work: QueryWork) {
         match (self.lock().as_mut(), turn) {
             (Some(waiting), Turn::Awaited(caller)) => drop(waiting.push(caller, work)),
@@ -45,7 +45,7 @@ impl QueryQueue {
     }
 }
 
-/// The apply loop's end of the queue. Dropping it refuses all work.
+/// The apply loop's end of the query queue. Dropping it rejects all queued and future work.
 pub(super) struct QueryReceiver(Arc<QueryQueue>);
 
 impl QueryReceiver {
@@ -57,7 +57,7 @@ impl QueryReceiver {
         self.0.lock().as_mut()?.pop()
     }
 
-    /// Puts a group of queries back at the front of its queue, because the batch ended before it answered any of them.
+    /// Returns `group` to the front of its queue, because the batch ended before reaching it.
     pub(super) fn put_back(&self, group: QueryGroup) {
         match (self.0.lock().as_mut(), group.turn) {
             (Some(waiting), Turn::Awaited(caller)) => waiting.put_back(caller, QueryWork::Answer(group)),
@@ -67,7 +67,7 @@ impl QueryReceiver {
     }
 
     pub(super) async fn wait_for_work(&self) {
-        tokio::task::coop::consume_budget().await; // The task that reads the log runs on this thread too.
+        tokio::task::coop::consume_budget().await; // The log reader task shares this thread.
         while self.is_empty() {
             self.0.has_work.notified().await;
         }

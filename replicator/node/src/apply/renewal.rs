@@ -1,4 +1,4 @@
-//! Replaces the machine of the apply loop: by a machine from a newer image, or by a rebuilt one if the state is wrong.
+//! Replaces the apply loop's state machine: with one loaded from a newer image, or with a rebuilt one after divergence.
 
 use std::{mem, sync::Arc};
 
@@ -9,9 +9,10 @@ use replicator_types::{LogIndex, Position};
 
 use super::{AppliedState, ApplyError, ApplyLoop, BatchResult};
 
-/// How much of the log is read per call for a machine that is being rebuilt.
+/// Maximum size of one log read during a rebuild.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// How many digests are kept during a replay. More than any comparison asks for.
+/// Number of most recent digests that are kept during a rebuild's replay. Exceeds the number that the quarantine
+/// retains for comparisons.
 const REPLAYED_KEPT: usize = 1 << 20;
 
 /// Reads the committed entries of this replica's log.
@@ -21,7 +22,7 @@ pub(crate) struct CommittedLog {
 }
 
 impl CommittedLog {
-    /// Reads the next entries, from index `from` on and before index `to`.
+    /// Reads a non-empty prefix of the entries `from..to`. Fails if the entry `from` was purged.
     fn read(&self, from: LogIndex, to: LogIndex) -> Result<Vec<CommittedEntry>, ApplyError> {
         let records = self.log.read(from, to, READ_BYTES_MAX)?;
         if records.first().is_none_or(|first| first.position.index != from) {
@@ -33,19 +34,19 @@ impl CommittedLog {
 }
 
 impl ApplyLoop {
-    /// Continues with `machine`, unless the current machine has applied more. Requests that only the new machine has
-    /// executed aren't answered here: clients repeat them and get the stored outcome. Subscribers subscribe again after
-    /// their cursors.
+    /// Switches to `machine`, unless the current state machine is ahead of it. All waiters and subscribers are dropped:
+    /// clients retry and get their outcomes from the session table, and subscribers resume from their cursors.
     pub(super) fn adopt_machine(&mut self, machine: Machine) {
         if !self.machine_dropped && machine.applied() < self.machine.applied() {
-            return; // The current machine has overtaken it.
+            return; // The current state machine has overtaken `machine`.
         }
         self.switch_to_machine(machine);
     }
 
-    /// Drops the machine to free its memory. Returns false if there was none to free.
+    /// Frees the state machine's memory, leaving a placeholder that tracks the log position. Returns false if there was
+    /// nothing to free.
     pub(super) fn drop_machine(&mut self) -> bool {
-        // A machine that has applied nothing has no memory yet, and stays usable.
+        // A state machine that has applied nothing has no wasm memory yet, and stays usable.
         let Some(at) = self.machine.applied().filter(|_| !self.machine_dropped) else { return false };
         self.machine = Machine::new(self.shelf.clone());
         self.machine.skip(at);
@@ -64,16 +65,16 @@ impl ApplyLoop {
         self.publish();
     }
 
-    /// Replaces a machine whose state is wrong by `machine`, after `machine` has applied the same entries, or those
-    /// before an engine barrier. The old machine is dropped first, because its memory may be needed. So after an error
-    /// only its position is left.
+    /// Replaces a divergent state machine with `machine`, after replaying `log` on `machine` up to the old applied
+    /// position, or to an engine barrier. The old state machine is dropped first to free its memory, so after an error
+    /// only the placeholder remains.
     pub(super) async fn replace_wrong_machine(
         &mut self,
         machine: Machine,
         log: &CommittedLog,
     ) -> Result<(), ApplyError> {
         if self.quarantine.is_renewed() {
-            return Ok(()); // The log was purged meanwhile, and the machine was replaced by one from an image.
+            return Ok(()); // An image has replaced the divergent state machine meanwhile.
         }
         self.drop_machine();
         let place = mem::replace(&mut self.machine, machine);
@@ -88,8 +89,8 @@ impl ApplyLoop {
         Ok(())
     }
 
-    /// Applies the log's entries up to `to`. Stops earlier at an engine barrier, after which only programs with the new
-    /// wasm engine continue.
+    /// Applies entries from `log` up to and including `to`. Stops early at an engine barrier, past which only binaries
+    /// with the new wasm engine continue.
     async fn replay(
         &mut self,
         to: Option<Position>,

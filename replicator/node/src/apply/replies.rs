@@ -1,19 +1,19 @@
-//! Passes the apply thread's replies to the runtime that serves clients, a whole batch in one message.
+//! Passes the apply thread's replies to the runtime that serves clients, as one message per batch.
 //!
-//! Waking a task on another thread takes a system call. With 64 connections, a batch would make 64 of them, and the
-//! clients' thread would wake up for a few replies at a time.
+//! Waking a task on another thread costs a system call. Replying directly to 64 connections would cost 64 system calls,
+//! and the receiving thread would wake up for a few replies at a time.
 
 use tokio::sync::{mpsc, oneshot};
 
 use super::{EntryOutcome, EntryResult, EvaluatedQuery, OutcomesSender};
 
-/// The answers to the first queries of a group. None stands for a long query.
+/// The results for a prefix of a query group. `None` marks a long query, which must restart on another thread.
 pub(crate) type GroupAnswers = Vec<Option<EvaluatedQuery>>;
 
-/// A reply, with the channel of the caller who waits for it.
+/// A reply, with the channel to its caller.
 pub(crate) enum Reply {
     Outcome(oneshot::Sender<EntryResult>, EntryOutcome),
-    /// The outcomes of one pipeline's entries, each with its number.
+    /// Outcomes for one pipeline, each tagged with the pipeline's number for the entry.
     Pipelined(OutcomesSender, Vec<(u64, EntryResult)>),
     Queries(oneshot::Sender<GroupAnswers>, GroupAnswers),
 }
@@ -29,7 +29,8 @@ impl Reply {
     }
 }
 
-/// The queue of replies. It needs no limit, because the number of waiting entries and queries is limited.
+/// Queues replies for the task that sends them. Unbounded, because the number of waiting entries and queries is
+/// limited.
 pub(super) struct ReplyQueue(mpsc::UnboundedSender<Vec<Reply>>);
 
 impl ReplyQueue {

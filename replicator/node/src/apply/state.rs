@@ -1,4 +1,4 @@
-//! The state that the apply loop publishes about its machine.
+//! The status of the state machine, which the apply loop publishes to other tasks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,67 +11,68 @@ use replicator_types::{Digest, Lineage, LogIndex, ModuleHash, Position};
 
 use super::ApplyLoop;
 
-/// The state of the machine after a batch.
+/// The status of the state machine, as last published by the apply loop.
 #[derive(Debug, Clone, Default)]
 pub struct AppliedState {
     pub position: Option<Position>,
     pub digest: Digest,
-    /// The genesis entry with the current limits. None until it is applied.
+    /// The genesis entry, updated with the current limits. `None` until the genesis entry is applied.
     pub(crate) genesis: Option<Arc<Genesis>>,
-    /// All lineages so far, oldest first.
+    /// The ids of all histories so far, oldest first. Each recovery or restore adds a lineage.
     pub lineages: Arc<[Lineage]>,
-    /// The log's time. None before the genesis entry.
+    /// The time according to the applied entries. `None` before the genesis entry.
     pub time: Option<LogTime>,
     pub wants_ticks: bool,
-    /// How often the machine was replaced, by one from an image or a rebuilt one.
+    /// Number of times that this process has replaced the state machine, from an image or by a rebuild.
     pub(crate) replacements: u64,
-    /// Whether sessions that many callers share are hidden from the module.
+    /// True if sessions that a node shares among many callers are hidden from the module.
     pub(crate) hides_shared_sessions: bool,
-    /// Whether the module's description has the word `sdk`.
+    /// True if the module's description names the SDK that built it.
     pub(crate) module_names_sdk: bool,
     pub sessions: u64,
-    /// The logins of browsers. Empty before feature level 3.
+    /// Browser logins. Empty before feature level 3.
     pub(crate) logins: LoginTable,
-    /// The module's HTTP requests that have no answer yet.
+    /// The module's outgoing HTTP requests whose responses aren't logged yet.
     pub fetches: PendingFetches,
-    /// Whether the module's HTTP requests wait until an operator releases them.
+    /// True if the module's HTTP requests are suspended until an operator releases them.
     pub holds_fetches: bool,
     /// Number of the module's timers that keep failing.
     pub failing_timers: u64,
     pub(crate) costly_timer: Option<CostlyTimer>,
-    /// The size of the module's memory.
+    /// Size of the module's linear memory.
     pub memory_bytes: u64,
-    /// Traps since this machine was created, without those in replayed entries.
+    /// Number of wasm traps since this state machine was created, excluding replayed entries.
     pub traps: u64,
-    /// Fuel used by log entries that didn't trap, since the machine was created.
+    /// Fuel consumed since this state machine was created, excluding entries that trapped.
     pub fuel: u64,
-    /// The longest pause for a copy of the module's memory since the last image was started.
+    /// The longest pause for copying the module's memory since the last image was started.
     pub longest_copy: CopyDuration,
     /// The active module's own description.
     pub module: String,
-    /// All modules so far and where each became active. The last one is active now.
+    /// All modules so far, oldest first, with the positions of their activations. The last module is active.
     pub modules: Arc<[ModuleSpan]>,
-    /// The last successful activation by this machine, and how long it paused the machine.
+    /// Log index and duration of the last successful activation that this state machine executed.
     pub last_switch: Option<(LogIndex, Duration)>,
-    /// When the traces of deleted data were last erased.
+    /// Log index and time of the last erasure, which removes the traces of deleted data.
     pub last_erasure: Erasure,
-    /// The module that must be fetched from a peer before the machine can continue.
+    /// The missing module that blocks the apply loop until it is fetched from a peer.
     pub awaited_module: Option<ModuleHash>,
-    /// The wasm engine to which the cluster was upgraded, if this program has another one. The machine then applies
-    /// nothing more.
+    /// The wasm engine to which the cluster was upgraded, if this binary has a different engine. No further entries are
+    /// applied then.
     pub awaited_engine: Option<String>,
-    /// Bytes of entries applied since the last image was started, or since the machine was created. An entry that has
-    /// used much fuel counts as more bytes than it has (`FUEL_PER_BYTE` in `executing.rs`).
+    /// Bytes of log applied since the last image was started, or since the state machine was created. An entry counts
+    /// as `max(size, fuel / FUEL_PER_BYTE)`.
     pub bytes_since_image: u64,
-    /// The last entry whose swap has taken so long that a restart shouldn't repeat it.
+    /// Index of the last module swap or limit change that was slow enough to trigger an image, so that restarts don't
+    /// replay it.
     pub last_costly_swap: Option<LogIndex>,
     /// The cluster's feature level; 0 before the genesis entry.
     pub level: u8,
-    /// How much is in use of each limit that the application's data can exhaust.
+    /// Usage of each limit that the application's data can exhaust.
     pub fullness: Vec<Fullness>,
-    /// How many requests in a row, up to the last one, have failed because the module's memory is full.
+    /// Number of consecutive requests, up to the latest, that trapped because the module's memory is full.
     pub memory_refusals: u32,
-    /// Why the machine has halted, or None.
+    /// Why the state machine has halted, if it has.
     pub halted: Option<String>,
 }
 
@@ -80,7 +81,7 @@ pub struct AppliedState {
 pub(crate) struct SlowState {
     pub(crate) modules: Arc<[ModuleSpan]>,
     pub(crate) awaited_engine: Option<String>,
-    /// The bytes of entries applied since the last image was started, rounded down so that the value rarely changes.
+    /// [`AppliedState::bytes_since_image`], rounded down so that the value rarely changes.
     pub(crate) bytes_since_image: u64,
     pub(crate) last_costly_swap: Option<LogIndex>,
     pub(crate) fetches: PendingFetches,
@@ -91,7 +92,7 @@ pub(crate) struct SlowState {
 impl SlowState {
     pub(super) fn of(state: &AppliedState) -> Self {
         let bytes = state.bytes_since_image;
-        // Keep five binary digits, so the result is at most 6 % too low.
+        // Keep the five most significant bits, so the result is less than 1/16 too low.
         let beyond = (u64::BITS - bytes.leading_zeros()).saturating_sub(5);
         Self {
             modules: state.modules.clone(),
@@ -122,19 +123,20 @@ impl AppliedState {
         self.modules.iter().rev().nth(1).map(|span| span.module)
     }
 
-    /// Returns the modules that this node must be able to run: the active one and the one for a rollback.
+    /// Returns the modules that this node must be able to run: the active module and, for a rollback, the previous
+    /// module.
     pub(crate) fn runnable(&self) -> Vec<ModuleHash> {
         self.active_module().into_iter().chain(self.previous_module()).collect()
     }
 
-    /// Counts the requests in a row that found the module's memory full. Call it for each entry.
+    /// Updates `memory_refusals` with an entry's `outcome`.
     #[inline]
     pub(super) fn count_memory_refusal(&mut self, outcome: &Outcome) {
         match outcome {
             Outcome::Executed { result: RequestResult::Trap(trap), .. } if trap.kind == TrapKind::OutOfMemory => {
                 self.memory_refusals = self.memory_refusals.saturating_add(1);
             }
-            // Another module or limit may have enough memory.
+            // A request didn't run out of memory, or a new instance or limit may have made memory available.
             Outcome::Executed { .. } | Outcome::Activated { .. } | Outcome::LimitsSet | Outcome::Erased => {
                 self.memory_refusals = 0
             }
@@ -142,7 +144,7 @@ impl AppliedState {
         }
     }
 
-    /// Records an activation and its duration, and logs it unless that `was_logged` before.
+    /// Records a successful activation in `last_switch`. Logs success or rejection, unless `was_logged`.
     pub(super) fn activated(
         &mut self,
         module: ModuleHash,
@@ -191,7 +193,7 @@ impl ApplyLoop {
             let last = machine.last_trap().map(tracing::field::display);
             tracing::warn!(traps, last, "the module trapped; its effects were rolled back");
         }
-        // A new machine begins with an empty `state`, so it may be behind its predecessor.
+        // Replacing the state machine resets `state`, so this holds even if the replacement is behind its predecessor.
         let (published, applied) = (state.index(), machine.applied().map(|at| at.index));
         assert!(applied >= published, "the applied index went back from {published:?} to {applied:?}");
         state.position = machine.applied();
@@ -231,7 +233,7 @@ impl ApplyLoop {
     }
 }
 
-/// Logs a warning if the module's memory limit is higher than what this host allows.
+/// Logs a warning if the module's memory limit exceeds 3/4 of this process's cgroup memory limit.
 fn warn_of_memory(limits: &Limits) {
     let Some(host) = host_memory_limit() else { return };
     if limits.memory_bytes() as u64 > host / 4 * 3 {

@@ -1,8 +1,8 @@
-//! Delivers pushes to subscribers, and tells live queries what has changed.
+//! Delivers the module's pushes to subscribers, and records state changes for live queries.
 //!
-//! The apply loop owns the hub. A subscription begins with the retained pushes after its cursor, and continues with
-//! those of newly applied entries. There is no gap between the two, since both come from the apply thread. A subscriber
-//! that can't keep up is dropped, and subscribes again after its last cursor.
+//! A subscription first gets the retained pushes after its cursor, and then the pushes of newly applied entries. Both
+//! happen on the apply thread, so there is no gap in between (safety rule 23). A subscriber that falls too far behind
+//! is dropped, and resubscribes from its last cursor.
 
 mod changes;
 mod queue;
@@ -23,12 +23,12 @@ use self::queue::Queue;
 pub use self::queue::{Subscription, SubscriptionEvent};
 use crate::error::NodeError;
 
-/// How many retained pushes are examined in one step, since the apply loop does this between batches.
+/// Maximum number of retained pushes that one `subscribe` call scans, because the scan blocks the apply loop.
 const SCAN_MAX: usize = 8_192;
-/// The most subscriptions of one node.
+/// Maximum number of subscriptions per node.
 const SUBSCRIBERS_MAX: usize = 16_384;
 
-/// The receiver of a push: a session, or the hash of a topic.
+/// The address of a push: a session id, or the hash of a topic.
 pub type PushTarget = [u8; 16];
 
 struct Subscriber {
@@ -46,12 +46,13 @@ impl Drop for Subscriber {
 pub(crate) struct SubscriptionHub {
     subscribers: Vec<Subscriber>,
     by_target: HashMap<PushTarget, Vec<Arc<Queue>>>,
-    /// At this number of subscribers, those whose queues have ended are removed. Set to twice the number that
-    /// remained last time.
+    /// Length of `subscribers` at which ended subscribers are removed. Twice the length after the last cleanup, which
+    /// amortizes the cost.
     cleanup_threshold: usize,
-    /// Counts the queued pushes, which may outlast their retention.
+    /// Charges queued pushes to the client memory budget, because they may outlive their retention in the state
+    /// machine.
     memory: HeldMemory,
-    /// What entries have changed, for live queries.
+    /// The state changes that invalidate live queries.
     pub(crate) changes: StateChanges,
 }
 
@@ -60,14 +61,16 @@ impl SubscriptionHub {
         Self { memory: memory.shared(), ..Self::default() }
     }
 
-    /// Ends all subscriptions, and outdates all live queries.
+    /// Ends all subscriptions, and invalidates all live queries.
     pub(crate) fn clear(&mut self) {
         self.subscribers.clear();
         self.by_target.clear();
         self.changes.record_everything();
     }
 
-    /// Starts a subscription to all pushes after a cursor. With None, only to pushes from now on.
+    /// Subscribes to the pushes to `targets` after the cursor `after`, or only to future pushes if `after` is `None`.
+    ///
+    /// If the retained pushes exceed the scan, queue or memory limit, the subscription delivers a prefix and then ends.
     pub(crate) fn subscribe(
         &mut self,
         targets: HashSet<PushTarget>,
@@ -94,7 +97,7 @@ impl SubscriptionHub {
                     Err(MemoryFull) => false,
                 };
                 if !is_added {
-                    caught_up = false; // The subscriber gets the rest when it subscribes again after these.
+                    caught_up = false; // The subscriber gets the remaining pushes when it resubscribes.
                     break;
                 }
                 is_empty = false;
@@ -128,8 +131,8 @@ impl SubscriptionHub {
         }
     }
 
-    /// Delivers a query's pushes to current subscribers. A subscriber with a long queue misses them, because pushes of
-    /// log entries have priority.
+    /// Delivers a query's pushes to current subscribers, best-effort. These pushes may fill only half of a queue, to
+    /// leave space for the pushes of log entries.
     pub(crate) fn publish_ephemeral(&mut self, pushes: &[Push]) {
         let audience = self.audience(pushes);
         for push in pushes {
@@ -141,7 +144,7 @@ impl SubscriptionHub {
         }
     }
 
-    /// Returns about how many subscribers these pushes reach. Pushes in a row to the same receiver count once.
+    /// Estimates how many subscribers `pushes` reach. Consecutive pushes to the same target count once.
     fn audience(&self, pushes: &[Push]) -> usize {
         let runs = pushes.chunk_by(|one, next| one.to == next.to);
         let queues = runs.filter_map(|run| self.by_target.get(&run[0].to));

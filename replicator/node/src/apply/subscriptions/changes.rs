@@ -1,4 +1,4 @@
-//! Collects what applied entries have changed, until the task of the live queries takes it.
+//! Collects the state changes of applied entries, until the live query task takes them.
 
 use std::{
     mem,
@@ -8,18 +8,19 @@ use std::{
 use replicator_machine::{AppliedEntry, Outcome, StatePart};
 use replicator_types::LogIndex;
 
-/// The most changes that wait to be taken. Beyond that, everything counts as changed. So a node without live queries
-/// soon stops collecting.
+/// Maximum number of individually recorded changes. On overflow, everything counts as changed, so a node without live
+/// queries soon stops collecting.
 const CHANGES_MAX: usize = 16_384;
 
 /// Something that the result of a query can depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Dependency {
-    /// Every log entry. Queries that name no parts depend on it.
+    /// Any log entry. A query that declares no read set depends on this.
     AnyEntry,
-    /// The time that passes without log entries. Queries that name no parts depend on it, unless they are timeless.
+    /// The passing of time without log entries. A query that declares no read set depends on this, unless its result is
+    /// known not to depend on the time.
     Time,
-    /// The end of any session. Queries in a session depend on it.
+    /// The closing or expiry of any session. A query that belongs to a session depends on this.
     SessionEnd,
     Part(StatePart),
 }
@@ -27,11 +28,11 @@ pub(crate) enum Dependency {
 /// What has changed since the last [`StateChanges::take`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct TakenChanges {
-    /// Whether any result may have changed. Then `named` is empty.
+    /// True if any query result may have changed. `named` is then empty.
     pub(crate) is_everything: bool,
-    /// The changes, each with the index of its entry.
+    /// Each changed dependency, with the index of the entry that changed it.
     pub(crate) named: Vec<(Dependency, LogIndex)>,
-    /// The index of the last entry that has changed something.
+    /// Index of the last entry with a recorded change, or 0 if there is none.
     pub(crate) last: LogIndex,
 }
 
@@ -50,7 +51,9 @@ impl TakenChanges {
     }
 }
 
-/// The changes of the machine's state. Clones share them. An entry's changes are here before its index is published.
+/// Buffers state changes for live queries. Clones share the buffer.
+///
+/// Invariant: an entry's changes are recorded before its index is published as applied.
 #[derive(Clone, Default)]
 pub(crate) struct StateChanges(Arc<Mutex<TakenChanges>>);
 
@@ -73,7 +76,7 @@ impl StateChanges {
             | Outcome::FetchHoldSet
             | Outcome::FetchAnswered { .. } => {}
             Outcome::SessionClosed { .. } | Outcome::Ticked { .. } => self.lock().add(Dependency::SessionEnd, index),
-            // Swaps, limits, recoveries and so on can change any result, and the module names no parts for them.
+            // These entries can change any query result, and the module declares no changed parts for them.
             Outcome::Genesis
             | Outcome::Recovered { .. }
             | Outcome::Activated { .. }
@@ -92,7 +95,7 @@ impl StateChanges {
         }
     }
 
-    /// Records that the machine is replaced, by one that may have skipped entries or have another state.
+    /// Marks everything as changed, because the state machine is replaced or no longer trusted.
     pub(super) fn record_everything(&self) {
         self.lock().add_everything();
     }

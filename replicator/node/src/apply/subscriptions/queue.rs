@@ -1,4 +1,4 @@
-//! The events that wait for one subscriber. All subscribers of an event share it, and the texts that are made of it.
+//! The bounded event queue of one subscriber. An event and its cached text encodings are shared by all its subscribers.
 
 use std::{
     borrow::Cow,
@@ -12,35 +12,35 @@ use replicator_environment::{HeldMemory, MemoryFull};
 use replicator_machine::{Push, PushCursor};
 use tokio::{sync::Notify, time::Instant};
 
-/// How many pushes may be queued for one subscriber, and how many bytes they may have. A single push may be larger.
+/// Maximum number of queued events per subscriber. `BACKLOG_BYTES_MAX` limits their payloads, but an empty queue
+/// accepts an event of any size.
 pub(super) const BACKLOG_MAX: usize = 1_024;
 pub(super) const BACKLOG_BYTES_MAX: usize = 4 << 20;
-/// What a queued push needs besides its payload.
+/// Estimated memory overhead of an event, excluding its payload.
 const PUSH_BYTES: usize = 256;
-/// After a subscriber has got events, it rests for this long for each subscriber that their log entry has reached. That
-/// is a few times the cost of a write to a connection. So a busy topic leaves most of the thread to other callers, and
-/// its events leave together.
+/// After taking events, a subscriber pauses for `REST_PER_LISTENER * audience`. The constant is a few times the cost of
+/// a socket write, so a topic with high fan-out leaves most of the thread to other callers, and its events are batched.
 const REST_PER_LISTENER: Duration = Duration::from_micros(40);
-/// Shorter rests are left out, because timers aren't finer.
+/// Shorter pauses are skipped, because they are below the timer resolution.
 const REST_MIN: Duration = Duration::from_millis(1);
 const REST_MAX: Duration = Duration::from_millis(100);
-/// A rest ends early when the queue has reached this fraction (1/`URGENT_PART`) of its limits.
+/// A subscriber's pause ends early once its queue exceeds `1 / URGENT_PART` of either limit.
 const URGENT_PART: usize = 4;
 
-/// A push on its way to subscribers.
+/// A push (a message from the module), as queued for its subscribers.
 #[derive(Debug)]
 pub struct SubscriptionEvent {
-    /// The position of a push from a log entry, by which it can be requested again. None for a push from a query, which
-    /// is delivered at most once.
+    /// The push's position in the log, from which a subscription can resume. `None` for a query's push, which is
+    /// delivered at most once.
     pub cursor: Option<PushCursor>,
     pub push: Push,
     texts: [OnceLock<String>; Self::FORMS],
-    /// Counts the push and its texts as clients' memory, once for all subscribers.
+    /// Charges the push and `texts` to the client memory budget, once for all subscribers.
     memory: HeldMemory,
 }
 
 impl SubscriptionEvent {
-    /// In how many forms of text an event can be kept.
+    /// Number of text encodings that an event can cache.
     pub const FORMS: usize = 2;
 
     pub(super) fn new(cursor: Option<PushCursor>, push: &Push, memory: &HeldMemory) -> Result<Arc<Self>, MemoryFull> {
@@ -48,8 +48,8 @@ impl SubscriptionEvent {
         Ok(Arc::new(Self { cursor, push: push.clone(), texts: Default::default(), memory }))
     }
 
-    /// Returns the event as text in the form with this number, which is below [`Self::FORMS`]. The first subscriber
-    /// that needs the text writes it for all, if there is memory to keep it.
+    /// Returns the event in the text encoding `form`, which must be less than [`Self::FORMS`]. On a cache miss, calls
+    /// `write`, and caches the text for all subscribers if the memory budget allows.
     pub fn text(&self, form: usize, write: impl FnOnce() -> String) -> Cow<'_, str> {
         if let Some(text) = self.texts[form].get() {
             return text.into();
@@ -66,33 +66,33 @@ impl SubscriptionEvent {
 #[derive(Default)]
 pub(super) struct Queue {
     backlog: Mutex<Backlog>,
-    /// Notified when the queue is no longer empty, or has ended.
+    /// Notified when the queue becomes non-empty, or ends.
     filled: Notify,
-    /// Notified when the subscriber must end its rest.
+    /// Notified when the queue is filling up, to end the subscriber's pause early.
     urgent: Notify,
 }
 
 #[derive(Default)]
 struct Backlog {
     events: VecDeque<Arc<SubscriptionEvent>>,
-    /// The size of the events' payloads.
+    /// Total size of the payloads in `events`.
     bytes: usize,
-    /// The most subscribers that one log entry or query has reached, among those since the last rest.
+    /// The largest fan-out (subscribers reached by one entry or query) among the events added since the last `take`.
     audience: usize,
-    /// Whether no more events are added, because one was left out or the subscriber has gone.
+    /// True if no more events are accepted, because an event was missed or the subscription was dropped.
     has_ended: bool,
 }
 
 impl Backlog {
-    /// Whether a push of `bytes` fits into a fraction (1/`part`) of the limits.
+    /// Returns true if another event with a payload of `bytes` fits within `1 / part` of both limits.
     fn fits(&self, bytes: usize, part: usize) -> bool {
         self.events.len() < BACKLOG_MAX / part && self.bytes + bytes <= BACKLOG_BYTES_MAX / part
     }
 }
 
 impl Queue {
-    /// Queues an event of an entry or query that reaches `audience` subscribers. Returns false if the queue has ended,
-    /// or would exceed a fraction (1/`part`) of its limits.
+    /// Queues `event`, whose entry or query reaches `audience` subscribers. Returns false, without queuing it, if the
+    /// queue has ended, or is non-empty and would exceed `1 / part` of a limit.
     pub(super) fn add(&self, event: &Arc<SubscriptionEvent>, audience: usize, part: usize) -> bool {
         let (mut backlog, bytes) = (self.lock(), event.push.payload.len());
         let was_empty = backlog.events.is_empty();
@@ -113,7 +113,7 @@ impl Queue {
         true
     }
 
-    /// Refuses all further events, so that there is no gap. The subscriber still gets those in the queue.
+    /// Rejects all further events, so that the subscriber sees no gap. Queued events are still delivered.
     pub(super) fn end(&self) {
         self.lock().has_ended = true;
         self.filled.notify_one();
@@ -128,27 +128,28 @@ impl Queue {
     }
 }
 
-/// A subscriber's end of its queue.
+/// The receiving end of a subscriber's event queue.
 pub struct Subscription {
-    /// The subscription covers everything after this cursor.
+    /// The subscription delivers the pushes after this cursor.
     pub from: PushCursor,
-    /// When the subscription ends, everything up to this cursor was examined: subscribe again after this cursor or the
-    /// last push, whichever is later.
+    /// Retained pushes were scanned up to this cursor. When the subscription ends, resubscribe from this cursor or from
+    /// the last received cursor, whichever is later.
     pub scanned: PushCursor,
     pub(super) queue: Arc<Queue>,
     rest_until: Option<Instant>,
 }
 
 impl Subscription {
-    /// How many bytes of pushes may wait for one subscriber, unless a single push is larger.
+    /// Maximum total payload size queued for one subscriber. A single push may be larger.
     pub const BACKLOG_BYTES_MAX: usize = BACKLOG_BYTES_MAX;
 
     pub(super) fn new(from: PushCursor) -> Self {
         Self { from, scanned: from, queue: Arc::default(), rest_until: None }
     }
 
-    /// Takes the waiting events, up to the first one with which their payloads reach `bytes_max`. None if the
-    /// subscription has ended: the subscriber fell too far behind, or not all retained pushes fitted at once.
+    /// Dequeues events until their payloads total at least `bytes_max`, or the queue is empty. Returns `None` once the
+    /// subscription has ended and is drained: for example, the subscriber fell behind, or the retained pushes didn't
+    /// fit.
     pub fn take(&mut self, bytes_max: usize) -> Option<Vec<Arc<SubscriptionEvent>>> {
         let mut backlog = self.queue.lock();
         if backlog.events.is_empty() {
@@ -171,7 +172,7 @@ impl Subscription {
         Some(mem::replace(&mut backlog.events, later).into())
     }
 
-    /// Waits until [`Self::take`] should be called again. Call it only after that has returned no events.
+    /// Waits until [`Self::take`] may have something new. Call this only after `take` has returned an empty vector.
     ///
     /// Cancel safe.
     pub async fn ready(&mut self) {

@@ -1,5 +1,6 @@
-//! Keeps the [`Backlog`] in step with the waiters: which requests are in the log, and which are held back. Also follows
-//! entries whose clients have given up, because they take the machine's time too, and may open sessions.
+//! Admission control for waiters. Tracks which requests are charged to the [`Backlog`] (the admitted, unapplied work),
+//! and which are held back. Also tracks entries whose clients have given up, because these entries still take execution
+//! time, and may open sessions.
 
 use std::{
     collections::BTreeMap,
@@ -14,16 +15,19 @@ use replicator_types::{Seed, SessionId};
 use super::{EntryOutcome, EntryWaiter, Waiters, Waitlist};
 use crate::error::NodeError;
 
-/// A held request that waits longer than this for a busy machine shows that the node is overloaded. It ends no wait.
+/// The node reports overload if a request is held longer than this while the state machine is saturated. This isn't a
+/// timeout.
 const LONG_WAIT: Duration = Duration::from_millis(500);
-/// An abandoned request counts as lost if it isn't applied this long after it was expected to be. That only frees
-/// its room in the backlog, so a request that is just late comes to no harm.
+/// An abandoned request counts as lost `REQUEST_LOST_AFTER + 2 * expected wait` after it was first sent. That only
+/// releases its backlog charge, so a request that is merely late is unharmed.
 const REQUEST_LOST_AFTER: Duration = Duration::from_secs(1);
-/// The same for a command of a session. It takes no room in the backlog, so it can be followed through a long outage.
+/// Time after which any other abandoned entry counts as lost. It has no backlog charge, so it can be tracked through a
+/// long outage.
 const COMMAND_LOST_AFTER: Duration = Duration::from_secs(300);
-/// The time between two searches for lost entries.
+/// Minimum interval between scans for lost entries.
 const SEARCH_PERIOD: Duration = Duration::from_millis(250);
-/// The most abandoned commands that are followed, and the most orphans. Further sessions stay until they expire.
+/// Maximum number of tracked abandoned entries, and of orphaned sessions. Untracked sessions stay open until they
+/// expire.
 const FOLLOWED_MAX: usize = 65_536;
 
 /// Decides which limits apply to an entry.
@@ -31,7 +35,8 @@ const FOLLOWED_MAX: usize = 65_536;
 pub(crate) enum EntryKind {
     /// An entry of the node itself or of an operator, such as a tick. No limit applies.
     Node,
-    /// A client's command that begins, extends or ends a session or a login. Requests never delay or displace it.
+    /// A client's command that opens, renews or closes a session or a login. Has its own slots, so requests can't crowd
+    /// it out.
     Session,
     /// A client's request.
     Request(CallerId, MethodId),
@@ -40,18 +45,18 @@ pub(crate) enum EntryKind {
 /// The result of [`Waiters::add_all`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Added {
-    /// How many of the first entries have a waiter now.
+    /// Length of the prefix of the entries that got waiters.
     pub(crate) count: usize,
-    /// How many of the first entries may be proposed. The others are held, and need [`Admissions::admit`].
+    /// Length of the prefix that may be proposed now. The remaining added entries are held until [`Admissions::admit`].
     pub(crate) admitted: usize,
 }
 
-/// An entry's relation to the backlog.
+/// An entry's admission state.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Admission {
-    /// The entry is no request, and doesn't count.
+    /// The entry isn't subject to admission control, because it isn't a request.
     Free,
-    /// The request waits for room in the log. It was never proposed.
+    /// The request waits for capacity in the backlog. It has never been proposed.
     Held(MethodId),
     Charged(Charge),
 }
@@ -61,11 +66,11 @@ pub(super) struct AbandonedEntry {
     lost_at: Instant,
 }
 
-/// The place that an entry has taken.
+/// A waiter's slot in the limits on the number and size of waiting entries.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
     kind: EntryKind,
-    /// The caller of a request, if other requests were held or had taken the common places.
+    /// The request's caller. Tracked only under contention: if requests were held, or the shared slots were exhausted.
     caller: Option<CallerId>,
     bytes: usize,
 }
@@ -79,7 +84,7 @@ impl Waitlist {
         }
     }
 
-    /// Takes a place for a new entry. None if there is none for its caller.
+    /// Allocates a slot for a new entry of size `bytes`. Returns `None` if no slot is available to its caller.
     pub(super) fn take_place(&mut self, kind: EntryKind, bytes: usize) -> Option<Place> {
         let is_busy = self.held > 0 || !self.request_places.has_room(None, bytes);
         let caller = match kind {
@@ -98,7 +103,7 @@ impl Waitlist {
         }
     }
 
-    /// Admits a new entry, unless the backlog is full or other requests are held.
+    /// Admits a new entry. A request is held instead if the backlog is full, or if other requests are already held.
     pub(super) fn admit_or_hold(&mut self, kind: EntryKind, now: Instant) -> Admission {
         let EntryKind::Request(_, method) = kind else { return Admission::Free };
         if self.held == 0
@@ -121,7 +126,7 @@ impl Waitlist {
         }
     }
 
-    /// Learns the cost of an applied entry.
+    /// Updates the backlog's cost estimates with an applied entry. The duration of a deduplicated retry is ignored.
     pub(super) fn learn(&mut self, admission: Admission, done: &EntryOutcome) {
         if let Admission::Charged(charge) = admission {
             let is_executed = matches!(done.outcome, Outcome::Executed { position, .. } if position == done.position);
@@ -129,8 +134,8 @@ impl Waitlist {
         }
     }
 
-    /// Removes the waiter of a client that gives up. A proposed entry keeps its part of the backlog: otherwise each
-    /// request that times out would make room for another, and the backlog would grow without a limit.
+    /// Removes the waiter of a client that has given up. A proposed entry keeps its backlog charge: otherwise each
+    /// timeout would admit another request, and the real backlog would grow without bound.
     pub(super) fn abandon(&mut self, seed: Seed) -> Option<EntryWaiter> {
         let waiter = self.entries.get_mut(&seed)?;
         if waiter.proposed > 0
@@ -138,16 +143,17 @@ impl Waitlist {
             && self.abandoned.len() < FOLLOWED_MAX
         {
             let admission = std::mem::replace(&mut waiter.admission, Admission::Free);
-            let patience = match admission {
+            let lost_after = match admission {
                 Admission::Charged(_) => REQUEST_LOST_AFTER + 2 * self.backlog.wait_behind(0.0),
                 _ => COMMAND_LOST_AFTER,
             };
-            self.abandoned.insert(seed, AbandonedEntry { admission, lost_at: sent_at + patience });
+            self.abandoned.insert(seed, AbandonedEntry { admission, lost_at: sent_at + lost_after });
         }
         self.remove(seed)
     }
 
-    /// Handles an applied entry without a waiter, which may have been abandoned here.
+    /// Handles an applied entry that has no waiter. If it was abandoned here, releases its charge, and marks a session
+    /// that it opened as orphaned.
     #[inline]
     pub(super) fn on_abandoned_applied(&mut self, seed: Seed, done: &EntryOutcome) {
         if self.abandoned.is_empty() {
@@ -167,7 +173,7 @@ impl Waitlist {
         }
     }
 
-    /// Lets time pass: forgets old measurements, and abandoned entries that never reached the log.
+    /// Ages the backlog's measurements, and releases the abandoned entries that count as lost at `now`.
     pub(super) fn advance(&mut self, now: Instant) {
         self.backlog.advance(now);
         if self.abandoned.is_empty() || self.search_abandoned_at.is_some_and(|at| now < at) {
@@ -179,7 +185,7 @@ impl Waitlist {
     }
 }
 
-/// Decides about held requests. It locks the waiters for as long as it exists.
+/// A guard for admitting or rejecting held requests. Holds the lock of the [`Waiters`] until dropped.
 pub(crate) struct Admissions<'a> {
     waiting: MutexGuard<'a, Waitlist>,
     now: Instant,
@@ -190,7 +196,7 @@ impl Admissions<'_> {
         &self.waiting.backlog
     }
 
-    /// How many held requests still have a client.
+    /// Returns the number of held requests whose clients still wait.
     pub(crate) fn held(&self) -> usize {
         self.waiting.held
     }
@@ -200,7 +206,8 @@ impl Admissions<'_> {
         self.waiting.entries.contains_key(&seed)
     }
 
-    /// Admits a held request to the log. Returns false if there is no room for it.
+    /// Admits a held request, so that it may be proposed. Returns false if the backlog is full, and true also if the
+    /// request is no longer held.
     pub(crate) fn admit(&mut self, seed: Seed) -> bool {
         let Waitlist { entries, backlog, held, .. } = &mut *self.waiting;
         let Some(waiter) = entries.get_mut(&seed) else { return true };
@@ -215,7 +222,7 @@ impl Admissions<'_> {
         true
     }
 
-    /// Refuses a held request, because the machine is busy for about `retry_after`.
+    /// Rejects a held request because of overload, and tells its client to retry after `retry_after`.
     pub(crate) fn refuse(&mut self, seed: Seed, retry_after: Duration) {
         let Some(waiter) = self.waiting.remove(seed) else { return };
         assert_eq!(waiter.proposed, 0, "the held request {seed} was proposed (14)");
@@ -236,7 +243,7 @@ impl Waiters {
         self.room.notified().await;
     }
 
-    /// Records that the machine begins to apply committed entries.
+    /// Records that the state machine starts to apply a batch of committed entries.
     pub(crate) fn begin_batch(&self, now: Instant) {
         self.lock().backlog.begin_batch(now);
     }
@@ -245,7 +252,7 @@ impl Waiters {
         self.lock().backlog.end_batch();
     }
 
-    /// Returns the error for an entry that wasn't proposed in time, if the machine is the reason.
+    /// Returns the overload error for an entry that wasn't proposed in time, or `None` if the state machine isn't busy.
     pub(crate) fn blame_machine(&self, now: Instant) -> Option<NodeError> {
         let backlog = &mut self.lock().backlog;
         backlog.is_busy(now).then(|| {
@@ -254,12 +261,12 @@ impl Waiters {
         })
     }
 
-    /// Whether requests pile up because nothing is committed, for example while a disk hangs.
+    /// Returns true if admitted requests are waiting but no entries are committed, for example while a disk hangs.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         self.lock().backlog.is_stalled(now)
     }
 
-    /// Returns how the machine's time is used, and how many requests of each method are held.
+    /// Returns the breakdown of the state machine's time, and the number of held requests per method.
     pub(crate) fn time_use(&self, now: Instant) -> (TimeUse, BTreeMap<MethodId, u64>) {
         let waiting = self.lock();
         let mut held = BTreeMap::new();
@@ -271,18 +278,18 @@ impl Waiters {
         (waiting.backlog.time_use(now), held)
     }
 
-    /// Forgets what was learned about the methods, because another module is active.
+    /// Resets the per-method cost estimates. Call this when another module becomes active.
     pub(crate) fn forget_methods(&self) {
         self.lock().backlog.forget_methods();
     }
 
-    /// Adds an open session that nobody will use or close.
+    /// Queues an open session that no client will use or close, so that this node closes it.
     pub(crate) fn add_orphan(&self, session: SessionId) {
         self.lock().add_orphan(session);
         self.has_orphans.notify_one();
     }
 
-    /// Waits for orphans, and returns at most `max`.
+    /// Waits until there are orphaned sessions, and dequeues up to `max` of them.
     pub(crate) async fn take_orphans(&self, max: usize) -> Vec<SessionId> {
         loop {
             {
