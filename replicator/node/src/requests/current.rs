@@ -1,12 +1,12 @@
-//! The one place at which decisions about callers wait until this replica has caught up (safety rule 24).
+//! Makes authorization decisions wait until this replica has caught up (safety rule 24).
 //!
-//! The applied state may be very old: while a starting node replays its log, after it has loaded an image, and during
-//! and after a cut. So the servers get the active module and the limits only as a [`CurrentState`], which only this
-//! file can create.
+//! The applied state may be very stale: during the replay after a start, after loading an image, and during and after a
+//! network partition. So the servers get the active module and the limits only as a [`CurrentState`], which only this
+//! module constructs.
 //!
-//! [`Requests::latest`] is a linearizable read, for rare decisions that last: subscriptions and logins.
-//! [`Requests::current`] is for the decisions of each call. It needs no round trip while the node is in [`Contact`]
-//! with a primary. Its time limits only choose between these two ways, so a slow network makes no call fail.
+//! [`Requests::latest`] is a linearizable read, for rare and long-lived decisions: subscriptions and logins.
+//! [`Requests::current`] is for per-call decisions. It needs no round trip while the node is in [`Contact`] with a
+//! primary, and otherwise falls back to `latest`. So the contact's timeouts never fail a call on a slow network.
 
 use std::time::Instant;
 
@@ -25,11 +25,12 @@ pub enum ReadConsistency {
     Acknowledged,
     /// The state must include the entry at this log index.
     Index(LogIndex),
-    /// Any state will do, however old.
+    /// Any state is acceptable, however stale.
     Anything,
 }
 
-/// The servers' view of a replica that has caught up. Get a new view for each decision.
+/// The state on which servers base authorization decisions, from a replica that has caught up. Get a new value for each
+/// decision.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct CurrentState {
@@ -38,15 +39,15 @@ pub struct CurrentState {
     pub previous_module: Option<ModuleHash>,
     pub request_bytes_max: u64,
     pub sessions_max: u64,
-    /// Whether the module doesn't learn of sessions that many callers share.
+    /// True if sessions that a node shares among many callers are hidden from the module.
     pub hides_shared_sessions: bool,
-    /// Whether the module names the SDK that has built it, as none did before release 0.7.
+    /// True if the module's description names the SDK that built it. SDKs before release 0.7 omit their name.
     pub module_names_sdk: bool,
     pub rules: RulesVersion,
 }
 
-/// The version of the access rules. It changes with each activation, and whenever the node had to catch up.
-/// A lasting decision must then be made again.
+/// The version of the access rules. It changes with each module activation, and whenever the node regains contact with
+/// a primary or replaces its state machine. Long-lived authorization decisions must then be made again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RulesVersion {
     activation: Position,
@@ -69,7 +70,7 @@ impl CurrentState {
     }
 }
 
-/// Watches how far this replica has applied its log, without showing its state.
+/// Watches this replica's applied index, without exposing the possibly stale state.
 pub struct AppliedIndex(watch::Receiver<AppliedState>);
 
 impl AppliedIndex {
@@ -84,7 +85,8 @@ impl AppliedIndex {
 }
 
 impl Requests {
-    /// Returns the state, once this replica has caught up.
+    /// Returns the state for an authorization decision. Falls back to [`Self::latest`] unless this replica is known to
+    /// be caught up.
     ///
     /// # Errors
     /// If the node can't serve clients, has no primary, or is still behind at `deadline`.
@@ -94,10 +96,10 @@ impl Requests {
         }
         self.running_replica()?;
         self.replica.check_primary()?;
-        Box::pin(self.latest(deadline)).await // Boxed, so that not every call has to reserve its size.
+        Box::pin(self.latest(deadline)).await // Boxed to keep the future small on the fast path.
     }
 
-    /// Returns the state, or None if this replica must catch up first.
+    /// Like [`Self::current`], but returns `None` instead of waiting or failing.
     #[must_use]
     pub fn try_current(&self) -> Option<CurrentState> {
         self.applier.quarantine.check().ok()?;
@@ -120,11 +122,11 @@ impl Requests {
         current.ok_or_else(|| NodeError::NotReady("this node runs no module now".to_owned()))
     }
 
-    /// Waits until this replica's state is recent enough for a read.
+    /// Waits until this replica's applied state satisfies `must_see`.
     ///
     /// # Errors
-    /// If that takes longer than `deadline`, the machine has halted, or a required confirmation by the primary is
-    /// missing.
+    /// If `deadline` passes, the state machine has halted or is quarantined, this node is a witness, or no primary
+    /// confirms a required read index.
     pub async fn wait_for_consistency(&self, must_see: ReadConsistency, deadline: Instant) -> Result<(), NodeError> {
         if self.is_witness {
             self.running_replica()?; // A witness applies nothing, so it redirects the client instead of waiting.
@@ -135,10 +137,10 @@ impl Requests {
             ReadConsistency::Anything => return Ok(()),
         };
         let mut state = self.applied();
-        // Drop the state that this returns, because it holds a lock. `check_halted` takes this lock again, and would
-        // wait for ever if the apply loop is already waiting for it.
+        // Drop the returned `watch::Ref`, which holds a read lock. `check_halted` takes the lock again, and would
+        // deadlock if the apply loop is waiting to write.
         let reached = state.wait_for(|state| state.halted.is_some() || state.index() >= Some(index)).map_ok(drop);
-        // If the apply loop has ended, nothing more is reached.
+        // The inner result is an error if the apply loop has exited.
         let in_time = tokio::time::timeout_at(deadline.into(), reached).await.is_ok_and(|reached| reached.is_ok());
         self.check_halted()?;
         if in_time {
@@ -148,7 +150,8 @@ impl Requests {
         Err(NodeError::NotReady(format!("this replica is behind: it has applied {applied}, not {index}")))
     }
 
-    /// Whether the cluster has a rule. Levels only rise, so only a no needs the latest state.
+    /// Returns whether `holds` is true for the rules of the cluster's feature level. Levels only rise, so only a
+    /// negative result needs a linearizable read.
     pub(super) async fn has_rule(&self, holds: fn(Rules) -> bool, deadline: Instant) -> Result<bool, NodeError> {
         if !holds(Rules::at(self.applier.state.borrow().level)) {
             self.latest(deadline).await?;
@@ -156,8 +159,8 @@ impl Requests {
         Ok(holds(Rules::at(self.applier.state.borrow().level)))
     }
 
-    /// Waits until this replica has caught up once since its start. That is enough for reads that accept an old state:
-    /// they need no primary, but must not be answered by a module that the node only replays.
+    /// Waits until this replica has caught up once since it started. Stale reads need no primary, but must not be
+    /// served by an old module that is only active during the replay.
     pub(super) async fn wait_for_replay(&self, deadline: Instant) -> Result<(), NodeError> {
         if !self.has_replayed() {
             Box::pin(self.current(deadline)).await?;
@@ -170,7 +173,8 @@ impl Requests {
         self.health.contact().has_replayed(applied)
     }
 
-    /// Returns the module that answers local reads, so that clients can encode them even while this node is cut off.
+    /// Returns the module that serves local (possibly stale) reads, so that clients can encode them even while this
+    /// node is partitioned.
     ///
     /// # Errors
     /// As [`Self::current`], but only until this replica has caught up once.

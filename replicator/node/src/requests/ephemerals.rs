@@ -1,5 +1,4 @@
-//! Forwards the pushes of queries to the other nodes: immediately, at most once, and not at all if a peer can't keep
-//! up.
+//! Forwards the pushes of queries to the other nodes, best-effort: at most once, and dropped if a peer's queue is full.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -22,12 +21,13 @@ use crate::{
     replica::{Replica, RunningReplica},
 };
 
-/// How many bytes of pushes may be queued for one peer.
+/// Maximum size of the pushes queued for one peer.
 const WAITING_BYTES_MAX: usize = 1 << 20;
-/// The most pushes accepted in one message.
+/// Maximum number of pushes accepted in one RPC.
 const PUSHES_MAX: usize = 65_536;
-/// How long a peer may work on a message with pushes. Their time on a thin link is added. After that, they are lost.
-const BOUND: Duration = Duration::from_secs(1);
+/// Base timeout of the RPC that forwards pushes. Their transmission time on a low-bandwidth link is added. There is no
+/// retry.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pushes queued for one peer.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl OutgoingPushes {
     }
 }
 
-/// Forwards pushes until the node ends, with one message at a time to each peer.
+/// Forwards the pushes from `pushed` until shutdown, with at most one RPC in flight per peer.
 pub(crate) async fn forward_pushes(replica: Replica, addresses: Addresses, mut pushed: mpsc::Receiver<Vec<Push>>) {
     let mut waiting: HashMap<DiskId, OutgoingPushes> = HashMap::new();
     let mut busy: HashSet<DiskId> = HashSet::new();
@@ -80,7 +80,7 @@ pub(crate) async fn forward_pushes(replica: Replica, addresses: Addresses, mut p
 
 async fn send_pushes(running: Arc<RunningReplica>, addresses: Addresses, member: Member, pushes: Vec<Push>) -> DiskId {
     if let Ok(channel) = addresses.member(&member) {
-        let bound = BOUND + crossing_time(pushes.iter().map(|push| push.payload.len()).sum());
+        let bound = RPC_TIMEOUT + crossing_time(pushes.iter().map(|push| push.payload.len()).sum());
         let pushes = pushes.into_iter().map(|push| (push.to, push.payload)).collect();
         if let Err(error) = channel.deliver_pushes(running.envelope_to(member.disk), pushes, bound).await {
             tracing::debug!(%error, peer = member.node, "ephemeral pushes were lost");
@@ -90,7 +90,7 @@ async fn send_pushes(running: Arc<RunningReplica>, addresses: Addresses, member:
 }
 
 impl Requests {
-    /// Receives pushes that queries made at another node.
+    /// Delivers the pushes of another node's queries to this node's subscribers.
     ///
     /// # Errors
     /// If the message has more pushes than a correct node would send.

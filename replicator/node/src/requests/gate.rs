@@ -1,4 +1,5 @@
-//! Connects the scheduler's gate, which holds back requests, with the proposer's queue and the waiting clients.
+//! Connects the scheduler's admission gate, which holds back requests under load, to the proposer's queue and the
+//! waiters.
 
 use std::{
     collections::VecDeque,
@@ -12,8 +13,8 @@ use crate::apply::{Admissions, Waiters};
 
 pub(super) type Gate = replicator_scheduler::Gate<Proposal>;
 
-/// Moves the entries with tickets from `queue`, in which they have arrived from the index `new` on, to the gate. Appends
-/// the held entries for which there is room.
+/// Moves the newly arrived entries `queue[new..]` that need admission (those with a ticket) into `gate`. Then appends
+/// to `queue` the held entries that the gate admits.
 pub(super) fn pass(gate: &mut Gate, queue: &mut VecDeque<Proposal>, new: usize, waiters: &Waiters, now: Instant) {
     if gate.is_empty() && queue.range(new..).all(|proposal| proposal.ticket.is_none()) {
         return;

@@ -1,4 +1,4 @@
-//! Checks whether this node can serve clients, by asking for a read index all the time.
+//! Determines whether this node can serve clients, by periodically requesting a read index from the primary.
 //!
 //! Linearizable reads get their read indexes here too, because each confirmed index extends the [`Contact`].
 
@@ -29,29 +29,28 @@ use crate::{
     replica::{Replica, RunningReplica},
 };
 
-/// The most groups of linearizable reads that may wait until this node asks the primary for their log index.
+/// Capacity, in batches of reads, of the channel to the task that requests read indexes.
 const READERS_MAX: usize = 1_024;
-/// The interval between health checks while this node serves clients, or if it is a witness.
+/// Health check interval on a healthy node or a witness.
 const HEALTH_PERIOD: Duration = Duration::from_secs(1);
-/// The interval between health checks while this node can't serve clients, although it has served some before.
+/// Health check interval on an unhealthy node that has caught up at least once.
 const UNHEALTHY_PERIOD: Duration = Duration::from_millis(250);
-/// The interval between health checks until this node can serve clients for the first time.
+/// Health check interval until this node has caught up for the first time.
 const STARTING_PERIOD: Duration = Duration::from_millis(20);
-/// How long a health check may take until the node is unhealthy. The measured time of two reads is added, and a later
-/// answer still counts.
+/// Minimum timeout after which a pending health check marks the node unhealthy. Twice the measured read latency is
+/// added. A later response still makes the node healthy again.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// Whether this node can serve clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Health {
-    /// The cluster has a history, the machine is running, and a primary has confirmed its role.
+    /// True if the last health check got a read index, the genesis entry is applied, and the state machine is running.
     pub confirmed: bool,
-    /// Since this node's start, the machine has reached the log index that the first read had to see. Before that it
-    /// can't answer clients.
+    /// True once the state machine has reached a confirmed read index since this node started.
     pub started: bool,
-    /// The node is a learner: it answers clients, but can't replace another node that is restarted.
+    /// True if the node is a learner: it serves clients, but can't stand in for a voter that restarts.
     pub is_learner: bool,
-    /// Why the node doesn't keep up with the others, as its steward has found.
+    /// Why the node lags behind the others, according to its steward (the planner of membership changes).
     pub lag: Option<Lag>,
 }
 
@@ -62,8 +61,7 @@ impl Health {
         self.confirmed && self.started && !self.is_learner && self.lag.is_none()
     }
 
-    /// Computes the next state from the results of a health check: the log index that a read must see now, if a primary
-    /// confirmed one, the applied index, and the node's role.
+    /// Returns the health after a check. `must_see` is the read index, or `None` if the check failed.
     fn next(self, must_see: Option<LogIndex>, applied: Option<LogIndex>, role: Option<ReplicaRole>) -> Self {
         let caught_up = must_see.is_some_and(|index| applied >= Some(index));
         let is_learner = role == Some(ReplicaRole::Learner);
@@ -77,10 +75,10 @@ pub struct HealthMonitor {
     replica: Replica,
     applier: ApplyHandle,
     health: watch::Sender<Health>,
-    /// The round trip that `heartbeat_ms` implies.
+    /// The round-trip time that the setting `heartbeat_ms` implies.
     configured_round_trip: Duration,
     contact: Mutex<Contact>,
-    /// Sends reads to the task that requests their log index. Set when this node becomes a member.
+    /// Batches reads for the task that requests read indexes. Set when this node becomes a member.
     readers: OnceLock<Arc<ReadGatherer>>,
 }
 
@@ -128,12 +126,12 @@ impl HealthMonitor {
     pub fn subscribe(&self) -> watch::Receiver<Health> {
         self.health.subscribe()
     }
-    /// Records whether this node keeps up with the others.
+    /// Records why this node lags behind the others, or `None` if it is caught up.
     pub(crate) fn set_lag(&self, lag: Option<Lag>) {
         self.health.send_if_modified(|health| std::mem::replace(&mut health.lag, lag) != lag);
     }
 
-    /// Checks periodically whether this node can serve clients.
+    /// Runs health checks forever: periodically, and whenever the view of the replication group changes.
     pub(crate) async fn check_periodically(self: Arc<Self>) {
         loop {
             let mut view = self.replica.running().ok().map(|running| running.strategy.view());
@@ -158,8 +156,8 @@ impl HealthMonitor {
     }
 
     async fn check_health(&self) {
-        // A witness, or a node that waits for a module, can't serve clients. It asks the primary anyway, because the
-        // answer shows whether the cluster still counts it as a member.
+        // A witness, or a node that waits for a module, can't serve clients. It requests a read index anyway, because
+        // the response shows whether it is still a member.
         if !self.is_witness && self.applier.check_halted().is_err() {
             return self.publish_health(None);
         }
@@ -175,7 +173,8 @@ impl HealthMonitor {
         self.publish_health(must_see);
         let health = *self.health.borrow();
         if health.confirmed && !health.started {
-            // Under load, a node with a slow disk or link never has an index at the moment at which it learns of it.
+            // Wait for the apply loop. Under load, a node with a slow disk or link never has a read index applied by
+            // the time that it receives the index.
             let (mut applied, deadline) = (self.applier.state.clone(), Instant::now() + self.replica.delays().write);
             let reached = applied.wait_for(|state| state.index() >= must_see);
             if tokio::time::timeout_at(deadline.into(), reached).await.is_ok() {
@@ -200,13 +199,13 @@ impl HealthMonitor {
         HEALTH_TIMEOUT.max(8 * self.configured_round_trip)
     }
 
-    /// Returns the longest time from the beginning of one good health check to the end of the next one.
+    /// Returns the longest time from the start of one successful health check to the end of the next.
     fn gap_max(&self) -> Duration {
         HEALTH_PERIOD + self.health_timeout() + 2 * self.replica.delays().read
     }
 
-    /// Returns the log index that a linearizable read starting now must see. Fails if no primary confirms its role
-    /// before `deadline`, or none has for some seconds.
+    /// Returns the read index: the log index that a linearizable read starting now must see. Fails if no primary
+    /// confirms its leadership before `deadline`, or none has for several seconds.
     pub(super) async fn read_index(&self, deadline: Instant) -> Result<LogIndex, NodeError> {
         self.replica.running()?;
         let asked_at = Instant::now();
@@ -220,26 +219,26 @@ impl HealthMonitor {
     /// Records the read index that a primary has confirmed for a read that began at `asked_at`.
     fn record_confirmation(&self, index: LogIndex, asked_at: Instant) {
         let replacements = self.applier.state.borrow().replacements;
-        // The answer may have been on its way for all of a cut, so the time of its arrival proves nothing.
+        // Measure from the request, not from the response, which may have been delayed throughout a network partition.
         let ends_at = asked_at + self.gap_max();
         self.contact().confirm(index, replacements, ends_at, Instant::now());
     }
 
-    /// Don't borrow the applied state while holding this lock: others take the two in the opposite order.
+    /// Lock order: borrow the applied state first, and never while holding the returned guard.
     pub(super) fn contact(&self) -> MutexGuard<'_, Contact> {
         self.contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Completes when this node has had no primary or no running machine for `patience`, and for the measured time of
-    /// an election if it reaches a majority.
-    pub async fn wait_until_cut_off(&self, patience: Duration) {
+    /// Completes once [`Health::confirmed`] has been continuously false for `timeout`, plus the estimated duration of
+    /// an election if an election is possible.
+    pub async fn wait_until_cut_off(&self, timeout: Duration) {
         let mut health = self.subscribe();
         loop {
             let _ = health.wait_for(|health| !health.confirmed).await;
             tokio::select! {
                 biased;
                 _ = health.wait_for(|health| health.confirmed) => {}
-                () = self.replica.outlast_election(patience) => return,
+                () = self.replica.outlast_election(timeout) => return,
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Logs users in and out, and looks up their logins.
 //!
-//! A login belongs to the cluster: every node accepts it, and a log-out at one node ends it at all nodes.
+//! Logins are replicated state: every node accepts a login, and a logout at one node takes effect on all nodes.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +11,8 @@ use super::Requests;
 use crate::error::NodeError;
 
 impl Requests {
-    /// Whether the cluster can store logins. It can't while a member runs an older program, or an operator holds the
-    /// upgrade.
+    /// Returns true if the cluster's feature level supports logins. An older binary on any member, or an operator's
+    /// hold, keeps the level from rising.
     ///
     /// # Errors
     /// As [`Self::latest`].
@@ -20,8 +20,8 @@ impl Requests {
         self.has_rule(|rules| rules.stores_logins, deadline).await
     }
 
-    /// Stores that a user has logged in. `login` is the SHA-256 of a new random secret that only the user's browser
-    /// gets. If the user has too many logins, the one that would end first ends now.
+    /// Stores a login of `user` that expires after `lasts`. `login` is the SHA-256 of a new random secret that only the
+    /// user's browser gets. If the user has too many logins, the login that expires first is evicted.
     ///
     /// # Errors
     /// As [`Self::execute`], and if [`Self::supports_logins`] is false.
@@ -36,7 +36,7 @@ impl Requests {
         self.change_logins(Command::LogIn { login, user, lasts_us }, deadline).await.map(drop)
     }
 
-    /// Ends one login, or all logins of a user, at all nodes. Returns how many there were.
+    /// Ends one login, or all logins of a user, on all nodes. Returns the number of ended logins.
     ///
     /// # Errors
     /// As [`Self::log_in`].
@@ -44,7 +44,7 @@ impl Requests {
         self.change_logins(Command::LogOut { which }, deadline).await
     }
 
-    /// Executes a command for logins. Returns how many logins it has ended at a user's or an operator's request.
+    /// Executes a `LogIn` or `LogOut` command. Returns the number of logins that a `LogOut` ended, and 0 for a `LogIn`.
     async fn change_logins(&self, command: Command, deadline: Instant) -> Result<u32, NodeError> {
         if !self.supports_logins(deadline).await? {
             let why = "logins can't be stored before every member runs a program that knows them; try again later";
@@ -58,11 +58,10 @@ impl Requests {
         }
     }
 
-    /// Returns the user to whom a login belongs. None if the login has ended or never existed.
+    /// Returns the user of `login`, or `None` if the login has ended or never existed.
     ///
-    /// Normally this reads only this replica's memory, which takes less than a microsecond. If the login is unknown
-    /// here, this replica first catches up with the cluster, because the user may have logged in at another node a
-    /// moment ago.
+    /// Normally this is a local lookup of under a microsecond. An unknown login costs a linearizable read, because the
+    /// user may have just logged in at another node.
     ///
     /// # Errors
     /// As [`Self::current`].
@@ -75,10 +74,10 @@ impl Requests {
         Ok(self.find_login(login).flatten())
     }
 
-    /// Looks up a login in this replica's state. Returns None if it is unknown, and Some(None) if it has ended.
+    /// Looks up `login` in the applied state. Returns `None` if it is unknown, and `Some(None)` if it has ended.
     fn find_login(&self, login: &LoginHash) -> Option<Option<User>> {
         let state = self.applier.state.borrow();
-        // Without ticks, log time stands still.
+        // Consult the cluster clock too, because the log's time doesn't advance without entries.
         let now_us = state.time.map_or(0, |time| time.now_us).max(self.clocks.stamp());
         state.logins.get(login).map(|found| found.user_at(now_us).cloned())
     }

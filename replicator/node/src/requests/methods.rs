@@ -1,5 +1,5 @@
-//! Labels requests and queries with their methods, by a function from the layer above, and reports for each method
-//! what runs, what waits, and how much time it has taken.
+//! Classifies requests and queries by method, using a callback of the server layer, and reports each method's load:
+//! running calls, waiting calls and execution time.
 
 use std::{
     collections::BTreeMap,
@@ -16,11 +16,11 @@ use replicator_types::ModuleHash;
 use super::Requests;
 use crate::apply::{EvaluatedQuery, QueryRequest};
 
-/// A report names at most this many methods, and none with less than this part of the time.
+/// An overload message names at most this many causes, each with at least `NAMED_SHARE_MIN` of the busy time.
 const NAMED_MAX: usize = 3;
 const NAMED_SHARE_MIN: f64 = 0.1;
 
-/// Returns the index of a request's method, or None if that is unknown.
+/// Maps a request's payload to its index in [`MethodLabels::names`], or to `None` if its method is unknown.
 pub type FindMethod = Box<dyn Fn(&[u8]) -> Option<usize> + Send + Sync>;
 
 /// The methods of the active module. Requests of one method are expected to take about the same time.
@@ -30,7 +30,7 @@ pub struct MethodLabels {
     pub find: FindMethod,
 }
 
-/// The labels of one module, and the counters of its queries for each [`MethodId`].
+/// One module's method labels, and query counters indexed by [`MethodId`]. Id 0 stands for an unknown method.
 pub(super) struct Methods {
     labels: MethodLabels,
     queries: Vec<Arc<QueryCounters>>,
@@ -38,8 +38,8 @@ pub(super) struct Methods {
 
 #[derive(Default)]
 struct QueryCounters {
-    /// The queries that are under way, and the long ones among them that have started.
-    under_way: AtomicU64,
+    /// Number of queries in flight. `running` counts the long queries among them that have started.
+    in_flight: AtomicU64,
     running: AtomicU64,
     total_ns: AtomicU64,
 }
@@ -51,7 +51,7 @@ impl QueryCounters {
 
     fn activity(&self) -> Activity {
         let (running, total_seconds) = (self.running.load(Relaxed), self.total_ns.load(Relaxed) as f64 / 1e9);
-        Activity { running, waiting: self.under_way.load(Relaxed).saturating_sub(running), total_seconds }
+        Activity { running, waiting: self.in_flight.load(Relaxed).saturating_sub(running), total_seconds }
     }
 }
 
@@ -70,7 +70,8 @@ impl Methods {
         std::iter::once(None).chain(self.labels.names.iter().map(Some))
     }
 
-    /// Returns the methods of the next module. Those that stay keep counting the queries that are under way.
+    /// Returns the table for the next module. A method that keeps its name keeps its in-flight counts, but its total
+    /// time is reset.
     fn followed_by(&self, labels: MethodLabels) -> Self {
         let (old, mut next): (BTreeMap<_, _>, _) = (self.names().zip(&self.queries).collect(), Self::new(labels));
         next.queries =
@@ -84,7 +85,7 @@ impl Methods {
     }
 }
 
-/// Counts a group of queries as under way, until it is dropped.
+/// A guard that counts a group of queries as in flight.
 pub(super) struct CountedQueries(Arc<Methods>, Vec<MethodId>);
 
 impl CountedQueries {
@@ -92,7 +93,8 @@ impl CountedQueries {
         self.1.iter().map(|method| &*self.0.queries[method.0])
     }
 
-    /// Adds the times of the answers to the first queries. None stands for a long one.
+    /// Adds the execution times of `answers`, which cover a prefix of the group. `None` marks a long query, and adds
+    /// nothing.
     pub(super) fn add_times(&self, answers: &[Option<EvaluatedQuery>]) {
         for (counters, answer) in self.counters().zip(answers) {
             counters.add_time(answer.as_ref().map_or(Duration::ZERO, |answer| answer.took));
@@ -114,11 +116,11 @@ impl CountedQueries {
 
 impl Drop for CountedQueries {
     fn drop(&mut self) {
-        self.counters().for_each(|counters| _ = counters.under_way.fetch_sub(1, Relaxed));
+        self.counters().for_each(|counters| _ = counters.in_flight.fetch_sub(1, Relaxed));
     }
 }
 
-/// Counts a long query as running, until it is dropped.
+/// A guard that counts a long query as running.
 pub(super) struct RunningQuery(Arc<Methods>, MethodId);
 
 impl RunningQuery {
@@ -137,13 +139,13 @@ impl Drop for RunningQuery {
     }
 }
 
-/// The requests or the queries of one method, from this node's clients.
+/// The load from one method's requests or queries, counting only this node's clients.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Activity {
-    /// The requests that are in the log and not applied yet, or the long queries that have started.
+    /// Number of admitted requests that aren't applied yet, or of long queries that have started.
     pub running: u64,
     pub waiting: u64,
-    /// The module's time since it became active, or the node started.
+    /// Total execution time since the module became active or the node started, whichever is later.
     pub total_seconds: f64,
 }
 
@@ -151,26 +153,26 @@ pub struct Activity {
 pub struct MethodLoad {
     /// None for the calls whose method is unknown.
     pub name: Option<String>,
-    /// The requests' part of the time in which the machine was busy during the last seconds.
+    /// The fraction of the state machine's recent busy time that this method's requests took.
     pub share: f64,
     pub requests: Activity,
     pub queries: Activity,
 }
 
-/// The load of a node's machine.
+/// The load on a node's state machine.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct MachineLoad {
-    /// Whether requests were refused, or have waited for long, in the last seconds because the machine is busy.
+    /// True if, in the last few seconds, requests were rejected or held for long because the state machine was busy.
     pub is_overloaded: bool,
-    /// How many requests wait for room in the log.
+    /// Number of requests that admission control holds back.
     pub held: usize,
     pub methods: Vec<MethodLoad>,
-    /// The part of the time that queries take, like [`MethodLoad::share`].
+    /// The fraction of the state machine's recent busy time that queries took.
     pub query_share: f64,
 }
 
 impl MachineLoad {
-    /// Describes the overload and its causes. None if there is none.
+    /// Describes the overload and its main causes. Returns `None` if the node isn't overloaded.
     pub(crate) fn describe_overload(&self) -> Option<String> {
         const OVERLOADED: &str = "it is overloaded: requests arrive faster than the application executes them";
         let methods = self.methods.iter().filter_map(|method| Some((method.name.as_deref()?, method.share)));
@@ -186,14 +188,14 @@ impl MachineLoad {
 }
 
 impl Requests {
-    /// Waits until another module than `known` is active, and returns it. None when the node ends.
+    /// Waits until the active module differs from `known`, and returns the active module. Returns `None` at shutdown.
     pub async fn next_module(&self, known: Option<ModuleHash>) -> Option<ModuleHash> {
         let mut watched = self.applier.slow_state.clone();
         let state = watched.wait_for(|state| state.modules.last().is_some_and(|span| Some(span.module) != known));
         state.await.ok()?.modules.last().map(|span| span.module)
     }
 
-    /// Labels all further requests by `labels`, and measures their costs anew.
+    /// Classifies all further requests and queries with `labels`, and resets the per-method cost estimates.
     pub fn label_methods(&self, labels: MethodLabels) {
         let methods = self.labels.read().unwrap_or_else(PoisonError::into_inner).followed_by(labels);
         *self.labels.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(methods);
@@ -204,7 +206,7 @@ impl Requests {
         let methods = self.labels.read().unwrap_or_else(PoisonError::into_inner).clone();
         let ids = reads.iter().map(|read| methods.label(&read.request)).collect();
         let counted = CountedQueries(methods, ids);
-        counted.counters().for_each(|counters| _ = counters.under_way.fetch_add(1, Relaxed));
+        counted.counters().for_each(|counters| _ = counters.in_flight.fetch_add(1, Relaxed));
         counted
     }
 

@@ -1,7 +1,7 @@
-//! Executes many requests of one client concurrently.
+//! Pipelines the requests of one client.
 //!
-//! This works like [`Requests::execute`], but with one lock of the waiters, one message to the proposer, one timer and
-//! one message with the outcomes for a whole batch.
+//! Works like [`Requests::execute`], but a whole batch shares one acquisition of the waiters' lock, one message to the
+//! proposer, one timer and one message with the outcomes.
 
 use std::{
     collections::VecDeque,
@@ -18,9 +18,9 @@ use crate::{
     error::NodeError,
 };
 
-/// How many messages with outcomes are received at once.
+/// Maximum number of outcome messages received in one call.
 const MESSAGES_MAX: usize = 1_024;
-/// How long to wait for an outcome that was sent at the moment of its deadline, before looking again.
+/// Extends the deadline of a request whose waiter is already gone, because its outcome is in transit to the pipeline.
 const ARRIVAL_TIME: Duration = Duration::from_millis(10);
 
 /// A request in flight.
@@ -36,9 +36,9 @@ pub struct Pipeline<T> {
     requests: Arc<Requests>,
     finished: OutcomesSender,
     outcomes: mpsc::UnboundedReceiver<Vec<(u64, EntryResult)>>,
-    /// The requests in order, from the oldest one in flight on. None stands for a request that has finished.
+    /// The requests in submission order, starting at the oldest request in flight. `None` marks a finished request.
     pending: VecDeque<Option<PendingRequest<T>>>,
-    /// The number of the first request in `pending`. The others follow it.
+    /// The number of `pending[0]`. `pending[i]` has the number `first + i`, which tags its outcome.
     first: u64,
     len: usize,
 }
@@ -67,9 +67,9 @@ impl<T> Pipeline<T> {
         self.len == 0
     }
 
-    /// Starts requests in order. On return, they are queued for the proposer. Returns those that couldn't be started.
+    /// Queues `requests` for the proposer, in order. Returns the errors of the requests that couldn't be queued.
     ///
-    /// Deadlines must not decrease from call to call.
+    /// `deadline` must not decrease from call to call, because only the oldest request's deadline is monitored.
     pub async fn begin(&mut self, requests: Vec<(T, Request)>, deadline: Instant) -> Vec<PipelineResult<T>> {
         if let Err(error) = self.requests.running_replica().and_then(|_| self.requests.replica.check_primary()) {
             return refuse_all(requests, &error);
@@ -115,7 +115,7 @@ impl<T> Pipeline<T> {
         failed
     }
 
-    /// Waits until some requests finish or exceed their deadlines. Never completes if there are none.
+    /// Waits until at least one request finishes or times out. Never completes if no request is in flight.
     pub async fn next_results(&mut self) -> Vec<PipelineResult<T>> {
         let mut messages = Vec::new();
         loop {
@@ -154,7 +154,7 @@ impl<T> Pipeline<T> {
         expired
     }
 
-    /// Removes the request with this number. None if it has finished.
+    /// Removes the request `number` from `pending`. Returns `None` if it has already finished.
     fn remove(&mut self, number: u64) -> Option<PendingRequest<T>> {
         let request = self.pending.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)?.take()?;
         self.len -= 1;

@@ -1,7 +1,7 @@
-//! Queues entries for the proposer, and wakes it only when enough have gathered.
+//! Queues entries for the proposer, and wakes the proposer only when enough entries have accumulated.
 //!
-//! While a batch is in flight, the next entries can only wait. An ordinary channel would wake the proposer's thread for
-//! each of them.
+//! While a batch is in flight, new entries usually have to wait anyway. An ordinary channel would wake the proposer's
+//! thread for each entry.
 
 use std::{
     collections::VecDeque,
@@ -16,20 +16,20 @@ use tokio::sync::Notify;
 
 use crate::apply::EntryKind;
 
-/// The approximate size of the queue: a batch is accepted while there are fewer entries.
+/// Soft capacity of the queue: a batch of any size is accepted while fewer entries are queued.
 const ENTRIES_MAX: usize = 16_384;
 
 pub(super) struct Proposal {
     pub(super) seed: Seed,
     pub(super) encoded: Bytes,
-    /// Set for a request, unless it was admitted to the log on its arrival.
+    /// Set for a request that still needs admission. `None` for other entries, and for a request admitted on arrival.
     pub(super) ticket: Option<Ticket>,
-    /// Counts a client's entry while it is queued, which may be longer than its client waits.
+    /// Charges the entry to the client memory budget while it is queued, which may be longer than its client waits.
     pub(super) _held: HeldMemory,
 }
 
 impl Proposal {
-    /// Returns the kind of a client's entry, before it is admitted.
+    /// Returns the kind of a client's entry. Valid only before admission, which may clear `ticket`.
     pub(super) fn kind(&self) -> EntryKind {
         self.ticket.map_or(EntryKind::Session, |ticket| EntryKind::Request(ticket.caller, ticket.method))
     }
@@ -40,18 +40,18 @@ impl Proposal {
 pub(super) struct Proposals {
     queue: Mutex<Queue>,
     enough: Notify,
-    room: Notify,
+    not_full: Notify,
 }
 
 #[derive(Default)]
 struct Queue {
     entries: VecDeque<Proposal>,
-    /// The number of entries at which the proposer wants to be woken. 0 if it isn't waiting.
+    /// The queue length at which to wake the proposer, or 0 if no wakeup is pending.
     wanted: usize,
     closed: bool,
 }
 
-/// The proposer has ended, because the node is stopping.
+/// The proposer has exited, because the node is shutting down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Closed;
 
@@ -60,7 +60,7 @@ impl Proposals {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a batch if there is room, or returns it.
+    /// Enqueues `batch`, or returns it as `Some` if the queue is full.
     fn try_push(&self, batch: Vec<Proposal>) -> Result<Option<Vec<Proposal>>, Closed> {
         let mut queue = self.lock();
         if queue.closed {
@@ -81,13 +81,13 @@ impl Proposals {
         Ok(None)
     }
 
-    /// Adds a batch, after waiting for room if necessary.
+    /// Enqueues `batch`, waiting while the queue is full.
     pub(super) async fn push(&self, mut batch: Vec<Proposal>) -> Result<(), Closed> {
         loop {
-            let room = self.room.notified(); // Created before the check, so that no notification is missed.
+            let not_full = self.not_full.notified(); // Created before the check, so that no notification is missed.
             let Some(refused) = self.try_push(batch)? else { return Ok(()) };
             batch = refused;
-            room.await;
+            not_full.await;
         }
     }
 
@@ -112,14 +112,14 @@ impl Proposals {
         taken.append(&mut queue.entries);
         drop(queue);
         if was_full {
-            self.room.notify_waiters();
+            self.not_full.notify_waiters();
         }
     }
 
-    /// Refuses all further batches.
+    /// Fails all waiting and future pushes with [`Closed`].
     pub(super) fn close(&self) {
         self.lock().closed = true;
-        self.room.notify_waiters();
+        self.not_full.notify_waiters();
     }
 }
 

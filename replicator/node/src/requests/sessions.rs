@@ -1,10 +1,9 @@
-//! Opens, closes and renews sessions, by log entries.
+//! Opens, closes and renews client sessions, through log entries.
 //!
-//! The number of sessions is limited. If a new one doesn't fit, abandoned sessions are closed early, also by log
-//! entries. A client that returns to such a session is told that it has expired, so its requests are never executed
-//! twice.
+//! When the session limit is reached, abandoned (long idle) sessions are evicted, also through log entries. A client
+//! that returns to an evicted session is told that it has expired, so its requests never execute twice.
 //!
-//! The stored replies are limited too. If a new one doesn't fit, shared sessions with long replies are closed.
+//! When the limit on stored replies is reached, shared sessions with large replies are closed.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -19,47 +18,47 @@ use tokio::{runtime::Handle, sync::Mutex};
 use super::{CurrentState, Requests};
 use crate::error::NodeError;
 
-/// At the limit on sessions, abandoned ones are closed together: up to the limit divided by this. Closing them one by
-/// one would mean reading the whole session table for each.
+/// One eviction closes up to `max(1, session limit / CLOSED_AT_ONCE)` abandoned sessions. Evicting singly would scan
+/// the whole session table for each new session.
 const CLOSED_AT_ONCE: usize = 64;
-/// The pause between two searches for sessions to close, each of which reads the whole session table.
+/// Delay before another scan of the whole session table for sessions to close.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// How many sessions that nobody uses are closed together.
+/// Maximum number of orphaned sessions that are closed concurrently.
 const ORPHANS_AT_ONCE: usize = 256;
-/// How long one attempt to close them may take. The measured time of a write is added.
+/// Timeout for one attempt to close orphaned sessions. The measured write latency is added.
 const CLOSE_MAX: Duration = Duration::from_secs(10);
-/// The pause after a failed attempt.
+/// Delay before retrying to close orphaned sessions.
 const CLOSE_AGAIN: Duration = Duration::from_secs(1);
 
-/// For how long `status` reports that a new session was refused. After that, sessions may have been abandoned, which
-/// the next attempt would close.
+/// How long `status` reports that the session limit rejected a new session. The report expires because sessions may
+/// have become evictable since.
 const REFUSED_LATELY: Duration = Duration::from_secs(60);
 
-/// A new session: its id, its granted time to live in microseconds, how many outcomes it stores, and its log index.
+/// A new session: (id, granted TTL in microseconds, number of outcomes that it stores, log index of its opening).
 type OpenedSession = (SessionId, u64, u32, LogIndex);
 
 /// Opens, renews and closes the sessions of this node's clients.
 pub struct Sessions {
     requests: Arc<Requests>,
-    /// Locked while making room for new sessions. Contains the time of the last search that found no abandoned session.
-    making_room: Mutex<Option<Instant>>,
-    /// When a new session was last refused, because all that the limit allows are in use.
+    /// Serializes evictions. Holds the time of the last scan, if that scan found no abandoned session.
+    eviction: Mutex<Option<Instant>>,
+    /// When the session limit last rejected a new session.
     refused_session_at: std::sync::Mutex<Option<Instant>>,
 }
 
 impl Sessions {
     pub(crate) fn new(requests: Arc<Requests>) -> Arc<Self> {
-        Arc::new(Self { requests, making_room: Mutex::default(), refused_session_at: std::sync::Mutex::default() })
+        Arc::new(Self { requests, eviction: Mutex::default(), refused_session_at: std::sync::Mutex::default() })
     }
 
     /// Starts the tasks that close sessions in the background, on the replication runtime.
     pub(crate) fn start_closing(self: &Arc<Self>, group: &Handle) {
         group.spawn(self.clone().close_orphans());
-        group.spawn(self.clone().make_room_for_replies());
+        group.spawn(self.clone().evict_large_replies());
     }
 
-    /// Opens a session. If the limit is reached, abandoned sessions are closed to make room.
+    /// Opens a session. If the session limit is reached, evicts abandoned sessions and retries.
     ///
     /// # Errors
     /// As [`Requests::execute`].
@@ -67,8 +66,8 @@ impl Sessions {
         self.open(Command::OpenSession { ttl_us }, deadline).await
     }
 
-    /// Opens a session in which this node executes requests of many callers. The module doesn't learn of it if
-    /// `state` hides shared sessions.
+    /// Opens a session that this node shares among many callers. The session is invisible to the module if
+    /// [`CurrentState::hides_shared_sessions`] is set.
     ///
     /// # Errors
     /// As [`Requests::execute`].
@@ -81,27 +80,27 @@ impl Sessions {
     }
 
     async fn open(&self, command: Command, deadline: Instant) -> Result<OpenedSession, NodeError> {
-        let opened = self.open_or_make_room(command, deadline).await;
+        let opened = self.open_or_evict(command, deadline).await;
         if let Err(NodeError::Refused(RequestRefusal::SessionsFull { .. })) = opened {
             *self.refused_session_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
         opened
     }
 
-    /// Whether a new session was refused lately, because all that the limit allows are in use.
+    /// Returns true if the session limit has rejected a new session within [`REFUSED_LATELY`].
     pub(crate) fn refuses_sessions(&self) -> bool {
         let refused_at = *self.refused_session_at.lock().unwrap_or_else(PoisonError::into_inner);
         refused_at.is_some_and(|at| at.elapsed() < REFUSED_LATELY)
     }
 
-    async fn open_or_make_room(&self, command: Command, deadline: Instant) -> Result<OpenedSession, NodeError> {
+    async fn open_or_evict(&self, command: Command, deadline: Instant) -> Result<OpenedSession, NodeError> {
         let opened = self.try_open(&command, deadline).await;
         if !matches!(opened, Err(NodeError::Refused(RequestRefusal::SessionsFull { .. }))) {
             return opened;
         }
-        let making_room = tokio::time::timeout_at(deadline.into(), self.making_room.lock()).await;
-        let Ok(mut fruitless) = making_room else { return opened };
-        // The previous caller may have made room for others too.
+        let eviction = tokio::time::timeout_at(deadline.into(), self.eviction.lock()).await;
+        let Ok(mut fruitless) = eviction else { return opened };
+        // Retry first: the previous lock holder may have evicted enough sessions.
         let opened = self.try_open(&command, deadline).await;
         let Err(NodeError::Refused(RequestRefusal::SessionsFull { max })) = opened else { return opened };
         if fruitless.is_some_and(|looked| looked.elapsed() < LOOK_AGAIN) {
@@ -128,7 +127,7 @@ impl Sessions {
                 Outcome::SessionOpened { session, ttl_us, window } => {
                     return Ok((session, ttl_us, window, done.position.index));
                 }
-                // A collision of 96 random bits. The next attempt has another seed.
+                // The id's 96 random bits collided with an open session. The retry has a new seed.
                 Outcome::Refused(RequestRefusal::SessionIdTaken) => {}
                 Outcome::Refused(refusal) => return Err(refusal.into()),
                 other => unreachable!("an open session became {other:?}"),
@@ -136,7 +135,7 @@ impl Sessions {
         }
     }
 
-    /// Whether this replica knows the session.
+    /// Returns true if `session` is open in this replica's applied state, which may be stale.
     ///
     /// # Errors
     /// If the node can't serve clients.
@@ -144,12 +143,12 @@ impl Sessions {
         self.requests.ask_machine(false, move |machine, _| machine.has_session(&session)).await
     }
 
-    /// Closes a session in the background, as soon as the cluster takes writes.
+    /// Closes `session` in the background, retrying until the cluster accepts writes.
     pub fn close_later(&self, session: SessionId) {
         self.requests.applier.waiters.add_orphan(session);
     }
 
-    /// Closes the sessions of [`Self::close_later`], and those that were opened after their callers had given up.
+    /// Closes orphaned sessions: those passed to [`Self::close_later`], and those opened after their callers gave up.
     async fn close_orphans(self: Arc<Self>) {
         loop {
             let mut sessions = self.requests.applier.waiters.take_orphans(ORPHANS_AT_ONCE).await;
@@ -166,9 +165,10 @@ impl Sessions {
         }
     }
 
-    /// Closes the shared sessions with long replies whenever a reply doesn't fit. Their callers never ask again, but only
-    /// the next call in such a session drops its reply, and its node may be idle or dead. That node opens a new session.
-    async fn make_room_for_replies(self: Arc<Self>) {
+    /// Closes shared sessions with large stored replies whenever the reply limit rejects a request. No caller retries
+    /// for such a reply, but only the session's next request releases it, and the session's node may be idle or dead.
+    /// That node opens a new session when needed.
+    async fn evict_large_replies(self: Arc<Self>) {
         loop {
             self.requests.applier.waiters.replies_full.notified().await;
             let found =
@@ -178,10 +178,10 @@ impl Sessions {
         }
     }
 
-    /// Closes a session, or keeps it from expiring.
+    /// Executes `command`, which must be a `CloseSession` or a `KeepAlive`. Returns the entry's log index.
     ///
     /// # Errors
-    /// As [`Requests::execute`]. Keeping an unknown session alive fails; closing one succeeds.
+    /// As [`Requests::execute`]. For an unknown session, a `KeepAlive` fails, but a `CloseSession` succeeds.
     pub async fn end_or_keep(&self, command: Command, deadline: Instant) -> Result<LogIndex, NodeError> {
         let done = self.requests.submit(command, deadline).await?;
         match done.outcome {

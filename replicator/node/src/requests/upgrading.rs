@@ -1,8 +1,9 @@
-//! Engine upgrades: a barrier in the log, after which only programs with the new engine continue (safety rule 19).
+//! Upgrades the wasm engine through a *barrier*: a log entry past which only binaries with the new engine continue
+//! (safety rule 19).
 //!
-//! A module's results may depend on the engine, above all its use of fuel. So all replicas change engines at the same
-//! index: the old programs apply the barrier, take an image there and halt, and the new programs continue from that
-//! image. If an old program is started again, it finds an image of another engine and says so.
+//! A module's results, above all its fuel use, may depend on the engine. So all replicas switch engines at the same
+//! index: the old binaries apply the barrier, take an image there and halt, and the new binaries continue from that
+//! image. A restarted old binary reports that the image belongs to another engine.
 
 use std::time::Instant;
 
@@ -18,19 +19,20 @@ pub enum UpgradeError {
     /// This node can't check or propose the upgrade.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// The given engines are equal, or the new one is missing.
+    /// The new engine's name is empty, or equals the old engine's name.
     #[error("{0}")]
     Bad(String),
-    /// The cluster uses another engine than the operator expects.
+    /// The cluster's current engine, given here, isn't the engine that the operator expected.
     #[error("the current wasm engine is {0:?}, and not the given one: nothing was done")]
     Refused(String),
 }
 
 impl Requests {
-    /// Logs an engine barrier and returns its index. Replicas with the old engine apply nothing after it.
+    /// Logs a barrier that switches the wasm engine `from` to `to`, and returns its index. Replicas with the old engine
+    /// apply nothing after the barrier.
     ///
     /// # Errors
-    /// After [`NodeError::OutcomeUnknown`], ask for the `status`. After any other error nothing has changed.
+    /// After [`NodeError::OutcomeUnknown`], check `status`. After any other error nothing has changed.
     pub async fn upgrade_engine(&self, from: String, to: String, deadline: Instant) -> Result<LogIndex, UpgradeError> {
         if from == to || to.is_empty() {
             return Err(UpgradeError::Bad(format!("the new wasm engine {to:?} must be another one than {from:?}")));

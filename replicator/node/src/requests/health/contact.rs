@@ -1,7 +1,8 @@
-//! Decides from the read indexes that primaries have confirmed whether the applied state is current.
+//! Decides from confirmed read indexes whether the applied state is *current*: recent enough to authorize callers.
 //!
-//! Health checks get a read index each second. A *contact* is a series of these without a gap, and with the same
-//! machine. The state is current while a contact lasts, once it includes the contact's first index.
+//! Health checks get a read index every second. A *contact* is a series of read indexes without a gap in time, and with
+//! the same state machine instance. The state is current while the contact lasts, once the contact's first index is
+//! applied, and as long as the apply lag stays bounded.
 
 use std::time::{Duration, Instant};
 
@@ -9,28 +10,29 @@ use replicator_types::LogIndex;
 
 use crate::apply::AppliedState;
 
-/// During a contact the machine may lag by between one and two of these periods, so that a long request doesn't hold up
-/// all other calls. A longer lag ends no call, but makes it wait for the machine.
+/// During a contact, the apply lag may reach one to two of these periods, so that a slow request doesn't block all
+/// other calls. Beyond that lag, calls wait for the state machine to catch up.
 const LAG_PERIOD: Duration = Duration::from_secs(5);
 
-/// This node's contact with the primary.
+/// Tracks the *contact*: the current uninterrupted series of read indexes confirmed by a primary.
 #[derive(Default)]
 pub(in crate::requests) struct Contact {
     ends_at: Option<Instant>,
-    /// How many contacts have begun.
+    /// Number of contacts that have begun since this node started.
     count: u64,
     /// The value of [`AppliedState::replacements`] during this contact.
     replacements: u64,
     /// The first read index since the node's start.
     first: Option<LogIndex>,
-    /// The index that a current state includes.
+    /// The minimum applied index of a current state.
     required: LogIndex,
-    /// When `required` rises next, and to which index.
+    /// When `required` may rise next, and to which index.
     next_required: Option<(Instant, LogIndex)>,
 }
 
 impl Contact {
-    /// Records a read index, which makes the contact last until `ends_at`.
+    /// Records the read index `index`, and extends the contact until `ends_at`. Begins a new contact if the last
+    /// contact has lapsed or the state machine was replaced.
     pub(super) fn confirm(&mut self, index: LogIndex, replacements: u64, ends_at: Instant, now: Instant) {
         if !self.lasts(replacements, now) {
             self.count += 1;

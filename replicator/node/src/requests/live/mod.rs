@@ -1,17 +1,17 @@
-//! Live queries: clients watch a query, and get its result now and after each change.
+//! Live queries: a client (*watcher*) gets a query's result immediately, and again whenever the result changes.
 //!
-//! One task evaluates a query again when an entry has changed a part of the state that the query has named. If it has
-//! named none, that is after every entry. Identical queries are evaluated only once for all clients, or once per user
-//! if the result depends on the user. The more time a query takes, the less often it is evaluated, so that most of the
-//! machine's time remains for requests. A slow client may miss intermediate results, but never the latest one.
+//! One task re-evaluates a query when an entry changes a part of the state in the query's declared read set, or after
+//! every entry if it declares none. Identical queries are evaluated once for all watchers, or once per user if the
+//! result depends on the user. Expensive queries are re-evaluated less often, so that most of the state machine's time
+//! remains for requests. A slow client may miss intermediate results, but never the latest.
 //!
-//! While the log's time stands still, the queries that may read the time are evaluated periodically.
+//! While the log's time is stale, queries that may read the time are re-evaluated periodically.
 //!
-//! A new watcher gets its first result immediately, from an evaluation that doesn't wake the other watchers. So they get
-//! results at the same rate, however many clients connect.
+//! A new watcher's first result comes from an evaluation that doesn't wake existing watchers, so their update rate is
+//! independent of how many clients connect.
 //!
-//! If the queries and their results need more memory than they may have, the largest ones are dropped. The streams of
-//! their watchers end.
+//! If queries and results exceed their memory budget, the largest queries are evicted, which ends their watchers'
+//! streams.
 
 mod queries;
 #[cfg(test)]
@@ -45,20 +45,20 @@ use crate::{
 
 /// Maximum number of watchers on a node.
 const WATCHERS_MAX: usize = 65_536;
-/// How long a group of queries may wait for the machine, which may be busy with an activation.
+/// Timeout for evaluating a group on the apply loop, which a module activation may be blocking.
 const BUSY_MAX: Duration = Duration::from_secs(10);
-/// How long one attempt at a long query may take. Its fuel and its watchers end it sooner.
+/// Timeout for one attempt at a long query. Normally its fuel limit, or the departure of its watchers, ends it sooner.
 const LONG_MAX: Duration = Duration::from_hours(1);
-/// The pause of a long query that has got no place.
+/// Delay before retrying a long query after a transient failure, such as getting no slot.
 const LONG_RETRY: Duration = Duration::from_secs(1);
-/// How often the queries that may read the time are evaluated while the log's time is old.
+/// Re-evaluation interval of time-dependent queries while the log's time is stale.
 const TIME_PERIOD: Duration = Duration::from_millis(600);
 
 /// The live queries of a node.
 pub(super) struct LiveQueries {
     queries: Mutex<Queries>,
-    /// Limits the number of watchers: has a permit for each one that may still be added.
-    room: Arc<Semaphore>,
+    /// Limits the number of watchers. Each watcher holds one permit.
+    watcher_permits: Arc<Semaphore>,
     /// Wakes the task that evaluates the queries.
     wake: Notify,
 }
@@ -67,11 +67,11 @@ impl LiveQueries {
     /// `bytes_max` limits the memory of all queries with their results.
     pub(super) fn new(bytes_max: usize) -> Self {
         let queries = Mutex::new(Queries::new(bytes_max));
-        Self { queries, room: Arc::new(Semaphore::new(WATCHERS_MAX)), wake: Notify::new() }
+        Self { queries, watcher_permits: Arc::new(Semaphore::new(WATCHERS_MAX)), wake: Notify::new() }
     }
 
-    /// Runs the task that evaluates the queries. If it panics, the watchers are sent away, and the next one starts a new
-    /// task.
+    /// Runs the evaluation task `evaluating`. If it panics, all watchers' streams end, and the next watcher starts a
+    /// new task.
     async fn contain_panics(self: Arc<Self>, evaluating: impl Future<Output = ()>) {
         if AssertUnwindSafe(contain_panics(evaluating)).catch_unwind().await.is_err() {
             self.queries().clear();
@@ -82,8 +82,8 @@ impl LiveQueries {
         self.queries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a watcher. Its results must include all entries up to `must_see`, and the first one must differ from
-    /// `known`. None if a limit is reached.
+    /// Adds a watcher whose results must include all entries up to `must_see`, and whose first result must differ from
+    /// `known`. The query runs anonymously until a result proves user-dependent. Returns `None` if a limit is reached.
     fn watch(
         self: &Arc<Self>,
         caller: CallerId,
@@ -91,13 +91,14 @@ impl LiveQueries {
         must_see: LogIndex,
         known: Option<ResultTag>,
     ) -> Option<LiveQuery> {
-        let permit = self.room.clone().try_acquire_owned().ok()?;
+        let permit = self.watcher_permits.clone().try_acquire_owned().ok()?;
         let results = self.add(caller, QueryRequest { user: None, ..query.clone() }, must_see)?;
         let own = query.user.is_some().then_some(query);
         Some(LiveQuery { live: self.clone(), caller, results, must_see, known, own, _permit: permit })
     }
 
-    /// Adds a watcher for one query, and wakes the task if the query must be evaluated. None if a limit is reached.
+    /// Registers a watcher of exactly `query`, and wakes the evaluation task if the watcher needs a fresh result.
+    /// Returns `None` if a limit is reached.
     fn add(&self, caller: CallerId, query: QueryRequest, must_see: LogIndex) -> Option<Results> {
         let results = self.queries().add(caller, query, must_see)?;
         if results.first.is_some() {
@@ -106,7 +107,7 @@ impl LiveQueries {
         Some(results)
     }
 
-    /// Removes a watcher. After the last one, wakes the task so that it ends.
+    /// Removes a watcher. If no query remains, wakes the evaluation task so that it exits.
     fn leave(&self, query: LiveId) {
         if self.queries().leave(query) {
             self.wake.notify_one();
@@ -115,11 +116,11 @@ impl LiveQueries {
 }
 
 impl Reads {
-    /// Watches the results of queries. The first result of each includes every write that was acknowledged before this
-    /// call. If a query has the tag of a known result, the first result is one that differs from it.
+    /// Starts watching `queries`. Each first result includes every write that was acknowledged before this call. If a
+    /// query comes with the tag of a result that the client already has, only a different result is delivered.
     ///
     /// # Errors
-    /// If this replica can't answer in time, or has too many watchers.
+    /// If this replica can't catch up by `deadline`, or a limit on watchers, queries or their memory is reached.
     pub async fn watch(
         self: &Arc<Self>,
         caller: CallerId,
@@ -136,7 +137,7 @@ impl Reads {
         watched.ok_or(NodeError::Overloaded)
     }
 
-    /// Evaluates live queries until there are no watchers, or this node can no longer answer.
+    /// The evaluation task. Runs until no watchers remain, or this node can no longer serve clients.
     async fn evaluate_live_queries(self: Arc<Self>) {
         let mut applied = self.requests.applied();
         let mut time_due = Instant::now();
@@ -172,15 +173,16 @@ impl Reads {
         }
     }
 
-    /// Evaluates the brief queries of a group, and starts a task for each long one. `choosing` is the time that the
-    /// group has taken so far. Fails if this node can no longer answer.
+    /// Evaluates the brief queries of `group`, and spawns a task for each long query. `choosing` is the time spent on
+    /// selecting the group, which counts towards its cost. Fails if this node can no longer serve clients.
     async fn evaluate_group(
         self: &Arc<Self>,
         group: Group,
         applied: LogIndex,
         choosing: Duration,
     ) -> Result<(), NodeError> {
-        // Rests limit the time for updates, but not that for first results.
+        // Updates are already throttled by pauses, so they bypass the fair queue. First results aren't, so they wait in
+        // it.
         let is_update = group.is_update;
         let turn = if is_update { Turn::Granted(CallerId::SHARED) } else { Turn::Awaited(CallerId::SHARED) };
         let results = match self.send_to_machine(turn, group.queries.clone(), Instant::now() + BUSY_MAX).await {
@@ -206,8 +208,9 @@ impl Reads {
         Ok(())
     }
 
-    /// Evaluates a long query, unless its watchers leave first. Sends them away if this node can no longer answer.
-    /// The query starts again when it becomes shared, as it may be waiting behind the reports of its first watcher.
+    /// Evaluates a long query, and cancels it if its watchers leave. Ends their streams if this node can no longer
+    /// serve clients. The evaluation restarts when a second caller watches the query, because it may be queued behind
+    /// the first caller's other long queries.
     async fn evaluate_long(self: Arc<Self>, evaluation: LongEvaluation) {
         let LongEvaluation { id, mut caller, query, may_read_time } = evaluation;
         let evaluate = async |caller| {

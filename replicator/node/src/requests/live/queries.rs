@@ -1,11 +1,11 @@
-//! Keeps the live queries, and finds those that a change outdates. The scheduler decides when they are evaluated.
+//! The table of live queries, with an index for invalidating them. The scheduler decides when they are evaluated.
 //!
-//! A query with a result is either *current*, and listed under everything that it depends on, or *outdated*, and queued
-//! for its next evaluation. So a change costs time only for the queries that it outdates.
+//! A query with a result is either *current*, and indexed under each of its dependencies, or *outdated*, and queued for
+//! re-evaluation. So a change costs time only for the queries that depend on it.
 //!
-//! No change is missed, because one task takes turns at two steps: it applies all changes so far to the lists, and it
-//! evaluates queries and lists them anew. A change during an evaluation waits for the next step. Long queries end
-//! at any time, so the changes are remembered while one of them runs.
+//! No invalidation is missed, because one task alternates between two steps: it applies all recorded changes to the
+//! index, and it evaluates and re-indexes queries. A change during an evaluation stays buffered until the next step.
+//! Long queries finish asynchronously, so changes are remembered while any long query runs.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -29,44 +29,46 @@ use crate::{
 
 /// Maximum number of different live queries on a node.
 const QUERIES_MAX: usize = 16_384;
-/// How many changes are remembered for long queries. Beyond that, those that run count as outdated.
+/// Maximum number of changed dependencies remembered for running long queries. On overflow, a result counts as outdated
+/// if it precedes any forgotten change.
 const REMEMBERED_MAX: usize = 16_384;
 
 /// The next step of the task that evaluates live queries.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
     Evaluate(Group),
-    /// Wait until the machine applies an entry, or until this time, when an outdated query may be evaluated.
+    /// Wait for an applied entry or a watcher, or until the given time, at which an outdated query is due.
     Wait(Option<Instant>),
     /// End the task, because there are no watchers.
     End,
 }
 
-/// Queries that are sent to the machine together.
+/// Live queries that are sent to the apply loop together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Group {
     pub(super) queries: Vec<QueryRequest>,
-    /// Whether the results are for all watchers, and not only for new ones.
+    /// True if the results go to all watchers, false if only to new watchers.
     pub(super) is_update: bool,
 }
 
-/// The evaluation of a query that has turned out to be long.
+/// The input of the task that evaluates a long live query.
 pub(super) struct LongEvaluation {
     pub(super) id: LiveId,
     pub(super) query: QueryRequest,
-    /// Queries that don't read the time must not advance it: two long ones would outdate each other for ever.
+    /// Whether to refresh the query time first. That logs an entry, so two long queries that did so needlessly would
+    /// invalidate each other forever.
     pub(super) may_read_time: bool,
-    /// For whom the query runs. Closed when the query has no watcher any more.
+    /// The caller that is charged for the query. The channel closes when the query is removed.
     pub(super) caller: watch::Receiver<CallerId>,
 }
 
-/// What the result of a [`LongEvaluation`] is stored with.
+/// The context of a running [`LongEvaluation`], needed to store its result.
 struct PendingResult {
     applied: LogIndex,
     is_update: bool,
-    /// Whether something has happened meanwhile that outdates every result.
+    /// True if a change that invalidates all results happened during the evaluation.
     is_outdated: bool,
-    /// The other end of [`LongEvaluation::caller`].
+    /// The sender for [`LongEvaluation::caller`].
     caller: watch::Sender<CallerId>,
 }
 
@@ -75,20 +77,20 @@ pub(super) struct Queries {
     ids: HashMap<QueryRequest, LiveId>,
     watched: BTreeMap<LiveId, Watched>,
     next_id: LiveId,
-    /// The current queries, by what they depend on.
+    /// The invalidation index: one pair for each dependency of each current query.
     current: BTreeSet<(Dependency, LiveId)>,
     pub(super) turns: LiveQueue,
     long: BTreeMap<LiveId, PendingResult>,
-    /// The index of the last entry that the queries without parts were outdated for.
+    /// The applied index at which the queries that depend on [`Dependency::AnyEntry`] were last invalidated.
     applied: LogIndex,
-    /// The index of the last entry whose changes are forgotten. A result from before it may have missed them.
+    /// The highest index of a change that isn't in `remembered`. A result from an earlier index counts as outdated.
     changed: LogIndex,
-    /// The last change of everything that has changed after the entry `changed`.
+    /// For each dependency that changed while a long query ran, the index of its last change.
     remembered: BTreeMap<Dependency, LogIndex>,
     /// The memory of all queries with their results, in bytes. Invariant: `bytes <= bytes_max`.
     pub(super) bytes: usize,
     bytes_max: usize,
-    /// Whether the task that evaluates the queries is running.
+    /// True while the evaluation task is running.
     pub(super) is_evaluated: bool,
 }
 
@@ -97,12 +99,12 @@ impl Queries {
         Self { bytes_max, ..Self::default() }
     }
 
-    /// Drops all queries, which sends their watchers away.
+    /// Removes all queries, which ends their watchers' streams.
     pub(super) fn clear(&mut self) {
         *self = Self { next_id: self.next_id, ..Self::new(self.bytes_max) };
     }
 
-    /// Drops a query, which sends its watchers away.
+    /// Removes a query, which ends its watchers' streams.
     pub(super) fn remove(&mut self, id: LiveId) {
         self.unlist(id);
         if let Some(watched) = self.watched.remove(&id) {
@@ -113,7 +115,7 @@ impl Queries {
         }
     }
 
-    /// Takes a query out of `current`.
+    /// Removes a query from the invalidation index `current`.
     fn unlist(&mut self, id: LiveId) {
         let Some(watched) = self.watched.get(&id) else { return };
         if self.turns.is_current(id) {
@@ -123,7 +125,7 @@ impl Queries {
         }
     }
 
-    /// Drops the largest queries until the rest fits into the limit.
+    /// Evicts the largest queries until `bytes <= bytes_max`.
     fn shrink(&mut self) {
         while self.bytes > self.bytes_max {
             let largest = self.watched.iter().max_by_key(|(_, watched)| watched.bytes());
@@ -156,9 +158,9 @@ impl Queries {
         Some(Results { id, first: Some(first), updates })
     }
 
-    /// Adds a query without watchers. It is dropped at once if it is the largest one and the memory is full.
+    /// Inserts a query that has no watchers yet. If the memory limit is exceeded, the new query may itself be evicted.
     fn insert(&mut self, caller: CallerId, query: QueryRequest) -> LiveId {
-        // The request may be a small part of a large message, which it would keep in memory.
+        // Copy the request: it may be a slice of a large message, which it would keep alive.
         let watched = Watched::new(QueryRequest { request: Bytes::copy_from_slice(&query.request), ..query });
         let id = self.next_id;
         self.next_id += 1;
@@ -170,7 +172,7 @@ impl Queries {
         id
     }
 
-    /// Removes a watcher, and its query if that has no other one. Returns whether no query is left.
+    /// Removes a watcher, and its query if no other watcher remains. Returns true if the table is now empty.
     pub(super) fn leave(&mut self, id: LiveId) -> bool {
         if let Some(watched) = self.watched.get_mut(&id) {
             watched.watchers -= 1;
@@ -181,7 +183,7 @@ impl Queries {
         self.watched.is_empty()
     }
 
-    /// Outdates the queries that depend on these changes.
+    /// Invalidates the queries that depend on `changes`, and remembers the changes for running long queries.
     pub(super) fn outdate(&mut self, changes: TakenChanges) {
         if self.long.is_empty() || changes.is_everything || self.remembered.len() >= REMEMBERED_MAX {
             self.changed = mem::take(&mut self.remembered).into_values().fold(self.changed.max(changes.last), Ord::max);
@@ -199,7 +201,7 @@ impl Queries {
         }
     }
 
-    /// Outdates the queries that may read the time.
+    /// Invalidates the queries that may read the time.
     pub(super) fn outdate_time(&mut self) {
         self.outdate_dependents(Dependency::Time, LogIndex(u64::MAX));
     }
@@ -209,7 +211,7 @@ impl Queries {
         self.current.range((Dependency::Time, 0)..=(Dependency::Time, LiveId::MAX)).next().is_some()
     }
 
-    /// Outdates the queries that depend on something, unless their results include its change at `index`.
+    /// Invalidates the current queries that depend on `dependency` and were evaluated before the log index `index`.
     fn outdate_dependents(&mut self, dependency: Dependency, index: LogIndex) {
         let dependents = self.current.range((dependency, 0)..=(dependency, LiveId::MAX)).map(|(_, id)| *id);
         let outdated: Vec<LiveId> = dependents.filter(|id| self.watched[id].evaluated() < Some(index)).collect();
@@ -219,7 +221,7 @@ impl Queries {
         }
     }
 
-    /// Chooses the queries to evaluate. The machine has applied all entries up to `applied`.
+    /// Returns the evaluation task's next step. `applied` is the state machine's applied index.
     pub(super) fn next(&mut self, applied: LogIndex, now: Instant) -> Next {
         if self.watched.is_empty() {
             self.is_evaluated = false;
@@ -242,8 +244,8 @@ impl Queries {
         }
     }
 
-    /// Stores the results of a group, which may be missing for its last queries. None stands for a long query, whose
-    /// evaluation is returned.
+    /// Stores `results`, which cover a prefix of `group`. `None` marks a long query. Returns the long queries, which
+    /// the caller must evaluate.
     pub(super) fn publish(
         &mut self,
         group: Group,
@@ -284,7 +286,8 @@ impl Queries {
         }
     }
 
-    /// Passes a result to the watchers of a query, and lists the query anew.
+    /// Publishes a query's result to its watchers. Re-indexes the query as current, or requeues it if the result is
+    /// already outdated or hasn't reached all watchers.
     fn store(&mut self, id: LiveId, result: EvaluatedQuery, applied: LogIndex, is_update: bool, now: Instant) {
         if matches!(result.result, Err(NodeError::Overloaded)) {
             return self.remove(id); // The node has no memory for the reply.

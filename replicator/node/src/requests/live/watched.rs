@@ -14,11 +14,11 @@ use crate::{
     error::NodeError,
 };
 
-/// What a query needs besides its request, its result and its parts, in bytes.
+/// Estimated memory overhead of a live query, excluding its request, result and read set.
 const QUERY_BYTES: usize = 1 << 10;
-/// What a query needs for each part that it names.
+/// Estimated memory for each part of the state in a query's read set.
 const PART_BYTES: usize = 64;
-/// A query that names more parts depends on every entry.
+/// Maximum size of a read set. A query that declares more parts is treated as depending on every entry.
 pub(super) const PARTS_MAX: usize = 1_000;
 
 /// A watcher that waits for its first result.
@@ -34,11 +34,11 @@ pub(super) struct Watched {
     pub(super) watchers: usize,
     /// The latest result for all watchers. None until the first evaluation.
     pub(super) result: watch::Sender<Option<LiveResult>>,
-    /// Whether new watchers got a later result that differs from `result`. Then the next update must wake them, even if
-    /// it equals `result`.
+    /// True if only new watchers got the latest result, which may differ from `result`. The next update must then wake
+    /// the watchers even if it equals `result`.
     pub(super) is_behind: bool,
     pub(super) newcomers: Vec<Newcomer>,
-    /// The parts that the latest evaluation has named.
+    /// The read set that the latest evaluation declared. Empty if it declared none or too many parts, or failed.
     parts: Vec<StatePart>,
     /// Whether the latest result may change as time passes. True until the first evaluation.
     pub(super) may_read_time: bool,
@@ -62,7 +62,7 @@ impl Watched {
         }
     }
 
-    /// The log index of the latest result.
+    /// Returns the log index of `result`, or `None` before the first evaluation.
     pub(super) fn evaluated(&self) -> Option<LogIndex> {
         self.result.borrow().as_ref().map(|result| result.index)
     }
@@ -88,8 +88,9 @@ impl Watched {
             .chain(self.may_read_time.then_some(Dependency::Time))
     }
 
-    /// Passes a result to the new watchers that wait for one. An update also goes to the other watchers, unless they
-    /// know the reply. The machine had applied at least the entries up to `applied`.
+    /// Sends a result to each new watcher for which it is recent enough. If `is_update`, also wakes the other watchers,
+    /// unless the reply is unchanged. `applied` is a lower bound of the index that the query read, and is used for
+    /// errors.
     pub(super) fn publish(&mut self, evaluated: EvaluatedQuery, applied: LogIndex, is_update: bool) {
         let EvaluatedQuery { result, is_for_all, is_timeless, parts, .. } = evaluated;
         self.may_read_time = !is_timeless && parts.is_empty();

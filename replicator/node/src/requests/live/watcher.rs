@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use super::LiveQueries;
 use crate::{apply::QueryRequest, error::NodeError};
 
-/// A hash of a result, which is equal on every node.
+/// A hash of a live query's reply or error. Equal results have equal tags on all nodes.
 pub type ResultTag = [u8; 16];
 
 /// A result of a live query.
@@ -22,19 +22,19 @@ pub type ResultTag = [u8; 16];
 pub struct LiveResult {
     /// The module's reply, or an error. Errors are results too: after a later write, the query may succeed.
     pub reply: Result<Bytes, NodeError>,
-    /// The log index whose state the reply reflects.
+    /// The log index of the state that the query read. For an error, a lower bound.
     pub index: LogIndex,
     /// The hash of the reply.
     pub tag: ResultTag,
-    /// Whether the reply is equal for all users.
+    /// True if the reply is known to be the same for all users.
     pub(super) is_for_all: bool,
-    /// The reply as the text that clients get. Empty until a watcher needs it.
+    /// Caches the reply's text encoding for all watchers.
     pub(super) text: Arc<OnceLock<String>>,
 }
 
 impl LiveResult {
-    /// Returns the text that clients get for the reply. The first watcher that needs it writes it for all, unless it is
-    /// longer than the reply.
+    /// Returns the reply's text encoding. On a cache miss, calls `write`, and caches the text for all watchers unless
+    /// it is longer than the reply.
     pub fn text(&self, write: impl FnOnce() -> String) -> Cow<'_, str> {
         if let Some(text) = self.text.get() {
             return text.into();
@@ -47,7 +47,7 @@ impl LiveResult {
         self.text.get_or_init(|| text).into()
     }
 
-    /// Returns the memory of the reply and its text, in bytes.
+    /// Returns the bytes to charge for this result: the reply, and as much again for its cached text.
     pub(super) fn bytes(&self) -> usize {
         2 * self.reply_bytes()
     }
@@ -66,18 +66,18 @@ impl LiveResult {
     }
 }
 
-/// The results of a query for one watcher.
+/// The channels on which one watcher receives a query's results.
 pub(super) struct Results {
     pub(super) id: LiveId,
-    /// The first result, unless a recent enough one was already known.
+    /// Receives the first result. `None` once it is received, or if `updates` already had a recent enough result.
     pub(super) first: Option<oneshot::Receiver<LiveResult>>,
     /// The results for all watchers.
     pub(super) updates: watch::Receiver<Option<LiveResult>>,
 }
 
 impl Results {
-    /// Waits for the first result, or for an update that passes the filter. None if this node no longer evaluates the
-    /// query.
+    /// Waits for the first result, or afterwards for an update that satisfies `is_new`. Returns `None` if this node no
+    /// longer evaluates the query.
     async fn next(&mut self, is_new: impl Fn(&LiveResult) -> bool) -> Option<LiveResult> {
         let result = match &mut self.first {
             Some(first) => first.await.ok()?,
@@ -93,15 +93,15 @@ pub struct LiveQuery {
     pub(super) live: Arc<LiveQueries>,
     pub(super) caller: CallerId,
     pub(super) results: Results,
-    /// The next result must include all entries up to this index: at first all that were acknowledged before the client
-    /// began to watch, later all that the last result included.
+    /// The minimum log index of the next result. Initially covers all writes acknowledged before the watch began.
+    /// Afterwards it is the last result's index, so results never go back in time.
     pub(super) must_see: LogIndex,
     /// The hash of the reply that the client already has.
     pub(super) known: Option<ResultTag>,
-    /// The query with the client's user, in case the reply depends on the user. Until that is known, `results` are
-    /// those for anonymous callers. None once `results` are for this user.
+    /// The query with the client's user, to which the watcher switches if a reply turns out to be user-dependent. Until
+    /// then it shares the anonymous query's `results`. `None` after the switch, or for an anonymous client.
     pub(super) own: Option<QueryRequest>,
-    /// Counts this watcher until it is dropped.
+    /// Counts this watcher against the node's limit.
     pub(super) _permit: OwnedSemaphorePermit,
 }
 

@@ -1,8 +1,8 @@
-//! Answers long queries on other threads, so that the log and other queries don't wait for them.
+//! Runs long queries on a thread pool, so that they don't block log entries or other queries.
 //!
-//! A query that the apply thread has given up waits for a place. Then it starts again, from the state of that moment.
-//! This state is between the query's arrival and its answer, so the query stays linearizable. The same holds for a
-//! trial while the query waits, and for a further start after other work has taken the query's memory.
+//! A query that exceeded its fuel budget on the apply loop waits for a slot in the pool, and then restarts on the state
+//! of that moment. That moment lies between the query's arrival and its response, so the query stays linearizable. The
+//! same holds for a trial run while the query waits, and for a retry after other work has reclaimed its memory.
 
 use std::{
     slice,
@@ -20,11 +20,12 @@ use crate::{
     requests::{Reads, methods::CountedQueries},
 };
 
-/// The pause of a query that has lost its memory, besides the time that it has wasted. Doubles up to the maximum.
+/// Initial backoff of a query that ran short of memory. Doubles with each retry. The failed attempt's CPU time is
+/// added.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// A query fails once it has been too large for this long, and in this many attempts. An image or a swap takes memory
-/// only for a while.
+/// A query that doesn't fit into memory fails after `TOO_LARGE_ATTEMPTS` such attempts that span at least this time.
+/// The retries outlast an image or a module swap, which take memory only temporarily.
 const TOO_LARGE_MAX: Duration = Duration::from_secs(4);
 const TOO_LARGE_ATTEMPTS: usize = 3;
 
@@ -39,8 +40,8 @@ fn not_ready(reason: &str) -> NodeError {
 }
 
 impl Reads {
-    /// Answers a query that has turned out to be long. If it `may_read_time`, the time is advanced first, which costs
-    /// less than a second evaluation. Dropping the future ends the query.
+    /// Evaluates a long query. If `may_read_time`, first refreshes a stale query time, which is cheaper than evaluating
+    /// the query twice. Dropping the future cancels the query.
     pub(in crate::requests) async fn answer_long(
         &self,
         caller: CallerId,
@@ -52,7 +53,7 @@ impl Reads {
         answered.unwrap_or_else(|error| EvaluatedQuery::failed(error, Duration::ZERO))
     }
 
-    /// Starts a query until it keeps its memory to its end.
+    /// Runs the query in a trial slot or a regular slot, and retries with backoff while memory is short.
     async fn repeat_long(
         &self,
         first_caller: CallerId,
@@ -114,7 +115,7 @@ impl Reads {
     }
 }
 
-/// Whether to give up a query that was too large at these `times`.
+/// Returns true if a query that didn't fit into memory at each of `times` should fail instead of being retried.
 fn stays_too_large(times: &[Instant]) -> bool {
     times.len() >= TOO_LARGE_ATTEMPTS && times[times.len() - 1] - times[0] >= TOO_LARGE_MAX
 }

@@ -1,7 +1,8 @@
-//! The places and threads of long queries.
+//! The thread pool for long queries, and the slots ([`Place`]) that limit how many run concurrently.
 //!
-//! There is a thread of low priority for each core. It makes one step of the query whose turn is next, and puts the
-//! query back. A query whose caller no longer waits is dropped instead, which ends it. So is one whose trial is over.
+//! There is up to one low-priority thread per core. A thread runs one time slice of the next scheduled query, and
+//! requeues the query. It cancels the query instead if the caller has stopped waiting, or if the query's trial is over.
+//! A *trial* is a short attempt that a query gets while it waits for a regular slot.
 
 use std::{
     io,
@@ -19,7 +20,7 @@ use tokio::sync::oneshot;
 use crate::requests::methods::RunningQuery;
 
 const THREADS_MAX: usize = 32;
-/// A thread ends after it has had no work for this long.
+/// A pool thread exits after being idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// How a query has ended, and its CPU time.
@@ -32,16 +33,17 @@ pub(super) struct QueryPool {
 }
 
 struct State {
-    /// Each waiting query is told by its channel that it may start. If it is refused, the channel is dropped.
+    /// The regular slots. A waiting query's sender fires when its slot is granted, and is dropped if the query is
+    /// rejected.
     places: LongQueue<oneshot::Sender<()>>,
     trials: TrialQueue<oneshot::Sender<()>>,
-    /// The started queries that are on no thread.
+    /// The started queries that are waiting for a thread.
     ready: StepQueue<Job>,
     threads: usize,
     idle_threads: usize,
 }
 
-/// A started query. It must not be dropped while the pool is locked.
+/// A started query. Must not be dropped while the pool is locked, because dropping `place` takes the lock.
 struct Job {
     query: DetachedQuery,
     counted: RunningQuery,
@@ -49,11 +51,11 @@ struct Job {
     finished: oneshot::Sender<Finished>,
 }
 
-/// The place of a query, or its claim to one. Dropping it frees either.
+/// A slot for running a long query, or a pending request for a slot. Dropping it frees the slot or cancels the request.
 pub(super) struct Place {
     pool: Arc<QueryPool>,
     pub(super) caller: CallerId,
-    /// The query's method if this is only a trial, which ends after [`TRIAL_TIME`].
+    /// The query's method if this is a trial slot, which is limited to [`TRIAL_TIME`] of CPU time.
     trial: Option<MethodId>,
     granted: oneshot::Receiver<()>,
     is_granted: bool,
@@ -61,7 +63,7 @@ pub(super) struct Place {
 
 impl Default for QueryPool {
     fn default() -> Self {
-        // With two threads at least, one step that writes much doesn't delay all others.
+        // Use at least two threads, so that one write-heavy time slice doesn't delay all other queries.
         let threads_max = thread::available_parallelism().map_or(1, NonZero::get).clamp(2, THREADS_MAX);
         let (trials, ready) = Default::default();
         let state = State { places: LongQueue::new(threads_max), trials, ready, threads: 0, idle_threads: 0 };
@@ -74,12 +76,12 @@ impl QueryPool {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until a query of `caller` may start. None if it is refused, because too many wait.
+    /// Waits for a regular slot for a query of `caller`. Returns `None` if too many queries are waiting.
     pub(super) async fn place(self: &Arc<Self>, caller: CallerId) -> Option<Place> {
         self.claim(caller, None).await
     }
 
-    /// Waits until a query that waits for a [place](Self::place) may have its trial.
+    /// Waits for a trial slot: a short attempt for a query that is still waiting in [`Self::place`].
     pub(super) async fn trial(self: &Arc<Self>, caller: CallerId, method: MethodId) -> Option<Place> {
         self.claim(caller, Some(method)).await
     }
@@ -100,7 +102,8 @@ impl QueryPool {
         place.is_granted.then_some(place)
     }
 
-    /// Runs a query until it ends, or until the returned channel is dropped.
+    /// Starts `query` on the pool. Dropping the returned receiver cancels the query. Fails if a needed thread can't be
+    /// spawned.
     pub(super) fn run(
         self: &Arc<Self>,
         query: DetachedQuery,
@@ -152,7 +155,7 @@ impl QueryPool {
         }
     }
 
-    /// Waits for a query to make a step of. None if this thread shall end.
+    /// Waits for a runnable query. Returns `None` if the calling thread should exit, after [`IDLE_MAX`] without work.
     fn next_job(&self) -> Option<Started<Job>> {
         let mut state = self.lock();
         state.idle_threads += 1;

@@ -1,11 +1,11 @@
-//! Keeps the time of queries recent, although an idle cluster writes no entries.
+//! Keeps the time that queries observe fresh, although an idle cluster logs no entries.
 //!
-//! A query runs at the log's time, so all replicas give the same answer, and no later request has an earlier time. If
-//! that time is old, the apply loop also evaluates the query at the present time. Mostly the answers are equal, and
-//! nothing is written. Otherwise this node logs an entry that only advances the time, and evaluates the query again.
-//! That works for every module, and at every feature level.
+//! A query runs at the log's time, so that all replicas return the same result, and no later request sees an earlier
+//! time. If the log's time is stale, the apply loop also evaluates the query at the current time. Usually the results
+//! are equal, and nothing is logged. Otherwise this node logs an entry that only advances the time, and evaluates the
+//! query again. This works with every module and feature level.
 //!
-//! Without a quorum, or with a full disk, the entry isn't applied. Queries then get the time from this node alone.
+//! If the entry can't be committed (no quorum, or a full disk), queries use this node's estimate of the time.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
@@ -22,19 +22,21 @@ use crate::{
     requests::Reads,
 };
 
-/// A time is old beyond this age. It is above the default period of ticks, so that these need no further entries.
+/// Age beyond which a query time is stale. Exceeds the default tick interval, so a ticking cluster needs no extra
+/// entries.
 const AGE_MAX_US: i64 = 1_200_000;
-/// The time advances to a multiple of this, so that the replicas of a vote mostly choose the same one.
+/// Query times advance to multiples of this, so that replicas whose results a client compares usually pick the same
+/// time.
 const STEP_US: i64 = 250_000;
-/// How long a query waits for the entry that advances the time. While a primary is confirmed, the measured time of two
-/// writes is added, because the entry under way may be too old already.
+/// Base timeout for advancing the time. While a primary is confirmed, twice the write latency is added: an entry that
+/// is already in flight may carry a stale time, so a second entry may be needed.
 const ADVANCE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct QueryClock {
-    /// Locked while an entry that advances the time is under way, so that concurrent queries share it.
+    /// Held while an entry that advances the time is in flight, so that concurrent queries share that entry.
     advancing: Mutex<()>,
-    /// The time to which this node has last advanced its queries, with an entry or without one.
+    /// The time to which this node last advanced its queries, whether or not the entry was committed.
     advanced_us: AtomicI64,
 }
 
@@ -47,10 +49,10 @@ const fn is_old(time_us: i64, now_us: i64) -> bool {
 }
 
 impl Reads {
-    /// Returns the time for queries that have arrived at `now_us`.
+    /// Returns the query time for queries that arrived at `now_us`.
     pub(super) fn query_time(&self, now_us: i64) -> QueryTime {
         let advanced_us = self.query_clock.advanced_us.load(Ordering::Relaxed);
-        // A time in the future came from a wrong clock, which was corrected since.
+        // Ignore an `advanced_us` that is far in the future: it came from a wrong clock that has since been corrected.
         let earliest_us = if is_old(self.requests.clocks.estimate(), advanced_us) { 0 } else { advanced_us };
         let is_outdated = self.is_log_time_old(now_us) && is_old(earliest_us, now_us);
         QueryTime { earliest_us, compare_at_us: is_outdated.then_some(now_us) }
@@ -60,10 +62,10 @@ impl Reads {
         self.requests.applier.state.borrow().time.is_some_and(|log| is_old(log.now_us, now_us))
     }
 
-    /// Makes the time of queries recent, if it is old. Leaves half of the time until `deadline` to the query.
+    /// Returns a fresh query time, logging an entry if necessary. Uses at most half of the time until `deadline`.
     pub(super) async fn advance_query_time(&self, deadline: Instant) -> QueryTime {
         let (began, began_us) = (Instant::now(), self.requests.clocks.estimate());
-        // The estimate may be corrected while this waits.
+        // The clock estimate may be corrected backwards during the waits below.
         let time = || self.query_time(began_us.min(self.requests.clocks.estimate()));
         if time().compare_at_us.is_some() {
             let writes = if self.requests.health.get().confirmed { 2 } else { 0 };
@@ -81,8 +83,8 @@ impl Reads {
         QueryTime { compare_at_us: None, ..time() }
     }
 
-    /// Logs an entry with the present time, and returns that time. The entry is a keep-alive of a session that doesn't
-    /// exist: unlike a tick, it doesn't call the module, and all releases know it.
+    /// Logs an entry with the current time, and returns that time. The entry is a keep-alive for a nonexistent session:
+    /// unlike a tick it doesn't call the module, and all releases can apply it.
     async fn log_present_time(&self, deadline: Instant) -> Result<i64, NodeError> {
         const PREFIX: usize = SessionId::LINEAGE_BYTES;
         let mut session = SessionId::default();

@@ -1,7 +1,7 @@
-//! Lets the reads that arrive together ask for their log index with one message to the group's thread.
+//! Coalesces concurrent reads into one read index request to the replication thread.
 //!
-//! Without this, 64 connections with a read each would wake that thread 64 times, and be woken one by one. The first
-//! read would also begin a round alone, and the others would wait for the next one.
+//! Otherwise 64 connections with one read each would wake that thread 64 times, and be woken one by one. Also, the
+//! first read would start a confirmation round alone, and the other reads would have to wait for the next round.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,17 +20,17 @@ pub(in crate::requests) struct ReadGatherer {
     rounds: mpsc::Sender<ReadWaiter>,
     /// The runtime that serves clients.
     runtime: Handle,
-    /// The answer that a new read shares. Invariant: it hasn't been asked for yet (safety rule 11).
+    /// The future read index that a new read joins. Invariant: it hasn't been requested yet (safety rule 11).
     next: Mutex<Option<SharedIndex>>,
 }
 
 impl ReadGatherer {
-    /// Gathers reads on the current runtime, and passes them to `rounds`.
+    /// Creates a gatherer that runs its tasks on the current runtime, and sends its requests to `rounds`.
     pub(in crate::requests) fn new(rounds: mpsc::Sender<ReadWaiter>) -> Arc<Self> {
         Arc::new(Self { rounds, runtime: Handle::current(), next: Mutex::default() })
     }
 
-    /// Returns the log index that a read must see now. None if this node has lost its primary.
+    /// Returns the log index that a read starting now must see, or `None` if this node has lost its primary.
     pub(in crate::requests) async fn read_index(self: &Arc<Self>) -> Option<LogIndex> {
         let begin = || {
             let (reads, index) = oneshot::channel();
@@ -45,7 +45,8 @@ impl ReadGatherer {
         self.next.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for the gathered `reads`. The answer passes through this task, so that the group's thread wakes only one.
+    /// Closes the batch, requests its read index, and sends the index to `reads`. Relaying through this task means that
+    /// the replication thread wakes only one task.
     async fn ask(self: Arc<Self>, mut reads: ReadWaiter) {
         tokio::task::yield_now().await; // Other connections' reads may be about to arrive.
         *self.next() = None;
