@@ -1,5 +1,5 @@
-//! The module's HTTP requests that have no answer yet, and the way into the log for their answers. `replicator-web`
-//! sends the requests.
+//! *Fetches* are HTTP requests that the cluster makes for the module. This component exposes the pending fetches, and
+//! logs their responses. `replicator-web` sends them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,12 +20,12 @@ use crate::{
     requests::{ReadConsistency, Requests},
 };
 
-/// How long one attempt to read or log may take. The measured time of a write is added.
+/// Timeout for one linearizable read or log entry. The measured write latency is added.
 const LOG_MAX: Duration = Duration::from_secs(10);
-/// How many marks a release logs at once.
+/// Maximum number of `MarkFetch` entries that [`FetchQueue::release`] has in flight.
 const MARKS_AT_ONCE: usize = 256;
 
-/// The pending requests of the module, as this replica has applied them.
+/// The module's pending fetches (outgoing HTTP requests without a logged response) in this replica's applied state.
 pub struct FetchQueue {
     requests: Arc<Requests>,
     applier: ApplyHandle,
@@ -44,7 +44,7 @@ impl FetchQueue {
         Arc::new(Self { requests, applier, clocks, log, is_primary: watch::Sender::new(false) })
     }
 
-    /// Keeps track of whether this node is the primary, until the group ends.
+    /// Keeps `is_primary` up to date until the replication group shuts down.
     pub(crate) async fn follow_role(self: Arc<Self>, running: Arc<RunningReplica>) {
         let mut views = WatchStream::new(running.strategy.view());
         while let Some(view) = views.next().await {
@@ -52,9 +52,10 @@ impl FetchQueue {
         }
     }
 
-    /// Waits until it is this node's turn to send the requests, as the primary, or with `false` until it isn't.
+    /// Waits until this node is the primary, which sends the fetches, or if `is_turn` is false, until it isn't.
     pub async fn wait_for_turn(&self, is_turn: bool) {
-        let _ = self.is_primary.subscribe().wait_for(|is_primary| *is_primary == is_turn).await; // `self` has the sender.
+        // Never fails, because `self` owns the sender.
+        let _ = self.is_primary.subscribe().wait_for(|is_primary| *is_primary == is_turn).await;
     }
 
     #[must_use]
@@ -62,9 +63,11 @@ impl FetchQueue {
         self.applier.state.borrow().fetches.clone()
     }
 
-    /// Yields the requests to send at once, and again whenever they may have changed. Ends with the apply loop.
+    /// Yields the fetches to send: immediately, and whenever they may have changed. Yields an empty set while fetches
+    /// are on hold. Ends when the apply loop exits.
     pub fn watch(&self) -> impl Stream<Item = PendingFetches> + Unpin + use<> {
-        // The slow state only wakes the stream. It is published later, so it may lack what `catch_up` has waited for.
+        // Use `slow_state` only as a wakeup. It is published after `state`, so it may lack entries that `catch_up`
+        // waited for.
         let state = self.applier.state.clone();
         WatchStream::new(self.applier.slow_state.clone()).map(move |_| {
             let state = state.borrow();
@@ -72,26 +75,26 @@ impl FetchQueue {
         })
     }
 
-    /// Waits until this replica has applied all entries that its log has now. After a restore, they may hold the requests,
-    /// and no read must see them, as they were never acknowledged.
+    /// Waits until this replica has applied all entries that are in its log now. After a restore, these entries may put
+    /// fetches on hold. A linearizable read needn't wait for them, because they were never acknowledged.
     pub async fn apply_own_log(&self) {
         let last = self.log.ends().last.map(|last| last.index);
         let _ = self.applier.state.clone().wait_for(|state| state.index() >= last).await; // Fails when the node ends.
     }
 
-    /// Whether all requests wait until an operator releases them.
+    /// Returns true if all fetches are on hold until an operator releases them.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.applier.state.borrow().holds_fetches
     }
 
-    /// Lets the primary send the held requests. Returns false if requests weren't held.
+    /// Ends the hold, so that the primary sends the pending fetches. Returns false if there was no hold.
     ///
-    /// Each request first gets [`FetchMark::HELD`] in the log. A primary whose configuration doesn't allow a request with
-    /// that mark leaves it pending, instead of failing it.
+    /// First marks each unmarked fetch as [`FetchMark::HELD`]. If the primary's configuration forbids a fetch with that
+    /// mark, the fetch stays pending instead of failing.
     pub async fn release(&self) -> Result<bool, NodeError> {
         self.catch_up().await?;
-        // Only a cluster that holds requests is known to have the feature level for this command.
+        // Only an existing hold proves that the cluster's feature level supports `HoldFetches`.
         if !self.is_held() {
             return Ok(false);
         }
@@ -104,12 +107,12 @@ impl FetchQueue {
         Ok(true)
     }
 
-    /// Waits until this replica has applied all answers that are acknowledged.
+    /// Waits until this replica has applied all acknowledged entries, and so all acknowledged responses.
     pub async fn catch_up(&self) -> Result<(), NodeError> {
         self.requests.wait_for_consistency(ReadConsistency::Acknowledged, self.requests.deadline(LOG_MAX)).await
     }
 
-    /// Returns how much log time has passed since `began_us`.
+    /// Returns the cluster time that has elapsed since `began_us`, or zero if `began_us` is in the future.
     pub fn age(&self, began_us: i64) -> Duration {
         Duration::from_micros(u64::try_from(self.clocks.stamp().saturating_sub(began_us)).unwrap_or(0))
     }
@@ -120,8 +123,8 @@ impl FetchQueue {
         Rules::at(self.applier.state.borrow().level).marks_fetches
     }
 
-    /// Changes the mark of a request if it is `from`. Returns whether the request has the mark `to` now, so the call
-    /// can be repeated after an error.
+    /// Compare-and-set of a fetch's mark, from `from` to `to`. Returns true if the mark is now `to`, so a retry after
+    /// an error is safe.
     pub async fn mark(&self, fetch: FetchId, from: FetchMark, to: FetchMark) -> Result<bool, NodeError> {
         match self
             .requests
@@ -135,7 +138,7 @@ impl FetchQueue {
         }
     }
 
-    /// Logs the answer to a request. Returns false if the request had one already.
+    /// Logs `answer` as the response to `fetch`. Returns false if the fetch was no longer pending.
     pub async fn answer(&self, fetch: FetchId, answer: Bytes) -> Result<bool, NodeError> {
         let command = Command::AnswerFetch { fetch, answer };
         match self.requests.submit(command, self.requests.deadline(LOG_MAX)).await?.outcome {

@@ -1,5 +1,5 @@
-//! Erases what the module has deleted from the machines of all replicas, by a log entry: when an operator asks for it,
-//! and at the interval `erase_every`. Each replica then takes an image ([`crate::images`]).
+//! Logs *erasures*: entries that remove the traces of deleted data from every replica's state machine. An erasure runs
+//! on an operator's request, and at the interval `erase_every`. Each replica then takes an image ([`crate::images`]).
 
 use std::{
     sync::Arc,
@@ -16,12 +16,13 @@ use super::{
 };
 use crate::error::NodeError;
 
-/// How often the primary checks whether an erasure is due. A periodic erasure also spares the replies and pushes of this
-/// last span of time, because clients may still be waiting for them.
+/// Maximum interval at which the primary checks whether an erasure is due. A periodic erasure spares the replies and
+/// pushes of the last interval, because clients may still be waiting for them.
 const PERIOD: Duration = Duration::from_secs(60);
-/// How long an operator's erasure lets clients repeat the requests whose answers they have just lost, as in a failover.
+/// Delay before an operator's erasure, so that clients can still retry for replies that they just lost, as in a
+/// failover.
 const GRACE: Duration = Duration::from_secs(1);
-/// How long a periodic erasure may take, and the longest pause after one that has failed.
+/// Timeout for a periodic erasure, and the maximum backoff after a failure.
 const ATTEMPT_MAX: Duration = Duration::from_secs(600);
 
 /// Why nothing was erased.
@@ -30,21 +31,23 @@ pub enum EraseError {
     /// This node can't propose the erasure, or doesn't know its outcome.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// The text names the members whose programs are too old. It begins with a comma, or is empty.
+    /// The cluster's feature level doesn't support erasures yet. The text names the members that keep the level from
+    /// rising. It begins with a comma, or is empty.
     #[error("data can be erased once every member runs a program that knows how{0}. Nothing was done")]
     Unsupported(String),
     #[error("a new instance of the module can't take over its state: {0}. Nothing was done")]
     Refused(ActivationRefusal),
-    /// A replica lacks the memory for a second instance.
+    /// The dry run couldn't finish, for example because a replica lacks the memory for a second module instance.
     #[error("{0}")]
     Unable(String),
 }
 
 impl Modules {
-    /// Erases what was deleted by the writes that were acknowledged before the call. Returns the log index of the erasure.
+    /// Erases the traces of all data that was deleted by writes acknowledged before this call. Returns the erasure's
+    /// log index.
     ///
     /// # Errors
-    /// After [`NodeError::OutcomeUnknown`] the call can be repeated. After any other error nothing has changed.
+    /// After [`NodeError::OutcomeUnknown`], retrying is safe. After any other error nothing has changed.
     pub async fn erase(&self, deadline: Instant) -> Result<LogIndex, EraseError> {
         let before = LogIndex::after(self.caught_up(deadline).await?.position);
         if self.applier.state.borrow().sessions > 0 {
@@ -74,7 +77,7 @@ impl Modules {
         }
     }
 
-    /// While this node is the primary, erases whenever the last erasure is older than `every`.
+    /// While this node is the primary, logs an erasure whenever the last erasure is older than `every`.
     pub(crate) async fn erase_periodically(self: Arc<Self>, every: Duration, environment: Environment) {
         loop {
             let before = LogIndex::after(self.applier.state.borrow().position);

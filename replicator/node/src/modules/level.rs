@@ -1,13 +1,12 @@
-//! The cluster's feature level: which log entries, images and rules its machines use (docs/operations/upgrading.md, "Feature
-//! levels").
+//! Raises the cluster's feature level, which determines the log entries, image formats and rules in use
+//! (docs/operations/upgrading.md, "Feature levels").
 //!
-//! Each message begins with its sender's level. When every member has reported a higher level than the cluster's,
-//! witnesses and learners included, the primary raises the cluster's level by a log entry. A new disk whose program
-//! doesn't know the cluster's level isn't accepted as a member ([`crate::identity`]).
+//! The primary polls the level that each member's binary supports. Once all members, including witnesses and learners,
+//! report more than the cluster's level, the primary logs an entry that raises it. A new replica whose binary doesn't
+//! support the cluster's level can't join ([`crate::identity`]).
 //!
-//! An operator can hold the level, so that an older program can return to the nodes' folders. Each member stores that
-//! in its folder, and then reports [`HELD`] instead of its level. So one member that holds it is enough, whichever node
-//! is the primary, and whatever program that runs.
+//! An operator can *hold* the level, so that a downgrade stays possible. A member persists the hold, and then reports
+//! [`HELD`] instead of its level. So a hold on one member suffices, whichever node and binary is the primary.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -23,22 +22,22 @@ use replicator_types::{FEATURE_LEVEL, is_planted};
 use super::Modules;
 use crate::{folder::blocking, replica::RunningReplica};
 
-/// How often the primary asks the members whose programs don't know the next feature level yet.
+/// Interval at which the primary polls all members, while the cluster's level is below this binary's level.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long a member may work on its answer.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long one attempt to raise the level may take. The measured time of a write is added.
+/// Base timeout of the RPC for a member's level.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the entry that raises the level. The measured write latency is added.
 const SUBMIT_MAX: Duration = Duration::from_secs(10);
 
-/// The level that a member reports while it holds the cluster's level. It is lower than any that there is.
+/// The level that a member reports during a hold. Lower than every real level.
 const HELD: u8 = 0;
 
-/// A member, and the feature level that it reports, or None if it doesn't answer.
+/// A member and its reported feature level, or `None` if it didn't respond.
 type MemberLevel = (Member, Option<u8>);
 
 impl Modules {
-    /// Raises the cluster's feature level when this node is the primary and all members know the next one. Ends when
-    /// the cluster has this program's level.
+    /// While this node is the primary, raises the cluster's feature level to the highest level that all members
+    /// support. Returns once the cluster has reached this binary's level.
     pub(super) async fn keep_level(self: Arc<Self>) {
         let mut applied = self.applier.state.clone();
         loop {
@@ -62,15 +61,15 @@ impl Modules {
         if self.holds_upgrade() && !is_planted("ignored-hold") { HELD } else { FEATURE_LEVEL }
     }
 
-    /// Whether this node holds the cluster's feature level.
+    /// Returns true if an operator's hold on this node keeps the cluster's feature level from rising.
     pub(crate) fn holds_upgrade(&self) -> bool {
         self.holds_upgrade.load(Ordering::Relaxed)
     }
 
-    /// Holds the cluster's feature level, or lets it rise again. Durable on return.
+    /// Sets or clears this node's hold, which keeps the cluster's feature level from rising. Durable on return.
     ///
     /// # Errors
-    /// If this can't be stored.
+    /// If the hold can't be persisted.
     pub async fn hold_upgrade(&self, hold: bool) -> Result<(), StorageError> {
         let dir = self.folder.dir.clone();
         let stored = blocking(move || dir.set_upgrade_hold(hold)).await;
@@ -83,7 +82,7 @@ impl Modules {
         let levels = self.member_levels(running).await;
         let common = levels.iter().map(|(_, level)| level.unwrap_or(from)).min().unwrap_or(from);
         let asked: Vec<&Member> = levels.iter().map(|(member, _)| member).collect();
-        // A new member may have joined while the others answered.
+        // A member may have joined during the poll, and its level is unknown.
         let is_current = running.members().iter().all(|member| asked.iter().any(|asked| asked.disk == member.disk));
         if common <= from || !is_current {
             return;
@@ -103,16 +102,16 @@ impl Modules {
             }
             let level = async {
                 let channel = self.addresses.member(member).ok()?;
-                channel.feature_level(Some(running.envelope_to(member.disk)), ANSWER_MAX).await.ok()
+                channel.feature_level(Some(running.envelope_to(member.disk)), RPC_TIMEOUT).await.ok()
             };
             (member.clone(), level.await)
         });
         join_all(asked).await
     }
 
-    /// Describes the members whose programs don't know `level`, that hold the upgrade, or that don't answer, for the
-    /// end of an error message: the text begins with a comma. Empty if there are none, since the primary then raises
-    /// the level in a moment.
+    /// Returns a suffix for an error message that names the members blocking `level`, such as
+    /// `, and n2 runs an older program`. Empty if no member blocks it, in which case the primary is about to raise the
+    /// level.
     pub(super) async fn lacking_level(&self, running: &RunningReplica, level: u8) -> String {
         let levels = self.member_levels(running).await;
         let lacking = levels.iter().filter(|(_, known)| known.is_none_or(|known| known < level));

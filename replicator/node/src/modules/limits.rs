@@ -1,4 +1,4 @@
-//! Reads and changes the limits for the application, such as its memory and its sessions. A change is a log entry.
+//! Reads and changes the application's resource limits, such as memory and sessions. A change is a log entry.
 
 use std::time::Instant;
 
@@ -20,16 +20,16 @@ pub enum SetLimitsError {
     /// This node can't propose the change, or doesn't know its outcome.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// Some members run programs that don't know how to change limits.
+    /// The cluster's feature level doesn't support changing limits yet.
     #[error("limits can be changed once every member runs a program that knows how{lacking}. Nothing was done")]
     Unsupported {
-        /// Names the members whose programs are too old, or that don't answer. Begins with a comma, or is empty.
+        /// Names the members that keep the level from rising. Begins with a comma, or is empty.
         lacking: String,
     },
     /// A limit is out of range, or too low for the application's state.
     #[error("{0}. Nothing was done")]
     Refused(LimitsRefusal),
-    /// A new instance of the module would have to take over the state, and a replica lacks the memory for that.
+    /// The change needs a new module instance, and its dry run couldn't finish, for example for lack of memory.
     #[error("{0}")]
     Unable(String),
 }
@@ -47,11 +47,10 @@ impl Modules {
             .await
     }
 
-    /// Changes limits on all replicas, either all of the given ones or none. Returns the log index of the change.
+    /// Applies `changes` atomically on all replicas. Returns the entry's log index.
     ///
     /// # Errors
-    /// After [`NodeError::OutcomeUnknown`], read the limits before you repeat the call. After any other error nothing
-    /// has changed.
+    /// After [`NodeError::OutcomeUnknown`], read the limits before retrying. After any other error nothing has changed.
     pub async fn set_limits(&self, changes: Vec<(Limit, u64)>, deadline: Instant) -> Result<LogIndex, SetLimitsError> {
         let level = self.caught_up(deadline).await?.level;
         if !Rules::at(level).changes_limits {
@@ -59,7 +58,8 @@ impl Modules {
             let lacking = self.lacking_level(&running, Rules::level_of(|rules| rules.changes_limits)).await;
             return Err(SetLimitsError::Unsupported { lacking });
         }
-        // Only this limit needs a new instance. Other changes mustn't wait for a rehearsal that is running.
+        // Only `RequestBytes` needs a new module instance, and so a dry run. Other changes shouldn't wait for a running
+        // dry run.
         if changes.iter().any(|(limit, _)| *limit == Limit::RequestBytes) {
             self.rehearse(Change::Limits(changes.clone()), deadline).await.map_err(|error| match error {
                 RehearsalError::Node(error) => error.into(),

@@ -1,4 +1,4 @@
-//! Removes modules that aren't needed any more. This never happens automatically; an operator chooses them.
+//! Deletes stored modules that are no longer needed. Only an operator triggers this.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use replicator_types::{LogIndex, ModuleHash, codec};
 use super::Modules;
 use crate::{apply::AppliedState, error::NodeError, folder::blocking};
 
-/// How long the machine may take to reach the end of the log. The measured time of a write is added.
+/// Timeout for catching up with all acknowledged writes. The measured write latency is added.
 const CAUGHT_UP_MAX: Duration = Duration::from_secs(5);
-/// How many bytes of the log are read per call.
+/// Maximum size of one log read.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 /// Why a module wasn't removed.
@@ -38,7 +38,7 @@ impl Modules {
     /// [`RemoveModuleError::Needed`] if the module is active, was active before the current one, is named in the
     /// remaining log, is needed by an image, or was requested a moment ago and may be about to be activated.
     pub async fn remove(&self, module: ModuleHash) -> Result<bool, RemoveModuleError> {
-        // Catch up first: on a node that has just started, the machine may not have reached the latest activation.
+        // Catch up first: a node that has just started may not have applied the latest activation.
         let applied = self.caught_up(self.requests.deadline(CAUGHT_UP_MAX)).await?;
         if applied.genesis.is_none() {
             return Err(NodeError::NotReady(
@@ -70,8 +70,8 @@ impl Modules {
     }
 }
 
-/// Returns the last remaining log entry that names the module, even if its activation was refused, because a replay
-/// needs the module's bytes either way.
+/// Returns the index of the last `Activate` entry for `module` that is still in the log. Rejected activations count
+/// too, because replaying them needs the module's bytes.
 fn last_named(
     log: &DiskLog,
     strategy: &dyn Strategy,
@@ -93,8 +93,8 @@ fn last_named(
     }
 }
 
-/// Returns why the module is needed, or None. `purged` is the last index that has left the log, and `named` the last
-/// remaining entry that names the module.
+/// Returns why `module` is still needed, if it is. `purged` is the last purged log index, and `named` is the result of
+/// [`last_named`].
 fn needed(applied: &AppliedState, purged: LogIndex, named: Option<LogIndex>, module: ModuleHash) -> Option<String> {
     if applied.active_module() == Some(module) {
         return Some("it is the active one".into());

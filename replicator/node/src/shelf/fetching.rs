@@ -14,8 +14,8 @@ use super::{MODULE_BYTES_MAX, ModuleCache};
 
 /// The delay between two attempts to fetch a module.
 const RETRY: Duration = Duration::from_millis(300);
-/// How long the reason for a failed fetch of a module is remembered.
-const TOLD_FOR: Duration = Duration::from_secs(60);
+/// How long the error of a failed fetch is kept for status reports.
+const FAILURE_TTL: Duration = Duration::from_secs(60);
 
 /// The state of fetching a missing module.
 pub(super) enum Fetch {
@@ -28,28 +28,27 @@ pub(super) enum Fetch {
 enum FetchError {
     #[error("this node has no peers")]
     NoPeers,
-    /// No peer has sent the module. `source` is the error of the last peer that was asked.
+    /// No peer provided the module. `source` is the error from the last peer tried.
     #[error("{peer}: {source}")]
     Peer { peer: String, source: TransportError },
-    /// The last peer has sent bytes with another hash.
+    /// The last peer tried sent bytes that don't match the hash.
     #[error("{peer} sent other bytes under this hash")]
     WrongBytes { peer: String },
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The task that reads or writes the module has ended, because the node is stopping.
+    /// The task that reads or writes the module file was cancelled, because the node is shutting down.
     #[error(transparent)]
     Task(#[from] JoinError),
 }
 
 impl ModuleCache {
-    /// Fetches a module that the machine is waiting for, from any peer that has it. Tries again until that succeeds.
+    /// Fetches a module that the state machine needs, from any peer. Retries until it succeeds.
     pub(crate) async fn fetch_until_found(self: &Arc<Self>, hash: ModuleHash) {
         tracing::info!(%hash, "fetching a module that the state machine needs");
         let shelf = self.clone();
-        // Fetch the module on the shelf's runtime, to which the connections belong. The machine's thread has its own.
+        // Run on the shelf's runtime, which owns the peer connections. The apply thread has a separate runtime.
         let fetching = self.runtime.spawn(async move {
-            // A lack of peers isn't reported at first, because a node that has just joined learns of them within
-            // moments.
+            // Suppress an initial "no peers" warning: a node that has just joined learns its peers within moments.
             let mut told = FetchError::NoPeers.to_string();
             while let Err(error) = shelf.fetch(hash).await {
                 let why = error.to_string();
@@ -63,12 +62,12 @@ impl ModuleCache {
             shelf.fetch_ended(hash, None);
         });
         if fetching.await.is_err_and(|error| error.is_cancelled()) {
-            // The node is stopping. Don't return, because the caller would call this again in a loop.
+            // The node is shutting down. Never return, because the caller would retry in a busy loop.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Explains why a module isn't available here.
+    /// Describes the fetch of a missing module: in progress, or why it failed. Empty if no fetch is known.
     pub(crate) fn why_missing(&self, hash: ModuleHash) -> String {
         match self.known().fetches.get(&hash) {
             Some(Fetch::UnderWay) => "it is being fetched".to_owned(),
@@ -77,12 +76,11 @@ impl ModuleCache {
         }
     }
 
-    /// Starts fetching a module, unless that is in progress or has just failed.
+    /// Starts fetching a module in the background, unless a fetch is in flight or failed less than [`RETRY`] ago.
     pub(super) fn begin_fetch(self: &Arc<Self>, hash: ModuleHash) {
         let mut known = self.known();
-        // Forget old failures. Otherwise the list would grow without limit, because anybody can ask for modules that
-        // nobody has.
-        known.fetches.retain(|_, fetch| !matches!(fetch, Fetch::Failed { at, .. } if at.elapsed() >= TOLD_FOR));
+        // Expire old failures. Requests for nonexistent modules would otherwise grow the map without bound.
+        known.fetches.retain(|_, fetch| !matches!(fetch, Fetch::Failed { at, .. } if at.elapsed() >= FAILURE_TTL));
         match known.fetches.get(&hash) {
             Some(Fetch::UnderWay) => return,
             Some(Fetch::Failed { at, .. }) if at.elapsed() < RETRY => return,
@@ -108,7 +106,7 @@ impl ModuleCache {
         };
     }
 
-    /// Fetches a missing or damaged module from a peer, verifies its hash, and stores it durably.
+    /// Fetches a module from a peer, verifies its hash, and persists it. Does nothing if an intact copy is stored.
     async fn fetch(&self, hash: ModuleHash) -> Result<(), FetchError> {
         let modules = self.store.clone();
         let here = tokio::task::spawn_blocking(move || modules.get(hash)).await?;

@@ -1,8 +1,8 @@
-//! The modules of this node: which ones are stored, whether this program can run them, and the fetching of missing ones
+//! The *shelf*: this node's stored wasm modules. Validates and compiles them, and fetches missing modules from peers
 //! ([`fetching`]).
 //!
-//! Whether a module can run depends only on its bytes and this program, so it is checked once per process, one module
-//! at a time. On a member of a cluster this happens on a low-priority thread.
+//! A module's validity depends only on its bytes and this binary, so the result is cached for the life of the process.
+//! Stored modules are validated one at a time, on a low-priority thread.
 
 mod fetching;
 #[cfg(test)]
@@ -29,37 +29,38 @@ use crate::{
     folder::{NodeFolder, run_low_priority},
 };
 
-/// The size limit for modules.
+/// Maximum size of a module.
 pub const MODULE_BYTES_MAX: usize = replicator_machine::load::MODULE_BYTES_MAX;
-/// The most modules that one message may request.
+/// Maximum number of wanted modules that one status request handles. Further modules are ignored.
 const WANTED_MAX: usize = 64;
-/// How long a module is kept compiled, and can't be removed, after somebody has asked for it. An activation may follow.
+/// How long a module counts as *wanted* after a status request named it. An activation may follow, so a wanted module
+/// stays compiled, and can't be removed.
 const WANTED_FOR: Duration = Duration::from_secs(60);
 
-/// The modules of a node and what is known about them.
+/// This node's module store, with cached validation results and compiled modules.
 pub(crate) struct ModuleCache {
     folder: NodeFolder,
     pub(crate) store: ModuleStore,
     addresses: Addresses,
     threads: Arc<dyn Threads>,
-    /// The runtime for waiting on files and peers, so that the replication thread isn't blocked.
+    /// The runtime for file I/O and RPCs, which must not block the replication thread.
     pub(crate) runtime: Handle,
     known: Mutex<KnownModules>,
-    /// Signals that the check of a module has ended.
+    /// Notified whenever the validation of a queued module ends.
     found: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct KnownModules {
-    /// Whether this program can run each module, from the checks that have finished.
+    /// The results of finished validations.
     findings: BTreeMap<ModuleHash, ModuleReadiness>,
-    /// Modules to check, in order. The first one is being checked.
+    /// The validation queue. The front module is being validated.
     waiting: VecDeque<ModuleHash>,
     /// Missing modules that are being fetched, or whose fetch has failed.
     fetches: BTreeMap<ModuleHash, Fetch>,
     /// When each module was last requested by a caller that may activate it.
     wanted: BTreeMap<ModuleHash, Instant>,
-    /// Compiled modules, kept so that an activation doesn't have to wait.
+    /// Compiled modules, cached so that an activation doesn't wait for compilation.
     compiled: BTreeMap<ModuleHash, SharedModule>,
 }
 
@@ -68,8 +69,8 @@ impl KnownModules {
         self.wanted.get(&hash).is_some_and(|at| at.elapsed() < WANTED_FOR)
     }
 
-    /// Records that a module can run. Drops compiled modules that nobody has requested for a while; they are compiled
-    /// again when needed.
+    /// Caches a valid, compiled module. Evicts other compiled modules that are no longer wanted, which are recompiled
+    /// on demand.
     fn found_ready(&mut self, compiled: SharedModule) {
         let Self { findings, compiled: kept, wanted, .. } = self;
         findings.insert(compiled.hash(), ModuleReadiness::Ready { description: compiled.info().description.clone() });
@@ -79,7 +80,7 @@ impl KnownModules {
 }
 
 impl ModuleCache {
-    /// Opens the module store. All work with files and peers will run on the caller's runtime.
+    /// Opens the module store. File I/O and RPCs will run on the current runtime.
     pub(crate) fn open(
         folder: NodeFolder,
         addresses: Addresses,
@@ -100,9 +101,8 @@ impl ModuleCache {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the state of a module here, and starts checking it if necessary.
-    ///
-    /// Reads the folder, but not the module's bytes.
+    /// Returns a module's status on this node. Queues its validation if no result is cached, or if the module is wanted
+    /// but no longer compiled. Blocks on file metadata, but doesn't read the module.
     fn module_status(self: &Arc<Self>, hash: ModuleHash) -> ModuleStatus {
         let missing = |why| ModuleStatus { hash, bytes: 0, readiness: ModuleReadiness::Missing(why) };
         let bytes = match self.store.bytes(hash) {
@@ -123,11 +123,11 @@ impl ModuleCache {
         ModuleStatus { hash, bytes, readiness }
     }
 
-    /// Returns the state of the wanted modules, and with `all` of every other one. Starts to fetch and check the wanted
-    /// ones.
+    /// Returns the status of each `wanted` module and, if `all` is set, of every other stored module. Starts to fetch
+    /// missing `wanted` modules, and to validate unvalidated modules.
     pub(crate) async fn module_statuses(self: &Arc<Self>, wanted: Vec<ModuleHash>, all: bool) -> Vec<ModuleStatus> {
         let shelf = self.clone();
-        // This may be called on the replication thread, which mustn't wait for files.
+        // The caller may be on the replication thread, which must not block on file I/O.
         let looked = self.runtime.spawn_blocking(move || {
             let here = if all { shelf.store.list().unwrap_or_default() } else { Vec::new() };
             let mut held: Vec<ModuleStatus> = here.into_iter().map(|hash| shelf.module_status(hash)).collect();
@@ -157,14 +157,15 @@ impl ModuleCache {
         self.known().is_wanted(hash)
     }
 
-    /// Waits until no module is being checked, but no longer than `bound`.
+    /// Waits until the validation queue is empty, for at most `bound`.
     pub(crate) async fn wait_for_checks(&self, bound: Duration) {
         let mut found = self.found.subscribe();
         let settled = async { while !self.known().waiting.is_empty() && found.changed().await.is_ok() {} };
         let _ = tokio::time::timeout(bound, settled).await;
     }
 
-    /// Checks and compiles a module that isn't stored yet. Also returns its hash.
+    /// Validates and compiles a module that isn't stored yet, and returns the result with the module's hash. The outer
+    /// error means that the thread couldn't start, or panicked.
     pub(crate) async fn check_bytes(&self, bytes: Bytes) -> io::Result<(Result<SharedModule, Halt>, ModuleHash)> {
         let check = move || {
             let checked = catch_panic(|| replicator_machine::precompile(&bytes))?;
@@ -173,8 +174,8 @@ impl ModuleCache {
             Ok((checked, hash))
         };
         let checked = if self.folder.dir.meta().cluster.is_none() {
-            // Before the cluster exists there are no clients to delay, and at low priority this could take a minute on
-            // a busy machine.
+            // Use normal priority: without a cluster there are no clients to delay, and at low priority this could take
+            // a minute on a busy host.
             self.runtime.spawn_blocking(check).await.ok()
         } else {
             run_low_priority(&*self.threads, "module-check", check)?.await.ok()
@@ -183,19 +184,19 @@ impl ModuleCache {
         checked.unwrap_or_else(ended).map_err(|Panicked(why)| io::Error::other(format!("checking it panicked: {why}")))
     }
 
-    /// Records a module that was checked and then stored.
+    /// Caches a module that the caller has validated and stored.
     pub(crate) fn found_ready(&self, compiled: SharedModule) {
         self.known().found_ready(compiled);
     }
 
-    /// Forgets what is known about a module, because its file has changed or was deleted.
+    /// Evicts a module's validation result and compiled code, because its file was replaced or deleted.
     pub(crate) fn forget(&self, hash: ModuleHash) {
         let mut known = self.known();
         known.findings.remove(&hash);
         known.compiled.remove(&hash);
     }
 
-    /// Queues a stored module for checking.
+    /// Queues a stored module for validation, and starts the validation thread if it isn't running.
     fn check(self: &Arc<Self>, hash: ModuleHash) {
         let mut known = self.known();
         if known.waiting.contains(&hash) {
@@ -213,11 +214,12 @@ impl ModuleCache {
         }
     }
 
-    /// Checks the modules in the queue one after the other, until it is empty. The first one is `first`.
+    /// Validates the queued modules until the queue is empty. `first` is the front of the queue.
     fn check_waiting(&self, first: ModuleHash) {
         let mut next = Some(first);
         while let Some(hash) = next {
-            // A panic is a bug of this program or of its compiler. It must not stop the other checks, or end the node.
+            // A panic is a bug in this binary or its wasm compiler. It must not stop other validations, or crash the
+            // node.
             let checked = catch_panic(|| self.judge(hash)).unwrap_or(None);
             let mut known = self.known();
             known.waiting.pop_front();
@@ -232,7 +234,8 @@ impl ModuleCache {
         }
     }
 
-    /// Compiles a module, or returns why it can't run. None if it is no longer stored or can't be checked now.
+    /// Compiles a stored module, or returns why it can't run. Returns `None` if the module is no longer stored, or the
+    /// validation was inconclusive.
     fn judge(&self, hash: ModuleHash) -> Option<Result<SharedModule, ModuleReadiness>> {
         let bytes = match self.store.get(hash) {
             Ok(bytes) => bytes?,
@@ -247,7 +250,7 @@ impl ModuleCache {
                 tracing::warn!(%hash, %refused, "a stored module can't be run by this program");
                 Some(Err(ModuleReadiness::Refused(refused.to_string())))
             }
-            // This host can't check the module, maybe only for now. That says nothing about the module.
+            // The failure is the host's and may be transient, so it says nothing about the module.
             Err(halt) => {
                 tracing::warn!(%hash, %halt, "a module could not be checked");
                 None
@@ -256,10 +259,10 @@ impl ModuleCache {
     }
 }
 
-/// The module store, as the machine uses it.
+/// Provides stored modules to the state machine.
 impl ModuleSource for ModuleCache {
     fn module(&self, hash: &ModuleHash) -> Option<Bytes> {
-        // A damaged file counts as missing, so it is fetched again and replaced.
+        // A corrupt or unreadable file counts as missing, so that it is fetched again and replaced.
         self.store.get(*hash).unwrap_or_else(|error| {
             tracing::warn!(%hash, "a stored module is damaged or unreadable; fetching it from a peer");
             tracing::debug!(%error, "the module");
