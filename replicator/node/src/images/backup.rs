@@ -1,8 +1,8 @@
-//! Takes the reports of `replicator backup follow`, which makes a continuous backup outside of the cluster.
+//! Handles the reports of `replicator backup follow`, which runs a continuous backup from outside the cluster.
 //!
-//! The command reports to every replica each second. The node keeps the [records](crate::backup_stores) of the stores,
-//! also on disk. And it keeps the log that isn't stored yet, for a minute after the last report and within
-//! `reserved_log_bytes`. So a store that is away never fills the node's disk.
+//! The command reports to every replica each second. The node persists a [record](crate::backup_stores) of each backup
+//! store. It also retains the log that isn't backed up yet, but only for a minute after the last report and within
+//! `reserved_log_bytes`, so an unreachable store never fills the node's disk.
 
 use std::{
     sync::{
@@ -19,19 +19,20 @@ use replicator_types::{DiskId, LogIndex, codec};
 use super::NodeImages;
 use crate::backup_stores::{BackupStores, StoreRecord, TooManyStores};
 
-/// How far the note on disk may lag behind a backup's progress. Other news is written at once.
+/// Delay for persisting a backup's routine progress. Other changes of a store's record are persisted immediately.
 const NOTE_DELAY: Duration = Duration::from_secs(10);
 
 /// Id of the reservation that keeps the whole log after a restart, until `backup follow` reports how much it needs.
 const EXPECTED_READER: DiskId = DiskId(0);
 
 pub(super) struct ContinuousBackup {
-    /// The log that each command still needs. These reservations can't displace those of peers and other tools.
+    /// The log reservation of each `backup follow` process. Separate from the reservations of peers and other tools, so
+    /// that it can't displace them.
     pub(super) reserved: ReservedLog,
     stores: Mutex<BackupStores>,
-    /// Whether a task will write the note within [`NOTE_DELAY`].
+    /// True if a task will persist `stores` within [`NOTE_DELAY`].
     is_note_scheduled: AtomicBool,
-    /// Locked while the note is written.
+    /// Serializes the writes of `stores` to disk.
     writing: tokio::sync::Mutex<()>,
 }
 
@@ -52,15 +53,16 @@ impl ContinuousBackup {
 }
 
 impl NodeImages {
-    /// Returns what this replica remembers of the stores of continuous backups.
+    /// Returns this replica's records of the stores of continuous backups.
     pub fn backup_stores(&self) -> BackupStores {
         self.backup.stores().clone()
     }
 
-    /// Records that the command `reader` needs the log after `stored`, and that its store was complete `age` ago.
+    /// Records a report of the backup process `reader`: it needs the log after `stored`, and its store was up to date
+    /// `age` ago.
     ///
     /// # Errors
-    /// If the store is new, and the node remembers too many.
+    /// If the store is new, and the limit on recorded stores is reached.
     pub fn record_backup_report(
         self: &Arc<Self>,
         reader: u64,
@@ -91,10 +93,10 @@ impl NodeImages {
         Ok(())
     }
 
-    /// Applies an operator's `change` to the records of the stores. Durable on return.
+    /// Applies an operator's `change` to the records of the backup stores. Durable on return.
     ///
     /// # Errors
-    /// If the note can't be written.
+    /// If the records can't be persisted.
     pub async fn change_backup_stores(&self, change: impl FnOnce(&mut BackupStores)) -> Result<(), StorageError> {
         change(&mut self.backup.stores());
         if self.backup.stores().expected().next().is_none() {

@@ -1,9 +1,8 @@
-//! Lists the images in the node's folder, deletes old ones, and records which of them the replication group may know
-//! of.
+//! Lists and prunes the images in the data directory, and tracks which image is reported to the replication strategy.
 //!
-//! *Invariant:* the group hears only of images that the machine has taken or loaded. openraft requires that a snapshot
-//! contains only applied entries. If openraft were told of a fetched image that isn't loaded yet, it would never
-//! install an image of that position, and would purge beyond the end of its log.
+//! *Invariant:* only images that the state machine has taken or loaded are reported. openraft requires that a snapshot
+//! contains only applied entries. If it learned of a fetched image that isn't loaded yet, it would never install an
+//! image at that position, and would purge beyond the end of its log.
 
 use std::{mem, sync::PoisonError, time::Duration};
 
@@ -18,7 +17,7 @@ use super::{
 use crate::folder::IMAGES;
 
 impl NodeImages {
-    /// Lists the images with a readable manifest, oldest first, except those that are known to be damaged.
+    /// Lists the images with a readable manifest, oldest first, excluding images known to be corrupt.
     pub(super) fn list_readable_images(&self) -> Result<Vec<ImageManifest>, StorageError> {
         let mut listed = self.store.list()?;
         let damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
@@ -26,8 +25,9 @@ impl NodeImages {
         Ok(listed.into_iter().filter_map(|entry| entry.manifest.ok()).collect())
     }
 
-    /// Removes the images that were found damaged, and data files without a manifest. Call it when the machine has
-    /// loaded the image of `loaded`, or needs none. A damaged image of that position was replaced by a peer's.
+    /// Deletes the images found corrupt at startup, and data files without a manifest. Call this once the state machine
+    /// has loaded the image at `loaded`, or needs none. The image at `loaded` stays, because a peer's copy has replaced
+    /// any corrupt file there.
     pub(super) fn remove_damaged(&self, loaded: Option<Position>) -> Result<(), StorageError> {
         let damaged = mem::take(&mut *self.damaged.lock().unwrap_or_else(PoisonError::into_inner));
         for (position, why) in damaged {
@@ -42,12 +42,12 @@ impl NodeImages {
         self.store.remove_unlisted()
     }
 
-    /// Returns the newest image that contains nothing after index `good`.
+    /// Returns the newest readable image at or before the index `good`.
     pub(super) fn newest_up_to(&self, good: LogIndex) -> Result<Option<ImageManifest>, StorageError> {
         Ok(self.list_readable_images()?.into_iter().rfind(|image| image.position().index <= good))
     }
 
-    /// Records an image that the machine has taken or loaded. It becomes the newest one, unless a newer one came first.
+    /// Sets `newest` to an image that the state machine has taken or loaded, unless `newest` is at a later position.
     pub(super) fn set_newest(&self, manifest: &ImageManifest) {
         let image = image(manifest.clone());
         let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
@@ -56,7 +56,7 @@ impl NodeImages {
         }
     }
 
-    /// Records that the machine has loaded the image of this position.
+    /// Records that the state machine has loaded the image at `position`, and prunes older images.
     pub(super) fn record_loaded(&self, position: Position) -> Result<(), StorageError> {
         if let Some(entered) = self.list_readable_images()?.into_iter().find(|image| image.position() == position) {
             self.set_newest(&entered);
@@ -65,7 +65,7 @@ impl NodeImages {
         Ok(())
     }
 
-    /// Deletes the image that the machine has just taken, because its state was found to be wrong.
+    /// Deletes the image just taken at `position`, because the replica was quarantined meanwhile.
     pub(super) fn discard(&self, position: Position) -> Result<(), StorageError> {
         self.store.remove(position)?;
         let left = self.list_readable_images()?.into_iter().rfind(|image| image.position() < position);
@@ -76,7 +76,8 @@ impl NodeImages {
         Ok(())
     }
 
-    /// Deletes the images that may contain a wrong state, after this node was found to differ from the other replicas.
+    /// Deletes the images that may contain divergent state. Does nothing unless this replica is outvoted and hasn't
+    /// cleaned up yet.
     pub(crate) fn clean(&self) -> Result<(), StorageError> {
         let Some(good) = self.applier.quarantine.to_be_cleaned() else { return Ok(()) };
         let before = self.newest().map(|image| image.position);
@@ -96,8 +97,8 @@ impl NodeImages {
         self.applier.quarantine.cleaned()
     }
 
-    /// Returns how many of the newest images the setting `history` needs. One more than there are stands for the whole
-    /// log since the cluster's start.
+    /// Returns how many of the newest images the setting `history` requires. A result of one more than the number of
+    /// replayable images means that the whole log must be retained too.
     pub(super) fn count_for_history(&self) -> Result<usize, StorageError> {
         if self.config.history.is_zero() {
             return Ok(0);
@@ -115,7 +116,8 @@ impl NodeImages {
         Ok(count_needed(&starts, self.config.history, self.config.history_bytes))
     }
 
-    /// Lists the images that the machine has taken or loaded, and after which the log is complete, oldest first.
+    /// Lists the images from which the log can be replayed, oldest first: those between the purged position and
+    /// `newest`.
     pub(super) fn list_replayable_images(&self) -> Result<Vec<ImageManifest>, StorageError> {
         let replayable = self.log.ends().purged..=self.newest().map(|image| image.position);
         let mut images = self.list_readable_images()?;
@@ -123,9 +125,9 @@ impl NodeImages {
         Ok(images)
     }
 
-    /// Keeps the `count` newest images that the machine has taken or loaded. They replace the log up to the oldest of
-    /// them. Also keeps the newest images that the machine hasn't loaded yet, and those at the `reserved` indexes,
-    /// which other nodes are copying.
+    /// Prunes images. Keeps the `count` newest images up to `newest`, the [`KEPT`] newest fetched images beyond it, and
+    /// the images at the `reserved` indexes, which are being copied. If there are `count` images up to `newest`, the
+    /// log becomes purgeable up to the oldest of them.
     pub(super) fn retain(&self, count: usize, reserved: &[LogIndex]) -> Result<(), StorageError> {
         let Some(newest) = self.newest().map(|image| image.position) else { return Ok(()) };
         let all = self.store.list()?;
@@ -145,7 +147,7 @@ impl NodeImages {
     }
 }
 
-/// Converts a manifest to the description of the image that the replication group gets.
+/// Converts `manifest` to the replication strategy's description of an image.
 pub(super) fn image(manifest: ImageManifest) -> Image {
     Image { position: manifest.position(), group: manifest.info.extra }
 }

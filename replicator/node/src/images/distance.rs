@@ -1,4 +1,5 @@
-//! Measures how far away the peers are that may have an image. A new disk has no measurements yet: it knows no members.
+//! Measures round-trip times to choose the source of an image. A new replica knows no members yet, so it has no earlier
+//! measurements.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,14 +8,15 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::addresses::Addresses;
 
-/// How many requests each peer gets. The first one also connects, and one may meet a pause.
+/// Number of RPCs per peer, of which the fastest counts. The first RPC includes connecting, and another may be an
+/// outlier.
 const SAMPLES: usize = 3;
-/// How long a peer may work on its answer.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long the other peers are waited for once one is measured.
+/// Base timeout of one measuring RPC.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for the remaining peers after the first successful measurement.
 const LATE_MAX: Duration = Duration::from_millis(500);
 
-/// Returns the shortest round trip to each of the `peers` that answers, by its address.
+/// Returns the minimum round-trip time to each address in `peers`. Omits the peers that fail or respond too late.
 pub(super) async fn measure_round_trips(addresses: &Addresses, peers: Vec<String>) -> BTreeMap<String, Duration> {
     let mut measuring: FuturesUnordered<_> = peers.into_iter().map(|address| measure(addresses, address)).collect();
     let (mut round_trips, mut deadline) = (BTreeMap::new(), None);
@@ -33,7 +35,7 @@ async fn measure(addresses: &Addresses, address: String) -> Option<(String, Dura
     let (channel, mut shortest) = (addresses.channel(&address).ok()?, Duration::MAX);
     for _ in 0..SAMPLES {
         let began = Instant::now();
-        channel.clock(ANSWER_MAX).await.ok()?;
+        channel.clock(RPC_TIMEOUT).await.ok()?;
         shortest = shortest.min(began.elapsed());
     }
     Some((address, shortest))

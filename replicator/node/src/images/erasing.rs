@@ -1,8 +1,9 @@
-//! Removes erased data from this node's folder.
+//! Removes erased data from this node's data directory.
 //!
-//! After an erasure the node takes an image. Once `history` has passed, it deletes everything before that image, even
-//! if no other is left: older images, the log, and a partly received image. Each step follows from the machine's last
-//! erasure and the files. So it doesn't matter whether the node was restarted since, or has got the state from a peer.
+//! After an erasure, the node takes an image. Once the retention time `history` has passed, it deletes everything
+//! before that image, even if no other image remains: older images, the log, and a partially received image. Each step
+//! is derived from the state machine's last erasure and the files on disk, so the process survives a restart or a state
+//! transfer from a peer.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,23 +13,23 @@ use replicator_storage::{Log as _, StorageError};
 use replicator_types::{LogIndex, Position};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{NodeImages, TakeImageError, taking::BETWEEN};
+use super::{NodeImages, TakeImageError, taking::IMAGE_INTERVAL_MIN};
 use crate::replica::RunningReplica;
 
-/// The pause after a failure, and the longest one while `history` passes: the clock may be set meanwhile.
+/// Delay after a failure. Also the longest sleep while `history` elapses, because the wall clock may be adjusted.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The boundary between the images that have outlasted `history` and the images that stay.
+/// The boundary between the images that must be deleted after an erasure and the images that stay.
 #[derive(Debug, PartialEq, Eq)]
 struct Expiry {
-    /// The oldest image that stays. None if everything stays.
+    /// The oldest image that stays. `None` if nothing has expired.
     floor: Option<Position>,
-    /// The time until the next image expires. None if `floor` is from after the last erasure.
+    /// The time until `floor` may advance. `None` if `floor` already includes the last erasure.
     next_in: Option<Duration>,
 }
 
 impl NodeImages {
-    /// Removes what each erasure leaves in the folder, as soon as `history` allows.
+    /// After each erasure, deletes the older images and log as soon as the retention time `history` allows.
     pub(super) async fn follow_erasures(self: Arc<Self>, running: Arc<RunningReplica>) {
         let mut slow_state = self.applier.slow_state.clone();
         let (mut erasure, mut pause) = (Erasure::default(), None);
@@ -42,9 +43,9 @@ impl NodeImages {
                 return;
             }
             erasure = slow_state.borrow().last_erasure;
-            let not_before = Instant::now() + BETWEEN;
+            let not_before = Instant::now() + IMAGE_INTERVAL_MIN;
             pause = match self.remove_erased(&running, erasure).await {
-                Ok(pause) => pause.map(|pause| pause.saturating_sub(BETWEEN)),
+                Ok(pause) => pause.map(|pause| pause.saturating_sub(IMAGE_INTERVAL_MIN)),
                 Err(TakeImageError::Halted) => return,
                 Err(error) if error.is_busy() => Some(Duration::ZERO),
                 Err(error) => {
@@ -56,7 +57,8 @@ impl NodeImages {
         }
     }
 
-    /// Removes as much as is possible now. Returns when to continue, or None if nothing from before `erasure` is left.
+    /// Deletes what has expired. Returns the delay until the next pass, or `None` if nothing from before `erasure` is
+    /// left.
     async fn remove_erased(
         self: &Arc<Self>,
         running: &Arc<RunningReplica>,
@@ -69,7 +71,7 @@ impl NodeImages {
             return Err(TakeImageError::Quarantined);
         }
         if self.newest().is_none_or(|image| image.position.index < erasure.index) {
-            self.log.end_segment(); // Then trimming the segment has little to copy.
+            self.log.end_segment(); // Start a new segment, so that trimming the log copies little.
             self.take_image_and_purge(running).await?;
         }
         let images = self.with_files(Self::list_replayable_images).await?;
@@ -88,7 +90,8 @@ impl NodeImages {
         Ok(if are_images_gone && is_purged && is_trimmed { next_in } else { Some(Duration::ZERO) })
     }
 
-    /// Takes a new image if the newest one is damaged. It may be weeks old, and about to become the only one.
+    /// Verifies the newest image, and takes a new image if that fails. It may be weeks old, and about to become the
+    /// only image.
     async fn ensure_readable_image(self: &Arc<Self>, running: &Arc<RunningReplica>) -> Result<(), TakeImageError> {
         let position = self.newest().ok_or(TakeImageError::NoImage)?.position;
         if let Err(error) = self.with_files(move |images| images.store.verify(position)).await {
@@ -98,7 +101,8 @@ impl NodeImages {
         Ok(())
     }
 
-    /// Returns false if an image stays for now, because it is being sent or received.
+    /// Deletes the images before `floor`, including a partially received image. Returns false if an image must stay for
+    /// now, because it is reserved or being received.
     fn remove_images_before(&self, floor: Position, reserved: &[LogIndex]) -> Result<bool, StorageError> {
         let older = self.store.list()?.into_iter().map(|image| image.position).filter(|position| *position < floor);
         let (sent, unused): (Vec<_>, Vec<_>) = older.partition(|position| reserved.contains(&position.index));
@@ -111,7 +115,7 @@ impl NodeImages {
         Ok(sent.is_empty())
     }
 
-    /// Runs `work` on a thread that may wait for the disk.
+    /// Runs `work` on the blocking thread pool.
     async fn with_files<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, StorageError> + Send + 'static,
@@ -122,19 +126,22 @@ impl NodeImages {
     }
 }
 
-/// Decides what has expired at `now_us`. `images` are positions with the times of their taking, oldest first.
+/// Computes which images have expired at `now_us`. `images` holds each image's position and creation time, oldest
+/// first.
 fn expiry(images: &[(Position, i64)], erasure: Erasure, history: Duration, now_us: i64) -> Expiry {
     let left = |since_us: i64| {
         history.saturating_sub(Duration::from_micros(now_us.saturating_sub(since_us).try_into().unwrap_or(0)))
     };
     let (older, newer) = images.split_at(images.partition_point(|(position, _)| position.index < erasure.index));
     let Some(&(clean, taken_us)) = newer.first() else { return Expiry { floor: None, next_in: Some(Duration::ZERO) } };
-    // A node that was down has taken its image late.
+    // Count from the erasure, because a node that was down took its image late. Use the image's time if that is
+    // earlier, as the local clock may be behind the log's time.
     let erasure_left = left(erasure.time_us.min(taken_us));
     if erasure_left.is_zero() {
         return Expiry { floor: Some(clean), next_in: None };
     }
-    // The machine knows only the last erasure. Any older image may be that of an earlier one.
+    // The state machine records only the last erasure. Any older image may be the first image after an earlier erasure,
+    // so expire those in turn.
     let floor = older.iter().rfind(|(_, taken_us)| left(*taken_us).is_zero()).map(|(position, _)| *position);
     let pending = older.iter().map(|(_, taken_us)| left(*taken_us)).filter(|left| !left.is_zero());
     Expiry { floor, next_in: pending.chain([erasure_left]).min() }

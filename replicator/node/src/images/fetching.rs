@@ -1,4 +1,4 @@
-//! Fetches an image from a peer in pieces, and continues interrupted transfers.
+//! Fetches an image from a peer in chunks, and resumes interrupted transfers.
 
 use std::{
     collections::VecDeque,
@@ -26,36 +26,36 @@ fn unsuitable(why: impl Into<String>) -> ImagesError {
 struct ImageSource {
     node: String,
     address: String,
-    /// Whether to try other peers before this one if it is the primary, or if it doesn't have the image that this node
-    /// has partly fetched.
+    /// True on the first attempt, which postpones this peer if it is the primary, or offers a different image than the
+    /// partially received one.
     others_first: bool,
-    /// Whether to accept only the image that this node has partly fetched.
+    /// True if this peer may only resume a useful partially received image, and not replace it.
     only_the_rest: bool,
     /// Whether the peer is much farther away than the nearest one, or doesn't answer.
     is_far: bool,
 }
 
-/// Queues `peer` for a second attempt, after the other peers at its distance.
+/// Requeues `peer` for a second attempt: behind all near peers if it is near, and otherwise last.
 fn postpone(sources: &mut VecDeque<ImageSource>, peer: ImageSource) {
     let place = sources.partition_point(|other| peer.is_far || !other.is_far);
     sources.insert(place, ImageSource { others_first: false, ..peer });
 }
 
-/// A peer counts as near if its round trip is at most twice that of the nearest one, plus this.
+/// A peer is near if its round-trip time is at most `2 * the nearest peer's + NEAR_MARGIN`.
 const NEAR_MARGIN: Duration = Duration::from_millis(10);
 /// How many received pieces may be queued for writing.
 const PIECES_AHEAD: usize = 4;
 
-/// How long the other replicas may work on confirming an image.
+/// Base timeout of the RPC that cross-checks an image's digest with another replica.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
-/// How long to keep a partly fetched image for a peer that doesn't answer, before starting over with another peer's
-/// image.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The pause between two attempts.
+/// How long to keep a partially received image while a peer that may have the rest is failing, before starting over
+/// with another image.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay between attempts to fetch an image.
 pub(super) const RETRY: Duration = Duration::from_millis(300);
 
 impl NodeImages {
-    /// Returns an image of at least position `at_least`, from this folder or from a peer.
+    /// Returns an image at or after `at_least`: a local image if possible, and otherwise a peer's.
     pub(super) async fn fetch(
         self: &Arc<Self>,
         at_least: Position,
@@ -77,9 +77,9 @@ impl NodeImages {
         }
     }
 
-    /// Fetches the image of the nearest peer that has one, and returns it with the peer's name. Among equally near peers,
-    /// the primary is asked last, because it has enough to do. With `enter`, the machine loads the image. After an
-    /// error, the part received so far stays in `receiver`, so that the next call continues there.
+    /// Fetches an image at or after `at_least`, and returns the peer's name and the manifest. Tries near peers first,
+    /// and the primary last among them, to spare it the load. With `enter`, also loads the image into the state
+    /// machine. After an error, `receiver` keeps the partial image, so that the next call resumes it.
     pub(super) async fn fetch_first(
         self: &Arc<Self>,
         at_least: Position,
@@ -95,7 +95,7 @@ impl NodeImages {
             }
             let received = self.store.received_bytes();
             let received_at = *self.received_at.lock().unwrap_or_else(PoisonError::into_inner);
-            peer.only_the_rest = peer.others_first || !all_answer && received_at.elapsed() < PATIENCE;
+            peer.only_the_rest = peer.others_first || !all_answer && received_at.elapsed() < RESUME_TIMEOUT;
             match self.fetch_from(&peer, at_least, receiver).await {
                 Ok(None) if peer.others_first => postpone(&mut sources, peer),
                 Ok(None) => why.push_str("; a part of its image is here, so no other one is fetched yet"),
@@ -107,11 +107,11 @@ impl NodeImages {
                 Err(error) => {
                     why = format!("{} at {}: {error}", peer.node, peer.address);
                     if self.store.received_bytes() > received {
-                        break; // The next attempt continues this image. Another peer's would start over.
+                        break; // Resume this image next time. Another peer would restart the transfer.
                     }
                     if peer.others_first && self.store.receiving().is_some() {
                         all_answer = false;
-                        // Maybe only the connection broke, so try this peer again.
+                        // The failure may be just a broken connection, so give this peer a second attempt.
                         postpone(&mut sources, peer);
                     }
                 }
@@ -120,9 +120,9 @@ impl NodeImages {
         Err(unsuitable(why))
     }
 
-    /// Asks the other replicas whether they had the same digest at the image's position. Fails if one had another
-    /// digest (safety rule 20). If none remembers its digest there, the image is accepted, and later comparisons
-    /// decide.
+    /// Cross-checks the image's digest with the replicas other than `from`. Fails if a replica that isn't quarantined
+    /// had a different digest at that index (safety rule 20). If no replica reports a digest there, the image is
+    /// accepted, and later comparisons decide.
     async fn confirm(
         &self,
         manifest: &ImageManifest,
@@ -150,7 +150,7 @@ impl NodeImages {
         Ok(())
     }
 
-    /// Returns the peers: first those about as near as the nearest one, and then the others by their distance.
+    /// Returns the peers' addresses: first the near ones, and then the others by increasing round-trip time.
     async fn sources_by_distance(&self) -> VecDeque<ImageSource> {
         let mut sources = Vec::from(self.sources());
         let round_trips =
@@ -176,8 +176,8 @@ impl NodeImages {
         self.addresses.others().into_iter().flat_map(sources).collect()
     }
 
-    /// Fetches an image from one peer. Returns None if other peers should be tried first, because this one is the
-    /// primary, or because they may have the rest of the partly fetched image.
+    /// Fetches an image from `peer`. Returns `None` if other peers should be tried first: `peer` is the primary, or
+    /// offers a different image than the partially received one.
     async fn fetch_from(
         self: &Arc<Self>,
         peer: &ImageSource,
@@ -246,8 +246,8 @@ impl NodeImages {
         Ok(Some(manifest))
     }
 
-    /// Receives the pieces of an image, and writes them on another thread while the next ones arrive. Returns the
-    /// receiver, which may lack some pieces, and the error that interrupted the transfer, if there was one.
+    /// Receives an image's chunks, and writes them on another thread while further chunks arrive. Returns `receiver`,
+    /// which may be incomplete, and the error that interrupted the transfer, if any.
     async fn take_pieces(
         &self,
         mut receiver: ImageReceiver,
@@ -262,7 +262,7 @@ impl NodeImages {
             let (bytes, took) = ((receiver.resume_at(), receiver.manifest().data_bytes), began.elapsed());
             progress.send_replace(Some(ImageTransfer { from: from.clone(), position, bytes, took, is_loaded: false }));
         };
-        report(&receiver); // A resumed transfer may lack no piece at all.
+        report(&receiver); // Report now: a resumed transfer may already be complete.
         let taking = run_low_priority(&*self.environment.threads, "image-receive", move || {
             while let Some(piece) = coming.blocking_recv() {
                 receiver.take(&piece)?;
@@ -302,8 +302,8 @@ impl NodeImages {
         Ok((taken, broke_off))
     }
 
-    /// Starts to receive the image described by `manifest`. With None, continues with the partly fetched image, if
-    /// there is one.
+    /// Opens a receiver for the image that `manifest` describes or, if it is `None`, for the partial image on disk, if
+    /// any.
     async fn receiver(self: &Arc<Self>, manifest: Option<ImageManifest>) -> Result<Option<ImageReceiver>, ImagesError> {
         let images = self.clone();
         let opened = self.runtime.spawn_blocking(move || {

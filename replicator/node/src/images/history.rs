@@ -1,8 +1,8 @@
-//! Decides which older images a node keeps for the setting `history`, each with the log after it.
+//! Decides how many older images, each with the log after it, a node retains for the setting `history`.
 
 use std::time::Duration;
 
-/// An image from which the log can be replayed.
+/// A starting point for replaying the log: an image, or the beginning of an unpurged log.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Start {
     pub(super) age: Duration,
@@ -11,8 +11,8 @@ pub(super) struct Start {
     pub(super) log_bytes: u64,
 }
 
-/// Returns how many of `starts`, newest first, are needed to reach back by `history`, as far as they and their log fit
-/// into `bytes_max`.
+/// Returns how many of `starts` (newest first) to retain: enough to reach back by `history`, but only as many as fit
+/// into `bytes_max` together with their log.
 pub(super) fn count_needed(starts: &[Start], history: Duration, bytes_max: u64) -> usize {
     let needed = starts.iter().position(|start| start.age >= history).map_or(starts.len(), |oldest| oldest + 1);
     let mut image_bytes = 0;

@@ -1,5 +1,5 @@
-//! Decides how much of the log this node keeps: everything after its older image, and more while another node catches
-//! up or an operator's tool copies the log ([`ReservedLog`](replicator_replication::majority::ReservedLog)).
+//! Decides how much of the log this node retains: everything after its oldest retained image, and more while a lagging
+//! peer or an operator's tool has reserved it ([`ReservedLog`](replicator_replication::majority::ReservedLog)).
 
 use std::{
     sync::Arc,
@@ -13,14 +13,13 @@ use replicator_types::{LogIndex, Position};
 use super::NodeImages;
 use crate::replica::RunningReplica;
 
-/// The interval at which a node that catches up reserves log entries at the others, and at which these try to purge the
-/// entries that were reserved.
+/// Interval at which a lagging node renews its log reservations at its peers, and at which a deferred purge is retried.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// How long a node that catches up, but makes no progress, continues to reserve log entries at the other nodes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A lagging node stops renewing its log reservations after this long without progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How far this node has come with catching up. If this stays equal, the node makes no progress.
+/// This node's catch-up progress. Two equal samples mean that it made no progress in between.
 #[derive(PartialEq)]
 struct CatchUpProgress {
     /// The position of the last image that was or is being received.
@@ -29,15 +28,15 @@ struct CatchUpProgress {
     log: Option<Position>,
 }
 
-/// Keeps this node's log after `after` for another minute, because an operator's tool is copying it or the image before
-/// it.
+/// Reserves this node's log after `after` for another minute, for an operator's tool that is copying the log or the
+/// image before it. All tools share one reservation.
 pub(super) fn reserve_for_tool(running: &RunningReplica, after: LogIndex) {
     running.strategy.group().reserved_log().renew(running.envelope.from, after, Instant::now());
 }
 
 impl NodeImages {
-    /// Purges the log up to the position that the images allow, unless another node needs the entries and there is
-    /// space for them.
+    /// Purges the log up to `purgeable`. Does nothing if a peer, tool or backup has reserved some of these entries,
+    /// unless the log exceeds `reserved_log_bytes`.
     pub(super) async fn purge_log(&self, running: &RunningReplica) {
         let Some(through) = *self.purgeable.borrow() else { return };
         let reserved = running.strategy.group().reserved_log();
@@ -55,7 +54,7 @@ impl NodeImages {
                 Err(error) => tracing::warn!(%error, "can't determine the size of the log; purging it"),
             }
         }
-        // A machine that was rebuilt from a peer's image may be ahead of this node's log.
+        // A state machine that was rebuilt from a peer's image may be ahead of this node's log.
         match self.log.holds(through) {
             Ok(true) => running.strategy.imaged(through.index).await,
             Ok(false) => {}
@@ -63,7 +62,7 @@ impl NodeImages {
         }
     }
 
-    /// Repeats attempts to purge the log, since other nodes may have needed its entries when the last image was taken.
+    /// Retries purging while purgeable entries remain, because a reservation may have deferred the last purge.
     pub(super) async fn keep_purging(self: Arc<Self>, running: Arc<RunningReplica>) {
         let mut purgeable = self.purgeable.subscribe();
         while purgeable.wait_for(|through| *through > self.log.ends().purged).await.is_ok() {
@@ -72,7 +71,7 @@ impl NodeImages {
         }
     }
 
-    /// While this node catches up, makes all other nodes keep the log entries that it needs.
+    /// Reserves the log at all peers while this node catches up: at startup, and with each image transfer.
     pub(super) async fn keep_reserving(self: Arc<Self>, running: Arc<RunningReplica>) {
         let mut coming = self.catch_up.subscribe();
         loop {
@@ -83,8 +82,8 @@ impl NodeImages {
         }
     }
 
-    /// Makes the other nodes keep the log entries that this node still needs. Completes when this node has caught up
-    /// with the other nodes' images, or makes no progress.
+    /// Reserves at all peers the log entries that this node still needs. Returns once this node's log has reached the
+    /// peers' newest images, or after [`STALL_TIMEOUT`] without progress.
     async fn reserve_until_caught_up(&self, running: &RunningReplica) {
         let mut coming = self.catch_up.subscribe();
         let (mut before, mut progressed_at) = (None, Instant::now());
@@ -95,12 +94,12 @@ impl NodeImages {
                 let Some(after) = now.image.max(now.log) else { return };
                 let newest = running.strategy.group().reserve_log(after.index).await;
                 if now.log >= now.image && newest <= Some(after.index) {
-                    // End the reservation. Otherwise the other nodes would keep their logs until it expires.
+                    // Release the reservation, so that the peers needn't wait for it to expire.
                     running.strategy.group().reserve_log(LogIndex(u64::MAX)).await;
                     return;
                 }
                 (before, progressed_at) = (Some(now), Instant::now());
-            } else if progressed_at.elapsed() > PATIENCE {
+            } else if progressed_at.elapsed() > STALL_TIMEOUT {
                 return;
             }
             let another = coming.wait_for(|coming| coming.as_ref().map(|coming| coming.position) != image);

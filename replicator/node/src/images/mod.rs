@@ -1,13 +1,13 @@
-//! The images of this node. An image contains the machine's whole state, so that the log before it can be deleted, and
-//! a new disk doesn't have to replay that log.
+//! Manages this node's *images*: snapshots of the whole state machine. An image allows the log before it to be purged,
+//! and lets a new replica skip that log.
 //!
-//! Images are taken while the machine runs ([`taking`]), fetched from peers if their logs don't go back far enough
-//! ([`fetching`]), sent to peers ([`serving`]), and saved to a file for operators ([`saving`]). Two images are kept,
-//! with the log from the older one on. So a follower that was away for a while needs only the log, and a damaged image
-//! only makes the next replay longer. An operator can have more of them kept ([`history`]). After an erasure, there
-//! may be only one ([`erasing`]).
+//! Images are taken while the state machine runs ([`taking`]), fetched from peers whose logs don't reach back far
+//! enough ([`fetching`]), sent to peers ([`serving`]), and exported for operators ([`saving`]). A node retains two
+//! images, and the log after the older image. So a follower that was briefly down needs only the log, and a corrupt
+//! image only lengthens the next replay. An operator can retain more images ([`history`]). After an erasure, only one
+//! may remain ([`erasing`]).
 //!
-//! *Invariant:* an image is deleted, and the log before it purged, only when this program has read a replacement
+//! *Invariant:* an image is deleted, and the log before it purged, only after this binary has read back a replacement
 //! (safety rule 22).
 
 mod backup;
@@ -61,12 +61,12 @@ use crate::{
     shelf::ModuleCache,
 };
 
-/// How many images a node keeps.
+/// Default number of retained images.
 const KEPT: usize = 2;
-/// The pauses between the attempts to load an image while memory is short.
+/// Delays between attempts to load an image while memory is short.
 const MEMORY_PAUSES_SECS: &[u64] = &[1, 2, 4, 8, 15, 30];
 
-/// The transfer of the last image that this node needed to catch up.
+/// Progress of the latest image transfer from a peer to this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ImageTransfer {
     /// Name of the peer that sent the image.
@@ -76,29 +76,29 @@ pub struct ImageTransfer {
     pub bytes: (u64, u64),
     /// How long the transfer has taken so far, or in total.
     pub took: Duration,
-    /// Whether the machine has loaded the image.
+    /// True once the state machine has loaded the image.
     pub is_loaded: bool,
 }
 
-/// Why the machine can't load an image.
+/// Why the state machine can't load an image.
 #[derive(Debug, thiserror::Error)]
 enum ImageUnusable {
-    /// The image file is damaged.
+    /// The image's file is corrupt or missing.
     #[error("{0}")]
     Damaged(String),
-    /// The checksums of the file are right, and this program refuses its content. All replicas probably have such an
-    /// image.
+    /// The checksums match, but this binary rejects the content, which is a bug. All replicas probably have such an
+    /// image, so it must not be deleted as corrupt (safety rule 22).
     #[error(
         "this program can't read it, although its checksums are right: {0}. The program is at fault, and not the disk"
     )]
     Misread(String),
-    /// The disk can't read the file, at least now.
+    /// Reading the file failed with an I/O error, which may be transient.
     #[error(transparent)]
     Unread(StorageError),
-    /// The image is undamaged, but this program or machine can't use it.
+    /// The image isn't known to be corrupt, but can't be used, for example because of its format version.
     #[error("{0}")]
     Refused(String),
-    /// The image is undamaged, but the host has too little memory for it.
+    /// The image is intact, but the host has too little memory for it.
     #[error("{0}")]
     TooLarge(String),
 }
@@ -117,13 +117,13 @@ impl From<StorageError> for ImageUnusable {
 impl From<ImageError> for ImageUnusable {
     fn from(error: ImageError) -> Self {
         match error {
-            // Errors of the image store arrive wrapped in those of the image's reader.
+            // The image reader wraps the store's errors in an `io::Error`.
             ImageError::Read { source, offset } => match source.downcast::<StorageError>() {
                 Ok(error) => error.into(),
                 Err(source) => Self::Refused(format!("at byte {offset}: {source}")),
             },
             ImageError::Malformed { .. } if is_planted("strict-image-reader") => Self::Damaged(error.to_string()),
-            // The store has verified each byte that it gave to the machine.
+            // The store has verified every byte that it returned, so these errors aren't disk corruption.
             ImageError::Truncated { .. }
             | ImageError::NotAnImage
             | ImageError::Malformed { .. }
@@ -143,7 +143,7 @@ impl From<ImageUnusable> for ImagesError {
     }
 }
 
-/// The images of a node, and the tasks that take, fetch and send them.
+/// A node's images (snapshots of the state machine), and the tasks that take, fetch and send them.
 pub struct NodeImages {
     folder: NodeFolder,
     store: ImageStore,
@@ -153,39 +153,40 @@ pub struct NodeImages {
     addresses: Addresses,
     environment: Environment,
     config: ImageConfig,
-    /// The runtime for transfers and files, so that they don't block the replication thread.
+    /// The runtime for transfers and file I/O, which must not block the replication thread.
     runtime: Handle,
-    /// The newest image that the machine has taken or loaded.
+    /// The newest image that the state machine has taken or loaded.
     newest: RwLock<Option<Image>>,
-    /// The images that were found damaged at the start, with the reasons. They aren't offered to peers, and are kept
-    /// until the machine has its state from elsewhere.
+    /// The images found corrupt at startup, with the reasons. They aren't offered to peers, and are deleted only once
+    /// the state machine has got its state elsewhere.
     damaged: Mutex<Vec<(Position, String)>>,
-    /// The log up to this position is replaced by images, and may be purged.
+    /// The position up to which images replace the log, so that it may be purged.
     purgeable: watch::Sender<Option<Position>>,
     history: RwLock<ImageHistory>,
-    /// The next image is due when this many bytes of log have been applied since the last one.
+    /// The value of `bytes_since_image` at which the next image is due.
     due_at: AtomicU64,
-    /// Locked for reading while an image is being taken. A write lock waits until that is done.
+    /// Read-locked while an image is being taken. Acquire the write lock to wait until no image is being taken.
     taking: tokio::sync::RwLock<()>,
-    /// Locked while an image is being fetched from a peer. Holds the partly fetched image.
+    /// Locked while an image is being fetched. Holds the partially received image between attempts.
     fetching: Arc<tokio::sync::Mutex<Option<ImageReceiver>>>,
-    /// When the last piece of an image was received, or else when this process started.
+    /// When the last transfer that made progress ended, or initially when this process started.
     received_at: Mutex<Instant>,
-    /// The least position of an image that this node can use, because the group's log begins after it.
+    /// The minimum position of a useful image, because the primary's log begins after it. A transfer of an older image
+    /// is aborted.
     wanted: watch::Sender<Position>,
-    /// When this node last gave its state for a backup, in microseconds since 1970.
+    /// The time of the last new snapshot that an operator downloaded completely, in microseconds since the Unix epoch.
     last_backup_us: RwLock<Option<i64>>,
-    /// Locked while `last_backup_us` is written to the disk, as two backups may end together.
+    /// Serializes the writes of `last_backup_us` to disk, because two backups may finish concurrently.
     last_backup_note: std::sync::Mutex<()>,
     backup: ContinuousBackup,
-    /// The last image transfer since this node's start that the node needed to catch up.
+    /// The latest image transfer from a peer since this node started.
     catch_up: watch::Sender<Option<ImageTransfer>>,
-    /// The least position of the image that this node needed last, and why it couldn't be fetched.
+    /// The minimum position and the error of the last failed attempt to fetch an image.
     lacking: watch::Sender<Option<(Position, String)>>,
 }
 
 impl NodeImages {
-    /// Opens the folder with this node's images. All work with files and peers will run on the caller's runtime.
+    /// Opens this node's image store. File I/O and RPCs will run on the current runtime.
     pub(crate) fn open(
         folder: NodeFolder,
         log: Arc<DiskLog>,
@@ -222,29 +223,30 @@ impl NodeImages {
         }))
     }
 
-    /// Returns why a needed image can't be fetched. None if no image is needed after `applied`.
+    /// Returns why the last fetch of an image failed, unless the applied index `applied` shows that it is no longer
+    /// needed.
     pub(crate) fn why_image_missing(&self, applied: Option<LogIndex>) -> Option<String> {
         let needed = self.lacking.borrow().clone();
         needed.filter(|(at_least, _)| applied < Some(at_least.index)).map(|(_, why)| why)
     }
 
-    /// Returns the images that this node has taken since it started.
+    /// Returns statistics on the images that this node has taken since it started.
     pub fn history(&self) -> ImageHistory {
         *self.history.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the last image transfer since this node's start that the node needed to catch up.
+    /// Returns the latest image transfer from a peer since this node started.
     pub(crate) fn catch_up(&self) -> Option<ImageTransfer> {
         self.catch_up.borrow().clone()
     }
 
-    /// Loads the newest undamaged image into the machine, if there is one. If the log ends before the image, it is
-    /// emptied and continues after the image (safety rule 22). If all images are damaged and the log can't replace
-    /// them, fetches one from a peer.
+    /// Loads the newest intact image at startup, if there is one. If the log doesn't contain the image's position, the
+    /// log is reset to continue after the image (safety rule 22). If the log was purged and no usable image is left,
+    /// fetches an image from a peer, retrying until that succeeds.
     ///
     /// # Errors
-    /// If the log can't be changed, an undamaged image can't be loaded, or the disk can't read the needed image and no
-    /// peer provides one.
+    /// If the log can't be written, an intact image can't be loaded, or reading the needed image fails and no peer
+    /// provides another.
     pub(crate) async fn load_initial_image(self: &Arc<Self>) -> Result<(), StartError> {
         let purged = self.log.ends().purged;
         let (mut from, unread) = self.newest_here(purged).await?;
@@ -280,8 +282,8 @@ impl NodeImages {
         Ok(durable.await.unwrap_or(Ok(()))?)
     }
 
-    /// Loads the newest usable image from which on the log is complete, and returns its manifest. Also returns the
-    /// error of an image that the disk couldn't read.
+    /// Loads the newest usable local image at or after `purged`, and returns its manifest. If there is none, returns
+    /// instead the I/O error of an unreadable image, if any.
     async fn newest_here(
         self: &Arc<Self>,
         purged: Option<Position>,
@@ -323,8 +325,8 @@ impl NodeImages {
         Ok((None, unread))
     }
 
-    /// Loads the image of this position into the machine. If the host has too little memory for it, the machine halts,
-    /// and the node goes on replicating without it.
+    /// Loads the image at `position`, and installs it in the apply loop. If the host has too little memory, halts the
+    /// state machine and returns `Ok`, so that replication continues (safety rule 18).
     async fn load_into_machine(self: &Arc<Self>, position: Position) -> Result<(), ImageUnusable> {
         let began = Instant::now();
         let machine = match self.load_machine(position, false).await {
@@ -341,14 +343,15 @@ impl NodeImages {
         Ok(())
     }
 
-    /// Creates a machine from the image of this position. If the host has too little memory for two machines, the
-    /// current one is dropped first; with `only_wrong`, only if its state is known to be wrong. If memory is still
-    /// short then, that may be a peak of the node's other memory, so the attempt is repeated for a minute.
+    /// Creates a state machine from the image at `position`, fetching its module if necessary.
+    ///
+    /// If memory is short, drops the current state machine (with `only_wrong`, only if it is divergent). After such a
+    /// drop, retries for a minute, because the remaining shortage may be a transient peak.
     async fn load_machine(self: &Arc<Self>, position: Position, only_wrong: bool) -> Result<Machine, ImageUnusable> {
         let mut pauses = [].iter();
         loop {
             let images = self.clone();
-            // Use a thread of normal priority: the node can't answer clients before this is done.
+            // Use a normal-priority thread, because the node can't serve clients until the image is loaded.
             let read = move || {
                 let mut reader = images.store.open_image(position)?;
                 match Machine::from_image(&mut reader, images.shelf.clone()) {
@@ -357,7 +360,7 @@ impl NodeImages {
                     Err(error) => Err(ImageUnusable::from(error)),
                 }
             };
-            // A panic doesn't end the process, because it would load the same image again after each restart.
+            // Catch panics: a crash would recur at every restart, which loads the same image.
             let read = self.runtime.spawn_blocking(|| {
                 catch_panic(read).unwrap_or_else(|panicked| Err(ImageUnusable::Refused(panicked.to_string())))
             });
@@ -378,16 +381,18 @@ impl NodeImages {
         }
     }
 
-    /// Drops the current machine to free its memory. Returns false if there was none to free.
+    /// Drops the current state machine, and waits until its memory is released. Returns false if there was nothing to
+    /// free.
     async fn drop_machine(&self, only_wrong: bool) -> bool {
-        // None means that the machine has halted.
+        // `None` means that the state machine has halted.
         let freed = self.applier.ask(|done| Work::DropMachine { only_wrong, done }).await.unwrap_or(false);
         drop(self.taking.write().await); // An image that is being written shares some of the memory.
         freed
     }
 
-    /// Creates a machine to replace one whose state is wrong, and describes its source: a peer's image, a remaining
-    /// good image of this node, or nothing if the log is complete. `purged` is the last position that has left the log.
+    /// Creates the replacement for a divergent state machine, and describes its source. In order of preference, that is
+    /// a peer's image, a remaining local image, or the empty state if the log was never purged. `purged` is the last
+    /// purged position.
     pub(crate) async fn create_replacement_machine(
         self: &Arc<Self>,
         purged: Option<Position>,
@@ -416,8 +421,8 @@ impl Images for NodeImages {
         self.newest.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Fetches the image in a task of its own, which continues if the caller gives up, because the primary repeats its
-    /// request during a long transfer.
+    /// Returns an image at or after `at_least`, fetching it if necessary. The transfer runs in its own task and
+    /// survives cancellation, because the primary retries its request during a long transfer.
     fn get(
         self: Arc<Self>,
         at_least: Position,
@@ -432,7 +437,7 @@ impl Images for NodeImages {
                 loop {
                     let (received, wanted) = (self.store.received_bytes(), *self.wanted.borrow());
                     match self.fetch(wanted, &mut receiver).await {
-                        // The transfer was interrupted after making progress, so it continues.
+                        // The transfer made progress before it failed, so resume it.
                         Err(_) if self.store.received_bytes() > received => tokio::time::sleep(fetching::RETRY).await,
                         got => return got,
                     }

@@ -22,8 +22,8 @@ impl TransferPace {
         Self { rate: config.transfer_bytes_per_sec, piece_bytes: config.piece_bytes, next_at: Instant::now() }
     }
 
-    /// Returns the size limit for the next piece. At the limited rate, sending a piece takes at most about a tenth of a
-    /// second.
+    /// Returns the maximum chunk size: a tenth of a second's worth at the rate limit, but at least [`PIECE_BYTES_MIN`],
+    /// and at most the configured size.
     pub(super) fn piece_bytes(&self) -> usize {
         let bytes = (self.rate.get() / 10).max(PIECE_BYTES_MIN);
         usize::try_from(bytes).map_or(self.piece_bytes, |bytes| bytes.min(self.piece_bytes))
@@ -40,10 +40,10 @@ impl TransferPace {
     }
 }
 
-/// Reads up to a number of bytes from an offset in a file.
+/// Reads a chunk of a file. The arguments are the offset and the maximum length.
 type ReadAt = dyn Fn(u64, usize) -> Result<ImagePiece, StorageError> + Send + Sync;
 
-/// A file that is being sent in pieces.
+/// An image or saved snapshot that is being streamed in chunks, at a limited rate.
 pub struct OutgoingImage {
     pub manifest: ImageManifest,
     /// The size of the whole file.
@@ -52,7 +52,7 @@ pub struct OutgoingImage {
     offset: u64,
     pace: TransferPace,
     runtime: Handle,
-    /// The read of the next piece, started in advance.
+    /// The read-ahead of the next chunk.
     ahead: Option<JoinHandle<Result<ImagePiece, StorageError>>>,
     when_sent: Option<Box<dyn FnOnce() + Send>>,
 }
@@ -72,7 +72,7 @@ impl NodeImages {
 }
 
 impl OutgoingImage {
-    /// Calls `when_sent` once the receiver has taken the whole file.
+    /// Registers `when_sent`, which is called when [`Self::next`] first reports the end of the file.
     pub(super) fn when_sent(self, when_sent: impl FnOnce() + Send + 'static) -> Self {
         Self { when_sent: Some(Box::new(when_sent)), ..self }
     }

@@ -1,7 +1,7 @@
-//! Sends committed log entries to an operator's tool, with low priority.
+//! Streams applied log entries to an operator's tool, with low priority.
 //!
-//! After each read, the task pauses for nine times as long as the read took. So it uses at most about a tenth of one
-//! core and of the disk's time. The rate limit for images applies too.
+//! After each read, the stream pauses for nine times the read's duration, so it uses at most about a tenth of one core
+//! and of the disk's time. The rate limit for image transfers applies too.
 
 use std::{sync::Arc, time::Instant};
 
@@ -21,7 +21,7 @@ const REST: u32 = 9;
 /// Why log entries can't be sent.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadLogError {
-    /// This node isn't a running member yet, or has no log.
+    /// This node isn't a running member, has applied nothing, or lacks the requested entry.
     #[error("{0}")]
     NotReady(String),
     /// The requested entries were purged.
@@ -37,7 +37,7 @@ pub enum ReadLogError {
     Entry(#[from] UnreadableEntry),
 }
 
-/// Log entries that are being sent.
+/// A throttled reader that streams a range of log entries to an operator's tool.
 pub struct LogReading {
     log: Arc<DiskLog>,
     running: Arc<RunningReplica>,
@@ -46,7 +46,7 @@ pub struct LogReading {
     pub until: LogIndex,
     /// Whether the empty batch at the end was sent.
     ended: bool,
-    /// Whether reading renews the reservation that operators' tools share.
+    /// True if each read renews the log reservation that all operators' tools share, which delays purging.
     reserves: bool,
     pace: TransferPace,
     rested_at: Instant,
@@ -54,8 +54,8 @@ pub struct LogReading {
 }
 
 impl NodeImages {
-    /// Starts sending this replica's log entries, from `from` to the last applied one. With the greatest index,
-    /// a tool says that the log need no longer be kept for it.
+    /// Starts reading the log from `from` through the currently applied index. With `from == u64::MAX`, a tool releases
+    /// its log reservation.
     pub(crate) fn read_log(&self, running: Arc<RunningReplica>, from: LogIndex) -> Result<LogReading, ReadLogError> {
         if from == LogIndex(u64::MAX) {
             reserve_for_tool(&running, from);
@@ -79,7 +79,7 @@ impl NodeImages {
 }
 
 impl LogReading {
-    /// Leaves the reservation of other tools alone, for a reader that has its own.
+    /// Stops this reader from renewing the log reservation that tools share. For a reader that has its own reservation.
     #[must_use]
     pub fn without_reservation(self) -> Self {
         Self { reserves: false, ..self }
@@ -92,7 +92,8 @@ impl LogReading {
         }
     }
 
-    /// Returns the next entries, as soon as the rate limit allows. An empty batch marks the end.
+    /// Returns the next entries, as soon as the rate limit allows. At the end, returns one empty batch, and then
+    /// `None`.
     ///
     /// # Errors
     /// If entries can't be read, or were purged in the meantime.

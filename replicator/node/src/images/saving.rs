@@ -1,4 +1,5 @@
-//! Saves an image to a file for an operator, from which a new cluster can be founded.
+//! Exports *saved snapshots* for operators: an image with its modules in one file, from which a cluster can be
+//! restored.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -17,13 +18,13 @@ use crate::{
     requests::{ReadConsistency, Requests},
 };
 
-/// How long this replica may take to catch up with all acknowledged writes. The measured time of a write is added.
+/// Timeout for catching up with all acknowledged writes. The measured write latency is added.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
 impl NodeImages {
-    /// Creates a saved snapshot of this replica from a new image, or with `newest` from the newest existing one. A new
-    /// image contains every write that was acknowledged before the call, if the group confirms in time which writes
-    /// these are. Also returns whether the snapshot contains them all.
+    /// Streams a saved snapshot of a new image or, if `newest` is set, of the newest existing image. The returned flag
+    /// is true if the snapshot is known to include every write acknowledged before this call. That takes a new image,
+    /// and a linearizable read that succeeds in time.
     ///
     /// # Errors
     /// If this node isn't a running member or is a witness, no image exists, or none can be taken.
@@ -33,7 +34,7 @@ impl NodeImages {
         mode: Mode,
         newest: bool,
     ) -> Result<(OutgoingImage, bool), TakeImageError> {
-        // A node that has halted for another engine has a good image, from which a backup continues.
+        // A node that has halted at an engine barrier still has a valid image, from which a backup can continue.
         let is_at_barrier =
             self.applier.state.borrow().awaited_engine.is_some() && !self.applier.quarantine.is_silent();
         let running = if newest && is_at_barrier { requests.replica.running()? } else { requests.running_replica()? };
@@ -49,9 +50,9 @@ impl NodeImages {
         Ok((file.when_sent(move || images.record_backup(saved_us)), up_to_date))
     }
 
-    /// Creates a saved snapshot from an image after which this node still has the whole log: the newest one that
-    /// `is_old_enough`, given its log index and when it was taken, or else the oldest one. Takes no new image, because
-    /// that would let the node purge more of its log.
+    /// Streams a saved snapshot of an existing image after which the log is complete. Picks the newest image for which
+    /// `is_old_enough(index, created_us)` is true, or else the oldest image. Takes no new image, because that would
+    /// purge more of the log. The returned flag is always false.
     ///
     /// # Errors
     /// If this node isn't a running member or is a witness, or has no image.
@@ -70,7 +71,8 @@ impl NodeImages {
         Ok((self.send_existing(&running, position, mode).await?, false))
     }
 
-    /// Sends an existing image. Keeps the log after it meanwhile, because the receiver may need that next.
+    /// Streams the existing image at `position`. Reserves the log after it meanwhile, because the receiver may read
+    /// that next.
     async fn send_existing(
         self: &Arc<Self>,
         running: &Arc<RunningReplica>,
@@ -92,12 +94,14 @@ impl NodeImages {
         })
     }
 
-    /// Returns when this node last gave its state for a backup, in microseconds since 1970. None if it never did.
+    /// Returns the time of the last new snapshot that an operator downloaded completely from this node, in microseconds
+    /// since the Unix epoch.
     pub fn last_backup_us(&self) -> Option<i64> {
         *self.last_backup_us.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that an operator has received a whole snapshot, which was begun at `saved_us`.
+    /// Records that an operator has received the whole snapshot of time `saved_us`. Persists the time in the
+    /// background.
     fn record_backup(self: &Arc<Self>, saved_us: i64) {
         *self.last_backup_us.write().unwrap_or_else(PoisonError::into_inner) = Some(saved_us);
         let images = self.clone();

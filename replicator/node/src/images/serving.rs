@@ -9,22 +9,22 @@ use super::{NodeImages, outgoing::OutgoingImage};
 use crate::folder::blocking;
 
 impl NodeImages {
-    /// Opens an image for a peer's `FetchImage` request. None if this node has none that is recent enough.
+    /// Opens an image at or after `at_least` for a peer's `FetchImage` RPC. Resumes at `offset` if the image that
+    /// `known_manifest` describes is still available. Returns `None` if this node has no such image that it may serve.
     pub async fn serve(
         self: &Arc<Self>,
         at_least: Position,
         known_manifest: &[u8],
         offset: u64,
     ) -> Result<Option<OutgoingImage>, StorageError> {
-        // A manifest of another program version can't be decoded. Then the peer gets this node's image from the
-        // beginning.
+        // A manifest from another release may be undecodable. The transfer then restarts from the beginning.
         let known = codec::decode(known_manifest).ok();
         let images = self.clone();
         blocking(move || images.open_for(at_least, known, offset)).await
     }
 
-    /// If the image that the peer has partly received is still here, opens it at `offset`. Otherwise opens the newest
-    /// one at its beginning. None if this node has no image of at least `at_least`.
+    /// Opens the partially transferred image `known` at `offset` if possible, and otherwise the newest image from its
+    /// start. Returns `None` if this node has no trusted image at or after `at_least`.
     pub(super) fn open_for(
         self: &Arc<Self>,
         at_least: Position,

@@ -1,4 +1,4 @@
-//! Takes images of the machine while it keeps running.
+//! Takes images (snapshots) of the state machine while it keeps running.
 
 use std::{
     sync::{Arc, PoisonError, atomic::Ordering},
@@ -18,41 +18,40 @@ use crate::{
     replica::RunningReplica,
 };
 
-/// The shortest time between two images, however small `log_bytes` is. A node that has fetched an image also needs the
-/// log after it. If newer images let this log be purged before the node asks for it, the node would need a newer image,
-/// and so on for ever.
-pub(super) const BETWEEN: Duration = Duration::from_secs(1);
-/// The delay between attempts to take the image from which programs with a new wasm engine will continue.
+/// Minimum interval between periodic images, however small `log_bytes` is. A node that has fetched an image also needs
+/// the log after it. If newer images always purged that log first, the node would never catch up.
+pub(super) const IMAGE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Delay between attempts to take the image at an engine barrier.
 const RETRY: Duration = Duration::from_millis(200);
-/// How long an operator's command waits while another image is being taken.
+/// How long an operator's command waits for another image to finish.
 const BUSY_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The delay between the attempts of an operator's command.
+/// Retry interval of an operator's command while another image is being taken.
 const BUSY_RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TakenImage {
     /// The last log entry that the image includes.
     pub position: Position,
-    /// When the image was begun, in microseconds since 1970, by this machine's clock.
+    /// When the image was started, in microseconds since the Unix epoch, by this host's clock.
     pub created_us: i64,
     /// The size of the module's memory.
     pub state_bytes: u64,
     pub file_bytes: u64,
     /// How long it took to take the image and make it durable.
     pub took: Duration,
-    /// The longest pause of the apply loop since the image was begun, for copying the machine's memory.
+    /// The apply loop's longest pause for copying the module's memory since the image was started.
     pub paused: Duration,
     /// The CPU time of the pause that `paused` measures. It is less than `paused` if the thread had to wait for a core.
     pub paused_cpu: Duration,
 }
 
-/// The images that this node has taken since it started.
+/// Statistics on the images that this node has taken since it started.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ImageHistory {
     pub taken: u64,
-    /// Images that couldn't be stored, for example because the disk was full.
+    /// Number of images that couldn't be persisted, for example because the disk was full.
     pub failed: u64,
-    /// Whether the last attempt has failed, so that the log isn't purged.
+    /// True if the last attempt to persist an image failed. The log then keeps growing.
     pub is_failing: bool,
     pub last: Option<TakenImage>,
 }
@@ -73,14 +72,14 @@ pub enum TakeImageError {
     /// This node isn't a running member.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// No image of the machine can be taken now.
+    /// The state machine can't provide an image now.
     #[error(transparent)]
     Unavailable(#[from] ImageUnavailable),
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error("this node has taken no image yet; leave out --newest, and it takes one")]
     NoImage,
-    /// The machine has stopped applying entries, or the node is stopping.
+    /// The state machine has halted, or the node is shutting down.
     #[error("the state machine stands still")]
     Halted,
     #[error("this node's state isn't what other replicas have; it takes no images of it")]
@@ -95,8 +94,9 @@ impl TakeImageError {
 }
 
 impl NodeImages {
-    /// Takes an image whenever one is due, and purges the log that images replace. If no image can be taken, for
-    /// example because the disk is full, the log grows, and the next attempt follows after a quarter of `log_bytes`.
+    /// Takes an image whenever one is due, and purges the log that images replace. After a failure, such as a full
+    /// disk, retries when another `log_bytes / 4` bytes are applied. Also spawns the tasks for purging, log
+    /// reservations and erasures.
     pub(crate) async fn take_images_periodically(self: Arc<Self>, running: Arc<RunningReplica>) {
         self.runtime.spawn(self.clone().keep_purging(running.clone()));
         self.runtime.spawn(self.clone().keep_reserving(running.clone()));
@@ -104,14 +104,14 @@ impl NodeImages {
         let mut slow_state = self.applier.slow_state.clone();
         self.due_at.store(self.first_due(self.config.log_bytes), Ordering::Relaxed);
         let mut not_before = tokio::time::Instant::now();
-        // The last costly swap after which an image was attempted.
+        // The index of the last costly swap that has triggered an attempt.
         let mut covered_swap = None;
         loop {
             let due =
                 slow_state.wait_for(|now| self.is_due(now.bytes_since_image) || now.last_costly_swap > covered_swap);
             let Ok(swap) = due.await.map(|now| now.last_costly_swap) else { return };
             tokio::time::sleep_until(not_before).await;
-            not_before = tokio::time::Instant::now() + BETWEEN;
+            not_before = tokio::time::Instant::now() + IMAGE_INTERVAL_MIN;
             match self.take_image_and_purge(&running).await {
                 Ok(_) => {}
                 Err(TakeImageError::Halted) => return,
@@ -122,15 +122,15 @@ impl NodeImages {
         }
     }
 
-    /// Whether an image is due after `bytes` bytes of log. If the machine was replaced, `bytes` starts at 0 again, and
-    /// the next image is due after `log_bytes` at the latest.
+    /// Returns true if an image is due when `bytes_since_image` is `bytes`. Also caps `due_at` at `bytes + log_bytes`,
+    /// because the counter restarts at 0 when the state machine is replaced.
     pub(super) fn is_due(&self, bytes: u64) -> bool {
         let usual = bytes.saturating_add(self.config.log_bytes);
         self.due_at.fetch_min(usual, Ordering::Relaxed) <= bytes
     }
 
-    /// Returns after how many bytes of log the first image is due. This differs from node to node. Otherwise all nodes
-    /// would take their images at the same time, since they apply the same entries.
+    /// Returns the number of applied log bytes at which the first image is due, staggered by the order of the node
+    /// names. All nodes apply the same entries, so they would otherwise take their images simultaneously.
     fn first_due(&self, log_bytes: u64) -> u64 {
         let meta = self.folder.dir.meta();
         let before = self.addresses.configured().filter(|peer| *peer < &*meta.node).count() as u64;
@@ -138,8 +138,8 @@ impl NodeImages {
         log_bytes - before * share
     }
 
-    /// Like [`Self::take_image_and_purge`], but first waits for an image that is being taken. That image is no
-    /// substitute, because it may lack the latest writes.
+    /// Like [`Self::take_image_and_purge`], but first waits up to [`BUSY_WAIT_MAX`] for an image in progress. That
+    /// image is no substitute, because it may lack the latest writes.
     pub(crate) async fn take_image_in_turn(
         self: &Arc<Self>,
         running: &Arc<RunningReplica>,
@@ -153,7 +153,8 @@ impl NodeImages {
         }
     }
 
-    /// Takes an image now and purges the log before the previous one. Completes even if the caller gives up.
+    /// Takes an image now, and purges the log up to the oldest retained image. Completes even if the caller is
+    /// cancelled.
     pub(crate) async fn take_image_and_purge(
         self: &Arc<Self>,
         running: &Arc<RunningReplica>,
@@ -201,14 +202,14 @@ impl NodeImages {
         };
         let reserved = running.strategy.group().reserved_log().after(Instant::now());
         let images = self.clone();
-        // Use a low-priority thread: the log and the clients go first, and an image can take longer.
+        // Use a low-priority thread, so that replication and clients take precedence.
         let written = run_low_priority(&*self.environment.threads, "image-write", move || {
             let (mut writer, checker) = (images.store.begin(info)?, image.checker());
             let summary = image.write_to(&mut writer).map_err(|error| images.write_error(error))?;
             let manifest = writer.finish_checked(|written| images.check_written(checker, written))?;
             images.set_newest(&manifest);
             if images.applier.quarantine.is_silent() {
-                // The state was found wrong while this image was written, so the deletion of untrusted images has
+                // The replica was quarantined while this image was written, so the cleanup of untrusted images may have
                 // missed it.
                 images.discard(position)?;
                 return Ok(None);
@@ -242,7 +243,8 @@ impl NodeImages {
         Ok(taken)
     }
 
-    /// Checks that this program can read a new image. Otherwise the image must not replace the log or an older image.
+    /// Reads back a new image. An image that this binary can't read must not replace the log or an older image (safety
+    /// rule 22).
     pub(super) fn check_written(&self, checker: ImageChecker, mut written: ImageReader) -> Result<(), StorageError> {
         match checker.check(&mut written) {
             Ok(()) => Ok(()),
@@ -256,7 +258,8 @@ impl NodeImages {
         }
     }
 
-    /// On a full disk, deletes all images but the newest undamaged one, and purges the log before it.
+    /// Frees space on a full disk: verifies the newest image, deletes all older images, cancels all log reservations,
+    /// and purges the log up to the newest image.
     pub(crate) async fn delete_older_images(self: &Arc<Self>, running: &RunningReplica) -> Result<(), StorageError> {
         let images = self.clone();
         let removed = self.runtime.spawn_blocking(move || {
@@ -276,8 +279,8 @@ impl NodeImages {
         Ok(())
     }
 
-    /// Waits until a log entry upgrades the cluster to another wasm engine. Then takes an image for the programs with
-    /// the new engine, and halts the machine once the image is durable.
+    /// Waits for an engine barrier, the entry that switches the cluster to another wasm engine. Then takes the image
+    /// from which the new binary will continue, and halts the state machine once the image is durable.
     pub(crate) async fn watch_barrier(self: Arc<Self>, running: Arc<RunningReplica>) {
         let mut slow_state = self.applier.slow_state.clone();
         let awaited = slow_state.wait_for(|now| now.awaited_engine.is_some()).await;
@@ -303,7 +306,7 @@ impl NodeImages {
         self.applier.send_work(Work::Halt(why)).await;
     }
 
-    /// Converts an error of writing an image. Errors of the storage crate arrive wrapped in an [`std::io::Error`].
+    /// Converts an image write error to a [`StorageError`], unwrapping it if the [`std::io::Error`] contains one.
     fn write_error(&self, error: std::io::Error) -> StorageError {
         let path = self.folder.dir.path().to_owned();
         error.downcast().unwrap_or_else(|source| StorageError::Io { path, action: "write an image to", source })
