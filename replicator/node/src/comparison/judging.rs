@@ -1,4 +1,4 @@
-//! Decides whether this replica or the others are right, by counting the digests at one log index.
+//! Decides by plurality vote whether this replica's digests at one log index are right.
 
 use replicator_replication::transport::DigestAt;
 use replicator_types::{Digest, DiskId};
@@ -8,18 +8,19 @@ use replicator_types::{Digest, DiskId};
 pub(super) enum ComparisonResult {
     /// No other replica has reported a digest.
     Alone,
-    /// No replica differs, or this node's digest is the most common one.
+    /// This node's group of equal digests is larger than any other group.
     Agreed {
-        /// How many other replicas have the same answers.
+        /// Number of peers with the same running digest.
         answers: usize,
-        /// How many other replicas have the same state.
+        /// Number of those peers that also reported the same state hash.
         states: usize,
     },
     Differs(Difference),
 }
 
 impl ComparisonResult {
-    /// Returns the result for a replica that never votes: a majority of the `voters` outvotes it, even a single one.
+    /// Adjusts the result for a replica that never votes: any majority of the `voters` outvotes it, even a majority of
+    /// one.
     pub(super) fn without_own_vote(mut self, voters: usize) -> Self {
         if let Self::Differs(difference) = &mut self {
             difference.outvoted |= 2 * difference.against.len() > voters;
@@ -31,17 +32,16 @@ impl ComparisonResult {
 /// How other replicas differ from this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Difference {
-    /// Whether the answers differ. If false, the answers are equal and only the states differ.
+    /// True if the running digests differ. False if only the state hashes differ.
     pub(super) answers: bool,
-    /// Whether at least two others agree with each other and outnumber this node's digest. If not, it is unknown who is
-    /// right.
+    /// True if the replicas in `against` outnumber this node's group. False for a tie.
     pub(super) outvoted: bool,
-    /// The disks of the replicas that have the other digest.
+    /// The largest group of replicas that share a different digest.
     pub(super) against: Vec<DiskId>,
 }
 
-/// Compares this node's digests with those of the other replicas, each of which has one vote. Compares answers first,
-/// and then the states of only those with equal answers.
+/// Compares this node's digests with those of `others`, with one vote per replica. Compares the running digests first,
+/// and then the state hashes of the replicas whose running digests match.
 pub(super) fn compare_digests(own: DigestAt, others: &[(DiskId, DigestAt)]) -> ComparisonResult {
     let answers: Vec<_> = others.iter().map(|(disk, at)| (*disk, at.digest)).collect();
     let equal = match count(own.digest, &answers) {
@@ -58,8 +58,8 @@ pub(super) fn compare_digests(own: DigestAt, others: &[(DiskId, DigestAt)]) -> C
     }
 }
 
-/// Returns how many other replicas have this node's digest. If more have another digest, returns their disks as an
-/// error, and whether they outvote this node.
+/// Returns the number of peers that have the digest `own`, if they and this node form the strictly largest group.
+/// Otherwise returns `Err` with the largest other group, and whether that group outvotes this node.
 fn count(own: Digest, others: &[(DiskId, Digest)]) -> Result<usize, (Vec<DiskId>, bool)> {
     let with = |digest: Digest| others.iter().filter(move |(_, other)| *other == digest).map(|(disk, _)| *disk);
     let equal = with(own).count();

@@ -1,17 +1,17 @@
-//! Detects replicas with a divergent state by comparison, and rebuilds them from a peer (safety rule 20).
+//! Detects divergence between replicas, and rebuilds this replica if it is outvoted (safety rule 20).
 //!
-//! Twice a second, each node requests digests from the other replicas and compares them ([`judging`]): the running
-//! digests, which cover all answers and pushes, and the hashes of the state at checkpoints. A node that differs from
-//! two others that agree, or from the only other one, stops answering ([`crate::quarantine`]). Bisection finds where
-//! the difference began ([`naming`]). A quarantined node rebuilds its machine ([`rebuilding`]), and answers again once
-//! a comparison agrees.
+//! Twice a second, each node requests digests from the other voting replicas and compares them ([`judging`]): running
+//! digests, which cover all outcomes and pushes, and state hashes at checkpoints. A node that is outvoted or tied stops
+//! serving clients ([`crate::quarantine`]), and searches for the first differing entry ([`naming`]). An outvoted node
+//! rebuilds its state machine ([`rebuilding`]). A node serves clients again once a comparison agrees.
 //!
-//! In each round a node asks for digests at a few indexes: its latest entries in previous rounds, which slower replicas
-//! have applied by now, its newest checkpoints, and the position of its image, whose digests the others then keep. An
-//! answer has 10 to 40 bytes for each index, whatever the load. The comparison doesn't use the replication thread.
-//! While no log entries arrive and all replicas are equal, they are compared only every two seconds.
+//! Each round covers a few indexes: this node's applied indexes of recent rounds, which slower replicas have reached by
+//! now, and its newest checkpoints. The request also makes the peers pin their digests at this node's newest image. A
+//! response has 10 to 40 bytes per index, whatever the load, and the replication thread isn't involved. An idle cluster
+//! with equal replicas compares only every two seconds.
 //!
-//! There are no false alarms: only committed entries are compared, of the same history and at the same index.
+//! There are no false positives: only digests of committed entries are compared, in the same lineage and at the same
+//! index.
 
 mod judging;
 mod naming;
@@ -48,23 +48,21 @@ use crate::{
     replica::RunningReplica,
 };
 
-/// The most log indexes for which one request may ask for digests.
+/// Maximum number of indexes in one digest request, including the indexes to pin.
 const ASKED_MAX: usize = 64;
-/// The pause between two rounds.
+/// Delay between comparison rounds.
 const PERIOD: Duration = Duration::from_millis(500);
-/// How long a replica may work on its answer.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How many rounds in a row are skipped while the cluster is idle, and the last round found all replicas equal.
+/// Base timeout of a digest RPC.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of consecutive rounds that are skipped while the cluster is idle and all replicas were equal.
 const IDLE_ROUNDS_SKIPPED: u32 = 3;
-/// In each round, the last entries of this many earlier rounds are compared again, since some replicas may not have
-/// applied them before.
+/// Number of recent applied indexes that each round compares. Lagging replicas can only answer for the older indexes.
 const PROBES: usize = 6;
 const CHECKPOINTS: usize = 8;
-/// This node stops answering after this many rounds in a row with a difference that doesn't show which replica is
-/// right.
+/// Number of consecutive rounds with a tie after which this node stops serving clients.
 const TIED_ROUNDS: u32 = 2;
-/// For how many rounds this node waits until a third replica reaches the index of a difference, and so shows which of
-/// two replicas is right.
+/// Number of rounds for which a tie is tolerated while a lagging replica, which could break it, hasn't reached its
+/// index.
 const TIED_ROUNDS_AWAITED: u32 = 8;
 
 /// Compares this replica with the others periodically, and quarantines or rebuilds it if its state differs.
@@ -79,29 +77,29 @@ pub(crate) struct Comparison {
     pub(crate) rounds: Rounds,
 }
 
-/// What a comparison round needs from the previous ones.
+/// State carried from one comparison round to the next.
 #[derive(Default)]
 pub(crate) struct Rounds {
-    /// The last log index that this node had applied in each of the previous rounds.
+    /// This node's distinct applied indexes in recent rounds, oldest first.
     probes: VecDeque<LogIndex>,
-    /// How many rounds in a row have found a difference that doesn't show which replica is right.
+    /// Number of consecutive rounds that found a tie.
     tied: u32,
-    /// The task that is rebuilding the machine.
+    /// The task that is rebuilding the state machine.
     rebuilding: Option<JoinHandle<RebuildResult>>,
-    /// How often rebuilding the machine has failed.
+    /// Number of rebuilds that failed or diverged again. Determines the backoff.
     attempts: u32,
-    /// When to rebuild the machine next. None means immediately.
+    /// Earliest time for the next rebuild. `None` means immediately.
     rebuild_at: Option<Instant>,
-    /// This node's progress in the last round, if all other replicas had the same state then.
+    /// This node's progress in the last round, if all peers had the same applied index and no difference was found.
     settled: Option<OwnProgress>,
-    /// How many rounds in a row were skipped.
+    /// Number of consecutive skipped rounds.
     skipped: u32,
 }
 
-/// This node's applied index and newest image. While they are unchanged, comparing the replicas again finds nothing new.
+/// This node's applied index and newest image. While they are unchanged, another round would find nothing new.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct OwnProgress {
-    /// Identifies the machine, which a rebuild replaces.
+    /// Generation of the state machine, which changes when it is replaced.
     machine: u64,
     applied: LogIndex,
     image: Option<LogIndex>,
@@ -119,17 +117,16 @@ impl Rounds {
 /// What one comparison round has found.
 #[derive(Default)]
 struct RoundFindings {
-    /// The first log index at which this node is outvoted by two other replicas, and how it differs.
+    /// This node's digests at the lowest index at which it is outvoted, and the difference there.
     outvoted: Option<(DigestAt, Difference)>,
-    /// The first log index with a difference that doesn't show which replica is right, and whether to wait for another
-    /// replica that hasn't reached this index yet.
+    /// Like `outvoted`, for the lowest index with a tie. The flag is true if a lagging replica may still break the tie,
+    /// and should be awaited.
     tied: Option<(DigestAt, Difference, bool)>,
-    /// The last log index at which this node's digests are the most common ones.
+    /// The highest index at which a peer has this node's running digest, and this node is in the largest group.
     agreed: Option<LogIndex>,
-    /// The last log index at which another replica also has the same hash of the state. Equal to `agreed` if this node
-    /// has no such hashes.
+    /// Like `agreed`, but a peer also has the same state hash. Equals `agreed` if this node has no state hashes.
     agreed_states: Option<LogIndex>,
-    /// The last log index at which a majority, including this node, has the same state.
+    /// The highest index at which a majority of the voting replicas has the same state as this node.
     confirmed: Option<LogIndex>,
 }
 
@@ -143,7 +140,7 @@ impl Comparison {
                 Err(error) if error.is_full() => {
                     tracing::warn!(%error, "can't store this node's quarantine yet; it answers no client anyway");
                 }
-                // Without a durable record of the quarantine, the node would trust its wrong state again after a
+                // Fail the node: without a durable quarantine file, it would trust its divergent state again after a
                 // restart.
                 Err(error) => return self.folder.fail(error),
             }
@@ -183,8 +180,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Returns how far this node has applied the log. None if its state machine is missing, halted, quarantined, or
-    /// behind the commit index.
+    /// Returns this node's progress, or `None` if its state machine is missing, halted, quarantined, or not at the
+    /// commit index.
     fn progress(&self) -> Option<OwnProgress> {
         let quarantine = &self.applier.quarantine;
         let (machine, applied) = (quarantine.digests.machine(), quarantine.digests.last()?);
@@ -194,12 +191,12 @@ impl Comparison {
         (is_current && is_sound).then_some(OwnProgress { machine, applied, image })
     }
 
-    /// Whether the member is another replica with a vote.
+    /// Returns true if `member` is another voter that holds the state, so not a witness.
     fn is_other(&self, member: &Member) -> bool {
         member.disk != self.running.envelope.from && member.voter && !member.witness
     }
 
-    /// Asks the other replicas for their digests at this round's indexes.
+    /// Requests the digests at this round's indexes from `others`. Omits the peers that don't respond.
     async fn ask_others<'a>(&mut self, others: &[&'a Member]) -> Vec<(&'a Member, DigestsAnswer)> {
         let (quarantine, rounds) = (&self.applier.quarantine, &mut self.rounds);
         let digests = &quarantine.digests;
@@ -220,11 +217,11 @@ impl Comparison {
             .chain(divergence.map(|found| found.index))
             .collect();
         let noted: Vec<LogIndex> = image.into_iter().collect();
-        // Keep this node's own digest at the image's index too. Otherwise newer digests would soon replace it.
+        // Pin this node's own digest at the image's index too, so that it isn't evicted.
         digests.answer(&[], &noted);
         let asked = others.iter().map(|member| async {
             let channel = self.addresses.member(member).ok()?;
-            let asked = channel.digests(self.running.envelope.history(), &indexes, &noted, ANSWER_MAX).await;
+            let asked = channel.digests(self.running.envelope.history(), &indexes, &noted, RPC_TIMEOUT).await;
             let answer = asked.inspect_err(|error| tracing::debug!(%error, node = member.node, "no digests")).ok()?;
             (answer.disk == member.disk).then_some(answer)
         });
@@ -309,20 +306,20 @@ impl Comparison {
         }
         self.rounds.tied = 0;
         let Some(standing) = standing else { return Ok(()) };
-        // The difference is over only if the replicas agree again at its index or later. If the states differed, equal
-        // answers aren't enough.
+        // The divergence is resolved only if the replicas agree at its index or later. If the state hashes differed,
+        // equal running digests aren't enough.
         let equal = if standing.answers { found.agreed } else { found.agreed_states };
         let passed = equal >= Some(standing.index);
         let renewed = !standing.outvoted || quarantine.is_renewed();
         let is_member = |disk: DiskId| members.iter().any(|member| member.disk == disk);
         let decided = if !is_member(self.running.envelope.from) {
-            false // Just after a start it isn't known yet who is a member.
+            false // The membership is unknown just after a start.
         } else if standing.outvoted {
-            // A rebuilt state counts as right if no other replica exists, for example after a recovery.
+            // Trust a rebuilt state if no other voting replica exists to compare with, for example after a recovery.
             renewed && !members.iter().any(|member| self.is_other(member))
         } else {
-            // The difference no longer matters if the replicas with the other state have no vote any more. After a
-            // recovery, lost members are still listed, but without a vote.
+            // A tie ends if no replica on the other side is a voter any more. After a recovery, lost members are still
+            // listed, but don't vote.
             let votes = |disk| members.iter().any(|member| member.disk == disk && self.is_other(member));
             !standing.against.iter().any(|(_, disk)| votes(*disk))
         };
@@ -338,7 +335,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// Quarantines this node, because its state differs.
+    /// Stops serving clients, locates the start of the divergence, and persists the result.
     async fn quarantine_node(
         &self,
         answers: &[(&Member, DigestsAnswer)],
@@ -362,7 +359,7 @@ impl Comparison {
             good: quarantine.confirmed_index(),
             ..Divergence::default()
         };
-        // Store the quarantine before locating the difference: after a crash in between, the state must not be trusted
+        // Persist the quarantine before the search, so that a crash during the search doesn't make the state trusted
         // again.
         let (noting, early) = (quarantine.clone(), divergence.clone());
         blocking(move || noting.store_divergence(&early)).await?;
@@ -382,7 +379,7 @@ impl Comparison {
     }
 }
 
-/// Answers a peer's request for digests, as described at [`crate::Node::on_digests`].
+/// Handles a peer's digest RPC. See [`crate::Node::on_digests`].
 pub(crate) fn answer(
     quarantine: &Quarantine,
     running: &RunningReplica,

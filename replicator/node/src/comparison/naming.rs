@@ -1,8 +1,8 @@
-//! Locates the first difference between two replicas, by bisection. Running digests that differ once stay different, so
-//! a few requests to the other replica are enough.
+//! Locates the first difference between two replicas, by an n-ary search. Once running digests differ they stay
+//! different, so a few RPCs are enough.
 //!
-//! The exact entry is found while both replicas still have the digests of all entries. For older entries, the result is
-//! a range between two checkpoints.
+//! The search finds the exact entry if both replicas still have its per-entry digest. Otherwise the result is a range
+//! between two checkpoints.
 
 use std::time::Duration;
 
@@ -15,34 +15,34 @@ use sha2::{Digest as _, Sha256};
 use super::{Comparison, PERIOD};
 use crate::quarantine::{Divergence, DivergentRequest};
 
-/// The most requests to the other replica in one search for the first difference. Each narrows the range to a
-/// twentieth.
-const QUESTIONS_MAX: usize = 16;
-/// How many of these requests may fail. The search isn't repeated later, because the digests are soon gone.
+/// Maximum number of RPCs in one search. Each RPC shrinks the range by a factor of about 24.
+const RPCS_MAX: usize = 16;
+/// Number of failed RPCs that one search retries. The search isn't repeated later, because the digests are soon
+/// evicted.
 const FAILURES_MAX: u32 = 3;
-/// How long the other replica may work on one request.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// How many characters of a request are shown.
+/// Base timeout of one RPC of the search.
+const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum length of [`DivergentRequest::preview`].
 const PREVIEW_CHARS: usize = 64;
 
-/// Returns the digest to compare: with `answers`, the running digest of all answers, otherwise the hash of the state.
+/// Returns the value to compare: the running digest if `answers` is true, and otherwise the state hash, if any.
 pub(super) fn value(at: DigestAt, answers: bool) -> Option<Digest> {
     if answers { Some(at.digest) } else { at.state }
 }
 
 impl Comparison {
-    /// Narrows down where a difference began, by comparing digests with a node that has the other result. Adds the
-    /// request if the exact entry is found.
+    /// Narrows the range `found.equal..found.index`, in which the divergence began, by comparing digests with `other`,
+    /// a replica on the other side. Fills in `found.request` if the exact entry is found.
     pub(super) async fn narrow(&self, other: &Member, found: &mut Divergence) {
         let Ok(channel) = self.addresses.member(other) else { return };
         let digests = &self.applier.quarantine.digests;
         let mut failures = 0;
-        for _ in 0..QUESTIONS_MAX {
+        for _ in 0..RPCS_MAX {
             let picked = digests.between(found.equal, found.index, !found.answers);
             if picked.is_empty() {
                 break;
             }
-            let asked = channel.digests(self.running.envelope.history(), &picked, &[], ANSWER_MAX).await;
+            let asked = channel.digests(self.running.envelope.history(), &picked, &[], RPC_TIMEOUT).await;
             if asked.is_err() && failures < FAILURES_MAX {
                 failures += 1;
                 tokio::time::sleep(PERIOD).await;
@@ -65,7 +65,7 @@ impl Comparison {
             {
                 (found.index, found.here, found.there) = *first;
             }
-            // Equal states after the first difference don't count, because states can become equal again.
+            // Ignore matches after the first difference, because state hashes can converge again.
             let equal = compared.iter().filter(|(index, here, there)| here == there && *index < found.index);
             found.equal = equal.map(|(index, ..)| *index).max().max(found.equal);
             if (found.equal, found.index) == before {

@@ -1,6 +1,6 @@
-//! Rebuilds a machine whose state is wrong. The new machine starts from a peer's image that another node has confirmed,
-//! from an older image of this node, or, if the log is complete, from nothing. Then this node's own log is applied
-//! again, which is correct, because it contains requests and no results.
+//! Rebuilds a divergent state machine. The replacement starts from a peer's image that no other replica contradicts, or
+//! else from a trusted local image, or else empty if the log was never purged. It then replays the local log, which the
+//! divergence can't have affected, because the log contains requests and no results.
 
 use std::{
     error::Error,
@@ -17,16 +17,16 @@ use crate::{
     images::NodeImages,
 };
 
-/// The delay before a rebuilt machine that is wrong again is rebuilt once more. Doubles each time.
+/// Initial backoff after a rebuild has failed or diverged again. Doubles with each attempt.
 const REBUILD_AGAIN: Duration = Duration::from_secs(2);
 const REBUILD_AGAIN_MAX: Duration = Duration::from_secs(300);
 
-/// What the machine was rebuilt from, or why that failed, as text for the node's log and `status`.
+/// Describes the source of the rebuilt state, or why the rebuild failed, for the node's log and `status`.
 pub(super) type RebuildResult = Result<String, Box<dyn Error + Send + Sync>>;
 
 impl Comparison {
-    /// Starts to rebuild a machine whose state is wrong, unless the next attempt isn't due yet. Reports the result of
-    /// the last attempt.
+    /// Reports the result of a finished rebuild. Then starts a rebuild if this replica is outvoted, its state machine
+    /// isn't replaced yet, and the backoff has elapsed.
     pub(super) fn rebuild_if_due(&mut self) {
         let (quarantine, rounds) = (&self.applier.quarantine, &mut self.rounds);
         if let Some(ended) = rounds.rebuilding.take_if(|rebuilding| rebuilding.is_finished()) {
@@ -60,7 +60,7 @@ impl Comparison {
 }
 
 impl Rounds {
-    /// Schedules the next attempt to rebuild the machine, and returns the delay.
+    /// Schedules the next rebuild with exponential backoff, and returns the delay.
     pub(super) fn schedule_retry(&mut self) -> Duration {
         let wait = (REBUILD_AGAIN * 2_u32.saturating_pow(self.attempts)).min(REBUILD_AGAIN_MAX);
         self.attempts += 1;
@@ -69,7 +69,7 @@ impl Rounds {
     }
 }
 
-/// Replaces the wrong machine by a new one.
+/// Creates a replacement state machine, and has the apply loop replay the log on it and install it.
 async fn rebuild(images: Arc<NodeImages>, applier: ApplyHandle, log: CommittedLog) -> RebuildResult {
     let purged = log.log.ends().purged;
     let (machine, from) = images.create_replacement_machine(purged).await?;

@@ -1,9 +1,8 @@
-//! Keeps digests of the applied entries for comparison with other replicas: the running digests of the last half
-//! million entries, running digests and state hashes of many earlier checkpoints, and the digests at a few indexes that
-//! peers have asked to keep, such as those of their images.
+//! Retains digests for comparison with other replicas: the running digests of the last half million entries, the
+//! running digests and state hashes of recent checkpoints, and a few pinned digests, such as those at images' indexes.
 //!
-//! At 150,000 entries a second, the digests of single entries cover 3.5 seconds, which are seven comparison rounds, and
-//! those of checkpoints cover 7 minutes.
+//! At 150,000 entries per second, the per-entry digests cover 3.5 seconds (seven comparison rounds), and the
+//! checkpoints cover 7 minutes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,13 +12,13 @@ use std::{
 use replicator_replication::transport::DigestAt;
 use replicator_types::{Digest, LogIndex};
 
-/// How many entries' running digests are kept. They take 4 MiB.
+/// Number of entries whose running digests are retained (4 MiB).
 const ENTRIES: usize = 512 << 10;
-/// How many checkpoints are kept. They take 0.6 MiB.
+/// Number of retained checkpoints (0.6 MiB).
 const CHECKPOINTS: usize = 16 << 10;
-/// How many log indexes are kept because a peer has asked for their digests.
+/// Maximum number of pinned digests. The lowest index is evicted first.
 const NOTED: usize = 128;
-/// How many log indexes, and how many checkpoints, are compared at once to locate a difference.
+/// Approximate number of entries, and of checkpoints, that one step of the search for a divergence samples.
 const PICKED: usize = 24;
 
 /// The digests kept for comparison. The apply loop adds them batch by batch.
@@ -28,7 +27,7 @@ pub(crate) struct Digests(Mutex<KeptDigests>);
 
 #[derive(Debug, Default)]
 struct KeptDigests {
-    /// Identifies the machine that the digests belong to. Increases when the machine is replaced.
+    /// Generation of the state machine that the digests belong to. Incremented at each replacement.
     machine: u64,
     /// The log index of the first element of `entries`.
     first: LogIndex,
@@ -66,7 +65,8 @@ impl Digests {
     pub(crate) fn add(&self, entries: &[(LogIndex, Digest)], checkpoints: &[DigestAt]) {
         let mut kept = self.lock();
         if kept.entries.capacity() < ENTRIES {
-            // Growing step by step would copy all digests each time. The system provides the memory only when it is used.
+            // Allocate once, because each reallocation would copy all digests. The OS commits the pages only when they
+            // are used.
             let missing = ENTRIES - kept.entries.len();
             kept.entries.reserve_exact(missing);
         }
@@ -88,8 +88,7 @@ impl Digests {
         kept.checkpoints.extend(checkpoints);
     }
 
-    /// Forgets all digests, because a new machine continues from another state. `at` is the new machine's position and
-    /// digest.
+    /// Discards all digests, because the state machine was replaced. `at` is the new applied index and running digest.
     pub(crate) fn begin(&self, at: Option<(LogIndex, Digest)>) {
         let mut kept = self.lock();
         *kept = KeptDigests { machine: kept.machine + 1, ..KeptDigests::default() };
@@ -111,8 +110,8 @@ impl Digests {
         self.lock().at(index)
     }
 
-    /// Returns the known digests at `indexes`, and keeps those at `noted` for longer, since a peer may ask for them
-    /// again.
+    /// Returns the known digests at `indexes`. Also pins the digests at `noted`, so that they outlive the normal
+    /// retention.
     pub(crate) fn answer(&self, indexes: &[LogIndex], noted: &[LogIndex]) -> Vec<DigestAt> {
         let mut kept = self.lock();
         for index in noted {
@@ -133,17 +132,18 @@ impl Digests {
         checkpoints.take_while(|at| at.index < last).copied().chain(kept.at(last)).collect()
     }
 
-    /// Returns the indexes of the newest checkpoints.
+    /// Returns the indexes of the newest `count` checkpoints, newest first.
     pub(crate) fn checkpoints(&self, count: usize) -> Vec<LogIndex> {
         self.lock().checkpoints.iter().rev().take(count).map(|at| at.index).collect()
     }
 
-    /// Whether this machine's checkpoints include hashes of the state.
+    /// Returns true if the newest checkpoint has a state hash.
     pub(crate) fn has_states(&self) -> bool {
         self.lock().checkpoints.back().is_some_and(|at| at.state.is_some())
     }
 
-    /// Picks evenly spread indexes between two others, from those with known digests. With `states`, only checkpoints.
+    /// Samples evenly spaced indexes with known digests, strictly between `after` and `before`, in ascending order.
+    /// With `states`, samples only checkpoints that have a state hash.
     pub(crate) fn between(&self, after: Option<LogIndex>, before: LogIndex, states: bool) -> Vec<LogIndex> {
         let kept = self.lock();
         let least = after.map_or(0, |after| after.0 + 1);

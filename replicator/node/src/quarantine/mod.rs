@@ -1,11 +1,13 @@
-//! Decides whether this node's state can be trusted, from its own digests ([`digests`]) and those of the other replicas
-//! (safety rule 20).
+//! Tracks whether this replica's state is trusted (safety rule 20). [`crate::comparison`] decides that, by comparing
+//! this replica's [`digests`] with those of its peers.
 //!
-//! A node that differs from two others that agree is **quarantined**. If only two replicas differ from each other,
-//! nobody knows who is right; both are **disputed** and wait for a third. In either state a node still replicates,
-//! acknowledges and applies its log, which contains requests and no results. It answers no clients, and takes and
-//! provides no images. A note in its folder preserves the quarantine across restarts, and images that may contain the
-//! wrong state are deleted, so a restart rebuilds the machine. [`crate::comparison`] compares and decides.
+//! A replica that differs from a larger group of agreeing replicas is **quarantined**. In a tie, such as one against
+//! one, both sides are **disputed**, and wait for another replica to break the tie. In either state a replica still
+//! replicates, acknowledges and applies its log, which contains requests and no results. It serves no clients and takes
+//! no images, and only a disputed replica still serves images from before the divergence.
+//!
+//! A file in the data directory preserves the state across restarts. A quarantined replica deletes the images that may
+//! contain the divergent state, so a restart rebuilds its state machine.
 
 mod digests;
 
@@ -24,14 +26,14 @@ use crate::{error::NodeError, folder::NodeFolder};
 /// The end of the log message that reports a quarantine. Tools search the log for this text.
 pub const DIVERGENCE_MESSAGE: &str = "this node answers no client from now on";
 
-/// Where this replica's state began to differ from the others'.
+/// A detected divergence of this replica from its peers. Persisted in the quarantine file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Divergence {
-    /// Whether a majority has another state than this node. If not, it is unknown who is right.
+    /// True if this replica is outvoted. False for a tie, in which it is unknown which side is right.
     pub outvoted: bool,
-    /// The nodes with the other state, and their disks.
+    /// Names and replica ids of the nodes that have the other state.
     pub against: Vec<(String, DiskId)>,
-    /// Whether the answers to clients differ. If false, the answers are equal, and only the states differ.
+    /// True if the running digests (of outcomes and pushes) differ. False if only the state hashes differ.
     pub answers: bool,
     /// The last index at which the states were found to be equal.
     pub equal: Option<LogIndex>,
@@ -47,7 +49,8 @@ pub struct Divergence {
     pub request: Option<DivergentRequest>,
     /// When the difference was found, in microseconds since 1970.
     pub found_us: i64,
-    /// Images up to this log index can be trusted, because a majority had the same state there. None if no image can.
+    /// Images up to this log index are trusted, because a majority had the same state there. `None` if no image is
+    /// trusted.
     pub(crate) good: Option<LogIndex>,
     /// Whether all images after the index `good` were deleted.
     pub(crate) cleaned: bool,
@@ -106,30 +109,31 @@ impl Divergence {
     }
 }
 
-/// Whether this node's state can be trusted. Shared by everything that answers clients or peers.
+/// Whether this replica's state is trusted, and the digests for checking it. Shared by all components that serve
+/// clients or peers.
 pub(crate) struct Quarantine {
     pub(crate) folder: NodeFolder,
     pub(crate) digests: Digests,
-    /// Whether this node has stopped answering clients and peers. Set at once, before the reason is known.
+    /// True while the state is untrusted. Set as soon as a divergence is detected, before its details are recorded.
     silent: AtomicBool,
     known: Mutex<DivergenceState>,
 }
 
 struct DivergenceState {
     divergence: Option<Arc<Divergence>>,
-    /// Whether the machine was rebuilt since its state was found wrong.
+    /// False from the detection of a divergence until the state machine is replaced.
     renewed: bool,
     /// The last log index at which a majority was found to have the same state as this node.
     confirmed: Option<LogIndex>,
     /// Describes for `status` what is being done about the divergence.
     remedy: String,
-    /// How often a state of this process was found to be wrong.
+    /// Number of times that this process has marked its state machine as divergent.
     wrong_states: u64,
 }
 
 impl Quarantine {
-    /// Reads from the node's folder whether the node is in quarantine. If the file can't be read, the node is in
-    /// quarantine too.
+    /// Loads the quarantine state from the data directory. A corrupt or undecodable quarantine file counts as a
+    /// quarantine.
     pub(crate) fn open(folder: NodeFolder) -> Result<Self, StorageError> {
         let note = match folder.dir.quarantine() {
             Ok(note) => note.map(|note| codec::decode(&note).map_err(|error| error.to_string())),
@@ -163,7 +167,7 @@ impl Quarantine {
         self.silent.load(Ordering::Acquire)
     }
 
-    /// Stops answering clients and peers at once.
+    /// Stops serving clients immediately, even before a divergence is recorded.
     pub(crate) fn silence(&self) {
         self.silent.store(true, Ordering::Release);
     }
@@ -173,7 +177,7 @@ impl Quarantine {
         self.why_silent().map_or(Ok(()), |told| Err(NodeError::Quarantined(told)))
     }
 
-    /// Returns why this node doesn't answer, or None if it does.
+    /// Returns why this replica's state is untrusted, or `None` if it is trusted.
     pub(crate) fn why_silent(&self) -> Option<String> {
         if !self.is_silent() {
             return None;
@@ -189,7 +193,8 @@ impl Quarantine {
         self.known().divergence.clone()
     }
 
-    /// Records that a new machine continues from this digest.
+    /// Resets the digests for a new state machine, and marks it as rebuilt. `at` is its applied index and running
+    /// digest.
     pub(crate) fn on_machine_replaced(&self, at: Option<(LogIndex, Digest)>) {
         self.digests.begin(at);
         self.known().renewed = true;
@@ -199,7 +204,7 @@ impl Quarantine {
         self.known().renewed
     }
 
-    /// Records that the current machine's state is wrong. Returns whether this machine had been rebuilt.
+    /// Marks the current state machine as divergent. Returns false if it was already marked.
     pub(crate) fn mark_machine_wrong(&self) -> bool {
         let mut known = self.known();
         known.wrong_states += 1;
@@ -210,7 +215,7 @@ impl Quarantine {
         self.known().wrong_states
     }
 
-    /// Returns the log index up to which peers may get images from this node. None if they may get none.
+    /// Returns the highest log index of an image that may be served to peers, or `None` if no image may be served.
     pub(crate) fn gives_images_to(&self) -> Option<LogIndex> {
         match &self.known().divergence {
             _ if !self.is_silent() => Some(LogIndex(u64::MAX)),
@@ -219,8 +224,8 @@ impl Quarantine {
         }
     }
 
-    /// Returns up to which log index the folder's images can be trusted, if later ones must be deleted before any is
-    /// used. `Some(None)` means that all must be deleted, and `None` that there is nothing to delete.
+    /// Returns `Some(good)` if the images after the index `good` are untrusted, and not yet deleted. `Some(None)` means
+    /// that all images must be deleted, and `None` that there is nothing to delete.
     pub(crate) fn to_be_cleaned(&self) -> Option<Option<LogIndex>> {
         self.divergence().filter(|found| found.outvoted && !found.cleaned).map(|found| found.good)
     }
@@ -231,13 +236,13 @@ impl Quarantine {
         self.record_divergence(Divergence { cleaned: true, ..(*found).clone() })
     }
 
-    /// Stores the divergence durably for the next start.
+    /// Persists `found` in the quarantine file, without changing the in-memory state.
     pub(crate) fn store_divergence(&self, found: &Divergence) -> Result<(), StorageError> {
         self.folder.dir.set_quarantine(Some(codec::encode(found)))
     }
 
-    /// Records the divergence. Stores it first, so that whoever learns of it still finds it after a crash. If storing
-    /// fails, the divergence is known only until the next start.
+    /// Stops serving clients, persists `found`, and only then publishes it, so that a reported divergence survives a
+    /// crash. If persisting fails, `found` is still published, but may be forgotten at a restart.
     pub(crate) fn record_divergence(&self, found: Divergence) -> Result<(), StorageError> {
         self.silence();
         let noted = self.store_divergence(&found);
