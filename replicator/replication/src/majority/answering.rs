@@ -1,10 +1,9 @@
-//! Answers heartbeats while the disk is busy.
+//! A follower's responses to AppendEntries requests. Heartbeats are acknowledged even while the disk is busy.
 //!
-//! After a start or a vote, openraft knows of no durable entry until its next flush, and lets heartbeats wait for that.
-//! With a slow disk, they would be answered too late, so the leader would refuse writes and then pause its heartbeats, and
-//! the followers would elect another one. So heartbeats are answered earlier: when openraft has accepted
-//! the leader, and the entry before them is durable. They have a stream of their own, which differs from the others
-//! only in that it never has entries.
+//! After a restart or a vote, openraft delays heartbeat responses until its next log flush. With a slow disk, the
+//! leader would consider the follower lost, reject writes and pause its heartbeats, causing a needless election. So a
+//! heartbeat is acknowledged *early*, once openraft has accepted the leader's vote and the entry at `prev_log_id` is
+//! durable. Heartbeats have their own stream, which is recognizable only by never carrying entries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,20 +26,20 @@ use super::{
     types::{TypeConfig, position},
 };
 
-/// openraft keeps each heartbeat in memory until the disk is ready, and each read causes one. So after an early answer,
-/// openraft gets no heartbeat for this long.
+/// After an early acknowledgement, acceptable heartbeats bypass openraft for this long. Reads trigger heartbeats, and
+/// openraft keeps each heartbeat in memory until the flush completes.
 const PASS_PERIOD: Duration = Duration::from_millis(25);
 
-pub(super) type Answer = Result<StreamAppendResult<TypeConfig>, RaftError<TypeConfig>>;
+pub(super) type AppendResponse = Result<StreamAppendResult<TypeConfig>, RaftError<TypeConfig>>;
 pub(super) type Appends = BoxStream<'static, Append>;
 
-/// Answers a stream of appends in order, up to the first error.
+/// Responds to a stream of AppendEntries requests in order, and stops after the first error.
 pub(super) fn answer(
     raft: MajorityRaft,
     log: Arc<dyn Log>,
     voted: VotedTerm,
     appends: Appends,
-) -> BoxStream<'static, Answer> {
+) -> BoxStream<'static, AppendResponse> {
     let (pipeline, answered_early, repeats) = (raft.clone(), watch::Sender::default(), Repeats::new(voted));
     dispatch(
         appends,
@@ -55,12 +54,13 @@ pub(super) fn answer(
     )
 }
 
-/// Passes the appends to `heartbeat` one by one, until one has entries. That and all later ones go to `pipeline`.
+/// Passes requests to `heartbeat` one at a time, until a request has entries. That request and the rest of the stream
+/// go to `pipeline`.
 fn dispatch(
     appends: Appends,
-    heartbeat: impl Fn(Append) -> BoxFuture<'static, Answer> + Send + 'static,
-    pipeline: impl FnOnce(Appends) -> BoxStream<'static, Answer> + Send + 'static,
-) -> BoxStream<'static, Answer> {
+    heartbeat: impl Fn(Append) -> BoxFuture<'static, AppendResponse> + Send + 'static,
+    pipeline: impl FnOnce(Appends) -> BoxStream<'static, AppendResponse> + Send + 'static,
+) -> BoxStream<'static, AppendResponse> {
     let answers = stream::unfold(Some((appends, heartbeat, pipeline)), |state| async move {
         let (mut appends, heartbeat, pipeline) = state?;
         let append = appends.next().await?;
@@ -79,10 +79,10 @@ async fn answer_heartbeat(
     log: Arc<dyn Log>,
     answered_early: watch::Sender<Option<Instant>>,
     heartbeat: Append,
-) -> Answer {
+) -> AppendResponse {
     let (vote, previous) = (heartbeat.vote, heartbeat.prev_log_id);
     let is_accepted = || async {
-        // openraft handles requests in order, so it has handled the heartbeat before this one.
+        // openraft handles requests in order, so this sees the effect of a heartbeat that was just passed to it.
         let follows = read_state(&raft, move |state| *state.vote_ref() == vote).await.unwrap_or(false);
         follows && previous.is_none_or(|previous| has_durably(&*log, position(&previous)))
     };
@@ -90,13 +90,13 @@ async fn answer_heartbeat(
     pass_unless_accepted(&answered_early, pass, is_accepted).await.unwrap_or(Ok(Ok(previous)))
 }
 
-/// Returns openraft's answer, or None if the heartbeat can be answered early. Polling `pass` gives the heartbeat to
-/// openraft.
+/// Returns openraft's response, or `None` if `is_accepted` allows an early acknowledgement. Polling `pass` submits the
+/// heartbeat to openraft.
 async fn pass_unless_accepted<A: Future<Output = bool>>(
     answered_early: &watch::Sender<Option<Instant>>,
-    pass: impl Future<Output = Answer>,
+    pass: impl Future<Output = AppendResponse>,
     is_accepted: impl Fn() -> A,
-) -> Option<Answer> {
+) -> Option<AppendResponse> {
     let is_recent = answered_early.borrow().is_some_and(|at| at.elapsed() < PASS_PERIOD);
     if is_recent && is_accepted().await {
         return None;
@@ -111,11 +111,12 @@ async fn pass_unless_accepted<A: Future<Output = bool>>(
     }
 }
 
-/// Whether the log has the leader's entry `previous`, and all entries before it, durably.
+/// Returns true if the leader's entry `previous`, and thus every earlier entry, is durable here.
 ///
-/// Comparing `previous` with the end of the log isn't enough: the log may end with later entries that were never
-/// committed, and lack `previous`. If this follower confirmed it, the leader could commit entries that no majority has.
-/// Purged entries are committed, and a durable image covers them. With a slow disk, a heartbeat may still name one.
+/// Comparing `previous` with the end of the log isn't enough: the log may end with uncommitted entries of a later term,
+/// and lack `previous`. Acknowledging it could let the leader commit entries that no quorum has. A purged position
+/// counts, because it is committed and covered by a durable image. With a slow disk, a heartbeat may still name such a
+/// position.
 fn has_durably(log: &dyn Log, previous: Position) -> bool {
     let ends = log.ends();
     let is_purged = ends.purged.is_some_and(|purged| previous.index <= purged.index && previous <= purged);
@@ -174,7 +175,10 @@ mod tests {
     }
 
     /// Sends appends with these numbers of entries on a stream that stays open, to a follower whose disk hangs.
-    fn answers(entries: &'static [u64], heartbeat: StreamAppendResult<TypeConfig>) -> BoxStream<'static, Answer> {
+    fn answers(
+        entries: &'static [u64],
+        heartbeat: StreamAppendResult<TypeConfig>,
+    ) -> BoxStream<'static, AppendResponse> {
         let entry = |index| Entry { log_id: log_id(Position::new(1, index)), payload: EntryPayload::Blank };
         let append = move |count: u64| Append {
             vote: Vote::new(1, DiskId(1)),
@@ -208,7 +212,7 @@ mod tests {
             let mut is_passed = false;
             let pass = async {
                 is_passed = true;
-                std::future::pending::<Answer>().await
+                std::future::pending::<AppendResponse>().await
             };
             let answer = pass_unless_accepted(&answered_early, pass, || std::future::ready(is_accepted)).now_or_never();
             (is_passed, answer.is_some())

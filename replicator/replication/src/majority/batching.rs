@@ -1,8 +1,8 @@
-//! Joins the appends that wait at a follower, so that a slow disk delays them but doesn't limit their rate.
+//! Merges the AppendEntries requests queued at a follower, so that fsync latency doesn't limit their throughput.
 //!
-//! openraft takes only 64 appends from a stream until the first one is durable. A leader whose other followers are fast
-//! sends thousands of small ones a second. A slower follower would fall ever further behind, and when it is needed for a
-//! majority, writes would stop until it has caught up. The leader still gets one answer for each of its appends.
+//! openraft keeps only about 64 requests of a stream in flight. A leader whose other followers are fast sends thousands
+//! of small requests per second. A follower with a slow disk would fall ever further behind, and once the quorum needed
+//! it, writes would stall until it caught up. The leader still gets one response per request.
 
 use std::{
     pin::Pin,
@@ -18,25 +18,27 @@ use openraft::EntryPayload;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{
-    answering::{Answer, Appends},
+    answering::{AppendResponse, Appends},
     notices::Append,
     types::{Entry, LogId},
 };
 use crate::transport::Payload;
 
-/// A batch that has this many appends, or bytes of entries, takes no further append.
+/// A batch is closed at this many requests, or at `BYTES_MAX` bytes of entries.
 const APPENDS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 256 << 10;
-/// How many bytes of entries may wait for the disk. At twice as many the log blocks openraft, or fails if the disk is full.
+/// Limit on the bytes of entries that await an fsync. At twice this amount, the log blocks openraft, or fails if the
+/// disk is full.
 const PIPELINE_BYTES_MAX: u32 = 32 << 20;
-/// About how many bytes the log stores for an entry besides its payload.
+/// Approximate overhead of a log record, beyond its payload.
 const RECORD_BYTES: usize = 64;
 
-/// Passes the appends to `pipeline` in batches, and splits its answers. No append waits for a later one.
+/// Merges consecutive `appends` into batches for `pipeline`, and splits each batch's response into one response per
+/// request. Only requests that have already arrived are merged, so batching adds no latency.
 pub(super) fn in_batches(
     appends: Appends,
-    pipeline: impl FnOnce(Appends) -> BoxStream<'static, Answer>,
-) -> BoxStream<'static, Answer> {
+    pipeline: impl FnOnce(Appends) -> BoxStream<'static, AppendResponse>,
+) -> BoxStream<'static, AppendResponse> {
     let mut appends = appends.peekable();
     let batches = stream::poll_fn(move |context| {
         let Some(mut batch) = ready!(appends.poll_next_unpin(context)) else { return Poll::Ready(None) };
@@ -54,22 +56,22 @@ pub(super) fn in_batches(
         }
         Poll::Ready(Some((batch, ends, bytes)))
     });
-    // For each batch in the pipeline, the positions at which its appends end, and its share of the `room`.
+    // For each batch in flight: the last log id of each merged request, and the batch's permits from `capacity`.
     let (admitted, mut unanswered) = mpsc::unbounded_channel();
-    let room = Arc::new(Semaphore::new(PIPELINE_BYTES_MAX as usize));
+    let capacity = Arc::new(Semaphore::new(PIPELINE_BYTES_MAX as usize));
     let batches = batches.then(move |(batch, ends, bytes)| {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(PIPELINE_BYTES_MAX);
-        let (share, admitted) = (room.clone().acquire_many_owned(bytes), admitted.clone());
+        let (share, admitted) = (capacity.clone().acquire_many_owned(bytes), admitted.clone());
         async move {
-            let _ = admitted.send((ends, share.await)); // Fails only if nothing waits for answers any more.
+            let _ = admitted.send((ends, share.await)); // Fails only if the response stream was dropped.
             batch
         }
     });
-    let split = move |answer: Answer| {
+    let split = move |answer: AppendResponse| {
         let ends = unanswered.try_recv().map(|(ends, _)| ends).unwrap_or_default();
         stream::iter(match answer {
             Ok(Ok(stored)) => ends.into_iter().map(|end| Ok(Ok(end.min(stored)))).collect(),
-            error => vec![error], // It concerns the batch's first append, and ends the stream.
+            error => vec![error], // Responds to the batch's first request, and ends the stream.
         })
     };
     pipeline(batches.boxed()).flat_map(split).boxed()
@@ -109,10 +111,11 @@ mod tests {
         }
     }
 
-    /// Returns the number of entries and the commit index of each batch, and the index of each answer. The stream stays open.
+    /// Returns the number of entries and the commit index of each batch, and the index of each answer. The stream stays
+    /// open.
     fn run(appends: Vec<Append>) -> (Vec<(usize, u64)>, Vec<u64>) {
         let (seen, batches) = std::sync::mpsc::channel();
-        let store = move |batch: Append| -> Answer {
+        let store = move |batch: Append| -> AppendResponse {
             seen.send((batch.entries.len(), batch.leader_commit.unwrap().index)).unwrap();
             Ok(Ok(end(&batch)))
         };

@@ -1,8 +1,8 @@
-//! Notices that this leader can't commit, although another one might.
+//! Detects a leader that can't commit, although another leader could.
 //!
-//! Heartbeats don't wait for disks. So a leader can have a majority in contact of which too few store entries, for
-//! example because its own disk hangs. A follower may reach the voters that the leader doesn't, but starts no election
-//! while it hears heartbeats.
+//! Heartbeat responses don't wait for disks. So a leader can be in contact with a quorum in which too few replicas
+//! persist entries, for example because its own disk hangs. A follower may reach voters that the leader can't, but
+//! starts no election while it receives heartbeats.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,26 +12,28 @@ use tokio::time::Instant;
 
 use super::MajorityRaft;
 
-/// How long entries may wait without any commit. Four round trips are added.
+/// How long the commit index may stand still, with entries pending, before the leader counts as stalled. Four round
+/// trips are added.
 const STALL_MAX: Duration = Duration::from_secs(8);
 
-/// Follows a leader's commits.
+/// Tracks how long a leader's commit index has been stalled.
 #[derive(Default)]
 pub(super) struct CommitWatch(Option<Stall>);
 
-/// A time in which entries have waited, and none was committed.
+/// A period in which entries were pending, and the commit index didn't advance.
 #[derive(Clone, Copy)]
 struct Stall {
     since: Instant,
     term: u64,
     committed: Option<u64>,
-    /// The log's last index at the beginning of the stall.
+    /// The last log index when the stall began.
     awaited: Option<u64>,
 }
 
 impl CommitWatch {
-    /// Whether this leader has committed nothing for too long, and the other voters may have a majority that can. Call
-    /// this at each heartbeat.
+    /// Returns true if commits have stalled for too long, and the other voters might form a working quorum. A voter
+    /// counts if it has persisted the stalled entries, or is out of contact with this leader. Call once per heartbeat
+    /// interval.
     pub(super) fn blocks_others(
         &mut self,
         raft: &MajorityRaft,

@@ -1,7 +1,7 @@
-//! Encodes and decodes appends, the messages with log entries from the leader to a follower.
+//! A fast codec for AppendEntries requests.
 //!
-//! The bytes are those of serde, which would take several times as long. Serde handles the rare appends that have other
-//! entries than commands.
+//! It produces the same bytes as serde, which takes several times as long. The rare requests with no-op or membership
+//! entries fall back to serde.
 
 use bytes::{BufMut, Bytes};
 use openraft::{EntryPayload, raft::AppendEntriesRequest};
@@ -17,25 +17,24 @@ use super::{
 };
 use crate::transport::{self, Frame, Payload};
 
-/// The number of [`EntryPayload::Normal`] in its enum.
+/// The variant index of [`EntryPayload::Normal`] in serde's encoding.
 const COMMAND: u32 = 1;
 
-/// How many bytes an append usually needs for an entry, besides the command.
+/// Typical encoding overhead per entry, used to size the buffer.
 const HEAD_BYTES: usize = 16;
 
-/// A log position: term and index.
-type Place = (u64, u64);
+/// A log position, as `(term, index)`.
+type TermIndex = (u64, u64);
 
-/// The fields before the entries: the leader's term, its disk, whether it was elected, the position before the entries,
-/// and the number of entries.
-type Head = (u64, Option<u64>, bool, Option<Place>, u64);
+/// The fields before the entries: `(term, leader id, vote.committed, prev_log_id, entry count)`.
+type Head = (u64, Option<u64>, bool, Option<TermIndex>, u64);
 
-fn place(id: &LogId) -> Place {
+fn term_index(id: &LogId) -> TermIndex {
     let Position { epoch, index } = position(id);
     (epoch.0, index.0)
 }
 
-fn id((term, index): Place) -> LogId {
+fn id((term, index): TermIndex) -> LogId {
     log_id(Position::new(term, index))
 }
 
@@ -46,7 +45,7 @@ fn command(entry: &Entry) -> Option<&Bytes> {
     }
 }
 
-/// Creates the message for an append.
+/// Wraps `append` in an outgoing message, which is encoded lazily.
 pub(super) fn frame(append: Append) -> Frame {
     if append.entries.iter().any(|entry| command(entry).is_none()) {
         return Frame::new(append);
@@ -57,22 +56,22 @@ pub(super) fn frame(append: Append) -> Frame {
     })
 }
 
-/// Writes an append whose entries are all commands.
+/// Encodes `append`, whose entries must all be commands.
 fn write(append: &Append, buffer: &mut impl BufMut) {
     let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = append;
     let (term, disk) = (vote.leader_id.term, vote.leader_id.voted_for);
-    let previous = prev_log_id.as_ref().map(place);
+    let previous = prev_log_id.as_ref().map(term_index);
     let head: Head = (term, Some(disk.0), vote.committed, previous, entries.len() as u64);
     codec::encode_numbers(head, buffer);
     for entry in entries {
         let command = command(entry).expect("all entries are commands");
-        codec::encode_numbers((place(&entry.log_id), COMMAND, command.len() as u64), buffer);
+        codec::encode_numbers((term_index(&entry.log_id), COMMAND, command.len() as u64), buffer);
         buffer.put_slice(command);
     }
-    codec::encode_numbers(leader_commit.as_ref().map(place), buffer);
+    codec::encode_numbers(leader_commit.as_ref().map(term_index), buffer);
 }
 
-/// Decodes a received append. The commands in it share the memory of `message`.
+/// Decodes an AppendEntries request. Its commands are zero-copy slices of `message`.
 pub(super) fn decode(message: &Bytes) -> Result<Append, CodecError> {
     match decode_commands(message) {
         Some(append) => Ok(append),
@@ -80,7 +79,7 @@ pub(super) fn decode(message: &Bytes) -> Result<Append, CodecError> {
     }
 }
 
-/// Returns None if there are other entries than commands, or if the message is damaged.
+/// The fast path of [`decode`]. Returns `None` if an entry isn't a command, or `message` is malformed.
 fn decode_commands(message: &Bytes) -> Option<Append> {
     let (_version, body) = message.split_first()?;
     let ((term, disk, committed, previous, count), mut rest) = codec::decode_fields::<Head>(body)?;
@@ -88,15 +87,15 @@ fn decode_commands(message: &Bytes) -> Option<Append> {
     vote.committed = committed;
     let mut entries = Vec::with_capacity(count.min(APPEND_ENTRIES_MAX) as usize);
     for _ in 0..count {
-        let ((place, kind, command), after) = codec::decode_fields::<(Place, u32, &[u8])>(rest)?;
+        let ((term_index, kind, command), after) = codec::decode_fields::<(TermIndex, u32, &[u8])>(rest)?;
         if kind != COMMAND {
             return None;
         }
         let payload = EntryPayload::Normal(Payload(message.slice_ref(command)));
-        entries.push(Entry { log_id: id(place), payload });
+        entries.push(Entry { log_id: id(term_index), payload });
         rest = after;
     }
-    let (commit, rest) = codec::decode_fields::<Option<Place>>(rest)?;
+    let (commit, rest) = codec::decode_fields::<Option<TermIndex>>(rest)?;
     let append = AppendEntriesRequest { vote, prev_log_id: previous.map(id), entries, leader_commit: commit.map(id) };
     rest.is_empty().then_some(append)
 }
@@ -111,12 +110,12 @@ mod tests {
         message.into()
     }
 
-    fn append(vote: Vote, previous: Option<Place>, entries: Vec<Entry>, commit: Option<Place>) -> Append {
+    fn append(vote: Vote, previous: Option<TermIndex>, entries: Vec<Entry>, commit: Option<TermIndex>) -> Append {
         AppendEntriesRequest { vote, prev_log_id: previous.map(id), entries, leader_commit: commit.map(id) }
     }
 
-    fn entry(place: Place, payload: EntryPayload<Payload, Members>) -> Entry {
-        Entry { log_id: id(place), payload }
+    fn entry(term_index: TermIndex, payload: EntryPayload<Payload, Members>) -> Entry {
+        Entry { log_id: id(term_index), payload }
     }
 
     #[test]

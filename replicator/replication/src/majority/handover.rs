@@ -1,9 +1,13 @@
-//! Transfers leadership to a voter, with as short a pause of writes as possible.
+//! Leadership transfer, with as short a pause of writes as possible.
 //!
-//! openraft doesn't check whether the voter can take over, and can't call a transfer off. So the leader first lets the
-//! successor catch up, then holds back new entries until the successor has stored all, and only then tells openraft.
-//! Each wait lasts as long as the successor makes progress. If the successor then doesn't take over, the leader must
-//! end its leadership, because openraft does that only by its own election timer, which is off.
+//! openraft doesn't check that the successor can take over, and can't abort a transfer. So the leader:
+//!
+//! 1. lets the successor catch up while writes continue,
+//! 2. rejects new proposals until the successor has persisted the whole log,
+//! 3. starts openraft's transfer, and
+//! 4. steps down if the successor doesn't take over. openraft would rely on its election timer, which is disabled.
+//!
+//! Steps 1 and 2 have no deadline while the successor makes progress.
 
 use std::time::Duration;
 
@@ -19,27 +23,27 @@ use super::{
 };
 use crate::ChangeError;
 
-/// How long a successor that answers heartbeats may store nothing. Two round trips and two of the leader's flushes are
-/// added.
+/// How long a successor may persist no further entry before the transfer fails. Two round trips and two of the leader's
+/// fsyncs are added.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// How often the leader looks for new answers to its heartbeats.
+/// Polling interval for the successor's heartbeat responses.
 const POLL: Duration = Duration::from_millis(5);
 
-/// What a leader knows about its successor.
+/// The leader's view of the target of a leadership transfer.
 #[derive(Debug, Clone, Copy)]
 struct Successor {
-    /// Whether the successor is in contact with the leader.
+    /// True if the successor's heartbeat stream works and no response is overdue.
     is_in_contact: bool,
-    /// Whether the successor has answered a heartbeat since the transfer began.
+    /// True if the successor has acknowledged a heartbeat sent since the transfer began.
     has_answered: bool,
-    /// How many of the required entries the successor isn't known to have.
+    /// The number of required entries that the successor hasn't acknowledged.
     lacks: u64,
-    /// Whether the successor has stored nothing for too long.
+    /// True if `lacks` hasn't decreased within the stall timeout.
     is_stalled: bool,
 }
 
 impl Successor {
-    /// Returns whether the successor has caught up, or why the leader waits no longer.
+    /// Returns `Ok(true)` if the successor has caught up, `Ok(false)` to keep waiting, or the reason to abort.
     fn has_caught_up(self) -> Result<bool, String> {
         if !self.is_in_contact || self.is_stalled && !self.has_answered {
             return Err("it doesn't answer".into());
@@ -52,16 +56,16 @@ impl Successor {
 }
 
 impl Majority {
-    /// Transfers leadership. Returns when the voter was asked to take over. The voter may store nothing for `grace`
-    /// longer than usual.
+    /// Transfers leadership to the voter `to`, and returns once openraft has been told to start the transfer. `grace`
+    /// extends the time for which `to` may make no progress.
     ///
     /// # Errors
-    /// If this replica isn't the leader, or the voter can't lead. Nothing has changed then.
+    /// If this replica isn't the leader, or `to` isn't a voter or doesn't catch up. Leadership is then unchanged.
     pub(crate) async fn hand_over(&self, to: DiskId, grace: Duration) -> Result<(), ChangeError> {
         let (began, mut last_round) = (Instant::now(), Duration::MAX);
         self.raft.trigger().heartbeat().await.map_err(|_| ChangeError::Stopping)?;
-        // Entries that arrive during one round are left for the next. Writes wait for the last round, so it must be
-        // short.
+        // Catch up in rounds, each covering the entries that arrived during the previous round. Writes are paused for
+        // the final round, so repeat until rounds are short.
         while last_round > self.stall_max(to) + grace {
             let round_began = Instant::now();
             self.catch_up(to, began, grace).await?;
@@ -84,7 +88,7 @@ impl Majority {
         STALL_MAX + 2 * (self.links.limits.round_trip(successor) + self.log.flush_time())
     }
 
-    /// Waits until the voter has answered a heartbeat since `began`, and has all entries that were proposed so far.
+    /// Waits until `to` has persisted the leader's current log, and has acknowledged a heartbeat sent since `began`.
     async fn catch_up(&self, to: DiskId, began: Instant, grace: Duration) -> Result<(), ChangeError> {
         let last = super::read_state(&self.raft, |state| state.log_ids.last().map(|id| id.index)).await;
         let entries = last.map_err(|_| ChangeError::Stopping)?.map_or(0, |last| last + 1);
@@ -119,9 +123,11 @@ impl Majority {
     }
 }
 
-/// Keeps the followers from an election while the successor `to` stores its vote, and ends this replica's leadership of
-/// `term` if the successor doesn't take over. The replica then gives its vote for the next term to the successor, as if
-/// that had asked for it. So if the successor is only slow, it still wins. Otherwise the voters elect another leader.
+/// Supervises a leadership transfer to `to`, until this replica no longer leads `term`.
+///
+/// Keeps sending heartbeats, so that no follower starts an election while `to` persists its vote. If `to` doesn't take
+/// over in time, steps down by voting for `to` in the next term, unasked. A successor that is merely slow can thus
+/// still win. Otherwise the voters elect another leader.
 async fn end_leadership(raft: MajorityRaft, links: Links, term: u64, to: DiskId) {
     let (metrics, began) = (raft.server_metrics(), Instant::now());
     let leads = || {
@@ -136,11 +142,11 @@ async fn end_leadership(raft: MajorityRaft, links: Links, term: u64, to: DiskId)
     };
     let give_up = async {
         loop {
-            let patience = links.limits.takeover(to);
-            sleep(patience).await;
-            // A replica that is storing its vote answers other requests, but no heartbeats.
-            let hesitates = links.followers.hesitation(to) > patience / 2 && began.elapsed() < VOTE_MAX;
-            if hesitates && answers(&raft, &links, to, patience).await {
+            let takeover_timeout = links.limits.takeover(to);
+            sleep(takeover_timeout).await;
+            // A replica that is persisting its vote responds to other RPCs, but not to heartbeats.
+            let hesitates = links.followers.hesitation(to) > takeover_timeout / 2 && began.elapsed() < VOTE_MAX;
+            if hesitates && answers(&raft, &links, to, takeover_timeout).await {
                 continue;
             }
             if !leads() {
@@ -148,12 +154,12 @@ async fn end_leadership(raft: MajorityRaft, links: Links, term: u64, to: DiskId)
             }
             let node = address(&raft, to).map(|address| address.node);
             tracing::warn!(node, "the next primary is slow to take over; the voters may elect another one");
-            // In a transfer, a leader gives its vote although others still follow it.
+            // Mark the request as a transfer, or openraft would reject it during the leader's lease.
             let leadership_transfer_from = Some(metrics.borrow_watched().vote);
             let last_log_id = raft.data_metrics().borrow_watched().last_log;
             let request = VoteRequest { vote: Vote::new(term + 1, to), last_log_id, leadership_transfer_from };
-            // The heartbeats must end even if this replica's disk hangs.
-            let vote = timeout(patience, raft.vote(request)).await;
+            // The timeout ensures that heartbeats stop even if this replica's disk hangs.
+            let vote = timeout(takeover_timeout, raft.vote(request)).await;
             if !matches!(vote, Ok(Ok(_))) {
                 return;
             }
@@ -165,7 +171,7 @@ async fn end_leadership(raft: MajorityRaft, links: Links, term: u64, to: DiskId)
     }
 }
 
-/// Whether the member's process answers a request.
+/// Returns true if the member `disk` responds to a `Clock` RPC, which needs neither Raft nor its disk.
 async fn answers(raft: &MajorityRaft, links: &Links, disk: DiskId, bound: Duration) -> bool {
     let channel = address(raft, disk).and_then(|address| links.peers.member(disk, &address.peer).ok());
     let Some(channel) = channel else { return false };

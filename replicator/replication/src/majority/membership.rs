@@ -1,4 +1,5 @@
-//! Shows the Raft group to the [steward](crate::steward), and commits the changes of the members that it decides.
+//! Reports the Raft group's state to the [steward](crate::steward), and commits the membership changes that the steward
+//! plans.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -17,25 +18,25 @@ use super::{
 };
 use crate::{ChangeError, Member};
 
-/// How long a disk must have answered no heartbeat before another disk can replace it. It must be out of
-/// contact too, which takes longer at a distance.
+/// How long a replica must have acknowledged no heartbeat before a new replica may replace it. The replica must also be
+/// out of contact, which takes longer on high-latency links.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// The Raft group at one moment.
+/// A point-in-time view of the Raft group, for the steward.
 pub(crate) struct GroupState {
     pub(crate) leader: Option<Tenure>,
     pub(crate) members: Arc<[Member]>,
     pub(crate) version: MembersVersion,
-    /// None unless this replica is the leader.
+    /// The followers' progress. `None` unless this replica is the leader.
     pub(crate) leadership: Option<Leadership>,
 }
 
-/// The log entry that has the members of a [`GroupState`].
+/// The log id of the membership entry in a [`GroupState`]. Makes a membership change a compare-and-set.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MembersVersion(Option<LogId>);
 
 impl Majority {
-    /// Returns the state of the group. This works even while openraft waits for a hung disk.
+    /// Returns the group's state. Reads only metrics, so it works even while openraft waits for a hung disk.
     pub(crate) fn state(&self) -> GroupState {
         let (metrics, followers) = (self.raft.metrics().borrow_watched().clone(), &self.links.followers);
         let (stored, vote) = (&metrics.membership_config, metrics.vote.leader_id);
@@ -53,13 +54,13 @@ impl Majority {
                 _ => MembershipState::Committed,
             },
         });
-        // Until a new leader's term is durable, the metrics have the vote before it.
+        // Until a new leader's vote is durable here, `metrics.vote` is the previous vote, with the wrong term.
         let leader = metrics.current_leader.filter(|leader| *leader == vote.voted_for);
         let leader = leader.map(|disk| Tenure { epoch: Epoch(vote.term), disk });
         GroupState { leader, members: members.into(), version: MembersVersion(*stored.log_id()), leadership }
     }
 
-    /// Completes when [`Self::state`] may have changed, which is with every entry.
+    /// Completes when [`Self::state`] may have changed, which happens with every log entry.
     pub(crate) fn state_changed(&self) -> impl Future<Output = ()> + use<> {
         let mut metrics = self.raft.metrics();
         metrics.borrow_and_update();
@@ -70,13 +71,13 @@ impl Majority {
         }
     }
 
-    /// Appends a blank entry, if this replica is the leader. Completes when that is committed or lost.
+    /// Appends a no-op entry if this replica is the leader. Completes when the entry is committed or lost.
     pub(crate) async fn append_blank(&self) {
         let _ = self.raft.write_blank().await; // The steward sees from the log whether the entry is there.
     }
 
-    /// Commits a change of the members, unless they are newer than `version`. The future must not be dropped, or the change
-    /// could stop halfway.
+    /// Commits `change`, unless the membership has changed since `version`. Not cancel-safe: dropping the future can
+    /// leave the group in joint consensus.
     pub(crate) async fn change_members(
         &self,
         change: MemberChange,
@@ -98,8 +99,8 @@ impl Majority {
         self.raft.change_membership_if(change, false, [unchanged]).await.map(drop).map_err(explain)
     }
 
-    /// Waits until no change of the members is pending, and returns their disks. Until a change is committed, another
-    /// leader may undo it.
+    /// Waits until the effective membership is committed, so that no later leader can undo it, and returns the members'
+    /// replica ids.
     pub fn committed_members(&self) -> BoxFuture<'_, BTreeSet<DiskId>> {
         let mut metrics = self.raft.server_metrics();
         async move {
@@ -119,7 +120,7 @@ impl Majority {
     }
 }
 
-/// Converts openraft's error for a change of the members, whose messages are for programmers.
+/// Converts openraft's error for a membership change into an error for operators.
 fn explain(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ChangeError {
     use ChangeMembershipError::{InProgress, UncommittedLeaderLog};
     let RaftError::APIError(error) = error else { return ChangeError::Stopping };

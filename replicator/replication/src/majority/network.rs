@@ -1,4 +1,4 @@
-//! Sends openraft's requests to the peers.
+//! Implements openraft's network traits on top of the peer [`transport`].
 
 use std::{
     iter,
@@ -36,21 +36,21 @@ use super::{
 };
 use crate::transport::{self, Envelope, Lane, PeerChannel, Peers, TransportError};
 
-/// The delay between attempts to replicate to a failing peer. openraft's own delay grows to a second, and also applies
-/// when the peer answers again. If another peer has failed by then, nothing would be committed for that long.
+/// Constant backoff between attempts to replicate to a failing peer. openraft's default grows to a second, which also
+/// delays a peer that has recovered. If the quorum needs that peer, commits would stall for that long.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
 
-/// How long one call waits for a peer that is fetching an image. After that, openraft repeats the call, and the peer
-/// continues its transfer.
+/// Timeout of one `Install` RPC, during which the peer downloads an image (a snapshot). openraft then retries, and the
+/// peer resumes its download.
 const INSTALL_MAX: Duration = Duration::from_secs(60);
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
-/// Creates links to peers.
+/// openraft's network factory, and the state that all of its [`Link`]s share.
 #[derive(Clone)]
 pub(super) struct Links {
     pub(super) peers: Peers,
-    /// Names this replica as the sender. Each link fills in the receiver.
+    /// The header of outgoing messages. Each [`Link`] fills in the receiver.
     pub(super) envelope: Envelope,
     pub(super) forwarded: ForwardedRequests,
     pub(super) confirmations: Confirmations,
@@ -58,7 +58,7 @@ pub(super) struct Links {
     pub(super) followers: Followers,
     pub(super) limits: Limits,
     pub(super) voter_logs: VoterLogs,
-    /// The group's members, committed or not. Set as soon as the group runs.
+    /// openraft's metrics, for the committed and the effective membership. Set once Raft has started.
     pub(super) metrics: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>>,
 }
 
@@ -76,14 +76,14 @@ impl RaftNetworkFactory<TypeConfig> for Links {
     }
 }
 
-/// Sends the calls of one openraft task to one peer.
+/// The RPC client of one openraft task for one peer.
 pub(super) struct Link {
     to: Destination,
-    /// The sender of heartbeats, if the link is for these.
+    /// `Some` if openraft uses this link for heartbeats.
     heartbeats: Option<HeartbeatSender>,
 }
 
-/// The peer of a link.
+/// The peer to which a [`Link`] sends.
 #[derive(Clone)]
 pub(super) struct Destination {
     /// The peer's addresses in the membership when the link was created.
@@ -102,7 +102,7 @@ fn network(error: &TransportError) -> RPCError<TypeConfig> {
     }
 }
 
-/// Decodes the answer to a request on the replication stream.
+/// Decodes a follower's response on the replication stream.
 fn appended(answer: Result<Bytes, TransportError>) -> Rpc<AppendResult<TypeConfig>> {
     let answer = answer.and_then(|answer| Ok(transport::decode::<StreamAppendResult<TypeConfig>>(&answer)?));
     Ok(answer.map_err(|error| network(&error))?.map_err(Into::into))
@@ -117,8 +117,9 @@ impl Destination {
         self.links.peers.member(self.links.envelope.to, &self.address.peer)
     }
 
-    /// Fails for a learner whose addition isn't committed, as the next leader may undo it. So a new disk stays blank
-    /// until then, and a disk that has heard a leader is missing from the members only if it was removed or replaced.
+    /// Fails if the peer is a learner whose addition is uncommitted, which the next leader may undo. A new replica's
+    /// log thus stays empty until its addition commits. So if a replica that has heard from a leader isn't a member, it
+    /// was removed or replaced.
     fn check_added(&self) -> Result<(), TransportError> {
         let is_added = self.links.metrics.get().is_some_and(|metrics| {
             let now = metrics.borrow_watched();
@@ -135,8 +136,8 @@ impl Destination {
 }
 
 impl NetStreamAppend<TypeConfig> for Link {
-    /// Takes the first request before connecting. openraft delays requests to a failing peer; if the connection failed
-    /// without taking one, it would be retried in a tight loop.
+    /// Takes the first request from `input` before connecting, because openraft applies its backoff inside `input`.
+    /// Failing earlier would cause retries in a tight loop.
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
@@ -178,7 +179,8 @@ impl NetBackoff<TypeConfig> for Link {
 }
 
 impl NetVote<TypeConfig> for Link {
-    /// Waits as long as the peer's disk needs for its vote. `option` has openraft's time limit, which ignores disks.
+    /// Ignores openraft's timeout in `option`, which doesn't allow for the time that the peer needs to persist its
+    /// vote.
     async fn vote(&mut self, request: VoteRequest<TypeConfig>, option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
         let (Links { elections, voter_logs, .. }, vote) = (&self.to.links, request.vote);
         let _awaited = elections.await_vote(&request, self.to.disk());
@@ -192,7 +194,7 @@ impl NetVote<TypeConfig> for Link {
         Ok(answer)
     }
 
-    /// Waits like [`vote`](Self::vote), as the peer answers nothing while it stores an earlier vote.
+    /// Uses the timeout of [`vote`](Self::vote), because the peer can't respond while it persists an earlier vote.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
@@ -211,7 +213,7 @@ impl NetVote<TypeConfig> for Link {
 impl NetSnapshot<TypeConfig> for Link {
     type SnapshotData = ();
 
-    /// Tells the peer to fetch an image. If the call is repeated, the peer continues its transfer.
+    /// Tells the peer to download an image, instead of sending snapshot data. A retry resumes the download.
     async fn full_snapshot(
         &mut self,
         vote: VoteOf<TypeConfig>,

@@ -1,4 +1,4 @@
-//! Reads and extends a Raft group's log without running the group, for an operator's recovery.
+//! Reads and extends a Raft log without running Raft, for disaster recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,19 +13,19 @@ pub use super::types::command_of;
 use super::types::{self, Address, Entry, ImageMembership, SavedVote, Vote, members};
 use crate::{Member, UnreadableEntry};
 
-/// How much of the log is read per call.
+/// Soft limit on the bytes of one log read.
 const READ_BYTES_MAX: usize = 4 << 20;
 
-/// The content of a group's log.
+/// The memberships found in a Raft log.
 #[derive(Debug, Default)]
 pub struct GroupHistory {
-    /// The members according to the last entry that names them, committed or not. Empty if no entry does.
+    /// The latest membership, committed or not. Empty if neither the log nor the image has a membership.
     pub members: Vec<Member>,
-    /// Every disk that was ever a member, with its latest details.
+    /// Every replica that any of these memberships names, with its latest details.
     pub ever: BTreeMap<DiskId, Member>,
 }
 
-/// Why a group's log can't be read.
+/// Why a Raft log can't be read.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupHistoryError {
     #[error(transparent)]
@@ -34,17 +34,16 @@ pub enum GroupHistoryError {
     Entry(#[from] UnreadableEntry),
 }
 
-/// Returns the members named by an image.
+/// Decodes the members from an image's [`group`](crate::Image::group) field.
 pub fn members_of_image(group: &[u8]) -> Result<Vec<Member>, CodecError> {
     let ImageMembership(membership) = codec::decode(group)?;
     Ok(members(membership.membership()))
 }
 
-/// Encodes the membership for an image at position `at`, in a group whose only voter is `own`. `places` are the other
-/// members, without a vote.
+/// Encodes the membership for an image at position `at`, with `own` as the only voter and `places` as non-voters.
 ///
 /// # Panics
-/// If `places` contains the disk of `own`, which is a bug of the caller.
+/// If a replica id occurs twice in `own` and `places`.
 #[must_use]
 pub fn image_members(own: &Member, places: &[Member], at: Position) -> Vec<u8> {
     let stored = StoredMembership::new(Some(types::log_id(at)), sole_voter(own, places));
@@ -70,11 +69,11 @@ pub fn for_each<L: ReadLog + ?Sized, E: From<StorageError>>(
     Ok(())
 }
 
-/// Reads a whole group's log and calls `command` with each command in it. `imaged` are the members named by the image
-/// before the log, if there is one.
+/// Scans a Raft log, calls `command` for each command, and returns the memberships. `imaged` is the membership of the
+/// image that precedes the log, or empty.
 ///
 /// # Errors
-/// If an entry can't be decoded, by its codec or by `command`.
+/// If the log can't be read, an entry can't be decoded, or `command` fails.
 pub fn read<L: ReadLog + ?Sized>(
     log: &L,
     imaged: Vec<Member>,
@@ -98,12 +97,12 @@ pub fn read<L: ReadLog + ?Sized>(
     .map(|()| ledger)
 }
 
-/// Returns the entries with which `own` takes over a group after position `last`: a membership with itself as the only
-/// voter, and `commands`. `places` are the other members, which remain without a vote, so that nodes with their names
-/// may join again with new disks.
+/// Returns the log records with which `own` takes over a group after position `last`: a membership with `own` as the
+/// only voter, followed by `commands`. `places` remain as non-voters, so that nodes with those names can rejoin with
+/// new replica ids.
 ///
 /// # Panics
-/// If the epoch of `last` isn't below `term`, or `places` contains the disk of `own`. Both are bugs of the caller.
+/// If `last.epoch >= term`, or a replica id occurs twice in `own` and `places`.
 #[must_use]
 pub fn takeover_entries(
     own: &Member,
@@ -132,13 +131,13 @@ fn sole_voter(own: &Member, places: &[Member]) -> openraft::Membership<DiskId, A
     membership.expect("the only voter is among the nodes")
 }
 
-/// Returns the term of a saved vote.
+/// Decodes a persisted vote, and returns its term.
 pub fn term_of(vote: &[u8]) -> Result<Epoch, CodecError> {
     let SavedVote(vote) = codec::decode(vote)?;
     Ok(Epoch(vote.leader_id.term))
 }
 
-/// Returns the vote of a disk that was a candidate in `term`, encoded as [`crate::PromiseStore`] stores it.
+/// Encodes an uncommitted vote for `disk` in `term`, for [`crate::PromiseStore`].
 #[must_use]
 pub fn vote(term: Epoch, disk: DiskId) -> Vec<u8> {
     codec::encode(&SavedVote(Vote::new(term.0, disk)))

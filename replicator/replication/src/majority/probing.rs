@@ -1,9 +1,9 @@
-//! Spares a leader the search for the end of a follower's log.
+//! Saves a leader the round trips of searching for the end of a follower's log.
 //!
-//! If a follower lacks the leader's last entry, openraft bisects the log by *probes*, each of which costs a round trip.
-//! Nothing is committed until then. But a vote names the voter's last entry, and is only sent when that is durable. If the
-//! leader has the same entry, the two logs match up to there, and the leader can answer the probes itself. It also does
-//! so for a disk that it has just added to the group, whose log is blank.
+//! If a follower lacks the leader's last entry, openraft bisects the log with *probes*: AppendEntries requests that
+//! cost a round trip each, and delay commits. But a vote response names the voter's last entry, and is sent only once
+//! that entry is durable. If the leader has the same entry, the logs match up to it (Log Matching), so the leader can
+//! answer the probes locally. It does the same for a newly added replica, whose log is empty.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use super::{
     types::{LogId, TypeConfig, position},
 };
 
-/// Where the logs of other disks ended when they voted for this replica, or joined its group.
+/// Where the peers' logs ended when they voted for this replica, or were added by it.
 #[derive(Clone)]
 pub(super) struct VoterLogs {
     log: Arc<dyn Log>,
@@ -29,15 +29,16 @@ pub(super) struct VoterLogs {
 #[derive(Default)]
 struct Ends {
     known: BTreeMap<DiskId, LogEnd>,
-    /// The last term in which each disk was sent an append. A late vote must not undo that.
+    /// For each peer, the last term in which it was really sent an AppendEntries request, so that its log may have
+    /// grown. Separate from `known`, so that a late vote response doesn't reset it.
     touched: BTreeMap<DiskId, u64>,
 }
 
-/// Where a disk's log ended when it voted or joined.
+/// Where a peer's log ended when the peer voted or was added, in `term`.
 #[derive(Clone, Copy)]
 struct LogEnd {
     term: u64,
-    /// The last entry. None for a blank log.
+    /// The last entry. `None` for an empty log.
     last: Option<LogId>,
 }
 
@@ -54,17 +55,19 @@ impl VoterLogs {
         self.ends().known.insert(voter, LogEnd { term, last: Some(last) });
     }
 
-    /// Records that `disk` is about to join. If it has entries after all, it only gets them once more.
+    /// Records that `disk` is about to join, and assumes that its log is empty. If it isn't, the entries are merely
+    /// sent again.
     pub(super) fn record_newcomer(&self, disk: DiskId, term: u64) {
         self.ends().known.insert(disk, LogEnd { term, last: None });
     }
 
-    /// Forgets the end of a log that has changed.
+    /// Forgets where `voter`'s log ends, because installing an image changes that.
     pub(super) fn forget(&self, voter: DiskId) {
         self.ends().known.remove(&voter);
     }
 
-    /// Returns the voter's answer to an append, if it follows from the vote. Otherwise the append counts as sent.
+    /// Returns `voter`'s response to `append`, if its known log end determines the response. Otherwise returns `None`,
+    /// and assumes that the caller sends `append`.
     pub(super) fn predict(&self, voter: DiskId, append: &Append) -> Option<StreamAppendResult<TypeConfig>> {
         let (mut ends, term) = (self.ends(), append.vote.leader_id.term);
         let is_untouched = ends.touched.get(&voter).is_none_or(|touched| *touched < term);
@@ -85,7 +88,7 @@ impl VoterLogs {
         let Some(end) = end else {
             return match append.prev_log_id {
                 _ if !is_untouched => None,
-                // A commit notice between two probes tells a blank disk nothing.
+                // An empty request without `prev_log_id` matches any log, and changes nothing.
                 None => append.entries.is_empty().then_some(Ok(None)),
                 Some(lacked) => Some(Err(StreamAppendError::Conflict(lacked))),
             };
@@ -96,7 +99,8 @@ impl VoterLogs {
     }
 }
 
-/// Answers an append of the entries after `previous` up to `last`, for a log that matches up to its `end`.
+/// Predicts the response to a request with the entries in `(previous, last]`, from a follower whose log matches the
+/// leader's through `end`. Predicts a conflict only if `is_untouched`, because the log may otherwise have grown.
 fn predict(
     end: LogId,
     previous: Option<LogId>,

@@ -1,4 +1,4 @@
-//! Handles requests from other replicas. [`network`](super::network) sends most of them.
+//! Handlers for the Raft RPCs from other replicas. [`network`](super::network) is the sending side.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -29,11 +29,11 @@ use crate::{
     transport::{AppendSender, Frame},
 };
 
-/// How often to check whether a full disk has space again.
-const ROOM_PERIOD: Duration = Duration::from_millis(50);
+/// Polling interval while the log is blocked on a full disk.
+const DISK_FULL_POLL: Duration = Duration::from_millis(50);
 
 impl Majority {
-    /// Handles the replication stream from the primary. Returns the stream of answers.
+    /// Handles a stream of AppendEntries requests from the leader. Returns the stream of responses and progress notes.
     pub fn on_append(
         &self,
         sender: AppendSender,
@@ -43,14 +43,14 @@ impl Majority {
         self.links.elections.listen_to(&sender);
         let state = (requests, self.log.clone(), Arc::downgrade(&open));
         let requests = stream::unfold(state, async |(mut requests, log, asked)| {
-            // An unreadable message ends the stream. The sender opens another one and finds out how far this log is.
+            // A malformed message ends the stream. The leader then reconnects, and probes where this log ends.
             let append = read_append(&requests.next().await?);
             let append = append.inspect_err(|error| tracing::warn!(%error, "dropped a replication stream")).ok()?;
-            // While the disk is full, entries wait here, since the log would otherwise fail at its memory limit. The
-            // primary eventually gives up this stream and opens another one; then stop waiting.
+            // Apply backpressure while the disk is full, or the log would fail at its memory limit. Stop waiting once
+            // the response stream is dropped, as when the leader times out and reconnects.
             while !append.entries.is_empty() && log.is_stalled() {
                 asked.upgrade()?;
-                tokio::time::sleep(ROOM_PERIOD).await;
+                tokio::time::sleep(DISK_FULL_POLL).await;
             }
             Some((append, (requests, log, asked)))
         });
@@ -71,7 +71,8 @@ impl Majority {
         answers.boxed()
     }
 
-    /// Answers another replica's request ([`PeerChannel::strategy`](crate::transport::PeerChannel::strategy)).
+    /// Handles an RPC from a peer's Raft group or steward
+    /// ([`PeerChannel::strategy`](crate::transport::PeerChannel::strategy)).
     pub fn on_question(&self, question: Bytes) -> BoxFuture<'_, Result<Frame, PeerMessageError>> {
         async move {
             if StewardHandle::is_question(&question) {
@@ -83,9 +84,8 @@ impl Majority {
                     let mut answer = self.raft.pre_vote(request.clone()).await.map_err(stopped)?;
                     answer.vote_granted = answer.vote_granted
                         && self.links.elections.grant_pre_vote(&request, &answer, &self.links.limits);
-                    // This replica leaves elections to others while its machine can't answer clients. But this
-                    // candidate lacks entries that this replica has, so it may get no majority. Then this replica must
-                    // become a candidate too.
+                    // A replica that can't serve clients normally leaves elections to others. But this candidate's log
+                    // is behind, so it may never get a quorum. Campaign now, so that the group gets a leader.
                     if request.last_log_id < answer.last_log_id && self.links.elections.is_unfit() {
                         self.raft.trigger().elect(true).await.map_err(stopped)?;
                     }
@@ -111,7 +111,7 @@ impl Majority {
         .boxed()
     }
 
-    /// Fetches and installs an image, because the leader's log begins after this replica's end.
+    /// Downloads and installs an image (a snapshot), because the leader has purged entries that this replica needs.
     async fn install(
         &self,
         vote: Vote,
@@ -121,7 +121,7 @@ impl Majority {
         let images = self.images.as_ref().ok_or_else(|| PeerMessageError::Malformed("no images here".into()))?;
         self.introduced.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&members);
         let image = images.clone().get(at_least, members).await.map_err(stopped)?;
-        // A correct leader has no entries of a later term than its own, and openraft panics if an image does.
+        // A current leader has no entries beyond its own term, and openraft would panic on such an image.
         if image.position.epoch.0 > vote.leader_id.term {
             return Err(PeerMessageError::Malformed("the image is of a later term than its leader".into()));
         }

@@ -1,9 +1,9 @@
-//! Answers repeated heartbeats without openraft.
+//! Lets a follower acknowledge repeated heartbeats without involving openraft.
 //!
-//! The leader repeats its last heartbeat for each round of reads ([`reading`](super::reading)), often thousands of times
-//! a second. A repeat tells the follower nothing new. The leader only needs to know that the follower has supported no
-//! later term, and a replica stores its vote before it supports one. So a heartbeat that was just accepted gets the same
-//! answer again, unless a vote for a later term is stored or being stored.
+//! The leader resends its last heartbeat for each batch of reads ([`reading`](super::reading)), often thousands of
+//! times per second. It only needs to know that the follower hasn't moved to a later term, and a follower persists its
+//! vote before it acts in a new term. So a duplicate of a just-accepted heartbeat is acknowledged directly, unless the
+//! follower has begun to persist a vote for a later term (safety rule 11).
 
 use std::{
     sync::{
@@ -16,15 +16,16 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
-    answering::Answer,
+    answering::AppendResponse,
     notices::Append,
     types::{LogId, Vote},
 };
 
-/// For how long an answer is repeated. This is below the lowest `heartbeat_ms`, so openraft keeps hearing the leader.
+/// How long an acknowledgement is reused. Below the minimum `heartbeat_ms`, so that openraft still sees a heartbeat in
+/// every interval.
 const REPEAT_MAX: Duration = Duration::from_millis(4);
 
-/// The highest term for which this process has begun to store a vote. Clones share it.
+/// The highest term for which this process has begun to persist a vote. Clones share the value.
 #[derive(Clone, Default)]
 pub(super) struct VotedTerm(Arc<AtomicU64>);
 
@@ -38,14 +39,14 @@ impl VotedTerm {
     }
 }
 
-/// All that a heartbeat says: the leader's vote, the previous entry, and the committed one.
+/// A heartbeat's `(vote, prev_log_id, leader_commit)`.
 type Content = (Vote, Option<LogId>, Option<LogId>);
 
-/// Recognises the repeats on one stream of heartbeats. Clones share the last heartbeat.
+/// Detects duplicate heartbeats on one stream. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Repeats {
     voted: VotedTerm,
-    /// The heartbeat that was last accepted, and when.
+    /// The last heartbeat that wasn't a duplicate, and when it was accepted. `None` if it was rejected.
     last: Arc<Mutex<Option<(Content, Instant)>>>,
 }
 
@@ -54,12 +55,13 @@ impl Repeats {
         Self { voted, last: Arc::default() }
     }
 
-    /// Answers a `heartbeat` if it is a repeat. Otherwise calls `answer` for it.
-    pub(super) async fn answer_or<F: Future<Output = Answer>>(
+    /// Acknowledges `heartbeat` directly if it is a recent duplicate and its term is still current. Otherwise passes it
+    /// to `answer`.
+    pub(super) async fn answer_or<F: Future<Output = AppendResponse>>(
         self,
         heartbeat: Append,
         answer: impl FnOnce(Append) -> F,
-    ) -> Answer {
+    ) -> AppendResponse {
         let content = (heartbeat.vote, heartbeat.prev_log_id, heartbeat.leader_commit);
         let is_repeat = self.last().is_some_and(|(last, at)| last == content && at.elapsed() < REPEAT_MAX);
         if is_repeat && self.voted.get() <= heartbeat.vote.leader_id.term {

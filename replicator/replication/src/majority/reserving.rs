@@ -1,9 +1,8 @@
-//! Keeps log entries that other nodes still need.
+//! Leases that keep this node from purging log entries that other nodes still need.
 //!
-//! A node that copies an image also needs the log entries after it. Meanwhile the other nodes take new images, and
-//! could purge those entries. So the copying node reserves them at every other node, and renews the reservation while
-//! it makes progress. In chain mode the reserved log is that of the chain, although the configuration group handles the
-//! request.
+//! A node that downloads an image (a snapshot) also needs the entries after it, which its peers could purge meanwhile.
+//! So it reserves those entries on every peer, and renews the reservation while it makes progress. In chain mode,
+//! reservations apply to the application log, although the configuration group handles the RPC.
 
 use std::{
     collections::BTreeMap,
@@ -13,13 +12,13 @@ use std::{
 
 use replicator_types::{DiskId, LogIndex};
 
-/// How long a node's reservation of log entries lasts without renewal.
+/// How long a reservation lasts unless it is renewed.
 const LEASE: Duration = Duration::from_secs(60);
 
-/// The most nodes that can reserve log entries at the same time. More than a cluster has.
+/// Maximum number of concurrent reservations, which exceeds the size of a cluster. Further reservations are ignored.
 const RESERVATIONS_MAX: usize = 16;
 
-/// The log entries that other nodes have reserved on this node.
+/// Reservations that keep this node from purging its log, at most one per replica id.
 #[derive(Default)]
 pub struct ReservedLog(Mutex<State>);
 
@@ -30,7 +29,7 @@ struct State {
 }
 
 struct Reservation {
-    /// The disk that made the reservation needs every entry after this index.
+    /// The holder needs every entry after this index.
     after: LogIndex,
     expires_at: Instant,
 }
@@ -40,8 +39,8 @@ impl ReservedLog {
         work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Makes or renews the disk's reservation of all entries after `after`. Returns the index of this node's newest
-    /// image. A disk that has the log up to there needs no reservation any more.
+    /// Creates or renews `disk`'s reservation of all entries after index `after`. Returns the index of this node's
+    /// newest image: once the holder's log reaches that index, it no longer needs the reservation.
     pub fn renew(&self, disk: DiskId, after: LogIndex, now: Instant) -> Option<LogIndex> {
         self.with_state(|state| {
             state.reservations.retain(|_, reservation| reservation.expires_at > now);
@@ -57,8 +56,8 @@ impl ReservedLog {
         self.with_state(|state| state.newest_image = Some(index));
     }
 
-    /// Returns the indexes after which other disks have reserved the log. Such a disk may also need the image of that
-    /// index.
+    /// Returns, for each unexpired reservation, the index after which the log is reserved. The holder may also need the
+    /// image at that index.
     pub fn after(&self, now: Instant) -> Vec<LogIndex> {
         self.with_state(|state| {
             let lasting = state.reservations.values().filter(|reservation| reservation.expires_at > now);
@@ -66,12 +65,12 @@ impl ReservedLog {
         })
     }
 
-    /// Cancels the reservation of one disk.
+    /// Cancels the reservation held by `disk`.
     pub fn cancel(&self, disk: DiskId) {
         self.with_state(|state| state.reservations.remove(&disk));
     }
 
-    /// Cancels all reservations, because this node needs the space.
+    /// Cancels all reservations, for when this node needs the disk space.
     pub fn clear(&self) {
         self.with_state(|state| state.reservations.clear());
     }

@@ -1,7 +1,9 @@
-//! The state machine that openraft sees, which applies nothing. openraft stops everything, including heartbeats and
-//! votes, while it waits for a state machine. So this adapter reports entries as applied as soon as they are committed,
-//! and the real machine reads them from the log at its own pace ([`ApplyFeeder`](crate::applying::ApplyFeeder)). The
-//! node takes the images, and openraft only learns of them.
+//! The state machine that openraft sees, which executes nothing.
+//!
+//! While openraft waits for a state machine, it also stops heartbeats and votes. So this adapter reports entries as
+//! applied as soon as they commit, and the real state machine consumes them at its own pace
+//! ([`ApplyFeeder`](crate::applying::ApplyFeeder)). Likewise, the node takes the images (snapshots), and openraft only
+//! sees their metadata.
 
 use std::{
     io, mem,
@@ -31,14 +33,15 @@ use crate::{
     applying::{ApplyTarget, ReadAhead},
 };
 
-/// How many entries, and about how many bytes of them, are passed on in one batch. Between batches, other tasks of this
-/// thread can run. When a node starts, there may be a whole log to pass on.
+/// `apply` yields to other tasks after this many entries, or `BATCH_BYTES_MAX` bytes. At startup, a single call may
+/// cover the whole log.
 const BATCH_ENTRIES_MAX: usize = 1_024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 type Members = StoredMembershipOf<TypeConfig>;
 
-/// The applied memberships with their positions, because an image must contain the membership at its own position.
+/// The applied memberships in log order. Old memberships are kept because an image needs the membership as of its own
+/// position.
 #[derive(Clone, Default)]
 pub(super) struct Memberships(Arc<Mutex<Vec<Members>>>);
 
@@ -51,7 +54,8 @@ impl Memberships {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).last().cloned().unwrap_or_default()
     }
 
-    /// Returns the encoded membership at position `at`, for an image. Drops older memberships.
+    /// Returns the encoded membership as of position `at`, for an image. Discards older memberships, so `at` must not
+    /// decrease between calls.
     pub(super) fn at(&self, at: Position) -> Vec<u8> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let later = all.partition_point(|membership| membership.log_id().as_ref().map(position) <= Some(at));
@@ -61,16 +65,17 @@ impl Memberships {
     }
 }
 
-/// Converts the description of an image to openraft's description of a snapshot.
+/// Converts an image's metadata to openraft's snapshot metadata.
 pub(super) fn snapshot_meta(image: &Image) -> Result<SnapshotMetaOf<TypeConfig>, CodecError> {
     let ImageMembership(last_membership) = codec::decode(&image.group)?;
     Ok(SnapshotMeta { last_log_id: Some(log_id(image.position)), last_membership })
 }
 
-/// The state machine that openraft sees. It publishes up to where the real machine may apply the log.
+/// The state machine that openraft sees. It only publishes the position up to which the real state machine may apply
+/// the log.
 pub(super) struct StateMachine {
     pub(super) committable: watch::Sender<ApplyTarget>,
-    /// Entries that openraft has just read from the log.
+    /// Committed entries that openraft has already read, so that the real state machine needn't read them again.
     pub(super) ahead: ReadAhead,
     pub(super) memberships: Memberships,
     pub(super) snapshots: Snapshots,
@@ -78,8 +83,8 @@ pub(super) struct StateMachine {
 }
 
 impl StateMachine {
-    /// Continues from the newest image, which the machine has loaded already. If `images` is None, `log` is never
-    /// purged.
+    /// Resumes from the newest image, which the real state machine has already loaded. `images` is `None` if `log` is
+    /// never purged.
     pub(super) fn new(log: Arc<dyn Log>, images: Option<Arc<dyn Images>>) -> Result<Self, CodecError> {
         let memberships = Memberships::default();
         let mut applied = None;
@@ -148,13 +153,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         NewestImage(self.snapshots.newest())
     }
 
-    /// Without an image, returns None unless `force` is set, because a failed build would end the process.
+    /// Returns `None` if there is no image, unless `force` is set, because a failed snapshot build is fatal.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<NewestImage> {
         let newest = self.get_snapshot_builder().await;
         (force || newest.0.is_some()).then_some(newest)
     }
 
-    /// Only tells the machine which image to load, as the image is already in the node's folder.
+    /// Only tells the real state machine which image to load. The image is already in the data directory.
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, (): ()) -> Result<(), io::Error> {
         self.committable.send_replace(ApplyTarget::of_image(meta.last_log_id.as_ref().map(position)));
         self.applied = meta.last_log_id;
@@ -167,40 +172,41 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Tells openraft which images exist. The node decides when to take them.
+/// Presents the node's images to openraft as snapshots.
 #[derive(Clone)]
 pub(super) struct Snapshots {
     log: Arc<dyn Log>,
     images: Option<Arc<dyn Images>>,
     memberships: Memberships,
     applied: watch::Receiver<ApplyTarget>,
-    /// The position up to which openraft was told to purge the log. It postpones this while a follower reads the log.
+    /// The position through which openraft was asked to purge the log. openraft postpones the purge while it replicates
+    /// those entries.
     purging: Arc<Mutex<Option<Position>>>,
 }
 
 impl Snapshots {
-    /// Returns the newest image, if openraft has applied everything in it. Otherwise openraft would purge entries that
-    /// it doesn't have.
+    /// Returns the newest image, or `None` if it is ahead of openraft's commit position. Such an image would make
+    /// openraft purge entries that it doesn't have.
     fn newest(&self) -> Option<Image> {
         let committed = self.committed();
         let newest = self.images.as_ref().and_then(|images| images.newest());
         newest.filter(|newest| Some(newest.position) <= committed)
     }
 
-    /// Returns the last position that openraft has committed.
+    /// Returns the last committed position that openraft has passed to the state machine.
     pub(super) fn committed(&self) -> Option<Position> {
         self.applied.borrow().committed()
     }
 
-    /// Records that openraft will purge the log up to this position.
+    /// Records that openraft will purge the log through `position`.
     pub(super) fn purge_through(&self, position: Position) {
         let mut purging = self.purging.lock().unwrap_or_else(PoisonError::into_inner);
         *purging = (*purging).max(Some(position));
     }
 
-    /// Describes the snapshot for a follower whose next entries were purged, by the position at which the log begins.
-    /// The follower may fetch any image of that position or a later one. openraft reads this again for each attempt. If
-    /// it named the newest image, the follower would have to start over whenever the primary has taken another one.
+    /// Returns the snapshot for a follower that needs purged entries. Its position is the purge point, and the follower
+    /// may download any image at or after it. openraft calls this for each attempt, so naming the newest image would
+    /// restart the download whenever the leader takes another image.
     fn for_followers(&self) -> Option<SnapshotOf<TypeConfig, ()>> {
         let purging = *self.purging.lock().unwrap_or_else(PoisonError::into_inner);
         let begins_after = self.log.ends().purged.max(purging)?;
@@ -209,7 +215,7 @@ impl Snapshots {
     }
 }
 
-/// The newest image, which openraft takes for a snapshot that it has built itself.
+/// A snapshot builder that builds nothing, and returns the metadata of the node's newest image.
 pub(super) struct NewestImage(Option<Image>);
 
 impl RaftSnapshotBuilder<TypeConfig> for NewestImage {

@@ -1,6 +1,6 @@
-//! The time limits of a Raft group: a configured part, which suits one room, plus measured round trips.
+//! Raft's timeouts: a configured base that suits a LAN, plus measured round-trip times.
 //!
-//! The header of [`majority`](super) explains how they fit together.
+//! The documentation of [`majority`](super) explains how they fit together.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,19 +12,19 @@ use crate::{
     transport::{PROBE_PERIOD, Peers},
 };
 
-/// Heartbeat and election times.
+/// Raft's configured heartbeat interval and election timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftTiming {
     /// The interval between heartbeats.
     pub heartbeat_ms: u64,
-    /// The shortest silence after which a follower starts an election.
+    /// Lower bound of the random election timeout, which starts when the leader's lease expires.
     pub election_min_ms: u64,
-    /// The longest silence after which a follower starts an election.
+    /// Upper bound of the random election timeout. Also the base length of the leader's lease.
     pub election_max_ms: u64,
 }
 
 impl RaftTiming {
-    /// The round trip for which time limits allow even if a shorter one is measured.
+    /// Returns the round-trip time that timeouts allow for even if the measured time is shorter.
     #[must_use]
     pub fn round_trip_max(&self) -> Duration {
         Duration::from_millis(self.heartbeat_ms) * 18 / 10
@@ -37,12 +37,12 @@ impl Default for RaftTiming {
     }
 }
 
-/// Computes the current time limits of this replica.
+/// Computes this replica's timeouts from [`RaftTiming`] and the measured round-trip times.
 #[derive(Clone)]
 pub(super) struct Limits {
     pub(super) timing: RaftTiming,
     peers: Peers,
-    /// The other members.
+    /// The group's members, except this replica.
     others: watch::Sender<Arc<[Member]>>,
 }
 
@@ -51,7 +51,7 @@ impl Limits {
         Self { timing, peers, others: watch::Sender::default() }
     }
 
-    /// Measures the round trips from `own` to the other members, until the group stops.
+    /// Probes the other members and keeps their connections open, until the group stops. `own` is this replica.
     pub(super) async fn measure(self, own: DiskId, mut view: watch::Receiver<GroupView>) {
         loop {
             let members = view.borrow_and_update().members.clone();
@@ -66,8 +66,8 @@ impl Limits {
         }
     }
 
-    /// Connects anew to the voters that don't answer, if there is no majority without them. An attempt to connect that
-    /// began during a cut may wait for seconds after its end, as the system repeats it ever more rarely.
+    /// Reconnects to the unresponsive voters if there is no quorum without them. A connection attempt that began during
+    /// a partition can hang for seconds after it heals, because TCP backs off its retransmissions.
     pub(super) fn reconnect_without_majority(&self) {
         let (answering, others) = (self.round_trips(|member| member.voter), self.others.borrow().clone());
         let silent = others.iter().filter(|member| member.voter && !answering.contains_key(&member.disk));
@@ -78,13 +78,13 @@ impl Limits {
         }
     }
 
-    /// Returns the round trips to the `chosen` members that answer.
+    /// Returns the round-trip time to each responsive member that matches `chosen`.
     pub(super) fn round_trips(&self, chosen: impl Fn(&Member) -> bool) -> BTreeMap<DiskId, Duration> {
         let measured = |member: &Member| Some((member.disk, self.peers.round_trip(member.disk, &member.peer_address)?));
         self.others.borrow().iter().filter(|member| chosen(member)).filter_map(measured).collect()
     }
 
-    /// Returns the longest round trip to the `chosen` members, or zero if none of them answers.
+    /// Returns the longest round-trip time to a member that matches `chosen`, or zero if none responds.
     pub(super) fn farthest(&self, chosen: impl Fn(&Member) -> bool) -> Duration {
         self.round_trips(chosen).into_values().max().unwrap_or_default()
     }
@@ -93,7 +93,7 @@ impl Limits {
         self.farthest(|member| member.voter)
     }
 
-    /// Returns the round trip to a member, or zero if it doesn't answer.
+    /// Returns the round-trip time to the member `disk`, or zero if it doesn't respond.
     pub(super) fn round_trip(&self, disk: DiskId) -> Duration {
         self.farthest(|member| member.disk == disk)
     }
@@ -106,24 +106,25 @@ impl Limits {
         Duration::from_millis(self.timing.election_max_ms)
     }
 
-    /// How long a follower supports no other leader after the last byte from this one. Distance doesn't widen the gaps
-    /// between heartbeats, but a lost packet does.
+    /// Returns how long a follower rejects other candidates' pre-votes after the last byte from `leader`. Latency
+    /// doesn't widen the gaps between heartbeats, but retransmitting a lost packet does.
     pub(super) fn lease(&self, leader: DiskId) -> Duration {
         self.election_max() + self.round_trip(leader) / 2
     }
 
-    /// How long a follower at this distance may owe an answer, and still be in contact with the leader.
+    /// Returns how long a heartbeat response may be outstanding before a follower at this `round_trip` is out of
+    /// contact.
     pub(super) fn contact(&self, round_trip: Duration) -> Duration {
         2 * (self.election_max() + round_trip)
     }
 
-    /// How long a leader without a majority pauses its heartbeats: enough for a lease, a timeout, a pre-vote and a
-    /// vote.
+    /// Returns how long a leader without a quorum pauses its heartbeats: enough for the followers' lease, an election
+    /// timeout, a pre-vote and a vote.
     pub(super) fn quiet(&self) -> Duration {
         3 * self.election_max() + 4 * self.farthest_voter()
     }
 
-    /// How long a leader waits for a sign that its successor is taking over.
+    /// Returns how long a leader waits for a sign that `successor` is taking over in a leadership transfer.
     pub(super) fn takeover(&self, successor: DiskId) -> Duration {
         self.election_max() + 2 * self.round_trip(successor)
     }

@@ -1,4 +1,4 @@
-//! The types that openraft's generic parameters stand for, and their encoding in log records.
+//! openraft's type configuration, and the encodings of log entries, votes and RPCs.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::{
@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Member, Placement, transport::Payload};
 
-/// The types of the group. A voter is identified by its disk (safety rule 1), and a term has one leader, as in the Raft
-/// paper.
+/// openraft's type parameters. A node id is a [`DiskId`], the id of a data directory (safety rule 1). A term has at
+/// most one leader, as in the Raft paper.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TypeConfig;
 
@@ -40,8 +40,7 @@ impl RaftTypeConfig for TypeConfig {
         = impls::ProgressResponder<Self, T>
     where
         T: OptionalSend + 'static;
-    /// openraft's methods take and return vectors. With its default type, it would copy the entries of each batch
-    /// several times.
+    /// openraft's methods take and return `Vec`s, so its default batch type would copy each batch several times.
     type Batch<T>
         = Vec<T>
     where
@@ -59,8 +58,8 @@ pub(super) struct Address {
     pub(super) kind: MemberKind,
 }
 
-/// What a member does. Before [`Placement::LEVEL`] this was a flag for witnesses, which has the same bytes as the first
-/// two variants.
+/// A member's role. Below feature level [`Placement::LEVEL`], this was a `bool` for witnesses, which encodes like the
+/// first two variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum MemberKind {
     Ordinary,
@@ -99,8 +98,8 @@ impl From<&Member> for Address {
     }
 }
 
-/// Converts the membership to a list: voters first, then sorted by name. During a change of voters, the old voters are
-/// listed as voters, because no decision is possible without their majority until the change is complete.
+/// Lists the members: voters first, then by name. During joint consensus, only the old voter set counts as voters,
+/// because its quorum is needed until the change completes.
 pub(super) fn members(membership: &Members) -> Vec<Member> {
     let voters = membership.get_joint_config().first().cloned().unwrap_or_default();
     let mut members: Vec<Member> = membership
@@ -133,13 +132,13 @@ pub(super) fn log_id(position: Position) -> LogId {
     LogId::new_term_index(position.epoch.0, position.index.0)
 }
 
-// The first byte of a record's payload, which gives its kind.
+// The kind byte, with which each log record's payload begins.
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Puts the kind byte in front of each encoded command. The results are the payloads of the log records and of the
-/// message to other nodes, so that they needn't be copied again. They share one allocation.
+/// Prefixes each encoded command with its kind byte, so that the log and AppendEntries requests can use the payloads
+/// without another copy. All payloads share one allocation.
 pub(super) fn commands(encoded: &[impl AsRef<[u8]>]) -> impl Iterator<Item = Payload> {
     let mut payloads = BytesMut::with_capacity(encoded.iter().map(|command| 1 + command.as_ref().len()).sum());
     for command in encoded {
@@ -150,8 +149,8 @@ pub(super) fn commands(encoded: &[impl AsRef<[u8]>]) -> impl Iterator<Item = Pay
     encoded.iter().map(move |command| Payload(payloads.split_to(1 + command.as_ref().len())))
 }
 
-/// Checks that the entries are consecutive and that commands have their kind byte. Otherwise the log would fail at the
-/// gap, or the record couldn't be decoded.
+/// Returns true if the entries' indexes continue from `prev_log_id` without a gap, and every command has its kind byte.
+/// Otherwise appending would fail, or store an undecodable record.
 pub(super) fn is_valid_append(append: &AppendEntriesRequest<TypeConfig>) -> bool {
     let first = append.prev_log_id.as_ref().map_or(0, |previous| previous.index + 1);
     (first..).zip(&append.entries).all(|(index, entry)| {
@@ -192,10 +191,10 @@ pub(super) fn to_entry(record: LogRecord) -> Result<Entry, CodecError> {
     Ok(Entry { log_id: log_id(record.position), payload })
 }
 
-/// Returns the command in a record of a group's log. None for the group's own entries.
+/// Returns the command in a Raft log record, or `None` for a no-op or membership entry.
 ///
 /// # Errors
-/// If the record doesn't belong to a Raft group.
+/// If the record's kind byte is missing or unknown.
 pub fn command_of(record: &LogRecord) -> Result<Option<Bytes>, CodecError> {
     match record.payload.first() {
         None => Err(CodecError::Empty { what: "log record" }),
@@ -221,7 +220,7 @@ impl Format for ImageMembership {
     const WHAT: &'static str = "membership of an image";
 }
 
-/// The vote stored in `meta`.
+/// The on-disk format of a Raft vote.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedVote(pub(super) Vote);
 
@@ -229,12 +228,12 @@ impl Format for SavedVote {
     const WHAT: &'static str = "vote";
 }
 
-/// A request for a vote or a pre-vote, as all releases encode it. openraft's own type has changed since.
+/// The wire format of a vote or pre-vote request. Unlike openraft's `VoteRequest`, it is stable across releases.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Candidacy {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// Whether the leader has asked for this election, so that voters needn't wait for the end of its lease.
+    /// True in a leadership transfer, in which voters ignore the leader's lease.
     is_transfer: bool,
 }
 
@@ -246,29 +245,30 @@ impl From<&VoteRequest<TypeConfig>> for Candidacy {
 }
 
 impl Candidacy {
-    /// Converts to openraft's request, for a voter that has given the vote `current`. Peers don't say which leader has
-    /// asked for a transfer. That matters only to reads under a lease, which this program never makes.
+    /// Converts to openraft's request. The wire format doesn't name the leader that started a transfer, so the
+    /// receiver's `current` vote stands in. Only lease reads, which are never used, would need the real leader.
     pub(super) fn into_request(self, current: Vote) -> VoteRequest<TypeConfig> {
         let Self { vote, last_log_id, is_transfer } = self;
         VoteRequest { vote, last_log_id, leadership_transfer_from: is_transfer.then_some(current) }
     }
 }
 
-/// A request between replicas about their Raft group.
+/// A unary RPC between the replicas of a Raft group.
 #[derive(Serialize, Deserialize)]
 pub(super) enum RaftRequest {
-    /// Asks whether the receiver would vote for the sender. Answered by a `VoteResponse`.
+    /// Asks whether the receiver would vote for the sender. Response: `VoteResponse`.
     PreVote(Candidacy),
-    /// Asks for a vote. Answered by a `VoteResponse`, once the vote is durable.
+    /// Raft's RequestVote. Response: `VoteResponse`, sent once the vote is durable.
     Vote(Candidacy),
-    /// Sent by the leader to its successor, which must start an election immediately. Answered by `()`.
+    /// Announces a leadership transfer to all voters. The named successor starts an election immediately. Response:
+    /// `()`.
     Transfer(TransferLeaderRequest<TypeConfig>),
-    /// Sent by the leader to a follower whose next entries were purged: fetch an image of at least this position from
-    /// one of these members. Answered by a `SnapshotResponse` when it is installed.
+    /// Replaces InstallSnapshot: the leader tells a follower to download an image at or after this position from one of
+    /// these members. Response: `SnapshotResponse`, sent once the image is installed.
     Install(Vote, Position, Members),
-    /// Sent by a node that copies an image, or catches up after that: keep the log after this index for this disk.
-    /// Answered by the index of the receiver's newest image, if it has one. Earlier programs refuse the request, and
-    /// keep the log that follows their older image.
+    /// Reserves the log after this index for this replica, which is downloading an image or catching up after it.
+    /// Response: the index of the receiver's newest image, if any. Older releases reject the RPC, and keep the log
+    /// after their older image.
     ReserveLog(DiskId, LogIndex),
 }
 

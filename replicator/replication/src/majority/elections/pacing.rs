@@ -1,13 +1,12 @@
 //! Decides when this replica starts an election.
 //!
-//! A candidate waits for the votes of all peers that answered its pre-vote, however long their disks take. A voter
-//! leaves its candidate as much time as its own disk took for the vote. During this time both of them grant no
-//! pre-votes to others, as the next election would make the votes of this one useless. After each election without a
-//! result, a replica waits longer before the next one.
+//! A candidate waits for the vote of every peer that responded to its pre-vote, so that slow disks don't time it out. A
+//! voter gives its candidate as much time as persisting its own vote took. Meanwhile, neither grants pre-votes to
+//! others, because a new term would discard the votes in flight. Failed elections cause an exponential backoff.
 //!
-//! At a distance, the pre-votes of several replicas cross, and all would succeed and split the vote. So a replica that
-//! grants a pre-vote withdraws its own, unless it is the better candidate. It does so once for each peer and term,
-//! because that peer may never reach a majority.
+//! On high-latency links, the pre-votes of several replicas cross, so all would succeed and then split the vote. So a
+//! replica that grants a pre-vote withdraws its own candidacy, unless the logs are equal and it has the lower id. It
+//! withdraws only once per peer and term, because that peer may never reach a quorum.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,34 +15,33 @@ use tokio::time::Instant;
 
 use crate::majority::RaftTiming;
 
-/// How long a voter may take to store its vote, and the longest pause between two elections.
+/// Initial timeout of a vote RPC, which includes the voter's fsync. Also caps the backoff between elections.
 pub(in super::super) const VOTE_MAX: Duration = Duration::from_secs(10);
-/// How long a voter may take after [`VOTE_MAX`] was too short. At first a candidate gives up sooner, as it supports no
-/// other one while it waits, perhaps for a disk that hangs.
+/// Timeout of a vote RPC after [`VOTE_MAX`] has expired once. The initial timeout is shorter because a waiting
+/// candidate supports no other candidate, and the voter's disk may be hung.
 const SLOW_VOTE_MAX: Duration = Duration::from_secs(30);
 
-/// If another replica should become the leader, this one waits for this many election timeouts more.
+/// A replica that can't serve clients delays its elections by this many times `election_max_ms`.
 const UNFIT_FACTOR: u32 = 10;
 
-/// What this replica knows about the leader.
+/// This replica's view of the leader, which is the input of [`ElectionPacer::next_step`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderState {
-    /// Whether this replica is the leader.
     pub(super) is_leader: bool,
-    /// Whether the group has no other voter.
+    /// True if this replica is the group's only voter.
     pub(super) is_only_voter: bool,
-    /// Whether a leader was elected in the current term.
+    /// True if this replica knows of a leader elected in the current term, even if that leader has since died.
     pub(super) has_leader: bool,
-    /// The time since this replica started, heard from the leader, or gave its vote.
+    /// The time since this replica last heard from the leader, voted, or started.
     pub(super) silence: Duration,
-    /// How much silence the leader is allowed. Zero without a leader.
+    /// The `silence` after which the leader is presumed dead. Zero without a leader.
     pub(super) lease: Duration,
     /// The longest round trip to a voter other than the leader.
     pub(super) round_trip: Duration,
 }
 
 impl LeaderState {
-    /// Whether the group has a leader that works, as far as this replica knows.
+    /// Returns true if this replica is the leader, or the leader's lease hasn't expired.
     pub(super) fn is_led(self) -> bool {
         self.is_leader || self.silence < self.lease
     }
@@ -53,27 +51,28 @@ impl LeaderState {
 pub(super) struct ElectionPacer {
     own: DiskId,
     timing: RaftTiming,
-    /// The state of the generator for random timeouts.
+    /// The state of the SplitMix64 generator for `timeout`.
     random: u64,
-    /// The random part of the time without a leader after which this replica starts the next election.
+    /// The randomized election timeout, in `election_min_ms..election_max_ms`. Redrawn for each election.
     timeout: Duration,
-    /// Whether another replica should become the leader, if one can.
+    /// True if this replica's state machine can't serve clients, so that other replicas should win elections.
     is_unfit: bool,
-    /// When the last election began, or ended without a result.
+    /// When this replica last started an election, voted, withdrew, or finished waiting for votes. The next election is
+    /// timed from here.
     last_attempt: Option<Instant>,
-    /// How many votes this replica has stored since it last knew a leader.
+    /// The number of votes persisted since this replica last knew a leader. Drives the backoff.
     votes_in_vain: u32,
-    /// How long a voter may take to answer in the next election.
+    /// The current timeout for vote RPCs: [`VOTE_MAX`] or [`SLOW_VOTE_MAX`].
     vote_max: Duration,
-    /// The peer that got this replica's last vote, and until when it may still win.
+    /// The peer that this replica last voted for, and the deadline until which that peer may still win.
     candidate: Option<(DiskId, Instant)>,
-    /// The peers that answered this replica's pre-votes, with the terms of these.
+    /// The `(term, peer)` of each response to this replica's pre-votes.
     reachable: BTreeSet<(u64, DiskId)>,
-    /// The peers that are storing a vote for this replica, with the term of the vote.
+    /// The `(term, peer)` of each vote RPC in flight that postpones the next election.
     awaited: BTreeSet<(u64, DiskId)>,
-    /// Whether this replica has asked for pre-votes, and hasn't withdrawn.
+    /// True if this replica has requested pre-votes, and has neither withdrawn nor voted since.
     is_running: bool,
-    /// The peers for which this replica has withdrawn, with the terms of their pre-votes.
+    /// The `(term, peer)` of each pre-vote for which this replica has withdrawn its candidacy.
     withdrawn_for: BTreeSet<(u64, DiskId)>,
 }
 
@@ -117,14 +116,15 @@ impl ElectionPacer {
         self.is_running = true;
     }
 
-    /// Returns whether this replica still wants the peer's pre-vote.
+    /// Records that `peer` has responded to a pre-vote. Returns false if this replica is no longer seeking pre-votes.
     pub(super) fn record_pre_vote_answer(&mut self, term: u64, peer: DiskId) -> bool {
         self.reachable.retain(|(of, _)| *of >= term);
         self.reachable.insert((term, peer));
         self.is_running
     }
 
-    /// Records that this replica grants a pre-vote to `peer`, whose log is at least as long as its own.
+    /// Records a pre-vote granted to `peer`, whose log is at least as up to date as the local log. Withdraws this
+    /// replica's candidacy, once per peer and term, unless it wins the tie-break: equal logs and a lower id.
     pub(super) fn grant_pre_vote(&mut self, term: u64, peer: DiskId, has_longer_log: bool, now: Instant) {
         let comes_first = self.is_running && !has_longer_log && self.own < peer;
         self.withdrawn_for.retain(|(of, _)| *of >= term);
@@ -133,8 +133,8 @@ impl ElectionPacer {
         }
     }
 
-    /// Returns whether this candidate waits for the peer's vote: if the peer has answered the pre-vote, or if the
-    /// leader has started the election.
+    /// Starts waiting for `peer`'s vote, if `peer` has responded to the pre-vote or the election is a leadership
+    /// transfer. Returns false otherwise, because `peer` may be dead.
     pub(super) fn await_vote(&mut self, term: u64, peer: DiskId, is_transfer: bool) -> bool {
         let awaited = is_transfer || self.reachable.contains(&(term, peer));
         if awaited {
@@ -147,21 +147,21 @@ impl ElectionPacer {
         self.vote_max
     }
 
-    /// Records how long this candidate has waited for the vote of a living peer.
+    /// Records the duration of an awaited vote RPC. If it reached [`VOTE_MAX`], later RPCs get a longer timeout.
     pub(super) fn record_wait(&mut self, waited: Duration) {
         if waited >= VOTE_MAX {
             self.vote_max = SLOW_VOTE_MAX;
         }
     }
 
-    /// Records that an awaited vote has arrived, or won't.
+    /// Records that an awaited vote RPC has completed or failed. The last such RPC restarts the election timer.
     pub(super) fn end_vote(&mut self, term: u64, peer: DiskId, now: Instant) {
         if self.awaited.remove(&(term, peer)) && self.awaited.is_empty() {
             self.last_attempt = Some(now);
         }
     }
 
-    /// Whether this replica is a candidate that may still win, or has voted for one other than `peer`.
+    /// Returns true if a candidate other than `peer` may still win: this replica, or the peer that it has voted for.
     pub(super) fn prefers_another_candidate(&self, peer: DiskId, now: Instant) -> bool {
         if is_planted("hasty-elections") {
             return false;
@@ -170,7 +170,7 @@ impl ElectionPacer {
         !self.awaited.is_empty() || self.candidate.is_some_and(|(candidate, until)| candidate != peer && may_win(until))
     }
 
-    /// Returns how long to wait before the next call. None if this replica must start an election now.
+    /// Returns how long to wait before calling again, or `None` if this replica must start an election now.
     pub(super) fn next_step(&mut self, leader: LeaderState, now: Instant) -> Option<Duration> {
         if leader.is_leader || leader.has_leader {
             self.votes_in_vain = 0;
@@ -189,11 +189,13 @@ impl ElectionPacer {
         if !self.awaited.is_empty() {
             return Some(Duration::from_millis(self.timing.heartbeat_ms / 2));
         }
+        // The timer starts when the leader's lease has expired, and the last attempt has had two round trips to finish.
         let lease_end = now.checked_sub(leader.silence).unwrap_or(now) + leader.lease;
         let attempt_end = self.candidate.map(|(_, until)| until).max(self.last_attempt);
         let since = attempt_end.map_or(lease_end, |at| lease_end.max(at + 2 * leader.round_trip));
         let due = since + self.pause();
-        // The only voter needs no other votes. Once it has stored its own, it becomes the leader in a moment.
+        // A sole voter can't split the vote, so its first election starts immediately. It needs no second election
+        // while it persists its vote.
         let wins_at_once = leader.is_only_voter && !leader.has_leader && self.votes_in_vain == 0;
         if due > now && !wins_at_once {
             return Some(due - now);
@@ -207,7 +209,8 @@ impl ElectionPacer {
         Duration::from_millis(self.timing.election_max_ms)
     }
 
-    /// Returns how long the group must be without a leader before this replica starts the next election.
+    /// Returns the delay before the next election: `timeout`, doubled for each failed vote after the first, plus the
+    /// penalty of an unfit replica.
     fn pause(&self) -> Duration {
         let doublings = self.votes_in_vain.saturating_sub(1).min(16);
         let pause = (self.timeout * (1 << doublings)).min(VOTE_MAX.max(self.timeout));
