@@ -1,11 +1,12 @@
-//! Both ends of a stream of appends, which lasts as long as it makes progress.
+//! Stall detection for both ends of an AppendEntries stream.
 //!
-//! An append is answered when it has crossed the link and is durable. The sender can't know how long that takes. So
-//! while bytes arrive or its disk works, the receiver keeps sending *progress notes*, which are messages without a
-//! value. The sender ends a stream that owes it an answer and is silent. Otherwise it could never purge those entries.
+//! The sender can't predict how long a request takes to cross the link and become durable. So while bytes are arriving
+//! or a flush is running, the receiver sends *progress notes*: keepalive messages that hold only the version byte. If a
+//! response is outstanding and nothing arrives, the sender aborts the stream, which would otherwise keep it from
+//! purging those entries.
 //!
-//! The receiver may be alive all the same, and only send its notes too rarely. The next stream would then end within
-//! the same large entry, and so on for ever. So the limit doubles after each silent stream, as TCP's timeout does.
+//! A live receiver's notes may merely be late. Every retry would then time out within the same large entry. So the
+//! timeout doubles after each expiry, like TCP's retransmission timeout.
 
 use std::{
     sync::{
@@ -26,20 +27,22 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::{Arrivals, Envelope, Frame, Lane, PeerChannel, PeerRequest, TransportError};
 
-/// The interval between two progress notes. A stream that ends by mistake sends its large entry again, so many notes
-/// must be missed before that.
+/// Interval between progress notes. Far below [`SILENCE_MAX`], because a false timeout forces a large entry to be
+/// resent.
 const NOTE_PERIOD: Duration = Duration::from_millis(250);
-/// The interval between the sender's checks.
+/// Interval between the sender's timeout checks. Also how long after the last incoming byte the receiver keeps sending
+/// progress notes.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long the receiver may send neither a due answer nor a progress note. The route's allowance is added.
+/// Initial timeout for receiving a response or a progress note while a request is outstanding. The route's latency
+/// allowance is added.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// How often [`SILENCE_MAX`] may double.
+/// Maximum number of times that [`SILENCE_MAX`] doubles.
 const DOUBLINGS_MAX: u32 = 3;
-/// A stream's first answers may be those to a probe and a commit notice. Only later ones prove progress.
+/// The number of initial responses that don't prove progress, because they may be for a log probe and an empty request.
 const OPENING_ANSWERS: usize = 2;
-/// A disk that completes no flush for this long hangs, and causes no more progress notes.
+/// A flush that takes longer than this counts as hung, and no longer causes progress notes.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
-/// The first protocol version whose senders know progress notes.
+/// The first protocol version that understands progress notes.
 const NOTES_VERSION: u8 = 6;
 
 fn clock(period: Duration) -> Interval {
@@ -48,18 +51,18 @@ fn clock(period: Duration) -> Interval {
     clock
 }
 
-/// The sender of a stream of appends, as the receiver sees it.
+/// The sender of an incoming AppendEntries stream.
 #[derive(Debug)]
 pub struct AppendSender {
     pub disk: DiskId,
     /// The sender's protocol version.
     pub version: u8,
-    /// The arrivals of the stream's bytes.
+    /// When bytes last arrived on the stream.
     pub arrivals: Arrivals,
 }
 
 impl AppendSender {
-    /// Passes the answers on, with a None wherever a progress note is due.
+    /// Forwards `answers` as `Some`, and yields `None` whenever a progress note is due.
     pub(crate) fn with_progress_notes<T>(
         self,
         mut answers: impl Stream<Item = T> + Unpin,
@@ -85,8 +88,8 @@ impl AppendSender {
 }
 
 impl PeerChannel {
-    /// Opens a stream of appends. The answers arrive in the order of `requests`, encoded for [`decode`](super::decode).
-    /// The caller must drop them after an error.
+    /// Opens an AppendEntries stream. Responses arrive in the order of `requests`, encoded for
+    /// [`decode`](super::decode). The caller must drop the response stream after an error.
     pub async fn append(
         &self,
         envelope: Envelope,
@@ -96,7 +99,7 @@ impl PeerChannel {
         let (call, (unanswered, requests)) = (Arc::new(self.call(lane)), Unanswered::count(requests.boxed()));
         let open = async {
             if lane == Lane::Bulk {
-                call.route().wait_until_open().await; // Each attempt would leave its entries in a dead connection.
+                call.route().wait_until_open().await; // Or each retry would strand entries in a dead connection.
             }
             call.open(PeerRequest::Append(envelope), requests).await
         };
@@ -112,18 +115,19 @@ impl PeerChannel {
     }
 }
 
-/// How long the streams of entries to one peer may be silent. Counts the doublings of [`SILENCE_MAX`].
+/// The adaptive timeout of the bulk AppendEntries streams to one peer, stored as the number of doublings of
+/// [`SILENCE_MAX`].
 #[derive(Debug, Clone, Default)]
 pub(super) struct SilenceLimit(Arc<AtomicU32>);
 
 impl SilenceLimit {
-    /// Returns whether `silence` is too long. If so, the next stream gets more time.
+    /// Returns true if `silence` exceeds the timeout, and then doubles the timeout for the next stream.
     fn ends_stream(&self, silence: Duration) -> bool {
         let double = |count: u32| (silence > SILENCE_MAX * (1 << count)).then_some(DOUBLINGS_MAX.min(count + 1));
         self.0.fetch_update(Relaxed, Relaxed, double).is_ok()
     }
 
-    /// Passes the answers on, and returns to the shortest limit when they prove progress.
+    /// Forwards `answers`, and resets the timeout once a response proves progress.
     fn restore_on_progress<T, E>(self, answers: impl Stream<Item = Result<T, E>>) -> impl Stream<Item = Result<T, E>> {
         answers.enumerate().map(move |(earlier, answer)| {
             if earlier == OPENING_ANSWERS && answer.is_ok() {
@@ -134,13 +138,14 @@ impl SilenceLimit {
     }
 }
 
-/// Counts the appends without an answer. Dropping it drops their source, which a dead connection would keep for long.
+/// Counts a stream's requests in flight. Dropping it drops the request source, which a dead connection would otherwise
+/// keep alive for a long time.
 struct Unanswered(Arc<Mutex<Outgoing>>);
 
 struct Outgoing {
     requests: Option<BoxStream<'static, Frame>>,
     unanswered: u64,
-    /// The connection's task, while it waits for a request.
+    /// Wakes the connection's task, which is waiting for the next request.
     waker: Option<Waker>,
 }
 
@@ -165,9 +170,9 @@ impl Unanswered {
         (counter, counted.boxed())
     }
 
-    /// Passes the answers on, without progress notes. `check` gets the time for which an answer has been due in
-    /// silence, and may return an error. That time is counted in checks, so that a pause of this process ends no
-    /// stream.
+    /// Forwards `answers` without the progress notes, and yields an error when `outage` completes or `check` returns
+    /// one. `check` gets the time for which nothing has arrived with a request in flight. That time is counted in timer
+    /// ticks, so that suspending this process doesn't cause a timeout.
     fn watch<E>(
         self,
         mut answers: impl Stream<Item = Result<Bytes, E>> + Unpin,

@@ -1,7 +1,7 @@
-//! Records when bytes arrive from a peer.
+//! Tracks when bytes last arrived from a peer.
 //!
-//! gRPC hands over only whole messages, and on a thin link one message may take many seconds. So time limits count from
-//! the last bytes of the HTTP body, and not from the last message.
+//! gRPC delivers only whole messages, and one message can take many seconds on a low-bandwidth link. So timeouts count
+//! from the last bytes of the HTTP body, not from the last message.
 
 use std::{
     sync::{Arc, Mutex, OnceLock, PoisonError},
@@ -12,19 +12,19 @@ use http_body_util::BodyExt as _;
 use tokio::time::Instant;
 use tonic::{body::Body, codegen::http};
 
-/// The time at which the last bytes arrived. Clones share it.
+/// The time at which bytes last arrived on a stream, or on a group of streams. Clones share the value.
 #[derive(Debug, Clone, Default)]
 pub struct Arrivals(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     last: Mutex<Option<Instant>>,
-    /// The arrivals of a group of calls to which this one belongs.
+    /// The parent tracker, such as the connection's for an RPC, which also records every arrival.
     group: OnceLock<Arrivals>,
 }
 
 impl Arrivals {
-    /// Records the arrivals of a request's body, and puts them into the request's extensions.
+    /// Tracks the arrivals of `request`'s body, and stores the tracker in the request's extensions.
     #[must_use]
     pub fn watch_request(mut request: http::Request<Body>) -> http::Request<Body> {
         let arrivals = Self::default();
@@ -32,7 +32,7 @@ impl Arrivals {
         request.map(|body| arrivals.watch(body))
     }
 
-    /// Passes the body on, and records when its bytes arrive.
+    /// Wraps `body` to record the arrival of each frame.
     pub(super) fn watch(self, body: Body) -> Body {
         Body::new(body.map_frame(move |frame| {
             self.record(Instant::now());
@@ -52,7 +52,7 @@ impl Arrivals {
         }
     }
 
-    /// Returns the time since the last bytes arrived, or the longest duration if none have.
+    /// Returns the time since bytes last arrived, or `Duration::MAX` if none have.
     pub(crate) fn silence(&self) -> Duration {
         self.0.last.lock().unwrap_or_else(PoisonError::into_inner).map_or(Duration::MAX, |at| at.elapsed())
     }

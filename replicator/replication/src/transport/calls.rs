@@ -1,7 +1,7 @@
-//! A method for each [`PeerRequest`].
+//! A client method for each [`PeerRequest`].
 //!
-//! A method's `bound` is how long the peer may work on the request. The [`channel`](super::channel) adds the time for
-//! the way there and back.
+//! A method's `bound` is its timeout for the peer's processing. The [`channel`](super::channel) adds an allowance for
+//! network latency.
 
 use std::{ops::Range, time::Duration};
 
@@ -18,13 +18,14 @@ use super::{
 };
 use crate::{Member, Placement};
 
-/// How long a peer may take to read the next part of an image or a module. Counts from the last byte that arrived.
+/// Timeout for the next chunk of an image or a module, counted from the last received byte.
 const PART_MAX: Duration = Duration::from_secs(10);
-/// How long a primary may work on its last round of questions about a module, whose calls end by themselves.
+/// Added to the timeout of `PrepareModule`, because the primary may start a last round of RPCs to the replicas just
+/// before its wait ends.
 const LAST_ROUND_MAX: Duration = Duration::from_secs(10);
 
 impl PeerChannel {
-    /// Sends a request that has a single answer, and returns that in encoded form.
+    /// Makes a unary RPC on the lane that suits its size, and returns the encoded response.
     async fn answer(&self, question: PeerRequest, bound: Duration) -> Result<Bytes, TransportError> {
         let call = self.call(match question {
             PeerRequest::Propose(..)
@@ -36,13 +37,14 @@ impl PeerChannel {
         call.within(bound, call.answer(question).boxed()).await
     }
 
-    /// Sends a request that has a single answer.
+    /// Makes a unary RPC, and decodes the response.
     async fn ask<A: DeserializeOwned>(&self, question: PeerRequest, bound: Duration) -> Result<A, TransportError> {
         Ok(decode(&self.answer(question, bound).await?)?)
     }
 
-    /// Returns the feature level of the peer's program, which is the first byte of each of its messages. With an
-    /// envelope, only the disk that it names answers. A new disk can't check envelopes yet, so it is asked without one.
+    /// Returns the peer's feature level, read from the first byte of a response. With an `envelope`, only the named
+    /// replica responds, and it reports 0 while it holds an upgrade. Pass `None` for a new node, which can't check
+    /// envelopes yet.
     pub async fn feature_level(&self, envelope: Option<Envelope>, bound: Duration) -> Result<u8, TransportError> {
         let question = match envelope {
             Some(envelope) => PeerRequest::Modules { envelope, wanted: Vec::new(), all: false },
@@ -52,12 +54,12 @@ impl PeerChannel {
         answer.first().copied().ok_or_else(|| TransportError::Malformed("an empty answer".into()))
     }
 
-    /// Introduces this starting node, and asks what the peer remembers of its disk.
+    /// Announces this starting node, and returns what the peer remembers about its replica id (safety rule 2).
     pub async fn hello(&self, hello: &Hello, bound: Duration) -> Result<HelloAnswer, TransportError> {
         self.ask(PeerRequest::Hello(hello.clone()), bound).await
     }
 
-    /// Asks which of these nodes the peer can't reach, and why.
+    /// Asks the peer which of `nodes` it can't reach, and why.
     pub async fn find_unreachable(
         &self,
         nodes: Vec<FoundingNode>,
@@ -66,7 +68,7 @@ impl PeerChannel {
         self.ask(PeerRequest::Reach(nodes), bound).await
     }
 
-    /// Asks the peer to accept a disk as a member of its cluster.
+    /// Asks the peer to accept a replica as a member of its cluster.
     pub async fn join(&self, join: &Join, bound: Duration) -> Result<JoinAnswer, TransportError> {
         let question = match join.placement {
             Placement::Ordinary => PeerRequest::Join(join.clone()),
@@ -75,7 +77,8 @@ impl PeerChannel {
         self.ask(question, bound).await
     }
 
-    /// Asks for the present members of the cluster with this `history`. None if the peer is out of touch with a primary.
+    /// Returns the current members of the cluster `history`. `None` if the peer's view may be stale, or is of another
+    /// history.
     pub async fn members(
         &self,
         history: (ClusterId, Lineage),
@@ -84,7 +87,8 @@ impl PeerChannel {
         self.ask(PeerRequest::Members(history), bound).await
     }
 
-    /// Asks the primary to transfer its role to this node. The inner error is the primary's reason for a refusal.
+    /// Asks the primary to transfer leadership to this node. The inner error is the primary's reason for rejecting
+    /// that.
     pub async fn claim_primary(
         &self,
         envelope: Envelope,
@@ -94,8 +98,7 @@ impl PeerChannel {
         self.ask(PeerRequest::ClaimPrimary { envelope, flush_latency }, bound).await
     }
 
-    /// Opens a stream of messages that have no answers. The returned future completes when the stream ends, with the
-    /// reason.
+    /// Opens a one-way stream of `messages`. The returned future completes with the reason when the stream ends.
     pub async fn messages(
         &self,
         envelope: Envelope,
@@ -119,7 +122,7 @@ impl PeerChannel {
         Ok(ended.boxed())
     }
 
-    /// Sends a request that the strategy defines, in its own encoding.
+    /// Makes an RPC that a strategy or the steward defines. `question` is already encoded.
     pub async fn strategy<A: DeserializeOwned>(
         &self,
         envelope: Envelope,
@@ -129,7 +132,7 @@ impl PeerChannel {
         self.ask(PeerRequest::Strategy(envelope, Payload(question)), bound).await
     }
 
-    /// Forwards clients' entries to the primary. After an error, it is unknown whether they were proposed.
+    /// Forwards clients' entries to the primary. After an error, they may or may not have been proposed.
     pub async fn propose(
         &self,
         envelope: Envelope,
@@ -139,7 +142,7 @@ impl PeerChannel {
         self.ask(PeerRequest::Propose(envelope, entries.into_iter().map(Payload).collect()), bound).await
     }
 
-    /// Like [`Self::propose`], for calls that overlap. Also returns the last index of the primary's log.
+    /// Like [`Self::propose`], for pipelined batches. Also returns the last index of the primary's log.
     pub async fn propose_in_order(
         &self,
         envelope: Envelope,
@@ -150,13 +153,12 @@ impl PeerChannel {
         self.ask(PeerRequest::ProposeInOrder(envelope, order, entries.into_iter().map(Payload).collect()), bound).await
     }
 
-    /// Asks the primary for the log index that a linearizable read must see. Returns None if the group doesn't confirm
-    /// the peer as primary.
+    /// Asks the primary for the read index of a linearizable read. `None` if the peer can't confirm its leadership.
     pub async fn read_index(&self, envelope: Envelope, bound: Duration) -> Result<Option<LogIndex>, TransportError> {
         self.ask(PeerRequest::ReadIndex(envelope), bound).await
     }
 
-    /// Delivers ephemeral pushes to the peer's subscribers. Each push has a target and a payload.
+    /// Delivers ephemeral pushes (messages that queries emit) to the peer's subscribers, as `(target, payload)`.
     pub async fn deliver_pushes(
         &self,
         envelope: Envelope,
@@ -167,8 +169,8 @@ impl PeerChannel {
         self.ask(PeerRequest::Deliver(envelope, pushes), bound).await
     }
 
-    /// Fetches an image of at least position `at_least`. If the peer still has the image with the manifest `known`, the
-    /// transfer continues at `offset`. With `not_of_primary`, the peer refuses if it is the primary.
+    /// Starts to download an image (a snapshot) at or after `at_least`. If the peer still has the image with the
+    /// manifest `known`, the download resumes at `offset`. With `not_of_primary`, a primary rejects the request.
     pub async fn fetch_image(
         &self,
         history: (ClusterId, Lineage),
@@ -184,7 +186,7 @@ impl PeerChannel {
         Ok(ImageStream { call, parts })
     }
 
-    /// Reads entries from the peer's log called `log`, if that contains the entry at `anchor`.
+    /// Reads `entries` from the peer's log named `log`, provided that this log contains the position `anchor`.
     pub async fn fetch_log(
         &self,
         history: (ClusterId, Lineage),
@@ -196,7 +198,7 @@ impl PeerChannel {
         self.ask(PeerRequest::FetchLog { history, log: log.to_owned(), entries, anchor }, bound).await
     }
 
-    /// Asks for the position of the last entry in the peer's log called `log`.
+    /// Returns the position of the last entry in the peer's log named `log`.
     pub async fn log_end(
         &self,
         history: (ClusterId, Lineage),
@@ -206,8 +208,8 @@ impl PeerChannel {
         self.ask(PeerRequest::LogEnd { history, log: log.to_owned() }, bound).await
     }
 
-    /// Asks for the digests of the peer's machine at these indexes. The peer also keeps its digests at the indexes
-    /// `kept` for later requests.
+    /// Returns the peer's state machine digests at `indexes`. The peer also retains its digests at the indexes `kept`
+    /// for later requests.
     pub async fn digests(
         &self,
         history: (ClusterId, Lineage),
@@ -218,13 +220,13 @@ impl PeerChannel {
         self.ask(PeerRequest::Digests { history, indexes: indexes.to_vec(), kept: kept.to_vec() }, bound).await
     }
 
-    /// Asks for the wall clock of the peer's host, in microseconds since 1970.
+    /// Returns the peer's wall clock, in microseconds since the Unix epoch.
     pub async fn clock(&self, bound: Duration) -> Result<i64, TransportError> {
         self.ask(PeerRequest::Clock, bound).await
     }
 
-    /// Asks for the state of the `wanted` modules at the peer, and with `all` also for that of all its other modules.
-    /// The peer starts to fetch and check the wanted ones.
+    /// Returns the peer's status of the `wanted` modules and, with `all`, of its other modules. The peer starts to
+    /// download and validate the `wanted` modules.
     pub async fn modules(
         &self,
         envelope: Envelope,
@@ -235,8 +237,8 @@ impl PeerChannel {
         self.ask(PeerRequest::Modules { envelope, wanted: wanted.to_vec(), all }, bound).await
     }
 
-    /// Asks the primary to make sure that a module is ready on enough replicas. The primary may wait for them as long
-    /// as `wait`. Returns None if the peer isn't the primary.
+    /// Asks the primary to get `module` ready on enough replicas, waiting up to `wait` for them. `None` if the peer
+    /// isn't the primary.
     pub async fn prepare_module(
         &self,
         envelope: Envelope,
@@ -246,12 +248,12 @@ impl PeerChannel {
         self.ask(PeerRequest::PrepareModule { envelope, module, wait }, wait + LAST_ROUND_MAX).await
     }
 
-    /// Asks how many bytes of memory the peer has free for a swap of modules.
+    /// Returns how many bytes of memory the peer has free for a module swap.
     pub async fn free_memory(&self, envelope: Envelope, bound: Duration) -> Result<u64, TransportError> {
         self.ask(PeerRequest::FreeMemory(envelope), bound).await
     }
 
-    /// Fetches a module of at most `bytes_max` bytes. The caller must check its hash.
+    /// Downloads a module of at most `bytes_max` bytes. The caller must verify its hash.
     pub async fn fetch_module(&self, hash: ModuleHash, bytes_max: usize) -> Result<Bytes, TransportError> {
         let call = self.call(Lane::Bulk);
         let mut parts =
@@ -268,7 +270,7 @@ impl PeerChannel {
     }
 }
 
-/// An image that is being received.
+/// An image download in progress.
 #[derive(Debug)]
 pub struct ImageStream {
     call: Call,

@@ -1,12 +1,12 @@
-//! The two connections to one peer, the time limit of a call on them, and the probes that measure the [`Route`].
+//! The two HTTP/2 connections to one peer, RPC timeouts, and the probes that measure the [`Route`].
 //!
-//! Messages on one connection wait for each other, so large ones have a [`Lane`] of their own. A call ends when nothing
-//! has arrived for as long as its caller allows for the peer's work, plus the route's allowance. Its connection is then
-//! replaced. The timers of HTTP/2 can't follow a route, so they only clear away the connections that were replaced.
+//! Large messages have their own connection ([`Lane`]), to avoid head-of-line blocking. An RPC times out when nothing
+//! has arrived for the caller's timeout plus the route's latency allowance, and its connection is then replaced.
+//! HTTP/2's keepalive timers can't adapt to the route, so they only clean up replaced connections.
 //!
-//! One connection can die in silence while the route works, as when a firewall forgets it. So a ping that is overdue in
-//! [`Lane::Control`] is repeated on a new connection. If only that one answers, all calls on the old one end. An
-//! idle connection in [`Lane::Bulk`] is pinged too, and replaced before a failover needs it.
+//! A connection can die silently while the route works, as when a firewall drops its state. So an overdue ping on
+//! [`Lane::Control`] is repeated on a new connection. If only the new connection responds, all RPCs on the old one
+//! fail. An idle [`Lane::Bulk`] connection is pinged too, so that it is replaced before a failover needs it.
 
 use std::{
     fmt,
@@ -46,17 +46,18 @@ use super::{
 /// The only method of the gRPC service [`SERVICE`](super::SERVICE).
 const PATH: &str = "/replicator.peer.PeerService/Ask";
 
-/// The interval between the probes of a member's route.
+/// Interval between the probes that measure the round-trip time to a member.
 pub(crate) const PROBE_PERIOD: Duration = Duration::from_secs(1);
-/// How long a peer may stand still before its route has an outage. The route's allowance is added.
+/// How long nothing may arrive during a probe before the route has an outage. The route's latency allowance is added.
 const PROBE_MAX: Duration = Duration::from_secs(2);
-/// How long a probe waits for its answer at all, and so the longest round trip that can be measured.
+/// Hard timeout of a ping, and thus the longest measurable round-trip time. Also the timeout for connecting.
 const LATE_MAX: Duration = Duration::from_secs(15);
-/// After this long without any bytes, a connection sends an HTTP/2 ping.
+/// Idle time after which a connection sends an HTTP/2 keepalive ping.
 const PING_PERIOD: Duration = Duration::from_secs(5);
-/// How long a ping may take in [`Lane::Bulk`], where it waits behind up to 4 MiB in the system's send buffer.
+/// HTTP/2 keepalive timeout on [`Lane::Bulk`], where a ping can queue behind 4 MiB in the kernel's send buffer.
 const BULK_PING_MAX: Duration = Duration::from_secs(60);
-/// How many bytes may precede a ping on a quiet connection. A thin link passes them well within [`PROBE_MAX`].
+/// A late ping indicates a dead connection only if at most this many bytes precede it. Even a low-bandwidth link
+/// transmits them well within [`PROBE_MAX`].
 const QUIET_BYTES_MAX: usize = 32 << 10;
 
 /// One of the two connections to a peer.
@@ -68,7 +69,7 @@ pub enum Lane {
     Bulk,
 }
 
-/// Calls one peer. Clones share their connections.
+/// The RPC client for one peer address. Clones share the connections.
 #[derive(Clone)]
 pub struct PeerChannel(Arc<Shared>);
 
@@ -76,26 +77,26 @@ struct Shared {
     network: Arc<dyn Network>,
     endpoint: Endpoint,
     route: Arc<Route>,
-    /// The connection of each lane that was used.
+    /// The current connection of each [`Lane`], created on first use.
     lanes: Mutex<[Option<Arc<Connection>>; 2]>,
-    /// Whether another node than the intended one may answer on this channel.
+    /// True once a node other than the intended one may have responded on this channel.
     wrong_node: AtomicBool,
-    /// Why one side refuses the other's certificate, if the last call failed for this reason.
+    /// The reason, if the last RPC failed because one side rejected the other's certificate.
     refused_certificate: Mutex<Option<String>>,
 }
 
 #[derive(Debug)]
 struct Connection {
     channel: Channel,
-    /// The arrivals of all answers on this connection.
+    /// When response bytes last arrived on this connection.
     arrivals: Arrivals,
-    /// How many outages the route had had before this connection.
+    /// The route's outage count when this connection was created. A later outage invalidates the connection.
     outages: u64,
-    /// Whether a call has reached its time limit.
+    /// True once an RPC has timed out or the connection is dead. New RPCs then use a new connection.
     is_stuck: AtomicBool,
-    /// Whether a ping has stayed unanswered here, although a newer connection has answered one.
+    /// True once a ping got no response here, but did on a new connection. Fails all RPCs in flight.
     is_dead: watch::Sender<bool>,
-    /// Whether [`PeerChannel::keep_warm`] has used the connection since the peer began to answer.
+    /// True if [`PeerChannel::keep_warm`] has pinged this connection since the peer became responsive.
     is_warm: AtomicBool,
 }
 
@@ -118,13 +119,13 @@ impl PeerChannel {
         Ok(Self(Arc::new(Shared { network, endpoint, route, lanes, wrong_node, refused_certificate })))
     }
 
-    /// Reports that another node than the intended one answers on this channel. The next channel to this address
+    /// Reports that the wrong node responds on this channel, so that [`Peers`](super::Peers) replaces the channel and
     /// resolves the host name again.
     pub fn resolve_again(&self) {
         self.0.wrong_node.store(true, Relaxed);
     }
 
-    /// Makes later calls use new connections.
+    /// Makes later RPCs use new connections. RPCs in flight continue.
     pub(crate) fn reconnect(&self) {
         *self.0.lanes.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
     }
@@ -137,7 +138,7 @@ impl PeerChannel {
         self.0.refused_certificate.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Prepares a call on the lane's current connection.
+    /// Prepares an RPC on `lane`, first replacing the connection if it has timed out or predates an outage.
     pub(super) fn call(&self, lane: Lane) -> Call {
         let (mut lanes, outages) =
             (self.0.lanes.lock().unwrap_or_else(PoisonError::into_inner), self.0.route.outages());
@@ -161,14 +162,15 @@ impl PeerChannel {
         Call { peer: self.clone(), connection, arrivals, sent_bytes: Arc::default() }
     }
 
-    /// Measures the route, and keeps both lanes connected, so that an election waits for no handshake. Call this once
-    /// in each [`PROBE_PERIOD`].
+    /// Probes the route and keeps both lanes connected, so that a failover needn't wait for a handshake. Call once per
+    /// [`PROBE_PERIOD`].
     pub(crate) fn keep_warm(&self) {
         self.probe(PROBE_PERIOD / 2);
         let bulk = self.call(Lane::Bulk);
         let answers = self.0.route.round_trip().is_some();
         let is_cold = !bulk.connection.is_warm.swap(answers, Relaxed);
-        // Only the lane and `bulk` hold an idle connection. On a busy one, the ping may wait behind other calls.
+        // Two references (the lane and `bulk`) mean that no other RPC is in flight. Only then does a late ping prove
+        // anything.
         let is_idle = Arc::strong_count(&bulk.connection) == 2 && bulk.connection.arrivals.silence() > PROBE_PERIOD;
         if answers && (is_cold || is_idle) {
             tokio::spawn(async move {
@@ -183,8 +185,8 @@ impl PeerChannel {
         }
     }
 
-    /// Starts a probe, unless one is running or began less than `period` ago. A sample that differs from the earlier
-    /// ones is repeated at once.
+    /// Starts a background probe, unless a probe is running or began less than `period` ago. If a sample deviates from
+    /// the median, the probe pings again immediately, up to [`SAMPLES`] times in all.
     fn probe(&self, period: Duration) {
         let Some(permission) = self.0.route.begin_probe(period) else { return };
         let call = self.call(Lane::Control);
@@ -200,8 +202,8 @@ impl PeerChannel {
                         None => return route.record_refusal(),
                     },
                     _ = call.wait_for_silence(&route.arrivals, PROBE_MAX), if permission.is_some() => {
-                        // The next probe tries a new connection. If this one is answered after all, further pings tell
-                        // a long route from a cut that has ended.
+                        // Release the lock, so that the next probe can try a new connection. If this ping succeeds
+                        // after all, further pings distinguish high latency from a healed partition.
                         route.record_outage();
                         permission = None;
                         if ping.await.is_none() {
@@ -215,13 +217,13 @@ impl PeerChannel {
     }
 }
 
-/// One request to a peer, with its answers.
+/// One RPC to a peer, bound to a connection.
 #[derive(Debug)]
 pub(super) struct Call {
     peer: PeerChannel,
     connection: Arc<Connection>,
     arrivals: Arrivals,
-    /// How many bytes of requests the connection has taken since [`Self::watch_quiet_connection`] last looked.
+    /// Request bytes handed to the connection since [`Self::watch_quiet_connection`] last reset this counter.
     sent_bytes: Arc<AtomicUsize>,
 }
 
@@ -230,7 +232,7 @@ impl Call {
         &self.peer.0.route
     }
 
-    /// Sends a request and the messages that follow it, and returns the stream of answers.
+    /// Sends `question` followed by the messages in `more`, and returns the response stream. Has no timeout.
     pub(super) async fn open(
         &self,
         question: PeerRequest,
@@ -253,7 +255,7 @@ impl Call {
         Ok(answers?.into_inner())
     }
 
-    /// Sends a request that has a single answer, and returns that in encoded form.
+    /// Makes a unary RPC, and returns the encoded response. Has no timeout.
     pub(super) async fn answer(&self, question: PeerRequest) -> Result<Bytes, Status> {
         let mut answers = self.open(question, stream::empty().boxed()).await?;
         let answer = answers.message().await?.ok_or_else(|| Status::internal("the peer said nothing"))?;
@@ -261,33 +263,35 @@ impl Call {
         Ok(answer)
     }
 
-    /// Measures a round trip with a request that every release answers from memory. None if the peer didn't answer.
+    /// Measures the round-trip time with a `Clock` RPC, which every release serves from memory. `None` on a timeout or
+    /// a connection failure.
     async fn ping(&self) -> Option<Duration> {
         let began = Instant::now();
         match timeout(LATE_MAX, self.answer(PeerRequest::Clock)).await.ok()? {
-            // A failure of the connection has a source. A status without one comes from the peer.
+            // Only a transport error has a source. An error status from the peer still completes a round trip.
             Err(status) if std::error::Error::source(&status).is_some() => None,
             _ => Some(began.elapsed()),
         }
     }
 
-    /// Completes if a new connection answers while this call's connection doesn't, and then ends all calls on the old one.
-    /// The caller pings the old connection meanwhile, and drops this future when that ping is answered.
+    /// Completes if a new connection responds while this call's connection stays silent, and then fails all RPCs on the
+    /// old connection. The caller must ping the old connection concurrently, and drop this future when that ping
+    /// returns.
     async fn end_if_dead(&self) {
         sleep(PROBE_MAX + self.route().allowance()).await;
         let asked = Instant::now();
         let second = self.peer.call_on(self.peer.connect(Lane::Control));
         let Some(took) = second.ping().await else { return std::future::pending().await };
-        sleep(took.max(PROBE_PERIOD)).await; // A peer that was only busy answers the two pings in any order.
+        sleep(took.max(PROBE_PERIOD)).await; // A busy peer may respond to the two pings in either order.
         if self.connection.arrivals.silence() < asked.elapsed() + PROBE_PERIOD {
-            return std::future::pending().await; // The ping only waits behind other calls.
+            return std::future::pending().await; // Bytes still arrive, so the ping is merely queued.
         }
         self.connection.is_stuck.store(true, Relaxed);
         self.connection.is_dead.send_replace(true);
     }
 
-    /// Completes when this call's connection in [`Lane::Control`] was replaced, and has turned out to be dead. The
-    /// probes use the newest connection, so a stream that gets no answers must check its own.
+    /// Completes when this call's [`Lane::Control`] connection has been replaced and turns out to be dead. Probes cover
+    /// only the current connection, so a stream without responses must check its own.
     pub(super) async fn watch_replaced_connection(&self) -> TransportError {
         loop {
             sleep(PROBE_PERIOD).await;
@@ -301,8 +305,8 @@ impl Call {
         }
     }
 
-    /// Completes when this call's connection in [`Lane::Bulk`] has died while it carried few bytes. Behind many bytes,
-    /// a late ping proves nothing.
+    /// Completes when this call's [`Lane::Bulk`] connection is found dead. Checks only under light traffic, because a
+    /// ping that queues behind many bytes can be late on a healthy connection.
     pub(super) async fn watch_quiet_connection(&self) -> TransportError {
         let mut is_drained = true;
         loop {
@@ -323,7 +327,8 @@ impl Call {
         }
     }
 
-    /// Waits for a step of this call, for which the peer may work as long as `bound`.
+    /// Awaits `step`, a part of this RPC. Fails on a route outage, or if no response bytes arrive for `bound` plus the
+    /// route's latency allowance.
     pub(super) async fn within<T>(
         &self,
         bound: Duration,
@@ -337,7 +342,7 @@ impl Call {
         }
     }
 
-    /// Completes when the route has an outage or the connection is dead, with the error for this call.
+    /// Completes with the error for this RPC when the route has an outage or the connection is found dead.
     pub(super) async fn wait_for_outage(&self) -> TransportError {
         let mut is_dead = self.connection.is_dead.subscribe();
         tokio::select! {
@@ -348,7 +353,8 @@ impl Call {
         no_answer(PROBE_MAX + self.route().allowance())
     }
 
-    /// Completes when, from now on, nothing has arrived for `bound` plus the route's allowance. Returns that time.
+    /// Completes once `arrivals` has seen no bytes for `bound` plus the route's latency allowance, counting from this
+    /// call at the earliest. Returns that timeout.
     async fn wait_for_silence(&self, arrivals: &Arrivals, bound: Duration) -> Duration {
         let began = Instant::now();
         loop {
@@ -358,11 +364,11 @@ impl Call {
                 return limit;
             }
             sleep(left.min(PROBE_PERIOD / 2)).await;
-            self.peer.probe(2 * PROBE_PERIOD); // Nothing else probes a peer that is no member.
+            self.peer.probe(2 * PROBE_PERIOD); // `keep_warm` only probes members.
         }
     }
 
-    /// Makes later calls use a new connection, and returns the error for this one.
+    /// Marks the connection for replacement, and returns the timeout error for this RPC.
     pub(super) fn give_up(&self, silence: Duration) -> TransportError {
         self.connection.is_stuck.store(true, Relaxed);
         no_answer(silence)
@@ -380,7 +386,7 @@ fn no_answer(silence: Duration) -> TransportError {
     TransportError::Unreachable(format!("no answer within {} ms", silence.as_millis()))
 }
 
-/// Returns the reason if a call has failed because one side refused the other's certificate.
+/// Returns the reason if `status` means that one side rejected the other's certificate.
 fn refused_certificate(status: &Status) -> Option<String> {
     if status.code() == Code::Unauthenticated {
         return Some(status.message().to_owned());

@@ -1,8 +1,8 @@
-//! The encoding of messages between nodes: one byte with the sender's protocol version, followed by the value in the
-//! common codec.
+//! The wire format between nodes: one byte with the sender's protocol version, then the value in the project's binary
+//! [`codec`].
 //!
-//! Values are encoded directly into the connection's buffer. Byte strings in a received message aren't copied, but
-//! refer to the message. So a client's data is copied only once on its way from one node to another.
+//! Values are encoded directly into the connection's buffer, and decoded byte strings are slices of the received
+//! message. So a client's data is copied only once between two nodes.
 
 use std::fmt;
 
@@ -14,13 +14,13 @@ use tonic::{
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-/// The version of the protocol between nodes, which is the sender's feature level. Each message begins with it.
+/// The first byte of each message between nodes: the highest feature level that the sender supports.
 ///
-/// Released messages and the types in them never change. New kinds are added as variants at the end of an enum. They
-/// raise this number, and are only sent to nodes that have reported at least that version.
+/// Released messages, and the types in them, never change. A new message is a new last variant of an enum. It raises
+/// this version, and is sent only to nodes that have reported at least that version.
 pub const PROTOCOL_VERSION: u8 = replicator_types::FEATURE_LEVEL;
 
-/// An outgoing message, which is encoded when the connection accepts it.
+/// An outgoing message, encoded lazily when the connection is ready for it.
 pub struct Frame(Box<dyn FnOnce(&mut EncodeBuf<'_>) + Send + Sync>);
 
 impl Frame {
@@ -29,7 +29,7 @@ impl Frame {
         Self::with_version(PROTOCOL_VERSION, value)
     }
 
-    /// Creates a message whose value `encode` writes. For frequent messages that serde encodes too slowly.
+    /// Creates a message whose body is written by `encode`. For hot paths on which serde is too slow.
     pub fn encoded_by(encode: impl FnOnce(&mut EncodeBuf<'_>) + Send + Sync + 'static) -> Self {
         Self(Box::new(move |buffer| {
             buffer.put_u8(PROTOCOL_VERSION);
@@ -37,8 +37,8 @@ impl Frame {
         }))
     }
 
-    /// Creates a message whose first byte isn't this program's version. A member that holds an upgrade answers with the
-    /// cluster's feature level.
+    /// Creates a message with `version` as its first byte. A member that holds an upgrade reports version 0 in this
+    /// way, which keeps the cluster's feature level from rising.
     #[must_use]
     pub fn with_version(version: u8, value: impl Serialize + Send + Sync + 'static) -> Self {
         Self(Box::new(move |buffer| {
@@ -48,7 +48,7 @@ impl Frame {
     }
 }
 
-/// Decodes a received message. The sender's version makes no difference (see [`PROTOCOL_VERSION`]).
+/// Decodes a received message. Ignores the version byte, because released messages never change ([`PROTOCOL_VERSION`]).
 ///
 /// # Errors
 /// If the message is malformed, or of a kind that this program doesn't know.
@@ -58,7 +58,7 @@ pub fn decode<T: DeserializeOwned>(message: &Bytes) -> Result<T, CodecError> {
     codec::in_parts(message, || codec::decode_body(what, body))
 }
 
-/// A byte string in a message. In a received message, it shares the message's memory instead of being a copy.
+/// A byte string in a message. When decoded, it is a zero-copy slice of the received message.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Payload(#[serde(with = "codec::part")] pub Bytes);
 

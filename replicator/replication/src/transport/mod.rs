@@ -1,8 +1,9 @@
-//! Communication between nodes.
+//! The RPC client for communication between nodes.
 //!
-//! A call consists of a [`PeerRequest`] and one or more answers. Both are plain values in the common codec, sent by
-//! gRPC ([`frame`]). [`Peers`] has a [`channel`] to each peer, which makes the [`calls`]; the service layer answers
-//! them. Time limits follow the measured [`route`], and count from the last [`arrivals`].
+//! An RPC is a [`PeerRequest`] with one or more responses, encoded with the project's binary codec and carried by gRPC
+//! ([`frame`]). [`Peers`] holds a [`channel`] per address, with a method per RPC ([`calls`]). The crate
+//! `replicator-server` has the server side. Timeouts adapt to the measured round-trip time ([`route`]), and count from
+//! the last received byte ([`arrivals`]).
 
 mod appends;
 mod arrivals;
@@ -28,5 +29,5 @@ pub use questions::{
 /// The name of the gRPC service through which nodes call each other.
 pub const SERVICE: &str = "replicator.peer.PeerService";
 
-/// The largest message between peers: a batch of log entries, each of which may be as large as a request.
+/// Maximum size of a message between peers. Must fit a batch of log entries, each as large as a client's request.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;

@@ -1,4 +1,4 @@
-//! The channels to all other nodes, and the errors of calls to them.
+//! The pool of channels to other nodes, and the error type of peer RPCs.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -15,28 +15,28 @@ use tonic::{Code, Status};
 
 use super::{PeerChannel, route::Route};
 
-/// Why a call to a peer failed.
+/// Why an RPC to a peer failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum TransportError {
-    /// The peer can't be reached, or didn't answer in time. It may have carried out the request.
+    /// The peer is unreachable, timed out, or failed otherwise. It may have executed the request.
     #[error("{0}")]
     Unreachable(String),
-    /// Another disk than the intended one answers at this address.
+    /// The node at this address has a different replica id than the intended receiver.
     #[error("refused: {0}")]
     AnotherDisk(String),
-    /// The peer has refused the request, for this reason.
+    /// The peer rejected the request, or its address is malformed.
     #[error("refused: {0}")]
     Refused(String),
-    /// The peer's answer can't be decoded.
+    /// The peer's response can't be decoded.
     #[error("malformed answer: {0}")]
     Malformed(String),
 }
 
-/// The gRPC status details that distinguish [`TransportError::AnotherDisk`] from other refusals.
+/// The gRPC status details that distinguish [`TransportError::AnotherDisk`] from other rejections.
 const ANOTHER_DISK: &[u8] = b"another disk";
 
 impl TransportError {
-    /// Creates the answer to a request that is intended for another disk.
+    /// Returns the status with which a server rejects a request addressed to another replica id.
     #[must_use]
     pub fn another_disk(why: String) -> Status {
         Status::with_details(Code::FailedPrecondition, why, Bytes::from_static(ANOTHER_DISK))
@@ -63,7 +63,7 @@ impl From<CodecError> for TransportError {
     }
 }
 
-/// Channels to peers, one for each address. Also remembers at which address each disk has answered. Clones share both.
+/// A pool with one channel per peer address, and the last known address of each replica. Clones share the state.
 #[derive(Clone)]
 pub struct Peers {
     network: Arc<dyn Network>,
@@ -71,7 +71,7 @@ pub struct Peers {
     routes: Arc<Mutex<HashMap<String, Arc<Route>>>>,
     /// The channels by address.
     channels: Arc<Mutex<HashMap<String, PeerChannel>>>,
-    /// The last address at which each disk has answered.
+    /// The address at which each replica last responded.
     addresses: Arc<Mutex<HashMap<DiskId, String>>>,
 }
 
@@ -81,15 +81,15 @@ impl Peers {
         Self { network, routes: Arc::default(), channels: Arc::default(), addresses: Arc::default() }
     }
 
-    /// Returns a copy that shares the disks' addresses and routes, but opens its own connections. Needed on another
-    /// runtime, since a connection belongs to the runtime that created it.
+    /// Returns a clone that shares addresses and route measurements, but opens its own connections. Needed on another
+    /// runtime, because a connection is driven by the runtime that created it.
     #[must_use]
     pub fn with_own_connections(&self) -> Self {
         Self { channels: Arc::default(), ..self.clone() }
     }
 
-    /// Returns the measured round trip to the address that [`member`](Self::member) calls. None if no peer answers
-    /// there.
+    /// Returns the measured round-trip time to the address that [`member`](Self::member) would use. `None` unless the
+    /// last probe of that address succeeded.
     #[must_use]
     pub fn round_trip(&self, disk: DiskId, address: &str) -> Option<Duration> {
         let known = self.known_address(disk);
@@ -97,8 +97,8 @@ impl Peers {
         routes.get(known.as_deref().unwrap_or(address))?.round_trip()
     }
 
-    /// Records that the disk has answered at `address`. From now on it is called there, also by the copies that share
-    /// the disks' addresses.
+    /// Records that the replica `disk` has responded at `address`. [`member`](Self::member) uses this address from now
+    /// on, in all clones.
     pub fn remember_address(&self, disk: DiskId, address: &str) {
         let before = self.addresses.lock().unwrap_or_else(PoisonError::into_inner).insert(disk, address.to_owned());
         if before.as_ref().is_some_and(|before| before != address) {
@@ -106,22 +106,22 @@ impl Peers {
         }
     }
 
-    /// Returns the last address at which the disk has answered.
+    /// Returns the address at which the replica `disk` last responded.
     #[must_use]
     pub fn known_address(&self, disk: DiskId) -> Option<String> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner).get(&disk).cloned()
     }
 
-    /// Returns the reasons why peers refuse this node's certificate, or this node refuses theirs, according to the last
-    /// call to each address. A new certificate is needed then.
+    /// Returns the certificate rejections, by either side, that failed the last RPC to any address. They indicate that
+    /// a new certificate is needed.
     #[must_use]
     pub fn refused_certificates(&self) -> BTreeSet<String> {
         let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         channels.values().filter_map(PeerChannel::refused_certificate).collect()
     }
 
-    /// Returns a channel to a disk, at the address where it last answered, or else at `address`. Call this for each
-    /// request, since the disk may move.
+    /// Returns a channel to the replica `disk`, at its last known address or else at `address`. Call this for each RPC,
+    /// because the replica's address may change.
     ///
     /// # Errors
     /// If the address is malformed.
@@ -135,8 +135,8 @@ impl Peers {
     /// If the address is malformed.
     pub fn channel(&self, address: &str) -> Result<PeerChannel, TransportError> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        // A channel resolves the host name when it connects. If another node has answered there, the name may point to
-        // another machine by now, so it needs a new channel.
+        // A channel resolves the host name only when it connects. If the wrong node has responded, the DNS record may
+        // have changed, so create a new channel.
         let resolve_again =
             |channel: &PeerChannel| channel.reaches_wrong_node() && address.parse::<SocketAddr>().is_err();
         if let Some(channel) = channels.get(address).filter(|channel| !resolve_again(channel)) {

@@ -1,4 +1,4 @@
-//! The messages between nodes.
+//! The requests and responses of the RPCs between nodes.
 
 use std::{ops::Range, time::Duration};
 
@@ -11,141 +11,141 @@ use serde::{Deserialize, Serialize};
 use super::Payload;
 use crate::Placement;
 
-/// A request from one node to another. New variants come last (see [`PROTOCOL_VERSION`](super::PROTOCOL_VERSION)).
+/// The first message of an RPC between nodes. New variants go last ([`PROTOCOL_VERSION`](super::PROTOCOL_VERSION)).
 ///
-/// Requests with an [`Envelope`] are only accepted if that matches the receiver. The others come from nodes that don't
-/// know the receiver's disk, or belong to no cluster yet.
+/// A request with an [`Envelope`] is accepted only if the envelope matches the receiver. The other requests work even
+/// if the sender doesn't know the receiver's replica id, or has no cluster yet.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
-    /// Introduces a starting node, and asks what the receiver remembers of it. Sent to every member until it has
-    /// answered, and then occasionally. Answered by [`HelloAnswer`], after the sender's incarnation was stored durably.
+    /// Announces a starting node, and asks what the receiver remembers about it (safety rule 2). Sent to each member
+    /// until it responds, and then periodically. Response: [`HelloAnswer`], once a member's new incarnation is
+    /// persisted.
     Hello(Hello),
-    /// Asks to add this disk to the cluster. Repeated until it votes. Answered by [`JoinAnswer`].
+    /// Asks to add a replica to the cluster. Repeated until the replica is a voter. Response: [`JoinAnswer`].
     Join(Join),
-    /// Opens the stream of log entries and heartbeats from the primary to a follower. The strategy defines the messages
-    /// that follow. Each is answered in order, after its entries are durable.
+    /// Opens a stream of Raft AppendEntries requests from the leader. Each gets a response, in order, once its entries
+    /// are durable.
     Append(Envelope),
-    /// Opens the stream of chain messages from one disk to another. They have no answers. The end of the stream means
-    /// that the connection is lost.
+    /// Opens a one-way stream of chain protocol messages. The end of the stream signals a lost connection.
     Messages(Envelope),
-    /// A request that the strategy defines, about an election or an image. The strategy defines the answer too.
+    /// An opaque RPC of a strategy or the steward, such as a vote request. They also define the response.
     Strategy(Envelope, Payload),
-    /// Forwards clients' entries from a follower to the primary. Answered by [`ForwardResult`]. The follower learns the
-    /// outcome by applying the entries. If it is uncertain whether they were proposed, the call fails.
+    /// Forwards clients' entries from a follower to the primary. Response: [`ForwardResult`]. The follower learns the
+    /// outcome by applying the entries. The RPC fails if it is unknown whether they were proposed.
     Propose(Envelope, Vec<Payload>),
-    /// Asks for the log index that a linearizable read must see. Answered by an index that the group confirmed after
-    /// the request arrived, or by None if the receiver isn't the primary.
+    /// Requests the read index for a linearizable read. Response: an index confirmed after the request arrived, or
+    /// `None` if the receiver can't confirm its leadership.
     ReadIndex(Envelope),
-    /// Delivers ephemeral pushes, the messages that queries send to subscribers, each with its target. Losing them is
-    /// harmless. Answered by `()`.
+    /// Delivers ephemeral pushes (messages from queries to subscribers) as `(target, payload)`. Delivery is
+    /// best-effort. Response: `()`.
     Deliver(Envelope, Vec<([u8; 16], Payload)>),
-    /// Requests an image. Answered by a stream of [`ImagePart`]s.
+    /// Requests an image (a snapshot). Response: a stream of [`ImagePart`]s.
     FetchImage {
-        /// The sender's history. Only nodes of the same history get images.
+        /// The sender's cluster and lineage, which must match the receiver's.
         history: (ClusterId, Lineage),
         /// The last entry that the image must include.
         at_least: Position,
-        /// The encoded manifest of an image that the sender has partly received.
+        /// The encoded manifest of a partly downloaded image, to resume that download.
         known: Option<Payload>,
         /// How many bytes of the image's file the sender has.
         offset: u64,
-        /// Whether the receiver should refuse if it is the primary, which has enough to do. The sender repeats its
-        /// request without this if no other node provides an image.
+        /// Tells a primary to reject the request, to spare it the load. The sender retries without this flag if no
+        /// other node provides an image.
         not_of_primary: bool,
     },
-    /// Requests a module. Answered by a stream of [`Payload`]s.
+    /// Requests a module. Response: its bytes, as a stream of [`Payload`]s.
     FetchModule(ModuleHash),
-    /// Asks which of these modules the receiver has. The receiver starts to fetch the missing ones, and keeps them for
-    /// a while. Answered by a list of [`ModuleStatus`].
+    /// Requests the receiver's status of modules. The receiver starts to download the missing `wanted` modules, and
+    /// retains them for a while. Response: a list of [`ModuleStatus`].
     Modules {
         envelope: Envelope,
         /// The modules that the receiver should have.
         wanted: Vec<ModuleHash>,
-        /// Whether the answer should include all other modules too.
+        /// Whether the response also lists the receiver's other modules.
         all: bool,
     },
-    /// Asks the primary to make sure that a module is ready on enough replicas. Sent by the replica that an operator
-    /// has called. Answered by [`PreparationStatus`], or by None if the receiver isn't the primary.
+    /// Asks the primary to get a module ready on enough replicas. Sent by the replica that handles the operator's call.
+    /// Response: [`PreparationStatus`], or `None` if the receiver isn't the primary.
     PrepareModule {
         envelope: Envelope,
         module: ModuleHash,
         /// How long the primary may wait until enough replicas are ready.
         wait: Duration,
     },
-    /// Requests entries that the sender's log has lost. Answered by [`LogEntries`].
+    /// Requests entries to repair the sender's corrupt log. Response: [`LogEntries`].
     FetchLog {
         history: (ClusterId, Lineage),
         /// The name of the log.
         log: String,
         /// The missing entries. Empty if only the position before them is needed.
         entries: Range<LogIndex>,
-        /// An entry that the sender has. A receiver that has it too also has the same entries before it.
+        /// An entry in the sender's log. If the receiver has it too, both logs are identical up to it.
         anchor: Position,
     },
-    /// Asks for the machine's digests at these indexes. Sent to each replica up to twice a second, and to locate a
-    /// difference or confirm an image. Answered by [`DigestsAnswer`].
+    /// Requests the state machine's digests at `indexes`. Sent to each replica up to twice a second, and to locate a
+    /// divergence or verify an image. Response: [`DigestsAnswer`].
     Digests {
         history: (ClusterId, Lineage),
         indexes: Vec<LogIndex>,
-        /// Indexes for which the sender may ask again much later, so the receiver should keep their digests.
+        /// Indexes whose digests the receiver should retain, because the sender may request them much later.
         kept: Vec<LogIndex>,
     },
-    /// Asks for the wall clock of the receiver's host. Sent to each voter once a second. Answered by an `i64` with the
-    /// microseconds since 1970.
+    /// Requests the receiver's wall clock. Sent to each voter once a second, and also used as a ping. Response: an
+    /// `i64` of microseconds since the Unix epoch.
     Clock,
-    /// Asks which of these nodes the receiver can't reach. Sent to each future member before a cluster is founded.
-    /// Answered by a list of problems, as text.
+    /// Asks which of these nodes the receiver can't reach. Sent to each future member before a cluster is bootstrapped.
+    /// Response: a list of problems, as text.
     Reach(Vec<FoundingNode>),
-    /// Asks for the position of the last entry in the receiver's log. Sent by a node whose disk can't read the end of
-    /// its own log. Answered by a [`Position`], or none if the log is empty.
+    /// Requests the position of the receiver's last log entry. Sent by a node whose own log has an unreadable tail.
+    /// Response: a [`Position`], or `None` if the log is empty.
     LogEnd {
         /// The cluster and lineage to which the log belongs.
         history: (ClusterId, Lineage),
         /// The name of the log.
         log: String,
     },
-    /// Asks how much memory the receiver has free for a swap of modules. Sent to each replica before an activation is
-    /// proposed, from feature level 5 on. Answered by a `u64` with the bytes.
+    /// Asks how much memory the receiver has free for a module swap. Sent to each replica before an activation is
+    /// proposed, from feature level 5 on. Response: a `u64` of bytes.
     FreeMemory(Envelope),
-    /// Replaces [`Self::Propose`] from feature level 6 on, and may overlap earlier calls. Answered by a
-    /// [`ForwardResult`], and the last index of the primary's log after the proposal.
+    /// The pipelined form of [`Self::Propose`], which it replaces from feature level 6 on. Response: a
+    /// [`ForwardResult`], and the primary's last log index after the proposal.
     ProposeInOrder(Envelope, BatchOrder, Vec<Payload>),
-    /// A [`Self::Join`] with another placement than the ordinary one, from [`Placement::LEVEL`] on.
+    /// A [`Self::Join`] with a non-default [`Placement`]. Requires feature level [`Placement::LEVEL`].
     PlacedJoin(Join, Placement),
-    /// Asks the primary to transfer its role to the sender, a preferred node. Only sent if one of the two runs release
-    /// 0.6. Answered by `Ok(())` when the transfer has begun, or by the reason for a refusal, as text.
+    /// Asks the primary to transfer leadership to the sender, a preferred primary. Used only if either node runs
+    /// release 0.6. Response: `Ok(())` once the transfer has begun, or the reason for rejecting it, as text.
     ClaimPrimary {
         envelope: Envelope,
-        /// How long the sender's disk takes to make a write durable.
+        /// The sender's fsync latency.
         flush_latency: Duration,
     },
-    /// Asks for the present members. Sent by a starting node that misses the voters it remembers. Answered by a list of
-    /// [`Member`](crate::Member)s, or by None if the receiver is out of touch. Releases up to 0.6 refuse it.
+    /// Requests the current members. Sent by a starting node that can't reach the voters it remembers. Response: a list
+    /// of [`Member`](crate::Member)s, or `None` if the receiver's view may be stale. Releases up to 0.6 reject it.
     Members((ClusterId, Lineage)),
 }
 
-/// The place of a forwarded batch among those of its sender's incarnation.
+/// Orders the batches that one follower process forwards to the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchOrder {
-    /// Rises by one with each batch, from 1.
+    /// The batch's sequence number, starting at 1.
     pub number: u64,
-    /// Whether the previous batch may be unanswered. The primary then waits for that one, and refuses both or takes
-    /// that one first.
+    /// True if the previous batch may still be in flight. The primary then handles that batch first, and rejects this
+    /// batch if it rejected that one.
     pub follows: bool,
 }
 
-/// A future member of a cluster that is being founded.
+/// A future member of a cluster that is being bootstrapped.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct FoundingNode {
     pub node: String,
     pub disk: DiskId,
 }
 
-/// Identifies the sender and receiver of a message, and their common history.
+/// The header of a peer RPC: identifies the cluster, its lineage, the sender and the intended receiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     pub cluster: ClusterId,
-    /// The lineage of the cluster's history.
+    /// The id of the cluster's history, which changes with a recovery or a restore (safety rule 3).
     pub lineage: Lineage,
     pub from: DiskId,
     pub incarnation: Incarnation,
@@ -163,77 +163,78 @@ impl Envelope {
 /// What a starting node reports about itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Hello {
-    /// The sender's cluster and lineage. None if it belongs to none yet.
+    /// The sender's cluster and lineage. `None` if it has no cluster yet.
     pub cluster: Option<(ClusterId, Lineage)>,
     pub node: String,
     pub disk: DiskId,
-    /// How many times a node has started on this disk. Raised and fsynced before this message is sent.
+    /// How many times a node has started on this data directory. Incremented and fsynced before this message is sent.
     pub incarnation: Incarnation,
-    /// A random number, drawn at each start of the node. It distinguishes a repeated message from one of another copy
-    /// of the disk.
+    /// A random number drawn at each start. Distinguishes a retransmission from a `Hello` of a copy of the data
+    /// directory.
     pub start: u64,
     pub last_log_index: LogIndex,
-    /// The last index up to which the sender's log is durable and committed. The log can never get shorter than this.
+    /// The index through which the sender's log is durable and committed. The log must never get shorter than this.
     pub floor: LogIndex,
-    /// The address for peers in the sender's configuration. Empty if other nodes can't use it, such as 0.0.0.0.
+    /// The sender's configured peer address. Empty if other nodes can't use it, such as 0.0.0.0.
     pub peer_address: String,
 }
 
-/// What a peer remembers of the disk that sent a [`Hello`].
+/// The response to a [`Hello`]: what the peer remembers about the sender's data directory.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HelloAnswer {
-    /// The peer's cluster and lineage. None if it belongs to none yet.
+    /// The peer's cluster and lineage. `None` if it has no cluster yet.
     pub cluster: Option<(ClusterId, Lineage)>,
     pub node: String,
     pub disk: DiskId,
-    /// The highest incarnation of the asking disk that the peer has seen before this start.
+    /// The sender's highest incarnation that the peer had seen before the sender's current start.
     pub known_incarnation: Incarnation,
-    /// The highest log index that the peer knows to have been durable on the asking disk.
+    /// The highest log index that the peer knows to have been durable and committed on the sender.
     pub known_durable: LogIndex,
     /// The peer's own last log index.
     pub last_log_index: LogIndex,
-    /// Whether the node's name now belongs to another disk. The asking disk must then join as a new one.
+    /// True if the sender's node name now belongs to another replica id. The sender must then rejoin as a new replica.
     pub replaced: bool,
     /// Whether the peer's disk is too full for it to become the primary.
     pub disk_full: bool,
 }
 
-/// The progress of a join.
+/// The response to a [`Join`], which reports its progress.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct JoinAnswer {
-    /// The peer's cluster and lineage. None if it belongs to none yet.
+    /// The peer's cluster and lineage. `None` if it has no cluster yet.
     pub cluster: Option<(ClusterId, Lineage)>,
     /// The primary's address, if the peer isn't the primary itself.
     pub primary_peer_address: Option<String>,
-    /// Whether the disk was accepted as a member.
+    /// True if the replica was accepted as a member.
     pub accepted: bool,
-    /// Why the disk was refused, or which step of the join is in progress.
+    /// Why the replica was rejected, or which step of the join is in progress.
     pub detail: String,
 }
 
 impl JoinAnswer {
-    /// The `detail` of a member that doesn't decide about joins.
+    /// The `detail` from a node that can't decide on the join, because it isn't the leader.
     pub const NOT_PRIMARY: &str = "not the primary";
 }
 
-/// The primary's answer to forwarded entries.
+/// The primary's response to forwarded entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ForwardResult {
-    /// The primary has proposed all entries.
+    /// All entries were proposed. They may not be committed yet.
     Taken,
-    /// The receiver isn't the primary or has refused the previous batch, and has proposed none of the entries.
+    /// No entry was proposed: the receiver isn't accepting proposals as primary, or the batch is stale or follows a
+    /// rejected batch.
     NotPrimary,
-    /// The primary's disk is full, and it has proposed none of the entries.
+    /// No entry was proposed, because the primary's disk is full.
     NoRoom,
 }
 
-/// A part of an image transfer.
+/// One message of an image download.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ImagePart {
-    /// The image's encoded manifest, which comes first. If the receiver knows another one, the image's file starts over
-    /// at offset 0.
+    /// The image's encoded manifest, sent first. If it differs from the request's `known` manifest, the download
+    /// restarts at offset 0.
     Manifest(#[serde(with = "codec::part")] Bytes),
-    /// Bytes of the image's file.
+    /// A chunk of the image's file.
     Piece(#[serde(with = "PieceFields")] ImagePiece),
 }
 
@@ -246,51 +247,51 @@ struct PieceFields {
     checksum: u64,
 }
 
-/// The answer to a request for lost log entries.
+/// The response to [`PeerRequest::FetchLog`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum LogEntries {
     /// The peer has the entries.
     Holds {
-        /// The position of the entry before `records`, which may be purged. None if it isn't known.
+        /// The position of the entry before `records`, even if that entry is purged. `None` if unknown.
         before: Option<Position>,
-        /// At least one record, and as many as fit into one message.
+        /// A prefix of the requested entries that fits into one message. Empty only if the requested range is.
         records: Vec<LogRecord>,
     },
     /// The peer doesn't have the entries, for this reason.
     Lacks(String),
 }
 
-/// A machine's digests at one log index.
+/// A state machine's digests at one log index, which replicas compare to detect divergence (safety rule 20).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DigestAt {
     pub index: LogIndex,
-    /// The machine's running digest after the entry at `index`.
+    /// The running hash of all results up to and including the entry at `index`.
     pub digest: Digest,
-    /// The hash of the machine's state, if the entry at `index` is a checkpoint.
+    /// The hash of the whole state. `Some` only if `index` is a checkpoint.
     pub state: Option<Digest>,
 }
 
-/// The digests of a peer's machine.
+/// The response to [`PeerRequest::Digests`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DigestsAnswer {
     pub disk: DiskId,
-    /// The digests at those requested indexes that the peer still remembers.
+    /// The digests at the requested indexes, omitting any that the peer no longer has.
     pub digests: Vec<DigestAt>,
     pub applied: LogIndex,
-    /// Whether the peer's state is known to be wrong, so that its digests don't count.
+    /// True if the peer's state is known to have diverged, so that its digests don't count.
     pub quarantined: bool,
-    /// Whether the peer's state differs from another replica's, and it is unknown who is right.
+    /// True if the peer's state differs from another replica's, and it is unknown which is correct.
     pub disputed: bool,
 }
 
 /// Whether a replica can run a module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ModuleReadiness {
-    /// The replica doesn't have the module. The text has a reason, if there is a special one.
+    /// The replica doesn't have the module. The text gives a reason, or is empty.
     Missing(String),
-    /// The module is stored, and is being checked and compiled.
+    /// The module is stored, and is being validated and compiled.
     Checking,
-    /// The module is stored, checked and compiled.
+    /// The module is stored, validated and compiled.
     Ready { description: String },
     /// The module is stored, but this replica's program can't run it, for this reason.
     Refused(String),
@@ -309,13 +310,13 @@ pub struct ModuleStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeModuleStatus {
     pub node: String,
-    /// The module's state. None if the replica doesn't answer.
+    /// The module's status. `None` if the replica didn't respond.
     pub held: Option<ModuleStatus>,
-    /// Whether an activation has to wait for this replica.
+    /// True if this replica counts in deciding whether the module is ready for activation.
     pub required: bool,
 }
 
-/// The primary's answer about a module that should be activated (docs/operations/upgrading.md).
+/// The response to [`PeerRequest::PrepareModule`]: whether a module may be activated (safety rule 21).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreparationStatus {
     /// Whether the module is stored and ready on enough replicas: on every member of the chain, or on a majority of the

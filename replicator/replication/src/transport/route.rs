@@ -1,8 +1,8 @@
-//! What a node has measured about the route to one address: its round trip, and whether anything passes.
+//! Measurements of the network path to one address: its round-trip time, and its outages.
 //!
-//! The round trip is the median of the last three samples, so that one pause of a process doesn't lengthen any time
-//! limit. An *outage* begins when a probe goes unanswered while no other bytes arrive either. It ends all calls on the
-//! route, as their connections may be dead without the system's knowledge.
+//! The round-trip time is the median of the last three samples, so that a single process pause doesn't inflate
+//! timeouts. An *outage* begins when a probe times out and no other bytes arrive either. It fails all RPCs on the
+//! route, because their connections may be dead without the kernel knowing.
 
 use std::{
     collections::VecDeque,
@@ -17,38 +17,38 @@ use tokio::{
 
 use super::{Arrivals, appends::SilenceLimit};
 
-/// How many samples give the round trip.
+/// The number of recent samples whose median is the round-trip time.
 pub(super) const SAMPLES: usize = 3;
-/// A call may need one round trip each for TCP, TLS, its request, and a lost packet.
+/// An RPC may need one round trip each for the TCP handshake, the TLS handshake, the request, and a lost packet.
 const ROUND_TRIPS_PER_CALL: u32 = 4;
-/// The round trip that is assumed before the first sample.
+/// The round-trip time assumed until the first sample or outage.
 const UNMEASURED: Duration = Duration::from_millis(500);
-/// Samples that differ by less than this are noise of the scheduler, and no change of the route.
+/// A deviation up to this size is scheduling jitter, not a change of the route.
 const NOISE: Duration = Duration::from_millis(20);
-/// How often a waiting call checks whether an outage has ended.
+/// Polling interval while waiting for an outage to end.
 const OPEN_PERIOD: Duration = Duration::from_millis(20);
 
-/// The route to one address, shared by all connections to it.
+/// The measured state of the network path to one address, shared by all connections to it.
 #[derive(Debug, Default)]
 pub(super) struct Route {
-    /// The arrivals of all answers from the address.
+    /// When response bytes last arrived from the address, on any connection.
     pub(super) arrivals: Arrivals,
     pub(super) silence_limit: SilenceLimit,
     measured: Mutex<Measured>,
     outages: watch::Sender<Outages>,
-    /// When the last probe began. Locked while that probe is running.
+    /// When the last probe began. Locked until that probe ends or reports an outage.
     probed: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 #[derive(Debug, Default)]
 struct Measured {
     samples: VecDeque<Duration>,
-    /// Whether the last probe was answered.
+    /// True if the last probe succeeded.
     answers: bool,
 }
 
 impl Measured {
-    /// Returns the median, or the lower of two samples: the first one includes the time to connect.
+    /// Returns the median. Of two samples, returns the lower, because the first sample includes connection setup.
     fn median(&self) -> Option<Duration> {
         let mut sorted = Vec::from(self.samples.clone());
         sorted.sort_unstable();
@@ -59,7 +59,7 @@ impl Measured {
 #[derive(Debug, Default)]
 struct Outages {
     count: u64,
-    /// When the last outage began, unless a probe has ended it.
+    /// When the last outage began. Cleared when a later probe succeeds or fails outright.
     began: Option<Instant>,
 }
 
@@ -68,19 +68,19 @@ impl Route {
         self.measured.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the round trip, or None if the peer didn't answer the last probe.
+    /// Returns the round-trip time, or `None` unless the last probe succeeded.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         let measured = self.measured();
         measured.median().filter(|_| measured.answers)
     }
 
-    /// Returns how much longer than the peer's work a call may take.
+    /// Returns the allowance for network latency that is added to an RPC's timeout.
     pub(super) fn allowance(&self) -> Duration {
         let unmeasured = if self.outages() == 0 { UNMEASURED } else { Duration::ZERO };
         ROUND_TRIPS_PER_CALL * self.measured().median().unwrap_or(unmeasured)
     }
 
-    /// Returns the permission for a probe, unless one is running or began less than `period` ago.
+    /// Returns the lock for running a probe, or `None` if a probe is running or began less than `period` ago.
     pub(super) fn begin_probe(&self, period: Duration) -> Option<OwnedMutexGuard<Option<Instant>>> {
         let mut probed = self.probed.clone().try_lock_owned().ok()?;
         if probed.is_some_and(|at| at.elapsed() < period) {
@@ -90,7 +90,7 @@ impl Route {
         Some(probed)
     }
 
-    /// Records the round trip of an answered probe. Returns whether it agrees with the earlier samples.
+    /// Records a probe's round-trip time. Returns true if it is close to the median of the earlier samples.
     pub(super) fn record_sample(&self, sample: Duration) -> bool {
         self.end_outage();
         let mut measured = self.measured();
@@ -103,13 +103,14 @@ impl Route {
         agrees
     }
 
-    /// Records that a probe's connection was refused or closed. The system tells the other connections by itself.
+    /// Records that a probe failed, typically because its connection was refused or closed. This is no outage: the
+    /// kernel reports such failures to the other connections too.
     pub(super) fn record_refusal(&self) {
         self.end_outage();
         self.measured().answers = false;
     }
 
-    /// Records that a probe went unanswered.
+    /// Starts an outage, which fails all RPCs in flight on this route.
     pub(super) fn record_outage(&self) {
         self.measured().answers = false;
         self.outages
@@ -130,13 +131,13 @@ impl Route {
         let _ = self.outages.subscribe().wait_for(|outages| outages.count > count).await; // `self` has the sender.
     }
 
-    /// Whether nothing has arrived since an outage began. Any answer counts, because the probe may wait for long on a
-    /// dead connection while newer ones work.
+    /// Returns true if nothing has arrived since the last outage began. Any response counts, because the probe may hang
+    /// on a dead connection while newer connections work.
     fn has_outage(&self) -> bool {
         self.outages.borrow().began.is_some_and(|began| began.elapsed() <= self.arrivals.silence())
     }
 
-    /// Completes when no outage is going on.
+    /// Completes once the route has no outage.
     pub(super) async fn wait_until_open(&self) {
         while self.has_outage() {
             sleep(OPEN_PERIOD).await;
