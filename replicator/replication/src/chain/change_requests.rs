@@ -1,5 +1,5 @@
-//! The steward's requests to change the chain. Each is repeated to the coordinator until the configuration record shows
-//! the change.
+//! Tracks the steward's requests to reconfigure the chain. Each request is resent to the coordinator until it is
+//! fulfilled, rejected or timed out.
 
 use replicator_chain::{ChangeRequest, Configuration};
 use replicator_types::{DiskId, Epoch};
@@ -7,14 +7,15 @@ use tokio::sync::oneshot;
 
 use crate::{ChangeError, Member};
 
-/// For how many ticks an operator's request may make no progress. Measured round trips and flushes are added.
+/// Ticks without progress after which a change request times out. An allowance for network and fsync latency is added.
 const TICKS: u64 = 200;
 
 type ReplySender = oneshot::Sender<Result<(), ChangeError>>;
 
 struct WaitingRequest {
     request: ChangeRequest,
-    /// The replica's epoch when the request was made. The record may still show an earlier one, which fulfils nothing.
+    /// The replica's epoch when the request was made. The configuration record may lag, and an earlier epoch must not
+    /// fulfil the request.
     epoch: Epoch,
     stalled_ticks: u64,
     done: ReplySender,
@@ -28,8 +29,8 @@ impl ChangeRequests {
         self.0.push(WaitingRequest { request, epoch, stalled_ticks: 0, done });
     }
 
-    /// Answers the requests that the current configuration `now` fulfils. This must happen in every epoch, since the
-    /// next one may undo the change.
+    /// Completes the requests that the configuration `now` fulfils. Must be called for every epoch, because the next
+    /// epoch may undo the change.
     pub(super) fn answer_fulfilled(&mut self, now: Option<&Configuration>, members: &[Member]) {
         let Some(now) = now else { return };
         for waiting in
@@ -39,15 +40,16 @@ impl ChangeRequests {
         }
     }
 
-    /// Notes that a change of the chain is making progress, for the requests that need the chain `now` to change.
+    /// Resets the timeout of each request that the configuration `now` doesn't fulfil, because a reconfiguration is
+    /// making progress.
     pub(super) fn record_progress(&mut self, now: Option<&Configuration>) {
         for waiting in self.0.iter_mut().filter(|waiting| now.is_some_and(|now| !waiting.request.is_done(now))) {
             waiting.stalled_ticks = 0;
         }
     }
 
-    /// Processes a tick, and answers the requests that have stalled. Sealing, equalising and the commit of the result
-    /// may each take `allowance_ticks` longer than in one room.
+    /// Advances the timeouts by a tick, and fails the expired requests. `allowance_ticks` is added once for each phase
+    /// of a reconfiguration: sealing, equalising the logs, and committing the result.
     pub(super) fn tick(&mut self, allowance_ticks: u64) {
         self.0.retain(|waiting| !waiting.done.is_closed());
         for late in self.0.extract_if(.., |waiting| waiting.stalled_ticks >= TICKS + 3 * allowance_ticks) {
@@ -62,7 +64,7 @@ impl ChangeRequests {
         self.0.iter().map(|waiting| waiting.request)
     }
 
-    /// Passes on the coordinator's answer to a request.
+    /// Completes all pending requests equal to `request` with the coordinator's `result`.
     pub(super) fn answer(&mut self, request: ChangeRequest, result: &Result<(), ChangeError>) {
         for waiting in self.0.extract_if(.., |waiting| waiting.request == request) {
             let _ = waiting.done.send(result.clone());
@@ -70,17 +72,18 @@ impl ChangeRequests {
     }
 }
 
-/// The nodes whose requests this node has received as coordinator.
+/// The coordinator's record of which nodes have sent each change request.
 #[derive(Default)]
 pub(super) struct Requesters {
     waiting: Vec<(DiskId, ChangeRequest)>,
-    /// Answered requests, with the tick until which their repetitions may still be under way. Those must be ignored, or
-    /// they would undo a later change.
+    /// Completed requests, each with the tick until which retransmissions may be in flight. Retransmissions must be
+    /// ignored, or they would undo a later change.
     answered: Vec<((DiskId, ChangeRequest), u64)>,
 }
 
 impl Requesters {
-    /// Records a request. Returns false if it may have been sent before its answer arrived.
+    /// Records that `from` has sent `request`, at tick `now`. Returns false if it may be a retransmission of a
+    /// completed request.
     pub(super) fn admit(&mut self, from: DiskId, request: ChangeRequest, now: u64) -> bool {
         self.answered.retain(|(_, until)| now < *until);
         let is_fresh = self.answered.iter().all(|(answered, _)| *answered != (from, request));
@@ -90,7 +93,8 @@ impl Requesters {
         is_fresh
     }
 
-    /// Returns the nodes that wait for `request`, and ignores each one's repetitions `until` a tick.
+    /// Marks `request` as completed, and returns its senders. Each sender's retransmissions are ignored until the tick
+    /// `until(sender)`.
     pub(super) fn answer(&mut self, request: ChangeRequest, until: impl Fn(DiskId) -> u64) -> Vec<DiskId> {
         let disks: Vec<_> = self.waiting.extract_if(.., |(_, asked)| *asked == request).map(|(disk, _)| disk).collect();
         self.answered.extend(disks.iter().map(|disk| ((*disk, request), until(*disk))));
@@ -98,8 +102,8 @@ impl Requesters {
     }
 }
 
-/// Whether the record shows that the request is fulfilled. A removal isn't while the disk is a member of the group, as
-/// only the coordinator's own answer says that it keeps the disk out of the chain.
+/// Returns true if the configuration `now` fulfils `request`. A replica that is still among the group's `members`
+/// doesn't count as removed, because only the coordinator's response guarantees that it won't rejoin the chain.
 fn is_done(request: ChangeRequest, now: &Configuration, members: &[Member]) -> bool {
     let votes_on = matches!(request, ChangeRequest::Remove(disk) if members.iter().any(|member| member.disk == disk));
     request.is_done(now) && !votes_on

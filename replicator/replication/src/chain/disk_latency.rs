@@ -1,4 +1,4 @@
-//! Measures how fast the disks of all replicas are, because every write in a chain waits for the slowest member.
+//! Monitors the replicas' fsync latency, because every write in a chain waits for the slowest member.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,30 +18,28 @@ use crate::{
     transport::{Envelope, Peers},
 };
 
-/// The pause between two measurements.
+/// Interval between measurements.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long a peer may work on its answer. The transport adds the measured round trips.
+/// Timeout of the `DiskLatency` RPC. The transport adds an allowance for network latency.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// A question from one node of a chain to another. Older programs refuse questions that they don't know, so the sender
-/// must manage without an answer.
+/// An RPC between the nodes of a chain. Older releases reject unknown RPCs, so the sender must tolerate a failure.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ChainQuestion {
-    /// Asks how long the node's disk currently takes to make a write durable. The answer is a [`Duration`].
+    /// Requests the receiver's current fsync latency. Response: [`Duration`].
     DiskLatency,
 }
 
 impl Format for ChainQuestion {
     const WHAT: &'static str = "question of a chain";
-    /// Distinguishes these questions from those of the configuration group, which arrive through the same call and have
-    /// lower versions.
+    /// Distinguishes these RPCs from Raft's and the steward's, which also arrive as `PeerRequest::Strategy`.
     const VERSION: u8 = 128;
 }
 
-/// Measures the write latency of this node's disk, and on the coordinator that of all replicas' disks.
+/// The task that monitors this node's fsync latency and, on the coordinator, that of all replicas.
 pub(super) struct DiskWatch {
     pub(super) peers: Peers,
-    /// The envelope of this disk's questions. The receiver is filled in for each of them.
+    /// The header of outgoing messages. Each RPC fills in the receiver.
     pub(super) envelope: Envelope,
     pub(super) log: Arc<dyn Log>,
     pub(super) view: watch::Receiver<GroupView>,
@@ -50,8 +48,8 @@ pub(super) struct DiskWatch {
 }
 
 impl DiskWatch {
-    /// Logs when this node's disk becomes slow and when it is fast again. While this node coordinates the chain, it
-    /// also reports the latencies of all replicas' disks to the coordinator. Runs until the driver ends.
+    /// Logs when this node's disk becomes slow or recovers, with hysteresis. On the coordinator, also collects all
+    /// replicas' fsync latencies for the driver. Runs until the driver stops.
     pub(super) async fn run(self) {
         let mut was_slow = false;
         while !self.inputs.is_closed() {
@@ -74,7 +72,7 @@ impl DiskWatch {
         }
     }
 
-    /// Returns the latency of a replica's disk, or None if the replica doesn't answer.
+    /// Returns `member`'s fsync latency, or `None` if the RPC fails.
     async fn latency_of(&self, member: &Member) -> Option<(DiskId, Duration)> {
         if member.disk == self.envelope.from {
             return Some((member.disk, self.log.flush_time()));

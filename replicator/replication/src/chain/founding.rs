@@ -1,4 +1,4 @@
-//! Creates the first chain, once all replicas of the new configuration group have reported empty logs.
+//! Chooses a new cluster's first chain, once all replicas have reported empty logs.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use replicator_types::{DiskId, Position};
 
 use crate::Member;
 
-/// The replicas that have sent a beat, with the last position in the log of each.
+/// The replicas that have sent a `Beat` (a heartbeat to the coordinator), each with its last log position.
 pub(super) type KnownReplicas = BTreeMap<DiskId, (MemberId, Option<Position>)>;
 
-/// Returns the members of the first chain, sorted by client port. None if a replica hasn't sent a beat yet, or if its
-/// log isn't empty, which can't happen in a new cluster.
+/// Returns the first chain: the voting replicas, sorted by client port and then by name. `None` until all of them have
+/// reported an empty log, as every replica of a new cluster does.
 pub(super) fn first_chain(alive: &KnownReplicas, members: &[Member]) -> Option<Vec<MemberId>> {
     let port = |member: &Member| member.client_address.rsplit(':').next().and_then(|p| p.parse::<u16>().ok());
     let mut replicas: Vec<&Member> = members.iter().filter(|member| member.voter && !member.witness).collect();

@@ -8,7 +8,8 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::Input;
 use crate::{ApplySink, CommittedEntry};
 
-/// Passes the group's committed entries to the driver, which applies them to its configuration record.
+/// Forwards the configuration group's committed commands to the chain driver, which applies them to its configuration
+/// record.
 pub(super) struct GroupSink(pub(super) UnboundedSender<Input>);
 
 impl ApplySink for GroupSink {
@@ -20,7 +21,7 @@ impl ApplySink for GroupSink {
                     tracing::debug!(%position, ?command, "the configuration group has decided");
                     let _ = self.0.send(Input::Decided(command));
                 }
-                // A newer program wrote this entry. Skipping it would make the nodes' configuration records differ.
+                // A newer release wrote this entry. Skipping it would make the nodes' configuration records diverge.
                 Err(error) => {
                     let what = format!("the configuration group's entry {position} can't be read: {error}");
                     let _ = self.0.send(Input::Failed(what));

@@ -1,4 +1,4 @@
-//! Gives the chain protocol access to the log.
+//! Gives the chain protocol read access to the log.
 
 use std::cell::RefCell;
 
@@ -6,8 +6,8 @@ use replicator_chain::{LogEntry, LogView};
 use replicator_storage::Log;
 use replicator_types::{LogIndex, Position};
 
-/// The log, as the chain protocol reads it. The protocol can't handle errors, so a failed read returns nothing, and the
-/// driver stops the node because of `failed`.
+/// The chain protocol's infallible view of the log. A failed read returns no entries and sets `failed`, on which the
+/// driver stops the node.
 pub(super) struct DriverLog<'a> {
     pub(super) log: &'a dyn Log,
     /// The first error while reading the log.

@@ -1,4 +1,4 @@
-//! Takes this node's [`Measurements`], which the chain's time limits follow.
+//! Collects this node's [`Measurements`], to which the chain's timeouts adapt.
 
 use std::{
     collections::BTreeMap,
@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 use crate::transport::Arrivals;
 
-/// For how long after their last byte entries count as arriving: enough to repeat a lost packet. The measured round
-/// trip is added.
+/// How long after its last byte a transfer of entries still counts as active: enough to retransmit a lost packet. The
+/// measured round-trip time is added.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 
-/// What has arrived on one stream of messages from a peer.
+/// When bytes, complete messages, and messages with entries last arrived on one stream from a peer.
 pub(super) struct IncomingStream {
     from: DiskId,
     bytes: Arrivals,
@@ -27,7 +27,7 @@ pub(super) struct IncomingStream {
 impl IncomingStream {
     pub(super) fn new(from: DiskId, bytes: Arrivals) -> Arc<Self> {
         let stream = Self { from, bytes, messages: Arrivals::default(), entries: Arrivals::default() };
-        stream.record_message(false); // The request that has opened the stream.
+        stream.record_message(false); // Counts the request that opened the stream.
         Arc::new(stream)
     }
 
@@ -39,31 +39,34 @@ impl IncomingStream {
         }
     }
 
-    /// The time since the last bytes of entries. Only a message with entries is so large that it arrives in parts.
+    /// Returns the time since bytes of entries last arrived. Bytes of an incomplete message count as entries, because
+    /// only those messages are large enough to arrive in parts.
     fn silence(&self) -> Duration {
         let (messages, bytes) = (self.messages.silence(), self.bytes.silence());
         if bytes < messages { bytes } else { self.entries.silence() }
     }
 }
 
-/// The source of this node's measurements.
+/// Produces this node's [`Measurements`].
 #[derive(Default)]
 pub(super) struct Meter {
     pub(super) streams: Vec<Weak<IncomingStream>>,
-    /// Whether a flush has completed since the last measurement.
+    /// True if a flush has completed since the last measurement.
     pub(super) has_flushed: bool,
     pub(super) last: Measurements,
 }
 
 impl Meter {
-    /// Measures anew. `flush` may be the age of a flush that hangs. Returns whether the other nodes must be told at
-    /// once: a transfer has begun or ended, a peer answers again, or a duration has changed by more than `noise`.
+    /// Updates `last`. Returns true if the peers must be told immediately: a transfer of entries has started or
+    /// stopped, a peer has become responsive, or a latency has changed by more than `noise`.
     pub(super) fn measure(
         &mut self,
         round_trips: BTreeMap<DiskId, Duration>,
         flush: Duration,
         noise: Duration,
     ) -> bool {
+        // `flush` may be the age of a hung flush, which must not extend its own timeout. So it may rise only after a
+        // flush has completed.
         let flush = if std::mem::take(&mut self.has_flushed) { flush } else { flush.min(self.last.flush) };
         let mut now = Measurements { round_trips, flush, ..Measurements::default() };
         self.streams.retain(|stream| stream.strong_count() > 0);

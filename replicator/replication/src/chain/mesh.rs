@@ -1,9 +1,9 @@
-//! Sends the chain's messages to the other disks, over two connections to each. When one connection ends, both are
-//! opened again. Messages that are sent meanwhile are lost, and the protocol repeats them.
+//! Best-effort delivery of chain messages, over two connections per peer. When either stream ends, both are reopened.
+//! Messages sent meanwhile are dropped, and the protocol retransmits them.
 //!
-//! An entry of many MiB takes seconds to cross a slow link. Beats, and the heartbeats of the configuration group, would
-//! queue behind it and come so late that their sender counts as dead. So messages with entries have a connection of
-//! their own, which may be slow to answer pings. The other connection shows whether the peer is alive.
+//! An entry of many MiB takes seconds to cross a slow link. Heartbeats queued behind it would make their sender appear
+//! dead. So entries have their own connection, which may be slow to respond to pings, and the control connection shows
+//! whether the peer is alive.
 
 use std::{
     collections::BTreeMap,
@@ -30,36 +30,37 @@ use crate::{
     transport::{Envelope, Frame, Lane, Peers, TransportError},
 };
 
-/// How many messages may be queued for a connection. Further ones are dropped.
+/// Capacity of the control connection's send queue. Further messages are dropped.
 const QUEUE_MESSAGES_MAX: usize = 1_024;
-/// The same limit on the connection for entries: a window of single entries, and the heartbeats between them. A lost
-/// entry would make all later ones cross a thin link twice.
+/// Capacity of the entries connection's send queue: a full window of single-entry messages, and the heartbeats between
+/// them. Dropping one entry would force all later entries to be retransmitted.
 const QUEUE_ENTRIES_MAX: usize = 32_768;
-/// The first protocol version that knows measurements. An older node would end the stream.
+/// The first protocol version that understands `DriverMessage::Measured`. An older node would close the stream.
 const MEASUREMENTS_VERSION: u8 = 6;
-/// How long a peer may work on opening a stream. The transport adds the measured round trips.
+/// Timeout for opening a stream. The transport adds an allowance for network latency.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
-/// The connections to all other members.
+/// The outgoing links to all other members of the configuration group.
 pub(super) struct Mesh {
     peers: Peers,
-    /// The envelope of this disk's messages. The receiver is filled in for each link.
+    /// The header of outgoing messages. Each link fills in the receiver.
     envelope: Envelope,
     inputs: UnboundedSender<Input>,
-    /// The delay between two attempts to connect.
+    /// The delay between connection attempts.
     retry: Duration,
     links: BTreeMap<DiskId, OutgoingLink>,
-    /// Queued entries are sent only as long as the token exists with which they were queued.
+    /// Each message in an entries queue holds a weak reference to this token. Replacing the token cancels those
+    /// messages.
     token: Arc<()>,
 }
 
-/// The link to one disk. Dropping it ends the task that keeps it open.
+/// The link to one peer. Dropping it stops the task that keeps it connected.
 struct OutgoingLink {
     address: String,
     open: watch::Receiver<Option<Streams>>,
 }
 
-/// The open streams of a link, each on a connection of its own.
+/// The send queues of a link's two open streams, each on its own connection.
 struct Streams {
     /// The protocol version of the peer.
     version: u8,
@@ -78,10 +79,11 @@ impl Mesh {
         Self { peers, envelope, inputs, retry, links: BTreeMap::new(), token: Arc::default() }
     }
 
-    /// Opens the links to new members, and closes those to disks that are no members any more.
+    /// Opens links to new `members`, closes links to removed members, and replaces disconnected links whose address has
+    /// changed.
     pub(super) fn connect_members(&mut self, members: &[Member]) {
         let own = self.envelope.from;
-        // Keep an open link even if the configuration group records another address for the disk.
+        // Keep a working link even if the membership records a different address for the peer.
         let is_right = |member: &Member, link: &OutgoingLink| member.peer_address == link.address || link.is_open();
         self.links.retain(|disk, link| members.iter().any(|member| member.disk == *disk && is_right(member, link)));
         for member in members.iter().filter(|member| member.disk != own) {
@@ -103,30 +105,30 @@ impl Mesh {
         }
     }
 
-    /// Closes the link to a member, and opens it again.
+    /// Closes and reopens the link to the member `disk`.
     pub(super) fn reconnect(&mut self, disk: DiskId, members: &[Member]) {
         self.links.remove(&disk);
         self.connect_members(members);
     }
 
-    /// Whether both connections to the disk are open.
+    /// Returns true if both streams to the member `disk` are open.
     pub(super) fn is_open(&self, disk: DiskId) -> bool {
         self.links.get(&disk).is_some_and(OutgoingLink::is_open)
     }
 
-    /// The connected disks whose programs can read measurements.
+    /// Returns the connected peers whose protocol version supports `DriverMessage::Measured`.
     pub(super) fn measuring_disks(&self) -> impl Iterator<Item = DiskId> {
         let version = |link: &OutgoingLink| link.open.borrow().as_ref().map(|streams| streams.version);
         self.links.iter().filter(move |(_, link)| version(link) >= Some(MEASUREMENTS_VERSION)).map(|(disk, _)| *disk)
     }
 
-    /// Drops the queued entries of an epoch that ends. On a thin link they would delay the next one for long.
+    /// Discards all queued entries when an epoch ends. On a low-bandwidth link, they would delay the next epoch.
     pub(super) fn discard_entries(&mut self) {
         self.token = Arc::default();
     }
 
-    /// Sends a message to a disk. Drops it if the connection isn't open or its queue is full. `with_entries` says that
-    /// the message belongs on the connection for entries.
+    /// Queues `message` for the peer `to`, on the entries connection if `with_entries` is set. Drops the message if the
+    /// link is down or the queue is full.
     pub(super) fn send(&self, to: DiskId, message: Frame, with_entries: bool) {
         let Some(link) = self.links.get(&to) else { return };
         let open = link.open.borrow();
@@ -142,7 +144,7 @@ impl Mesh {
     }
 }
 
-/// Keeps the streams to one disk open.
+/// The task that keeps the two streams to one peer open, reconnecting after failures.
 struct Keeper {
     node: String,
     address: String,
@@ -165,7 +167,7 @@ impl Keeper {
         let mut reached = true; // So that a peer that doesn't answer at the start is logged.
         loop {
             match self.connect(&mut reached).await {
-                // Every restart of the peer ends its streams. The next attempt shows whether it is still away.
+                // Streams end whenever the peer restarts, so warn only if reconnecting fails.
                 Ok(why) => tracing::debug!(node = self.node, %why, "the streams have ended"),
                 Err(error) if std::mem::take(&mut reached) => {
                     tracing::warn!(node = self.node, %error, "doesn't answer")
@@ -185,8 +187,8 @@ impl Keeper {
         peers.member(self.envelope.to, &self.address)?.messages(self.envelope, lane, messages, CONNECT_MAX).await
     }
 
-    /// Opens the streams, and waits until one of them ends. Returns why it ended, and fails if they can't be opened.
-    /// `reached` says whether the last attempt was successful, and is updated.
+    /// Opens both streams, and returns `Ok` with the reason when either ends. Returns `Err` if they can't be opened. On
+    /// connecting, sets `reached`, and logs the recovery if it was false.
     async fn connect(&self, reached: &mut bool) -> Result<TransportError, TransportError> {
         let (entries, entries_sent) = mpsc::channel(QUEUE_ENTRIES_MAX);
         let (others, others_sent) = mpsc::channel(QUEUE_MESSAGES_MAX);
@@ -195,8 +197,8 @@ impl Keeper {
         let others_sent = ReceiverStream::new(others_sent);
         let version =
             async { self.peers.member(self.envelope.to, &self.address)?.feature_level(None, CONNECT_MAX).await };
-        // Always open a new connection for entries. An old one may be dead, which its long ping time-out hides for a
-        // minute.
+        // Always open a new connection for entries. An old connection may be dead, which its keepalive timeout would
+        // hide for a minute.
         let entry_peers = self.peers.with_own_connections();
         let opened = try_join3(
             self.open_stream(&entry_peers, Lane::Bulk, entries_sent),

@@ -1,9 +1,9 @@
-//! Chain replication (`docs/internals/chain.md`). The crate `replicator-chain` has the protocol as pure state machines. This
-//! module connects them with the log, the promise store and the peers.
+//! Chain replication (`docs/internals/chain.md`). Connects the pure state machines of the crate `replicator-chain` to
+//! the log, the promise store and the peers.
 //!
-//! An entry is committed when every member of the current chain has it durably. The configuration group, a small Raft
-//! group of all replicas and witnesses ([`group`]), decides who is a member. One task runs the protocol ([`driver`]).
-//! Messages between disks may be lost ([`mesh`]). Everything runs on the group's runtime.
+//! An entry is committed once it is durable on every member of the current chain. The *configuration group*, a small
+//! Raft group of all replicas and witnesses ([`group`]), decides the chain's membership. One task runs the protocol
+//! ([`driver`]), on that group's runtime. Messages between nodes may be lost ([`mesh`]).
 
 mod change_requests;
 mod disk_latency;
@@ -51,19 +51,19 @@ use crate::{
     transport::{self, Arrivals, Envelope, Frame, Peers},
 };
 
-/// How many messages from peers may be queued for the driver.
+/// Maximum number of peer messages queued for the driver. Beyond it, incoming streams get backpressure.
 const WIRE_WAITING_MAX: usize = 1_024;
 
-/// What a node needs to take part in a chain.
+/// The arguments of [`Chain::start`].
 pub struct ChainSetup {
-    /// Names the cluster, its history, and this disk as the sender of messages.
+    /// The header of outgoing messages, which identifies the cluster, its lineage and this replica.
     pub envelope: Envelope,
     /// The application's log.
     pub log: Arc<dyn Log>,
     /// The configuration group's log.
     pub group_log: Arc<dyn Log>,
     pub peers: Peers,
-    /// The store for this disk's vote in the configuration group, and for its promise in the chain.
+    /// The store for this node's Raft vote in the configuration group, and for its chain promise.
     pub promises: Arc<dyn PromiseStore>,
     /// The receiver of committed entries.
     pub sink: Arc<dyn ApplySink>,
@@ -72,12 +72,12 @@ pub struct ChainSetup {
     pub images: Arc<dyn Images>,
     /// When the primary writes an entry to its own log: after the other members, or at the same time.
     pub persist_order: PersistOrder,
-    /// The shortest chain that accepts writes.
+    /// The minimum chain length for accepting writes. Used only if this node proposes the first configuration.
     pub least_chain: u32,
     pub witness: bool,
 }
 
-/// This node's membership in a chain.
+/// A running chain replica or witness.
 pub struct Chain {
     member_id: MemberId,
     log: Arc<dyn Log>,
@@ -87,13 +87,14 @@ pub struct Chain {
     wire_permits: Arc<Semaphore>,
     view: watch::Receiver<GroupView>,
     chain: watch::Receiver<ChainView>,
-    /// Why the driver has ended.
+    /// Completes with the reason when the driver stops.
     ended: Shared<BoxFuture<'static, String>>,
     applied: AppliedProgress,
 }
 
 impl Chain {
-    /// Joins the chain that is described by the two logs and the promise. Runs all tasks on `group`.
+    /// Starts the configuration group and the chain driver from the persisted logs and promise. Runs them on the
+    /// runtime `group`.
     pub fn start(parts: ChainSetup, group: &Handle) -> BoxFuture<'_, io::Result<Self>> {
         Self::join_chain(parts, group).boxed()
     }
@@ -147,8 +148,7 @@ impl Chain {
         let driver = driver::DriverParts {
             own: member_id,
             replica,
-            // The coordinator's requests are numbered from another value in each incarnation, so that no number is used
-            // twice.
+            // Start the coordinator's request numbers at `incarnation << 32`, so that they stay unique across restarts.
             coordinator: Coordinator::new(own, parts.envelope.incarnation.0 << 32, timing),
             log: parts.log,
             promises: parts.promises,
@@ -168,7 +168,7 @@ impl Chain {
         Ok(Self { member_id, log, group: majority, inputs, wire_permits, view: viewed, chain: seen, ended, applied })
     }
 
-    /// Sends an input to the driver, and waits for the reply. None if the driver has ended.
+    /// Sends an input to the driver, and awaits the reply. `None` if the driver has stopped or drops the reply channel.
     async fn ask<T>(&self, input: impl FnOnce(oneshot::Sender<T>) -> Input) -> Option<T> {
         let (answer, answered) = oneshot::channel();
         self.inputs.send(input(answer)).ok()?;
@@ -242,7 +242,7 @@ impl Strategy for Chain {
         self.request_change(ChangeRequest::Primary(to))
     }
 
-    /// Leaves the chain. Otherwise all writes would have to wait until the other members take this one for dead.
+    /// Leaves the chain, so that writes don't stall until the other members detect this node's failure.
     fn leave_chain(&self) -> BoxFuture<'_, Result<(), ChangeError>> {
         match self.chain.borrow().members.contains(&self.member_id) {
             true => self.request_change(ChangeRequest::Leave(self.member_id)),
@@ -277,7 +277,7 @@ impl Strategy for Chain {
         .boxed()
     }
 
-    /// Returns nothing, since an image needn't contain the members: they are in the configuration group's log.
+    /// Returns no bytes: the membership is in the configuration group's log, which is never purged.
     fn group_state_at(&self, _: Position) -> Vec<u8> {
         Vec::new()
     }
@@ -308,7 +308,7 @@ impl Strategy for Chain {
     }
 }
 
-/// Passes the record on as it is, since every entry of a chain's application log is for the machine.
+/// Returns the record's payload unchanged: a chain's application log has no membership or no-op entries.
 fn decode_record(record: LogRecord) -> Result<CommittedEntry, UnreadableEntry> {
     Ok((record.position, Some(record.payload)))
 }

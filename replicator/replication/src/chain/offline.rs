@@ -1,4 +1,4 @@
-//! Reads and rewrites the configuration group's log without running the group, for an operator's recovery.
+//! Reads and recreates the configuration group's log without running Raft, for disaster recovery.
 
 use replicator_chain::{Configuration, ConfigurationCommand, ConfigurationRecord, MemberId};
 use replicator_storage::{LogRecord, ReadLog};
@@ -14,7 +14,7 @@ use crate::{
 pub struct ConfigurationHistory {
     /// The present and former members of the configuration group.
     pub group: GroupHistory,
-    /// The configuration record after all entries. The last ones may not have been committed.
+    /// The configuration record after applying all entries, including any uncommitted entries.
     pub record: ConfigurationRecord,
     /// The highest epoch in any entry, or 0.
     pub epoch: Epoch,
@@ -40,9 +40,9 @@ pub fn read<L: ReadLog + ?Sized>(log: &L) -> Result<ConfigurationHistory, GroupH
     Ok(ConfigurationHistory { group, record, epoch: greatest, configurations })
 }
 
-/// Returns the complete log of a new configuration group, whose first term is `term`. `own` is the only voter, and the
-/// only member of the chain, with the incarnation in `member_id`. `places` are the other nodes, without a vote. The
-/// chain's new `epoch` begins at position `start`, the end of the application's log.
+/// Returns the whole log of a new configuration group in Raft term `term`. `own` is the only voter and, as `member_id`,
+/// the only chain member. `places` are the other nodes, as non-voters. The chain's new `epoch` begins at `start`, the
+/// end of the application log.
 #[must_use]
 pub fn founding(
     own: &Member,

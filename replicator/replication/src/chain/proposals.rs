@@ -1,4 +1,4 @@
-//! Finds the proposals that wait for the log positions reported by the chain protocol, and answers them.
+//! Tracks the primary's pending proposals, and completes them when their entries are committed or possibly lost.
 
 use std::collections::VecDeque;
 
@@ -7,19 +7,19 @@ use tokio::sync::oneshot;
 
 use crate::ProposalOutcome;
 
-/// Receives the index of a proposal's last entry once that is committed, or the reason why it isn't.
+/// Receives the index of a proposal's last entry once it is committed, or else the proposal's failure.
 pub(super) type Proposer = oneshot::Sender<Result<LogIndex, ProposalOutcome>>;
 
 #[derive(Default)]
 pub(super) struct Proposals {
-    /// The proposal that the replica answers in the current step.
+    /// The proposal that the replica's current step accepts or rejects.
     asked: Option<Proposer>,
-    /// Accepted proposals in order, until they are committed or lost.
+    /// The accepted, uncommitted proposals in log order, each with the position of its last entry.
     accepted: VecDeque<(Position, Proposer)>,
 }
 
 impl Proposals {
-    /// Registers a proposal. The replica's next step accepts or refuses it.
+    /// Registers a proposal, which the replica's next step must accept or reject.
     pub(super) fn ask(&mut self, proposer: Proposer) {
         self.asked = Some(proposer);
     }
@@ -40,8 +40,8 @@ impl Proposals {
         }
     }
 
-    /// Handles a new configuration, which keeps the log up to `start`. Proposals accepted in the new epoch remain, and
-    /// so do those of `start`'s own epoch up to `start`. For all others it is unknown whether the log still has them.
+    /// Handles the new `epoch`, whose log continues after `start`. Keeps the proposals of `epoch`, and those of
+    /// `start.epoch` up to `start`. All other proposals may have been truncated, and complete as `Unknown`.
     pub(super) fn lost_after(&mut self, start: Option<Position>, epoch: Epoch) {
         let kept = |last: Position| {
             is_planted("lost-proposal")

@@ -1,4 +1,5 @@
-//! The task that runs a node's steward: it shows it the situation, collects reports, and carries out its effects.
+//! The I/O shell around a node's [`Steward`]: feeds it the group's state and the peers' status reports, and executes
+//! its effects.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,22 +17,22 @@ use tokio::{
 use super::{CHANGE_MAX, Host, StewardHandle, to_answer};
 use crate::{Member, Strategy, majority::MembersVersion, transport::Envelope};
 
-/// The longest pause between two observations that the driver gives to the steward.
+/// Maximum interval between two `Event::Observed`.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The period of the reports.
+/// Interval at which each peer's status report is requested.
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
 /// Replaces [`PERIOD`] and [`REPORT_PERIOD`] while a change is waiting or running.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
 
-/// What the driver reacts to, besides its clock and changes of the group.
+/// An event in the driver's queue. Timer ticks and changes of the group arrive separately.
 pub(super) enum Input {
-    /// Somebody at this or another node asks for a change.
+    /// A local or forwarded request for a change, and the channel for its result.
     Ask(Change, oneshot::Sender<Answer>),
-    /// A peer asks for this node's report.
+    /// A peer's request for this node's status report.
     Report(oneshot::Sender<Report>),
-    /// A member was asked for its report.
+    /// The result of requesting a member's status report.
     Reported(DiskId, Peer),
-    /// The change that the steward has started is over.
+    /// The result of the change that the steward has started.
     Ended(Answer),
 }
 
@@ -40,14 +41,14 @@ pub(super) struct Driver {
     strategy: Arc<dyn Strategy>,
     host: Arc<dyn Host>,
     began: Instant,
-    /// The members that the steward has seen last, and their version.
+    /// The membership last shown to the steward. Its version is the precondition of the steward's membership changes.
     members: (Arc<[Member]>, MembersVersion),
-    /// The callers that wait for an answer, by the number of their request.
+    /// The channels for the results of pending change requests, by request number.
     callers: BTreeMap<u64, oneshot::Sender<Answer>>,
     next_number: u64,
-    /// When each member was last asked for its report.
+    /// When each member's status report was last requested.
     asked_at: BTreeMap<DiskId, Instant>,
-    /// The members whose reports are awaited.
+    /// The members with a report RPC in flight.
     awaited: BTreeSet<DiskId>,
 }
 
@@ -131,7 +132,7 @@ impl Driver {
         }
     }
 
-    /// Asks the members for their reports, if that is at least `period` ago.
+    /// Requests the status report of each peer that has no such RPC in flight, and wasn't asked within `period`.
     fn ask_for_reports(&mut self, period: Duration) {
         let (members, own) = (self.members.0.clone(), self.handle().links.envelope.from);
         self.asked_at.retain(|disk, at| at.elapsed() < period && members.iter().any(|member| member.disk == *disk));
@@ -173,14 +174,14 @@ impl Driver {
         }
     }
 
-    /// Runs a change in a task of its own, and tells the steward when it is over.
+    /// Spawns `change`, and reports its result to the steward as [`Input::Ended`].
     fn start(&self, change: impl Future<Output = Answer> + Send + 'static) {
         let inputs = self.handle().inputs.clone();
         tokio::spawn(async move { inputs.send(Input::Ended(change.await)) });
     }
 }
 
-/// Asks a `primary` of release 0.6 for its role. `flush` is how long this node's flushes take.
+/// Asks `primary`, which runs release 0.6, to transfer leadership to this node. `flush` is this node's fsync latency.
 async fn claim(strategy: Arc<dyn Strategy>, primary: DiskId, flush: Duration) -> Answer {
     let links = &strategy.group().steward().links;
     let envelope = Envelope { to: primary, ..links.envelope };

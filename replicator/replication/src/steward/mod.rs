@@ -1,9 +1,9 @@
-//! Connects the steward, which decides about planned changes, with a strategy and with the stewards of the other nodes.
+//! Connects this node's *steward*, which plans membership changes and leadership transfers, to the replication strategy
+//! and to the other nodes' stewards.
 //!
-//! The crate `replicator-steward` has the decisions as a pure state machine, and explains them. One task runs it
-//! ([`driver`]). [`StewardHandle`] is how everything else reaches that task. For example, `member remove n3` at a follower
-//! becomes [`ask`]. The follower's steward names the leader, `ask` passes the change on to that node,
-//! and the leader's steward answers when the change is committed or refused.
+//! The decisions are a pure state machine in the crate `replicator-steward`. One task runs it ([`driver`]), behind a
+//! [`StewardHandle`]. For example, `member remove n3` on a follower calls [`ask`]. The local steward redirects to the
+//! leader, `ask` forwards the change, and the leader's steward responds once the change is committed or rejected.
 
 mod driver;
 
@@ -32,52 +32,53 @@ use crate::{
     transport::{Envelope, Frame, Join, JoinAnswer, Peers, TransportError},
 };
 
-/// How long a peer may work on its report. The transport adds the measured round trips.
+/// Timeout for a peer's status report. The transport adds an allowance for network latency.
 const REPORT_MAX: Duration = Duration::from_secs(1);
-/// How long another node may work on a change, and how long this node looks for the one that decides about it.
+/// Timeout of a forwarded change. Also how long this node keeps retrying to find the leader.
 const CHANGE_MAX: Duration = Duration::from_secs(60);
-/// How long the answer of a former leader is still awaited. It may have given its role away for this very change.
+/// How long to keep waiting for a replaced leader's response: the requested change may itself have moved the
+/// leadership.
 const LAST_ANSWER_MAX: Duration = Duration::from_secs(2);
-/// The pause before a change is passed on again.
+/// Delay before a change is forwarded again.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The node that a steward runs on: it knows the condition of its disk and state machine, and records changes.
+/// The steward's interface to the node on which it runs.
 pub trait Host: Send + Sync + 'static {
     /// Returns the condition of the node's state machine and disk.
     fn condition(&self) -> Condition;
 
-    /// Returns the last index of the application's log that is durable.
+    /// Returns the last durable index of the application log.
     fn durable(&self) -> LogIndex;
 
-    /// Records a change that no operator has asked for, for `replicator log changes`. `what` begins with a verb.
+    /// Records an automatic change for `replicator log changes`. `what` begins with a verb.
     fn record(&self, cause: String, what: String);
 }
 
-/// A question from one steward to another. Releases up to 0.6 refuse it as malformed.
+/// An RPC between stewards. Releases up to 0.6 reject it as malformed.
 #[derive(Debug, Serialize, Deserialize)]
 enum StewardQuestion {
-    /// Answered by a [`Report`].
+    /// Requests the receiver's status. Response: [`Report`].
     Report,
-    /// Answered by an [`Answer`]. The receiver doesn't pass the change on.
+    /// Requests a change, which the receiver doesn't forward. Response: [`Answer`].
     Change(Change),
 }
 
 impl Format for StewardQuestion {
     const WHAT: &'static str = "question of a steward";
-    /// Distinguishes these questions from those of the strategies, which arrive through the same call.
+    /// Distinguishes these RPCs from the strategies' RPCs, which also arrive as `PeerRequest::Strategy`.
     const VERSION: u8 = 129;
 }
 
-/// Asks the stewards of other nodes.
+/// The RPC client for other nodes' stewards.
 #[derive(Clone)]
 struct StewardLinks {
     peers: Peers,
-    /// Names this node as the sender. The receiver is filled in for each question.
+    /// The header of outgoing messages. Each RPC fills in the receiver.
     envelope: Envelope,
 }
 
 impl StewardLinks {
-    /// Returns the member's answer, or None if its release has no steward.
+    /// Sends `question` to `member`, and returns the response. `None` if the member's release has no steward.
     async fn ask<A: DeserializeOwned>(
         &self,
         member: &Member,
@@ -98,14 +99,14 @@ impl StewardLinks {
     }
 }
 
-/// The way to this node's steward.
+/// A handle to this node's steward, which plans membership changes and leadership transfers.
 pub struct StewardHandle {
     links: StewardLinks,
     inputs: mpsc::UnboundedSender<Input>,
-    /// The other end of `inputs`, until the steward is started.
+    /// The receiver of `inputs`, until [`start`] takes it.
     inbox: Mutex<Option<mpsc::UnboundedReceiver<Input>>>,
     standing: watch::Sender<Standing>,
-    /// The group's runtime, to which the connections belong.
+    /// Raft's runtime, which owns the connections to the peers.
     runtime: Handle,
 }
 
@@ -116,13 +117,14 @@ impl StewardHandle {
         Self { links, inputs, inbox: Mutex::new(Some(inbox)), standing: watch::Sender::default(), runtime }
     }
 
-    /// Watches what the steward finds about its own node.
+    /// Subscribes to the steward's assessment of this node, such as why it lags.
     #[must_use]
     pub fn standing(&self) -> watch::Receiver<Standing> {
         self.standing.subscribe()
     }
 
-    /// Asks this node's steward for a change. The answer may name another node that decides about it.
+    /// Requests `change` from this node's steward, without forwarding it. The result may be a redirect,
+    /// [`Answer::Elsewhere`].
     pub fn ask_here(&self, change: Change) -> BoxFuture<'static, Answer> {
         let (answer, answered) = oneshot::channel();
         let _ = self.inputs.send(Input::Ask(change, answer)); // Then `answered` fails too.
@@ -133,7 +135,7 @@ impl StewardHandle {
         question.first() == Some(&StewardQuestion::VERSION)
     }
 
-    /// Answers the steward of another node.
+    /// Handles an RPC from another node's steward.
     pub(crate) async fn on_question(&self, question: &[u8]) -> Result<Frame, PeerMessageError> {
         match codec::decode(question)? {
             StewardQuestion::Report => {
@@ -147,10 +149,10 @@ impl StewardHandle {
     }
 }
 
-/// Starts the steward of `strategy`. Until then, its questions wait.
+/// Starts the steward of `strategy`. Requests that arrive earlier are queued.
 ///
 /// # Panics
-/// If it was started before.
+/// If the steward was already started.
 pub fn start(strategy: Arc<dyn Strategy>, host: Arc<dyn Host>) {
     let handle = strategy.group().steward();
     let inbox = handle.inbox.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -158,8 +160,8 @@ pub fn start(strategy: Arc<dyn Strategy>, host: Arc<dyn Host>) {
     handle.runtime.spawn(driver.run(inbox.expect("a node starts its steward once")));
 }
 
-/// Has a change made by the steward that decides about it. The answer is [`Answer::Elsewhere`] only if that node runs a
-/// release without a steward.
+/// Requests `change`, forwarding it to the leader's steward if necessary. Returns [`Answer::Elsewhere`] only if the
+/// leader runs a release without a steward.
 pub fn ask(strategy: Arc<dyn Strategy>, change: Change) -> BoxFuture<'static, Answer> {
     let runtime = strategy.group().steward().runtime.clone();
     let (answer, answered) = oneshot::channel();
@@ -175,7 +177,7 @@ pub fn ask(strategy: Arc<dyn Strategy>, change: Change) -> BoxFuture<'static, An
 
 async fn pass_on(strategy: &dyn Strategy, change: Change) -> Answer {
     let (handle, began) = (strategy.group().steward(), Instant::now());
-    // After a call without an answer, the change may be under way at that node.
+    // After a failed RPC, the change may be in progress on that node, so a later rejection isn't definite.
     let mut may_have_begun = false;
     while began.elapsed() < CHANGE_MAX {
         let mut answer = handle.ask_here(change.clone()).await;
@@ -196,7 +198,7 @@ async fn pass_on(strategy: &dyn Strategy, change: Change) -> Answer {
     Answer::Unknown("no leader has answered; `replicator status` tells why".into())
 }
 
-/// Passes a change to the `leader`. Gives up if that stays silent after another one was elected.
+/// Forwards `change` to `leader`. Fails if `leader` doesn't respond soon after another leader is elected.
 async fn ask_leader(strategy: &dyn Strategy, leader: DiskId, change: Change) -> Result<Option<Answer>, TransportError> {
     let (group, question) = (strategy.group(), StewardQuestion::Change(change));
     let (mut view, silent) = (group.view(), || TransportError::Unreachable("the leader has changed".into()));
@@ -212,7 +214,7 @@ async fn ask_leader(strategy: &dyn Strategy, leader: DiskId, change: Change) -> 
     }
 }
 
-/// Makes a change as far as that is possible with a `leader` of release 0.6.
+/// The fallback for a `leader` of release 0.6. Only a removal from the chain works; other changes return a redirect.
 async fn ask_without_steward(strategy: &dyn Strategy, leader: DiskId, change: &Change) -> Answer {
     match change {
         Change::Remove(disk) if strategy.chain().is_some() => to_answer(strategy.remove_from_chain(*disk).await),
@@ -220,7 +222,7 @@ async fn ask_without_steward(strategy: &dyn Strategy, leader: DiskId, change: &C
     }
 }
 
-/// Answers a disk that asks to be a member, or to have other addresses.
+/// Handles a replica's request to join the group, or to update its addresses.
 pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
     let (group, disk, is_invited) = (strategy.group(), join.disk, join.invited);
     let view = group.view().borrow().clone();
@@ -236,7 +238,7 @@ pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
         Answer::Refused(why) | Answer::Unknown(why) => (false, why, None),
         Answer::Elsewhere(leader) => (false, JoinAnswer::NOT_PRIMARY.to_owned(), find(leader)),
     };
-    // A new node stops asking to be added once it is accepted, so its addition must be committed by then.
+    // A new node stops requesting its addition once it is accepted, so the addition must be committed first.
     let is_newcomer = accepted && is_invited && find(disk).is_some_and(|member| !member.voter);
     if is_newcomer && !group.committed_members().await.contains(&disk) {
         return JoinAnswer { detail: JoinAnswer::NOT_PRIMARY.to_owned(), ..JoinAnswer::default() };

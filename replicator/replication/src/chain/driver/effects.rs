@@ -1,4 +1,4 @@
-//! Carries out the effects that the chain protocol requests.
+//! Executes the effects that the chain replica emits.
 
 use replicator_chain::{Configuration, ReplicaEffect, ReplicaEvent};
 use replicator_storage::{LogRecord, OnDurable, StorageError};
@@ -71,8 +71,8 @@ impl Driver {
         });
     }
 
-    /// Purges the log up to an index. Doesn't wait until that is durable: entries that come back after a crash are
-    /// purged with the next image.
+    /// Purges the log through index `through`, without waiting for durability. Entries that reappear after a crash are
+    /// purged after the next image.
     pub(super) fn purge(&mut self, through: LogIndex) {
         let log = &self.parts.log;
         let purged = log.read(through, through.next(), 0).and_then(|records| match records.first() {
@@ -88,7 +88,7 @@ impl Driver {
         }
     }
 
-    /// Returns a callback that tells the driver that the log is durable up to `last`.
+    /// Returns a flush callback that reports `LogDurable(last)`, or the storage error, to the driver.
     fn durable(&self, last: Option<Position>) -> OnDurable {
         let inputs = self.parts.inputs.clone();
         Box::new(move |result: Result<(), StorageError>| {

@@ -1,7 +1,8 @@
-//! Moves the leadership of the configuration group to the node that can best coordinate the chain.
+//! Moves the leadership of the configuration group to the node best suited to coordinate the chain.
 //!
-//! An election picks any voter that reaches a majority. But a coordinator can only use the replicas that it hears, and
-//! should outlive the primary. So at each tick the leader compares itself with the other voters, by their measurements.
+//! Raft elects any voter that reaches a quorum. But a coordinator can build a chain only from replicas that it reaches,
+//! and should survive the primary's failure. So on each tick, the leader compares its connectivity with the other
+//! voters' measurements.
 
 use replicator_chain::{CoordinatorPhase, Measurements};
 use replicator_types::DiskId;
@@ -9,20 +10,20 @@ use replicator_types::DiskId;
 use super::{Driver, DriverParts};
 use crate::Member;
 
-/// Ticks between the first two attempts to transfer the configuration group's leadership to a witness. Doubles each
-/// time, because a witness with a slow disk needs seconds to take over, and another attempt would interrupt it.
-/// Measured round trips and flushes are added.
+/// Ticks before the first attempt to transfer the configuration group's leadership, and the initial backoff. The
+/// backoff doubles, because a successor with a slow disk needs seconds to take over, and a retry would interrupt it. An
+/// allowance for network and fsync latency is added.
 pub(super) const TRANSFER_TICKS: u64 = 20;
 const TRANSFER_TICKS_MAX: u64 = 200;
-/// How much longer than usual a stuck coordinator waits for its successor's disk, at most.
+/// Maximum extra time that a stuck coordinator gives its successor to catch up.
 const GRACE_TICKS_MAX: u64 = 1_200;
-/// For this long after a replica's death, other nodes may still report that they reach it.
+/// How long after a replica's failure other nodes' measurements may still show it as reachable.
 const REPORT_LAG_TICKS: u64 = 3 * Measurements::PERIOD_TICKS;
 
 impl Driver {
-    /// Transfers the configuration group's leadership to a node that could make a longer chain. Otherwise a replica
-    /// transfers it to a witness: if the chain's primary led the group too, its death would cost an election before the
-    /// chain could be repaired.
+    /// Transfers the configuration group's leadership to a voter that could form a longer chain. Failing that, a
+    /// replica transfers it to a witness: if the primary also led the group, its failure would require an election
+    /// before the chain could be repaired.
     pub(super) fn pass_leadership(&mut self) {
         let (is_witness, better) = (self.parts.replica.is_none(), self.better_connected_voter());
         self.worse_connected_ticks = if better.is_some() { self.worse_connected_ticks + 1 } else { 0 };
@@ -36,19 +37,19 @@ impl Driver {
             return;
         }
         let Some(disk) = better.or_else(|| self.near_witness().filter(|_| !is_witness)) else { return };
-        // The successor would have to begin the attempt anew. One that is stuck may go better there.
+        // Don't interrupt a reconfiguration, which the successor would have to restart, unless it is stuck.
         let (status, allowance) = (self.parts.coordinator.status(), self.parts.coordinator.allowance_ticks());
         let is_changing = !matches!(status.phase, CoordinatorPhase::Watching | CoordinatorPhase::Unfounded);
         if is_changing && status.ticks < TRANSFER_TICKS + allowance {
             return;
         }
-        // The successor would also begin anew to wait for the members, as after a start of all nodes.
+        // A successor would also restart the wait for missing members, as after a restart of all nodes.
         let waits = !is_changing && !status.waiting_for.is_empty() && status.trouble.is_some();
         if waits && better.is_none() && status.ticks < TRANSFER_TICKS_MAX + allowance {
             return;
         }
         self.next_transfer = (self.ticks + wait + allowance, (2 * wait).min(TRANSFER_TICKS_MAX));
-        // A stuck chain may depend on this transfer. Each attempt then waits longer, so that no disk is too slow for all.
+        // A stuck chain may depend on this transfer. So the grace period grows, until even a slow disk has enough time.
         let grace_ticks = if is_changing { self.worse_connected_ticks.min(GRACE_TICKS_MAX) } else { 0 };
         let (group, grace) = (self.parts.group.clone(), self.parts.tick * grace_ticks as u32);
         self.transfer = Some(tokio::spawn(async move {
@@ -58,9 +59,9 @@ impl Driver {
         }));
     }
 
-    /// The voter that could make the longest chain, if this node leads and could only make a shorter one. A leader that
-    /// is cut off from replicas may keep its majority, so no election replaces it. But every other majority shares a
-    /// node with that one.
+    /// Returns the voter that could form the longest chain, if this node leads and could form only a shorter chain. A
+    /// leader that is partitioned from replicas may keep its quorum, so no election would replace it. But that quorum
+    /// intersects every other quorum, so the leader reaches a node of each.
     fn better_connected_voter(&self) -> Option<DiskId> {
         let DriverParts { coordinator, mesh, own, .. } = &self.parts;
         let own_length = self.leads().then(|| coordinator.longest_chain(own.disk))??;
@@ -70,14 +71,15 @@ impl Driver {
         (length > own_length).then_some(disk)
     }
 
-    /// The nearest witness, unless it is farther away than the replicas: the four round trips of each change would then
-    /// cost more than an election.
+    /// Returns the nearest witness that could form as long a chain as this node. `None` if its round-trip time exceeds
+    /// the farthest replica's by over two ticks: the four round trips of a reconfiguration would then cost more than an
+    /// election.
     fn near_witness(&self) -> Option<DiskId> {
         let voters = self.members.iter().filter(|member| member.voter && self.parts.mesh.is_open(member.disk));
         let measured = |member: &Member| Some((*self.meter.last.round_trips.get(&member.disk)?, member.disk));
         let length = |disk| self.parts.coordinator.longest_chain(disk);
         let own_length = length(self.parts.own.disk).unwrap_or_default();
-        // A witness whose report is only late may reach fewer replicas, and would pass the leadership back.
+        // Skip a witness whose measurements are still due. It may reach fewer replicas, and would hand leadership back.
         let is_late = |disk| own_length > 0 && self.parts.mesh.measuring_disks().any(|measuring| measuring == disk);
         let is_fit = |member: &&Member| {
             member.witness && length(member.disk).map_or(!is_late(member.disk), |theirs| theirs >= own_length)

@@ -1,15 +1,15 @@
-//! Publishes the state of the chain as this node's driver sees it, with an explanation if something is wrong.
+//! Publishes the driver's view of the chain, with diagnostics for operators.
 
 use replicator_chain::{ChainRole, MemberId, Replica};
 
 use super::Driver;
 use crate::{ChainView, GroupView, Member, ReplicaRole};
 
-/// After how many ticks without a majority of the configuration group's voters this is reported as a problem.
-/// Measured round trips and flushes are added.
+/// Ticks without a connected quorum of the configuration group before that is reported. An allowance for network and
+/// fsync latency is added.
 const CUT_OFF_TICKS: u64 = 20;
-/// After how many ticks without a working chain writes count as refused. A change of the chain takes less.
-/// Measured round trips and flushes are added.
+/// Ticks for which the chain may be interrupted before it is reported as rejecting writes. A normal reconfiguration is
+/// faster. An allowance for network and fsync latency is added.
 const INTERRUPTED_TICKS: u64 = 20;
 
 impl Driver {
@@ -21,13 +21,13 @@ impl Driver {
         chain.iter().map(name).collect::<Vec<_>>().join(" → ")
     }
 
-    /// Whether `ticks` exceed a limit for one room by more than distances and disks explain.
+    /// Returns true if `ticks` exceeds `limit`, which suits a LAN, plus the allowance for network and fsync latency.
     fn exceeds(&self, ticks: u64, limit: u64) -> bool {
         ticks > limit && ticks - limit > self.parts.coordinator.allowance_ticks()
     }
 
-    /// Explains why the configuration group can't decide anything. None if it can. Looks at the connections to its
-    /// voters, because this node remembers the last leader long after that has died.
+    /// Returns a message for operators if this node has been cut off from a quorum of the configuration group. Judges
+    /// by open connections, because Raft remembers the last leader long after it has died.
     fn group_trouble(&self) -> Option<String> {
         if !self.exceeds(self.cut_off_ticks, CUT_OFF_TICKS) {
             return None;
@@ -53,19 +53,19 @@ impl Driver {
         self.members.iter().filter(|member| member.voter).filter(away)
     }
 
-    /// Describes what the coordinator is doing, or why it can't continue.
+    /// Describes why the coordinator is stuck or, failing that, why it is reconfiguring. Empty if neither applies.
     fn trouble(&self) -> String {
         let progress = self.parts.coordinator.status();
         self.replace_disk_ids(progress.trouble.or(progress.reason).unwrap_or_default())
     }
 
-    /// Replaces disk ids by node names.
+    /// Replaces the members' replica ids in the text `told` with their node names.
     pub(super) fn replace_disk_ids(&self, told: String) -> String {
         self.members.iter().fold(told, |told, member| told.replace(&member.disk.to_string(), &member.node))
     }
 
-    /// Whether this replica is a member that can't pass entries on at the moment: it is sealed, or its successor is
-    /// silent. A sealed learner interrupts nothing.
+    /// Returns true if this replica is a chain member that can't replicate: it is sealed, or its successor's response
+    /// is overdue. A sealed learner doesn't count.
     pub(super) fn is_interrupted(&self) -> bool {
         let is_member =
             self.record.configuration.as_ref().is_some_and(|now| now.member_id(self.parts.own.disk).is_some());
@@ -76,11 +76,11 @@ impl Driver {
         })
     }
 
-    /// Explains why the chain takes no writes, as far as this node knows. None if it takes them.
+    /// Returns why the chain rejects writes, as far as this node knows, or `None` if it accepts them.
     fn why_no_writes(&self, detail: &str) -> Option<String> {
         let Some(configuration) = &self.record.configuration else {
-            // A member without the group's record, for example because its disk has lost that, knows the chain from its
-            // predecessor.
+            // A member may lack the configuration record, for example after losing the group's log, and still know the
+            // chain from its predecessor.
             let is_member = self.parts.replica.as_ref().is_some_and(|replica| !replica.status().chain.is_empty());
             return (!is_member).then(|| "there is no chain yet".to_owned());
         };
@@ -97,11 +97,11 @@ impl Driver {
             .then(|| format!("the chain has not worked for {seconds} s: {why}"))
     }
 
-    /// Publishes the state of this replica and of the chain to their watchers.
+    /// Publishes this node's [`GroupView`] and [`ChainView`].
     pub(super) fn publish_state(&mut self) {
         let status = self.parts.replica.as_ref().map(Replica::status);
         let configuration = self.record.configuration.as_ref();
-        // A witness has no log, but knows the chain's members.
+        // A witness has no `Replica`, so it takes the chain from the configuration record.
         let (epoch, chain) = match &status {
             Some(status) => (status.epoch, status.chain.clone()),
             None => configuration.map_or_else(Default::default, |now| (now.epoch, now.chain.clone())),
@@ -111,7 +111,8 @@ impl Driver {
             Some(ChainRole::Primary) => ReplicaRole::Primary,
             Some(ChainRole::Middle | ChainRole::Tail) => ReplicaRole::Follower,
             Some(ChainRole::Sealed) if chain.contains(&self.parts.own) => ReplicaRole::Candidate,
-            // A learner is sealed too before it joins, for seconds if its disk is slow. It must not count as ready yet.
+            // A learner is also sealed before it joins, for seconds if its disk is slow. It must not count as ready
+            // yet.
             Some(ChainRole::Idle | ChainRole::Learner | ChainRole::Sealed) => ReplicaRole::Learner,
         };
         let primary = chain.first().map(|member_id| member_id.disk);
@@ -134,7 +135,7 @@ impl Driver {
             detail,
             advice: self.advice.clone(),
             write_refusal,
-            // The group remembers its last leader long after that has died.
+            // Raft remembers the last leader long after it has died.
             coordinator: self.leader.filter(|_| !self.exceeds(self.cut_off_ticks, CUT_OFF_TICKS)),
         });
     }
