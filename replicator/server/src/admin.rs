@@ -1,4 +1,4 @@
-//! `AdminService`: the API of operators' tools.
+//! Implements `AdminService`, the gRPC API for operators' tools.
 
 mod change_list;
 mod limits;
@@ -30,12 +30,12 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::operator_change::{OperatorChange, call, call_about, request_as};
 use super::{
-    Answers, Fetches, admission, deadline, errors, grpc_timeout, http::Sessions, metrics::MetricsHistory, micros,
-    millis, modules, query, status,
+    Fetches, ResponseStream, admission, deadline, errors, grpc_timeout, http::Sessions, metrics::MetricsHistory,
+    micros, millis, modules, query, status,
 };
 
-/// The longest time limit of a query or request that an operator sends as a user. Reports and imports take longer than
-/// the calls of clients may.
+/// Maximum timeout of `QueryAs` and `ExecuteAs`. Higher than for clients' calls, because reports and imports take
+/// longer.
 const AS_USER_DEADLINE_MAX: Duration = Duration::from_secs(10 * 60);
 
 pub(super) struct AdminApi {
@@ -44,11 +44,11 @@ pub(super) struct AdminApi {
     /// The slots of this node's client connections, which `ListConnections` lists.
     pub(super) slots: ConnectionSlots,
     pub(super) metrics: MetricsHistory,
-    /// The sessions for requests that operators send as other users.
+    /// The sessions in which `ExecuteAs` runs operators' requests on behalf of users.
     pub(super) sessions: Sessions,
 }
 
-/// Like [`deadline`], but up to [`AS_USER_DEADLINE_MAX`].
+/// Like [`deadline`], but caps the timeout at [`AS_USER_DEADLINE_MAX`].
 fn long_deadline<T>(request: &Request<T>) -> Instant {
     let asked = grpc_timeout(request.metadata().as_ref());
     asked.map_or_else(|| deadline(request), |asked| Instant::now() + (asked - asked / 10).min(AS_USER_DEADLINE_MAX))
@@ -62,12 +62,13 @@ fn refused(error: impl fmt::Display) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
-/// Returns the first twelve digits of a module's hash, as commands print them.
+/// Returns the first 12 hex digits of a module's hash, as the CLI prints them.
 fn short(sha256: &[u8]) -> String {
     sha256.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Converts the description of a node that an operator adds to the cluster. A preferred node says so itself, later.
+/// Converts the description of a node that an operator adds. It is never a preferred primary yet: the node reports that
+/// preference itself, later.
 fn member(member: pb::Member) -> Member {
     Member {
         node: member.node_id,
@@ -81,12 +82,12 @@ fn member(member: pb::Member) -> Member {
 }
 
 impl AdminApi {
-    /// Records a change of the cluster that this node begins to carry out for an operator, with a verb first.
+    /// Begins the audit record of an operator's change to the cluster. `what` begins with a verb.
     fn change<T>(&self, request: &Request<T>, what: impl Into<String>) -> BoxFuture<'_, OperatorChange> {
         Box::pin(OperatorChange::begin(&self.node, call(request, ChangeList::Cluster, what)))
     }
 
-    /// Records an activation, and converts its result to the response for the operator.
+    /// Completes the audit record of a module activation, and converts the result to the response.
     async fn end_activation(
         &self,
         change: OperatorChange,
@@ -107,7 +108,7 @@ impl AdminService for AdminApi {
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
         let state_hash = request.get_ref().state_hash;
         if state_hash {
-            // Only operators may ask for this, because the state machine stands still while its state is hashed.
+            // Restricted to operators, because hashing the state pauses the state machine.
             admission::for_operators(&request, "state_hash")?;
         }
         let faults = self.fetches.describe_problem().into_iter().chain(self.slots.describe_problem()).collect();
@@ -345,7 +346,7 @@ impl AdminService for AdminApi {
         let names: Vec<&str> = founding.members.iter().map(|member| member.node.as_str()).collect();
         let change = self.change(&request, format!("create the cluster of {}", names.join(", "))).await;
         let index = match self.node.found_cluster(founding).await {
-            // The first entry may still be committed, so the outcome stays unknown.
+            // The first entry may still commit, so leave the audit record's outcome unknown.
             Err(error @ (FoundingError::Incomplete(_) | FoundingError::Stopping)) => return Err(refused(error)),
             founded => change.end(founded.map_err(refused)).await?,
         };
@@ -370,7 +371,7 @@ impl AdminService for AdminApi {
         }))
     }
 
-    type SaveSnapshotStream = Answers<pb::SaveSnapshotResponse>;
+    type SaveSnapshotStream = ResponseStream<pb::SaveSnapshotResponse>;
 
     async fn save_snapshot(
         &self,
@@ -406,7 +407,7 @@ impl AdminService for AdminApi {
         Ok(Response::new(Box::pin(stream::iter([Ok(first)]).chain(pieces))))
     }
 
-    type DownloadModuleStream = Answers<pb::DownloadModuleResponse>;
+    type DownloadModuleStream = ResponseStream<pb::DownloadModuleResponse>;
 
     async fn download_module(
         &self,
@@ -442,7 +443,7 @@ impl AdminService for AdminApi {
         Ok(Response::new(pb::ExecuteAsResponse { response, log_index, node_id }))
     }
 
-    type ReadLogStream = Answers<pb::ReadLogResponse>;
+    type ReadLogStream = ResponseStream<pb::ReadLogResponse>;
 
     async fn read_log(&self, request: Request<pb::ReadLogRequest>) -> Result<Response<Self::ReadLogStream>, Status> {
         log::read(&self.node, LogIndex(request.get_ref().from_log_index)).map(Response::new)
@@ -455,7 +456,7 @@ impl AdminService for AdminApi {
         log::report_backup(&self.node, request.get_ref()).map(Response::new)
     }
 
-    type ReadBackupLogStream = Answers<pb::ReadLogResponse>;
+    type ReadBackupLogStream = ResponseStream<pb::ReadLogResponse>;
 
     async fn read_backup_log(
         &self,

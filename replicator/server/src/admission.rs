@@ -1,5 +1,5 @@
-//! Access control: identifies callers, and lets them use only the methods that are for them ([`access`]). This also
-//! counts the calls in progress on each connection, because new calls are refused when too many connections are busy
+//! Authenticates callers, and authorizes each call against its method's access level ([`access`]). Also counts the
+//! calls in flight on each connection, because new calls are rejected when too many connections are busy
 //! ([`replicator_environment::ConnectionSlots`]).
 
 use std::{
@@ -38,16 +38,17 @@ use super::{
     users::{AdmittedCaller, LoggedIn, Users, bearer_token},
 };
 
-/// The methods whose requests are streams of messages.
+/// The client-streaming gRPC methods.
 const STREAMING_METHODS: [&str; 4] = ["/ExecuteStream", "/QueryStream", "/UploadModule", "/ServerReflectionInfo"];
-/// The refusal of a call without a [`ConnectionOrigin`]. The server adds one to every call that it receives.
+/// The error for a call without a [`ConnectionOrigin`]. The server attaches an origin to every call, so this indicates
+/// a bug.
 pub(super) const UNKNOWN_ORIGIN: &str = "nobody knows where this call comes from";
 
-/// The refusal of a token that is neither a provider's nor a login secret, by a node without TLS.
+/// The error from a node without TLS for a bearer token that is neither an OpenID Connect token nor a login secret.
 const TOKEN_WITHOUT_TLS: &str = "this node has no [tls] in its configuration, so it can't verify the token; programs can log in with a \
      login secret instead, which is 32 random bytes in URL-safe base64";
 
-/// The refusals of callers whose calls a proxy has passed on.
+/// The errors for calls that came through a proxy.
 const ONLY_APPLICATION: &str =
     "callers through a proxy may use the application alone, and this address is among the node's trusted_proxies";
 const NOT_ANONYMOUS: &str = "anonymous callers may not use this method: log in";
@@ -55,8 +56,8 @@ const NOT_PUBLIC: &str = "this application isn't public: log in";
 const FORWARDED_TO_OPERATORS: &str = "this method is for operators, and the call has a proxy's header such as X-Forwarded-For: \
      connect to the node directly";
 
-/// The headers by which proxies show that they pass on somebody else's call. `X-Forwarded-Proto` isn't among them,
-/// because service meshes add it to direct calls too.
+/// The headers that mark a call as forwarded by a proxy. Excludes `X-Forwarded-Proto`, which service meshes also add to
+/// direct calls.
 static FORWARDING_HEADERS: [HeaderName; 8] = [
     HeaderName::from_static("x-forwarded-for"),
     HeaderName::from_static("x-forwarded-host"),
@@ -68,7 +69,8 @@ static FORWARDING_HEADERS: [HeaderName; 8] = [
     VIA,
 ];
 
-/// Checks whether the caller may use the method. `login` is the call's verified login, if it has one.
+/// Authorizes `request`, and returns the caller's identity and privileges. `login` is the call's verified login, if
+/// any.
 fn admit<B>(
     users: &Users,
     origin: &ConnectionOrigin,
@@ -76,7 +78,7 @@ fn admit<B>(
     request: &http::Request<B>,
 ) -> Result<AdmittedCaller, Status> {
     let (method, level) = access::method_access(request);
-    // This comes first, so that a method that the table doesn't list answers nobody, operators included.
+    // Check this first, so that a method missing from the access table is denied to everybody, even operators.
     let level = level.ok_or_else(|| Status::unimplemented(format!("there is no {method}")))?;
     if let Some(LoggedIn { user, is_vouched: true, .. }) = login {
         return match level.lets_users_in() {
@@ -87,12 +89,14 @@ fn admit<B>(
     let user = login.map(|login| login.user);
     let caller = origin.caller(request.headers().get(AUTHORIZATION).and_then(|given| given.to_str().ok()));
     let is_forwarded = || FORWARDING_HEADERS.iter().any(|name| request.headers().contains_key(name));
-    // A program that sends a token relies on being known by it. But the sender of a webhook has tokens of its own.
+    // Reject an unrecognized bearer token, instead of silently treating its sender as anonymous. Webhooks are exempt,
+    // because their senders have their own tokens.
     let has_unknown_token = user.is_none() && bearer_token(request.headers()).is_some() && method != "/v1/webhook";
     let why = match &*caller {
         Caller::Known(subject) if level.lets_in(subject.role) => {
             let user = user.or_else(|| User::of_certificate(&subject.cluster, &subject.name).ok());
-            // A token comes from the caller, but the certificate of a forwarded call is the proxy's.
+            // A forwarded call's certificate is the proxy's, so it grants no operator rights. A token is the caller's
+            // own.
             let is_own = || !is_forwarded() || bearer_token(request.headers()).is_some();
             let is_operator = AccessLevel::Operators.lets_in(subject.role) && is_own();
             if level == AccessLevel::Operators && !is_operator {
@@ -111,17 +115,17 @@ fn admit<B>(
             _ if users.admits_public() => NOT_ANONYMOUS,
             _ => NOT_PUBLIC,
         },
-        // Without TLS, whoever connects directly is an operator.
+        // Without TLS, every direct caller is an operator. Peer RPCs always count as direct.
         Caller::Anybody if level == AccessLevel::Nodes || !is_forwarded() => {
             return Ok(AdmittedCaller { user, is_operator: true, is_anonymous: false });
         }
-        // A proxy that isn't listed has passed the call on.
+        // The call was forwarded by a proxy that isn't in `trusted_proxies`.
         Caller::Anybody if level == AccessLevel::Operators => FORWARDED_TO_OPERATORS,
         Caller::Anybody if users.forbids_public() => NOT_PUBLIC,
         Caller::Anybody => return Ok(AdmittedCaller { user, ..AdmittedCaller::default() }),
     };
     match level {
-        // Logins count towards the rate limit like calls. Files and health checks don't.
+        // The caller is anonymous. API requests such as logins are rate-limited, but files and health checks aren't.
         AccessLevel::Everybody if !(users.admits_public() && method.starts_with("/v1/")) => {}
         AccessLevel::Everybody => users.limit(origin, request.headers())?,
         AccessLevel::Public if users.is_signed_webhook(request) => {}
@@ -142,8 +146,8 @@ fn denied_error(who: &dyn Display, method: &str, level: AccessLevel) -> Status {
     Status::permission_denied(format!("{who} may not call {method}: that is for {whom}"))
 }
 
-/// Returns an error unless the caller is an operator. `what` names a parameter or a field that only operators may use,
-/// in a method that clients may call too.
+/// Fails unless the caller is an operator. Guards an operator-only parameter or field, named by `what`, of a method
+/// that clients may also call.
 pub(super) fn for_operators<T>(request: &tonic::Request<T>, what: &str) -> Result<(), Status> {
     match request.extensions().get::<AdmittedCaller>() {
         Some(AdmittedCaller { is_operator: true, .. }) => Ok(()),
@@ -151,8 +155,8 @@ pub(super) fn for_operators<T>(request: &tonic::Request<T>, what: &str) -> Resul
     }
 }
 
-/// Checks whether a call is allowed, and counts it as in progress on its connection. The guard is None if the listener
-/// has no connection limit.
+/// Authorizes a call, and counts it as in flight on its connection until the guard is dropped. The guard is `None` if
+/// the listener has no connection limit.
 pub(super) fn admit_and_count<B>(
     users: &Users,
     origin: Option<&ConnectionOrigin>,
@@ -161,8 +165,8 @@ pub(super) fn admit_and_count<B>(
     is_long_lasting: bool,
 ) -> Result<(AdmittedCaller, Option<CallGuard>), Status> {
     let origin = origin.ok_or_else(|| Status::internal(UNKNOWN_ORIGIN))?;
-    // [`super::browsers::admit_page`] removes the header `Origin` from requests of permitted web pages. Requests that still
-    // have it must be refused here: a browser lets any page send a request, even if the page can't read the answer.
+    // `admit_page` strips the `Origin` header from the requests of permitted web pages. Reject any request that still
+    // has it, to prevent CSRF: a browser lets any page send a request, even if the page can't read the response.
     if let Some(page) = request.headers().get(ORIGIN) {
         let path = request.uri().path();
         return Err(Status::permission_denied(format!("pages of {page:?} may not call {path}")));
@@ -176,11 +180,11 @@ pub(super) fn admit_and_count<B>(
     Ok((admitted, Some(begun)))
 }
 
-/// Counts a refusal, and logs the first one on a connection.
+/// Counts a denied call. Logs the first denial on each connection, unless it is due to a rate limit.
 fn report_refusal<B>(origin: &ConnectionOrigin, request: &http::Request<B>, refused: &Status) {
     refusals::count_denied(refused);
     if refused.code() != Code::ResourceExhausted && origin.is_first_refusal() {
-        // Leave out the port, so that repeated refusals of the same caller are folded into one log line with a count.
+        // Omit the port, so that a caller's repeated denials are folded into one log line with a count.
         let from = origin.address.map(|from| tracing::field::display(from.ip()));
         let path = request.uri().path();
         let method = loggable_path(path);
@@ -188,7 +192,7 @@ fn report_refusal<B>(origin: &ConnectionOrigin, request: &http::Request<B>, refu
     }
 }
 
-/// A call that access control has let pass.
+/// A call that has passed access control.
 pub(super) struct AdmittedCall {
     guard: Option<CallGuard>,
     is_long_lasting: bool,
@@ -196,7 +200,7 @@ pub(super) struct AdmittedCall {
 }
 
 impl AdmittedCall {
-    /// Checks whether a call with this verified login is allowed, and adds its [`AdmittedCaller`] to the request.
+    /// Authorizes `request`, given its verified `login`, and stores the [`AdmittedCaller`] in its extensions.
     pub(super) fn begin<B>(
         users: &Users,
         login: Option<LoggedIn>,
@@ -210,7 +214,8 @@ impl AdmittedCall {
         Ok(Self { guard, is_long_lasting, stored_login })
     }
 
-    /// Counts the call as in progress until `response` has been sent. A long-lasting response ends with its login.
+    /// Keeps the call counted as in flight until `response`'s body is dropped. A long-lived stream is also ended when
+    /// its stored login ends.
     pub(super) fn attach_to(self, mut response: http::Response<Body>, users: &Users) -> http::Response<Body> {
         let Self { guard, is_long_lasting, stored_login } = self;
         if is_long_lasting {
@@ -219,14 +224,14 @@ impl AdmittedCall {
                 response = response.map(|stream| users.end_with_login(login, stream));
             }
         }
+        // This closure exists only to make the body own `guard`.
         let held = move |_: &Status| _ = &guard;
         response.map(|body| Body::new(body.inspect_err(held)))
     }
 }
 
-/// A gRPC service that only certain callers may use: identifies the caller of each call, and checks whether the caller may
-/// use the method. Also counts the calls in progress on each connection, and makes sure that a panic ends only the
-/// call, so that no caller can end the node.
+/// Middleware that authenticates and authorizes each call to a gRPC service, and counts it as in flight on its
+/// connection. It also confines a panic to the call, so that no caller can crash the node.
 #[derive(Clone)]
 pub(super) struct AccessControlled<S> {
     service: S,
@@ -243,15 +248,15 @@ impl<S: NamedService> NamedService for AccessControlled<S> {
     const NAME: &'static str = S::NAME;
 }
 
-type Answer = Result<http::Response<Body>, Infallible>;
+type ServiceResult = Result<http::Response<Body>, Infallible>;
 
 impl<S: HttpService> AccessControlled<S> {
-    /// Passes a call on to the service if its caller may make it, or answers with a refusal.
+    /// Passes `request` to the inner service if it is authorized, and otherwise responds with the error.
     fn admit_and_answer(
         &mut self,
         login: Option<LoggedIn>,
         mut request: http::Request<Body>,
-    ) -> BoxFuture<'static, Answer> {
+    ) -> BoxFuture<'static, ServiceResult> {
         let call = match AdmittedCall::begin(&self.users, login, &mut request) {
             Ok(call) => call,
             Err(refused) => return refuse(refused),
@@ -270,14 +275,14 @@ impl<S: HttpService> AccessControlled<S> {
     }
 }
 
-fn refuse(refused: Status) -> BoxFuture<'static, Answer> {
+fn refuse(refused: Status) -> BoxFuture<'static, ServiceResult> {
     std::future::ready(Ok(refused.into_http())).boxed()
 }
 
 impl<S: HttpService> Service<http::Request<Body>> for AccessControlled<S> {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Answer>;
+    type Future = BoxFuture<'static, ServiceResult>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.service.poll_ready(cx)

@@ -1,7 +1,7 @@
-//! Limits the sessions of anonymous callers, so that they can't use up all sessions of the cluster.
+//! Limits anonymous callers' sessions, so that they can't exhaust the cluster's session table.
 //!
-//! Sessions belong to the whole cluster, and may be used at any node. So each node counts the anonymous sessions that
-//! were opened or used here, and admits only a part of the cluster's limit.
+//! A session is cluster-wide, and can be used on any node. So each node counts the anonymous sessions that were opened
+//! or used on it, and admits only a share of the cluster's limit.
 
 use std::{
     collections::HashMap,
@@ -16,7 +16,7 @@ use tonic::Status;
 
 /// The longest time to live of an anonymous session.
 pub(super) const TTL_MAX: Duration = Duration::from_mins(15);
-/// Minimum number of networks that it takes to use up a node's anonymous sessions.
+/// One client network may hold at most `1 / NETWORKS_MIN` of a node's anonymous sessions, rounded up.
 const NETWORKS_MIN: usize = 16;
 
 /// The anonymous sessions that are in use at this node.
@@ -24,24 +24,25 @@ const NETWORKS_MIN: usize = 16;
 pub(super) struct AnonymousSessions(Mutex<HashMap<SessionId, InUse>>);
 
 struct InUse {
-    /// The network of the caller who opened the session.
+    /// The IP network of the caller that first opened or used the session on this node.
     network: IpAddr,
     /// When the session expires, unless it is used again.
     until: Instant,
 }
 
-/// Returns how many anonymous sessions each node admits. All nodes together admit less than the cluster's limit.
+/// Returns this node's quota of anonymous sessions: `limit / (members + 1)`, but at least 1. The extra share is left
+/// for other callers.
 pub(super) fn sessions_max(node: &Node, state: &CurrentState) -> usize {
     let nodes = node.running().map_or(1, |running| running.members().len());
     (state.sessions_max as usize / (nodes + 1)).max(1)
 }
 
 impl AnonymousSessions {
-    /// Checks whether a caller in this network may open another session. `max` is the number that this node admits.
+    /// Checks that a caller in `network` may add a session, without reserving a slot. `max` is this node's quota.
     ///
     /// # Errors
-    /// If there are too many anonymous sessions, in all or in this network.
-    pub(super) fn check_room(&self, network: IpAddr, max: usize, now: Instant) -> Result<(), Status> {
+    /// If the node's quota, or `network`'s share of it, is used up.
+    pub(super) fn check_quota(&self, network: IpAddr, max: usize, now: Instant) -> Result<(), Status> {
         let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         sessions.retain(|_, session| session.until > now);
         let in_network = sessions.values().filter(|session| session.network == network).count();
@@ -51,13 +52,13 @@ impl AnonymousSessions {
         Err(Status::resource_exhausted("too many sessions of anonymous callers are open: try again later, or log in"))
     }
 
-    /// Counts a new session until its time to live has passed.
+    /// Counts `session` against the quota for [`TTL_MAX`].
     pub(super) fn add(&self, session: SessionId, network: IpAddr, now: Instant) {
         let opened = InUse { network, until: now + TTL_MAX };
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(session, opened);
     }
 
-    /// Restarts the time to live of a session. Returns false if this node doesn't count the session yet.
+    /// Restarts the time to live of `session`. Returns false if this node isn't counting it.
     pub(super) fn renew(&self, session: &SessionId, now: Instant) -> bool {
         let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         sessions.get_mut(session).map(|session| session.until = now + TTL_MAX).is_some()
@@ -79,7 +80,7 @@ mod tests {
         let id = |network: u8, number: u8| SessionId(std::array::from_fn(|at| if at == 0 { network } else { number }));
         let open = |last: u8, number: u8, now| {
             let network = IpAddr::from([192, 0, 2, last]);
-            let admitted = sessions.check_room(network, 64, now).is_ok();
+            let admitted = sessions.check_quota(network, 64, now).is_ok();
             if admitted {
                 sessions.add(id(last, number), network, now);
             }

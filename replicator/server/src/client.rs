@@ -1,4 +1,4 @@
-//! Implements `ReplicatorService`, which applications' clients call.
+//! Implements `ReplicatorService`, the gRPC API for an application's clients.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -16,7 +16,7 @@ use replicator_types::{SessionId, User};
 use tonic::{Request, Response, Status, Streaming, codegen::http::HeaderMap};
 
 use super::{
-    Answers,
+    ResponseStream,
     anonymous::{self, AnonymousSessions},
     deadline, deadline_in, errors,
     http::{Application, caller_id},
@@ -37,12 +37,12 @@ pub(super) struct ClientApi {
     pub(super) anonymous: AnonymousSessions,
 }
 
-/// The caller of a unary call, and how long it waits for the answer.
+/// A call's deadline and its caller's identity.
 pub(super) struct CallContext {
     deadline: Instant,
     user: Option<User>,
     caller: CallerId,
-    /// The network of an anonymous caller. None for all others.
+    /// The caller's IP network, for the quota of anonymous sessions. `None` unless the caller is anonymous.
     network: Option<IpAddr>,
 }
 
@@ -51,7 +51,7 @@ impl ClientApi {
         result.map(Response::new).map_err(|error| errors::error_with_details(&self.node, error).into())
     }
 
-    /// Returns the network of an anonymous caller. None for all others.
+    /// Returns the caller's IP network, or `None` unless the caller is anonymous.
     fn anonymous_network<T>(&self, request: &Request<T>) -> Option<IpAddr> {
         let extensions = request.extensions();
         let (caller, headers) = (extensions.get::<AdmittedCaller>()?, request.metadata().as_ref());
@@ -70,7 +70,7 @@ impl ClientApi {
         })
     }
 
-    /// Describes a call that access control has admitted.
+    /// Builds the context of a call that has passed access control.
     pub(super) fn context_of(
         &self,
         caller: AdmittedCaller,
@@ -82,13 +82,13 @@ impl ClientApi {
         CallContext { deadline: deadline_in(headers), user: caller.user, caller: id, network }
     }
 
-    /// Describes a call that has taken the general way.
+    /// Builds the context of a call that came through tonic's router, from the request's extensions.
     fn context_of_request<T>(&self, request: &Request<T>) -> CallContext {
         let caller = request.extensions().get::<AdmittedCaller>().cloned().unwrap_or_default();
         self.context_of(caller, request.extensions().get(), request.metadata().as_ref())
     }
 
-    /// Implements the method `Execute`.
+    /// Implements `Execute`, for both tonic's router and the fast path.
     pub(super) async fn execute_one(
         &self,
         call: CallContext,
@@ -97,14 +97,15 @@ impl ClientApi {
         let mut request = parse(&self.node, call.user, call.caller, request)?;
         if let Some(network) = call.network {
             self.admit_anonymous_use(request.session, network, call.deadline).await?;
-            // Anonymous sessions keep a single answer, so that they leave room for the answers of others.
+            // Acknowledge all earlier results, so that an anonymous session stores only one and can't crowd out other
+            // sessions' results.
             request.acked_below = request.sequence;
         }
         let executed = self.node.requests.execute(request, call.deadline).await;
         Ok(errors::response(&self.node, executed)?)
     }
 
-    /// Implements the method `Query`.
+    /// Implements `Query`, for both tonic's router and the fast path.
     pub(super) async fn query_one(
         &self,
         call: CallContext,
@@ -113,18 +114,19 @@ impl ClientApi {
         Ok(query::query(&self.node, call.user, call.caller, request, call.deadline).await?)
     }
 
-    /// Admits the use of a session by an anonymous caller, who may have opened it at another node.
+    /// Renews an anonymous `session`, or counts it against this node's quota if it is new here: it may have been opened
+    /// on another node.
     async fn admit_anonymous_use(&self, session: SessionId, network: IpAddr, deadline: Instant) -> Result<(), Status> {
         let now = Instant::now();
         if !self.anonymous.renew(&session, now) {
             let state = current_state(&self.node, deadline).await?;
-            self.anonymous.check_room(network, anonymous::sessions_max(&self.node, &state), now)?;
+            self.anonymous.check_quota(network, anonymous::sessions_max(&self.node, &state), now)?;
             self.anonymous.add(session, network, now);
         }
         Ok(())
     }
 
-    /// Returns the client addresses of the replicas.
+    /// Returns the client addresses of the voting replicas, excluding witnesses.
     fn node_addresses(&self) -> Vec<String> {
         let members = self.node.running().map(|running| running.members()).unwrap_or_default();
         let replicas = members.iter().filter(|member| member.voter && !member.witness);
@@ -150,7 +152,7 @@ impl ReplicatorService for ClientApi {
         let mut ttl_us = request.into_inner().ttl_ms.saturating_mul(1_000);
         let state = current_state(&self.node, deadline).await?;
         if let Some(network) = network {
-            self.anonymous.check_room(network, anonymous::sessions_max(&self.node, &state), Instant::now())?;
+            self.anonymous.check_quota(network, anonymous::sessions_max(&self.node, &state), Instant::now())?;
             let ttl_max_us = micros(anonymous::TTL_MAX);
             ttl_us = if ttl_us == 0 { ttl_max_us } else { ttl_us.min(ttl_max_us) };
         }
@@ -206,7 +208,7 @@ impl ReplicatorService for ClientApi {
         self.execute_one(self.context_of_request(&request), request.into_inner()).await.map(Response::new)
     }
 
-    type ExecuteStreamStream = Answers<pb::ExecuteStreamResponse>;
+    type ExecuteStreamStream = ResponseStream<pb::ExecuteStreamResponse>;
 
     async fn execute_stream(
         &self,
@@ -221,7 +223,7 @@ impl ReplicatorService for ClientApi {
         self.query_one(self.context_of_request(&request), request.into_inner()).await.map(Response::new)
     }
 
-    type QueryStreamStream = Answers<pb::QueryStreamResponse>;
+    type QueryStreamStream = ResponseStream<pb::QueryStreamResponse>;
 
     async fn query_stream(
         &self,
@@ -251,7 +253,7 @@ impl ReplicatorService for ClientApi {
         Ok(Response::new(pb::DescribeApplicationResponse { module_sha256: bytes_of(module), interface, lineage }))
     }
 
-    type WatchStream = Answers<pb::WatchResponse>;
+    type WatchStream = ResponseStream<pb::WatchResponse>;
 
     async fn watch(&self, request: Request<pb::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let CallContext { deadline, user, caller, .. } = self.context_of_request(&request);
@@ -259,7 +261,7 @@ impl ReplicatorService for ClientApi {
         self.respond(results.map(|results| Box::pin(results) as _))
     }
 
-    type SubscribeStream = Answers<pb::SubscribeResponse>;
+    type SubscribeStream = ResponseStream<pb::SubscribeResponse>;
 
     async fn subscribe(
         &self,

@@ -1,4 +1,4 @@
-//! Serves HTTP connections.
+//! Serves HTTP/1 and HTTP/2 connections, and dispatches their requests.
 
 use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
@@ -35,33 +35,33 @@ use super::{
     stream::STREAM_WINDOW_BYTES,
 };
 
-/// The most concurrent HTTP/2 streams on one connection.
+/// Maximum number of concurrent HTTP/2 streams per connection.
 const STREAMS_MAX: u32 = 4_096;
-/// The most HTTP/2 streams of one connection that the client has cancelled before this process accepted them. A client
-/// leaves some when it gives up its calls while this process is suspended. More are treated as an attack, and end the
+/// Maximum number of HTTP/2 streams per connection that the client has reset before the server accepted them. Some are
+/// normal when calls time out while this process is suspended. More are treated as a rapid-reset attack, and close the
 /// connection.
 const RESETS_MAX: usize = 1_024;
 /// The size of an HTTP/1 connection's buffers. It limits a request's URL and headers together.
 const HTTP1_BUFFER_BYTES: usize = 80 << 10;
 /// The interval between HTTP/2 pings.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a client may take to answer an HTTP/2 ping. On a slow line the ping waits behind a long response.
+/// HTTP/2 keepalive timeout. Generous, because on a slow link the ping queues behind a large response.
 const PING_MAX: Duration = Duration::from_secs(60);
 
-/// Passes each request to the service that answers it.
+/// Dispatches each request to the fast path, the plain HTTP API, or the gRPC router.
 #[derive(Clone)]
 pub(super) struct Dispatcher {
     pub(super) routes: Routes,
-    /// None for a server without the application's methods.
+    /// The fast path for `Execute` and `Query`. `None` on the peer server.
     pub(super) frequent_calls: Option<FrequentCalls>,
-    /// The fallback of `routes`. None for a server that answers only gRPC, and no HTTP/1.
+    /// The fallback of `routes`. `None` on a server that speaks only gRPC, and thus no HTTP/1.
     pub(super) plain_http: Option<Arc<PlainHttpService>>,
-    /// The limit on the callers' memory. None for the server for peers.
+    /// The budget for clients' memory. `None` on the peer server.
     pub(super) memory: Option<ClientMemory>,
 }
 
 impl Dispatcher {
-    /// Answers a request, and counts its memory as that of its `connection`.
+    /// Handles `request`, and charges its memory to `connection`. Rejects the request if the budget is exhausted.
     fn answer_counted(
         &self,
         origin: &ConnectionOrigin,
@@ -84,7 +84,7 @@ impl Dispatcher {
         answered.map(|response| Ok(CountedBody::wrap(response, memory)))
     }
 
-    /// Answers a request that came over a connection from `origin`.
+    /// Dispatches `request`, which arrived on a connection from `origin`.
     pub(super) fn answer<B>(
         &self,
         origin: Option<&ConnectionOrigin>,
@@ -120,7 +120,8 @@ impl Dispatcher {
     }
 }
 
-/// Serves connections until `stopped` completes, and then waits for the calls in progress.
+/// Accepts connections until `stopped` completes. Then shuts down the HTTP/2 connections gracefully, and waits for them
+/// to close.
 pub(super) async fn serve(dispatcher: Dispatcher, mut incoming: Incoming, stopped: impl Future<Output = ()>) {
     let (stop, stopping) = watch::channel(());
     let mut stopped = pin!(stopped);
@@ -142,7 +143,7 @@ pub(super) async fn serve(dispatcher: Dispatcher, mut incoming: Incoming, stoppe
     stop.closed().await;
 }
 
-/// Serves a connection until it ends, or must be closed to free its memory.
+/// Serves `connection` until it closes, or is evicted to free client memory.
 async fn serve_until_evicted(connection: Connection, dispatcher: Dispatcher, stopping: watch::Receiver<()>) {
     let memory = dispatcher.memory.as_ref().map(ClientMemory::add_connection);
     let evicted = OptionFuture::from(memory.as_ref().map(ConnectionMemory::evicted));
@@ -163,12 +164,11 @@ async fn serve_connection(
     let (origin, is_http1) = (connection.connect_info(), dispatcher.plain_http.is_some() && connection.is_http1());
     let service = service_fn(move |request| dispatcher.answer_counted(&origin, memory.as_ref(), request));
     let connection = TokioIo::new(connection);
-    // Errors are no problem, because the client may disconnect at any time.
+    // Connection errors are ignored, because a client may disconnect at any time.
     if is_http1 {
         drop(stopping);
-        // An idle connection stays open until the client closes it, or until another client needs its slot
-        // ([`replicator_environment::ConnectionSlots`]). Load balancers keep idle connections for a minute or longer, and a
-        // call that they send while the node closes the connection fails.
+        // There is no idle timeout: load balancers reuse idle connections for a minute or longer, and a request that
+        // races with the close would fail. `ConnectionSlots` evicts an idle connection when its slot is needed.
         let _ = http1::Builder::new().max_buf_size(HTTP1_BUFFER_BYTES).serve_connection(connection, service).await;
         return;
     }
@@ -189,10 +189,11 @@ async fn serve_connection(
     let _ = served.await;
 }
 
-/// Starts the task of each HTTP/2 stream, which runs the call and then produces the body of its response.
+/// Spawns the task of each HTTP/2 stream, which runs the handler and then polls the response body.
 #[derive(Clone, Copy)]
 struct StreamExecutor {
-    /// Whether a panic ends only the stream. The responses to peers run the replication, whose panics must end the node.
+    /// If true, a panic ends only the stream. False for peers, whose response bodies run replication code, in which a
+    /// panic must stop the node.
     is_for_clients: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Counts the parts of a response until they have been written to the connection.
+//! Charges a response's data frames to the client memory budget until they are written to the connection.
 
 use std::{
     mem,
@@ -19,22 +19,23 @@ use crate::{
     memory::{BodyMemory, CallMemory, interrupted, is_grpc},
 };
 
-/// What a part needs in the connection's queue, besides its bytes.
+/// Overhead of one frame in the connection's send queue.
 const PART_BYTES: usize = 256;
-/// The memory of a call covers a single answer up to this size.
+/// A fast-path response up to this size is covered by the call's base charge.
 const SHORT_ANSWER_BYTES: usize = 1 << 10;
 
-/// The body of a response. If a part doesn't fit into the memory for clients, it ends with an error.
+/// A response body whose frames are charged to the client memory budget. It ends with an error if a frame doesn't fit.
 pub(crate) struct CountedBody {
     body: ResponseBody,
     memory: CallMemory,
-    /// Whether the parts are counted.
+    /// False if the frames aren't charged: there is no budget, the response is short, or its memory is shared.
     counts_parts: bool,
-    /// What the body holds besides its parts, until that is counted.
+    /// Memory that the body holds besides its frames. Charged with the first frame, and then zero.
     extra_bytes: usize,
     /// Whether the body ends with a gRPC status in trailers.
     has_trailers: bool,
-    /// The size of the largest part, if tonic encodes them. It keeps a buffer of that size until the call ends.
+    /// The size of the largest frame so far, if tonic encodes the body. tonic keeps a buffer of that size until the
+    /// call ends.
     buffer_bytes: Option<usize>,
 }
 
@@ -62,7 +63,7 @@ impl CountedBody {
         Ok(self.memory.hold_more(PART_BYTES + part.len())?.attach(part))
     }
 
-    /// Drops the rest of the response, and returns its last frame.
+    /// Discards the rest of the response. Returns trailers with an error status for gRPC, and otherwise a body error.
     fn interrupt(&mut self, full: MemoryFull) -> Result<Frame<Bytes>, Status> {
         self.body = ResponseBody::default();
         if !self.has_trailers {

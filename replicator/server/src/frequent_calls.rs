@@ -1,8 +1,8 @@
-//! Answers unary calls of `Execute` and `Query`, which applications make for each request.
+//! A fast path for unary `Execute` and `Query` calls, the most frequent RPCs.
 //!
-//! The general way of a call leads through tonic's router, several boxed services and bodies, and a buffer for messages
-//! that arrive in pieces. Without it, the nodes need about a fifth less CPU time for a unary write. Access control and
-//! results are the same. Calls that need more, such as those with a login or from a web page, take the general way.
+//! The general path goes through tonic's router, several boxed services and bodies, and a reassembly buffer. Bypassing
+//! it saves about a fifth of the nodes' CPU time per unary write, with the same access control and results. Calls with
+//! a login, from a web page, or with compression take the general path.
 
 use std::{
     pin::Pin,
@@ -35,14 +35,14 @@ use super::{
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// Answers frequent calls. Clones share it.
+/// Serves unary `Execute` and `Query` calls without tonic's router.
 #[derive(Clone)]
 pub(super) struct FrequentCalls {
     pub(super) api: Arc<ClientApi>,
     pub(super) users: Users,
 }
 
-/// A method that [`FrequentCalls`] answers.
+/// A gRPC method that [`FrequentCalls`] serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FrequentMethod {
     Execute,
@@ -50,7 +50,7 @@ pub(super) enum FrequentMethod {
 }
 
 impl FrequentMethod {
-    /// Returns the method of a call. None if the call must take the general way.
+    /// Returns `request`'s method, or `None` if the request must take the general path.
     pub(super) fn of<B>(request: &Request<B>) -> Option<Self> {
         let method = match request.uri().path() {
             "/replicator.v1.ReplicatorService/Execute" => Self::Execute,
@@ -69,7 +69,7 @@ impl FrequentMethod {
 }
 
 impl FrequentCalls {
-    /// Answers a call, if its caller may make it.
+    /// Authorizes and executes a call on the fast path.
     pub(super) fn answer<B>(
         &self,
         method: FrequentMethod,
@@ -111,7 +111,7 @@ where
     })
 }
 
-/// Receives the only message of a call, without its prefix.
+/// Reads the single message of a unary call, and strips gRPC's 5-byte prefix.
 async fn receive_message<B>(body: B) -> Result<Bytes, Status>
 where
     B: http_body::Body<Data = Bytes, Error: Into<tonic::codegen::StdError>>,
@@ -141,7 +141,7 @@ fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Encodes a message with its prefix.
+/// Encodes `message` with gRPC's prefix: a compression flag of 0, and the length as a big-endian `u32`.
 fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut encoded = BytesMut::with_capacity(PREFIX_BYTES + length);
@@ -151,13 +151,13 @@ fn encode(message: &impl Message) -> Bytes {
     encoded.freeze()
 }
 
-/// The body of a response.
+/// The body of a response, from the fast path or the general path.
 pub(super) enum ResponseBody {
-    /// The answer to a frequent call: a message, and the status OK in the trailers.
+    /// A fast-path response: one message, then trailers with the status OK.
     Message {
-        /// None once it has been sent.
+        /// The encoded message. `None` once it has been yielded.
         message: Option<Bytes>,
-        /// Counts the call as in progress until its response has been sent.
+        /// Counts the call as in flight until the trailers are yielded.
         _call: Option<CallGuard>,
     },
     General(Body),

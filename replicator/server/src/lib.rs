@@ -1,5 +1,5 @@
-//! The servers of a node: everything that clients, tools and peers can call. They accept connections, admit callers, and
-//! implement the gRPC services. Plain HTTP is passed on to `replicator-web`.
+//! A node's network servers, for clients, operators' tools and peers. They accept connections, enforce access control,
+//! and implement the gRPC services. Plain HTTP requests go to `replicator-web`.
 
 mod admin;
 mod admission;
@@ -54,12 +54,12 @@ use self::{
 
 pub use self::starting::start;
 
-/// The longest time between two updates of the gRPC health status. While a node serves clients, changes are reported at
-/// once, but a witness has no clients.
+/// Maximum interval between updates of the gRPC health status. A change of the node's health triggers an update
+/// immediately, but readiness can change without one, as on a witness.
 const READY_PERIOD: Duration = Duration::from_secs(1);
 
-/// The stream of answers to a call.
-type Answers<T> = BoxStream<'static, Result<T, Status>>;
+/// The response stream of a streaming RPC.
+type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// The addresses at which a node's two servers listen.
 #[derive(Debug)]
@@ -68,9 +68,11 @@ pub struct RunningServers {
     pub peer_address: String,
 }
 
-/// Binds both addresses of `node`, and serves them until the process ends.
+/// Binds `node`'s peer, client and optional metrics addresses, and serves them in background tasks until the process
+/// exits.
 ///
-/// The future is boxed, so that the servers' generic code is compiled in this crate, with this crate's optimisation.
+/// The future is boxed, so that the servers' generic code is compiled in this crate, at this crate's optimisation
+/// level.
 ///
 /// # Errors
 /// If an address can't be bound. The message names it.
@@ -112,7 +114,7 @@ async fn bind_and_serve(node: Arc<Node>) -> io::Result<RunningServers> {
     Ok(RunningServers { client_address, peer_address })
 }
 
-/// Returns the services for clients, operators and browsers. The reporter sets what gRPC's health service answers.
+/// Builds the services for clients, operators and browsers. The returned reporter sets the gRPC health status.
 fn client_services(
     node: &Arc<Node>,
     users: Users,
@@ -155,7 +157,8 @@ fn client_services(
     Ok((services, reporter))
 }
 
-/// Keeps the answers of gRPC's health service up to date.
+/// Keeps the gRPC health status up to date: readiness for the whole server (the service `""`), and the ability to serve
+/// clients for `ReplicatorService`.
 async fn report_health(node: Arc<Node>, reporter: HealthReporter) {
     use tonic_health::ServingStatus::{NotServing, Serving};
     let mut health = node.health.subscribe();
@@ -181,7 +184,8 @@ fn client_addresses(node: &Arc<Node>) -> origins::Members {
     })
 }
 
-/// Serves peers on the replication runtime, so that their messages reach the log without a change of thread.
+/// Starts the peer server, and returns its address. Must run on the replication runtime, so that peers' messages reach
+/// the log without a thread switch.
 async fn serve_peers(node: Arc<Node>) -> io::Result<String> {
     let config = node.config();
     let listening = config.peer_listen_address.as_ref();
@@ -190,13 +194,13 @@ async fn serve_peers(node: Arc<Node>) -> io::Result<String> {
     Ok(address)
 }
 
-/// Returns the services for other nodes. Their certificates are the only identification there: no user can log in.
+/// Builds the service for peers. It accepts no user logins.
 fn peer_services(peers: PeerApi) -> Services {
     Services::new(Users::new(&AccessConfig::default(), true)).add(peers)
 }
 
-/// Listens for clients or peers, at the configured listen address if there is one, or else at the address by which the
-/// node is reached.
+/// Binds `listening` if it is configured, or else the advertised address `reached`. `whom` is the prefix of the
+/// configuration keys, for error messages: `client` or `peer`.
 async fn bind(
     node: &Node,
     whom: &str,
@@ -220,7 +224,7 @@ async fn bind(
     })
 }
 
-/// Serves these connections. If that ends, the node ends too, because nobody could reach it.
+/// Serves `incoming` in a background task. If the server ever stops, the node fails, because it would be unreachable.
 fn run(node: Arc<Node>, services: Services, incoming: Incoming, whom: &'static str) {
     let serving = services.serve(incoming, std::future::pending());
     tokio::spawn(async move {

@@ -1,5 +1,4 @@
-//! Tells the node which method each request calls, so that it can estimate the request's cost and report which methods
-//! take the time.
+//! Extracts the method name from a request, so that the node can estimate costs and report load per method.
 
 use std::sync::Arc;
 
@@ -7,12 +6,12 @@ use replicator_node::{MethodLabels, Node};
 
 use crate::http::Application;
 
-/// Gives the node the methods of each module that becomes active.
+/// Gives the node a classifier for the methods of each newly active module.
 pub(super) async fn label_methods(node: Arc<Node>, application: Application) {
     let mut known = None;
     while let Some(module) = node.requests.next_module(known).await {
         known = Some(module);
-        // Without a description, all requests count as one method.
+        // If the module doesn't describe its interface, all requests count as one method.
         let described = application.description(&node, module).await.ok();
         let methods = described.iter().filter_map(|described| described.interface.as_ref());
         let names = methods.flat_map(|interface| &interface.methods).map(|method| method.name.clone());
@@ -27,8 +26,9 @@ fn labels_of(mut names: Vec<String>) -> MethodLabels {
     MethodLabels { names, find: Box::new(move |request| find_method(&sorted, request)) }
 }
 
-/// Finds a request's method among sorted names. A request is the method's name, or an object with the name as a key
-/// (docs/reference/guest-abi.md). Only members with strings, such as `$once`, are skipped, so the arguments aren't read.
+/// Returns the index of `request`'s method in the sorted `names`. A request is JSON or MessagePack: the method's name,
+/// or an object with that name as a key (docs/reference/guest-abi.md). Only string-valued fields, such as `$once`, may
+/// precede that key, so the arguments are never parsed.
 fn find_method(names: &[String], request: &[u8]) -> Option<usize> {
     if names.is_empty() {
         return None;
@@ -49,7 +49,7 @@ fn find_method(names: &[String], request: &[u8]) -> Option<usize> {
     }
 }
 
-/// Splits MessagePack that begins with a string into the string's content and the rest.
+/// Splits a leading MessagePack string off `packed`. Returns `(content, rest)`.
 fn split_packed_string(packed: &[u8]) -> Option<(&[u8], &[u8])> {
     match packed {
         [head @ 0xa0..=0xbf, rest @ ..] => rest.split_at_checked((head - 0xa0).into()),
@@ -59,12 +59,12 @@ fn split_packed_string(packed: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Returns the JSON text after `sign`, if it begins with that.
+/// Strips leading whitespace and the byte `sign` from `text`. `None` if `sign` isn't next.
 fn after(sign: u8, text: &[u8]) -> Option<&[u8]> {
     text.trim_ascii_start().strip_prefix(&[sign])
 }
 
-/// Splits JSON text that begins with a string into the string's content, with its escapes, and the rest.
+/// Splits a leading JSON string off `text`. Returns `(content, rest)`, without decoding escapes.
 fn split_string(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let text = after(b'"', text)?;
     let mut end = 0;

@@ -1,4 +1,4 @@
-//! Receives, sends and describes modules, mainly for `AdminService`.
+//! Uploads and downloads of wasm modules, and their protobuf descriptions, mainly for `AdminService`.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{errors, micros};
 
-/// The size of a module's parts in download messages.
+/// The chunk size of module downloads.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Parses a module's hash, which must have 32 bytes.
@@ -23,7 +23,7 @@ pub(super) fn hash(bytes: &[u8], field: &str) -> Result<ModuleHash, Status> {
     ModuleHash::try_from(bytes).map_err(|_| errors::invalid_argument(format!("{field} must have 32 bytes")).into())
 }
 
-/// Parses an optional module hash. Empty means None.
+/// Parses an optional module hash. Empty `bytes` mean `None`.
 pub(super) fn hash_if_any(bytes: &[u8], field: &str) -> Result<Option<ModuleHash>, Status> {
     if bytes.is_empty() { Ok(None) } else { hash(bytes, field).map(Some) }
 }
@@ -34,7 +34,7 @@ pub(super) fn bytes_of(hash: ModuleHash) -> Bytes {
 
 /// Limits concurrent uploads, since each holds a module in memory and compiles it.
 static UPLOADS: Semaphore = Semaphore::const_new(4);
-/// How long an upload may make no progress. The whole may take longer, on a thin link or with a slow disk.
+/// Timeout for the next bytes of an upload. There is no overall timeout, because the link or the disk may be slow.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 pub(super) async fn upload(
@@ -62,7 +62,7 @@ pub(super) async fn upload(
     Ok(Response::new(pb::UploadModuleResponse { sha256: bytes_of(hash), description }))
 }
 
-/// Returns a stored module in parts.
+/// Loads the stored module `hash`, and splits it into chunks for a download.
 pub(super) async fn chunks(
     node: &Node,
     hash: ModuleHash,
@@ -73,7 +73,7 @@ pub(super) async fn chunks(
     Ok((0..module.len()).step_by(CHUNK_BYTES).map(move |at| module.slice(at..module.len().min(at + CHUNK_BYTES))))
 }
 
-/// Converts the description of a module and of its state on each node.
+/// Converts a module's description, with its status on each node, to protobuf.
 pub(super) fn message(module: ListedModule) -> pb::Module {
     pb::Module {
         sha256: bytes_of(module.hash),

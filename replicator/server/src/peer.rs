@@ -1,4 +1,4 @@
-//! Answers other nodes' requests.
+//! The server side of the RPCs between nodes.
 
 use std::{
     convert::Infallible,
@@ -35,20 +35,20 @@ use tonic::{
     server::{Grpc, NamedService},
 };
 
-use super::{Answers, modules};
+use super::{ResponseStream, modules};
 
-/// The longest time that this node, as the primary, waits for replicas to get a module ready before its activation.
-/// The caller then asks again.
+/// Cap on how long the primary waits in one `PrepareModule` RPC for replicas to get the module ready. The caller then
+/// retries.
 const PREPARE_MAX: Duration = Duration::from_secs(30);
 
-/// The gRPC service for other nodes, [`transport::SERVICE`]. Its only method receives a request, optionally followed by
-/// more messages, and answers with a stream.
+/// The gRPC service for peers, [`transport::SERVICE`]. Its only method is a bidirectional stream whose first message is
+/// a [`PeerRequest`].
 #[derive(Clone)]
 pub(super) enum PeerApi {
     /// A running node.
     Node(Arc<Node>),
-    /// A node that has to repair its logs before it can start. It answers only requests for log entries, which peers
-    /// may need for their own repairs.
+    /// A node that is repairing corrupt logs during startup. It serves only `FetchLog`, which peers may need for their
+    /// own repairs.
     Damaged(DamagedLogs),
 }
 
@@ -79,8 +79,12 @@ impl Service<http::Request<Body>> for PeerApi {
     }
 }
 
-/// Answers a peer's request, after checking that the sender's name is the one in its certificate.
-async fn handle_request(api: PeerApi, request: Request<Streaming<Bytes>>) -> Result<Response<Answers<Frame>>, Status> {
+/// Decodes and dispatches a peer's RPC. Rejects a `Hello` or a join whose node name doesn't match the sender's
+/// certificate.
+async fn handle_request(
+    api: PeerApi,
+    request: Request<Streaming<Bytes>>,
+) -> Result<Response<ResponseStream<Frame>>, Status> {
     let caller = request.extensions().get::<ConnectionOrigin>().map(|origin| origin.caller.clone());
     let arrivals = request.extensions().get::<Arrivals>().cloned().unwrap_or_default();
     let mut messages = request.into_inner();
@@ -101,8 +105,8 @@ async fn handle_request(api: PeerApi, request: Request<Streaming<Bytes>>) -> Res
     answer(node, question, messages, version, arrivals).await.map(Response::new)
 }
 
-/// Returns the name that a request gives for its sender if this differs from `caller`, the name in the certificate. A
-/// member may give another name to forward an operator's request that adds a new node.
+/// Detects impersonation: returns the node name that `question` claims, if it differs from `caller`, the name in the
+/// certificate. Only a member may use another name, to forward an operator's request to add that node.
 fn borrowed_name<'a>(question: &'a PeerRequest, caller: &str, is_member: impl FnOnce() -> bool) -> Option<&'a str> {
     let (name, passed_on) = match question {
         PeerRequest::Hello(Hello { node, .. }) => (node, false),
@@ -118,14 +122,15 @@ fn is_member(node: &Node, name: &str) -> bool {
     node.running().is_ok_and(|running| running.members().iter().any(|member| member.node == name))
 }
 
-/// Answers a request from a peer with this protocol `version`. `arrivals` are those of its further `messages`.
+/// Dispatches `question`, from a peer with protocol `version`. `messages` is the rest of the request stream, and
+/// `arrivals` tracks when its bytes arrive.
 async fn answer(
     node: Arc<Node>,
     question: PeerRequest,
     mut messages: Streaming<Bytes>,
     version: u8,
     arrivals: Arrivals,
-) -> Result<Answers<Frame>, Status> {
+) -> Result<ResponseStream<Frame>, Status> {
     if !matches!(question, PeerRequest::Append(_) | PeerRequest::Messages(_)) {
         messages.trailers().await?; // This kind of request is a single message.
     }
@@ -153,7 +158,7 @@ async fn answer(
         }
         PeerRequest::Messages(envelope) => {
             let running = node.identity.check_envelope(&envelope).map_err(envelope_error)?;
-            // Runs in a separate task, so that messages that have arrived are handled even if the connection breaks.
+            // Spawn a task, so that messages already received are still handled if the connection breaks.
             let messages = running.strategy.on_messages(envelope.from, arrivals, readable(messages));
             let taken = tokio::spawn(contain_panics(messages));
             stream::once(taken)
@@ -186,8 +191,8 @@ async fn answer(
             single_answer(node.requests.on_deliver(pushes).await.map_err(envelope_error)?)
         }
         PeerRequest::FetchImage { history, at_least, known, offset, not_of_primary } => {
-            // A new node doesn't know this node's disk yet, so this request has no envelope that names the disk.
-            // Instead, it is checked that both nodes belong to the same history of the cluster.
+            // A new node doesn't know this node's replica id yet, so the request has no envelope. Check only the
+            // cluster and the lineage.
             if Some(history) != node.status().cluster {
                 return Err(Status::failed_precondition("this node takes no part in that cluster's history"));
             }
@@ -219,7 +224,7 @@ async fn answer(
         PeerRequest::Modules { envelope, wanted, all } => {
             node.identity.check_envelope(&envelope).map_err(envelope_error)?;
             let statuses = node.modules.module_statuses(wanted, all).await;
-            // The primary also learns this node's feature level from the answer.
+            // The response's version byte also reports this node's feature level to the primary.
             stream::iter([Ok(Frame::with_version(node.modules.reported_level(), statuses))]).boxed()
         }
         PeerRequest::PrepareModule { envelope, module, wait } => {
@@ -242,8 +247,8 @@ async fn answer(
     })
 }
 
-/// Answers a request to a node that has to repair its logs first.
-async fn answer_damaged(logs: &DamagedLogs, question: PeerRequest) -> Result<Answers<Frame>, Status> {
+/// Handles an RPC while the node is repairing its logs. Only `FetchLog` is served.
+async fn answer_damaged(logs: &DamagedLogs, question: PeerRequest) -> Result<ResponseStream<Frame>, Status> {
     let PeerRequest::FetchLog { history, log, entries, anchor } = question else {
         return Err(Status::unavailable("this node is mending its log"));
     };
@@ -251,11 +256,11 @@ async fn answer_damaged(logs: &DamagedLogs, question: PeerRequest) -> Result<Ans
     Ok(single_answer(log_answer(matching, anchor)))
 }
 
-fn single_answer(answer: impl Serialize + Send + Sync + 'static) -> Answers<Frame> {
+fn single_answer(answer: impl Serialize + Send + Sync + 'static) -> ResponseStream<Frame> {
     stream::iter([Ok(Frame::new(answer))]).boxed()
 }
 
-/// Returns the received messages, until the stream ends or breaks.
+/// Yields `messages` until the stream ends or fails, discarding the error.
 fn readable(messages: Streaming<Bytes>) -> BoxStream<'static, Bytes> {
     stream::unfold(messages, async |mut messages| Some((messages.message().await.ok()??, messages))).boxed()
 }

@@ -1,8 +1,7 @@
-//! Leads each request that is no gRPC call through the checks of its page and its caller, to the HTTP API.
+//! Applies the origin check and access control to non-gRPC requests, and passes them to the HTTP API.
 //!
-//! All such requests take the same steps, with or without an origin or a login. gRPC services have these checks as
-//! layers ([`crate::browsers::Web`], [`crate::admission::AccessControlled`]). Here one future calls the functions behind
-//! the layers, so that a call doesn't pay for cloning and boxing each of them.
+//! gRPC services get these checks as tower layers ([`crate::browsers::Web`], [`crate::admission::AccessControlled`]).
+//! Here a single future calls the same functions directly, which avoids cloning and boxing each layer per request.
 
 use std::{ops::ControlFlow, sync::Arc};
 
@@ -29,8 +28,9 @@ pub(super) struct PlainHttpService {
     pub(super) users: Users,
 }
 
-/// Whether a request calls or queries a method of the application. The router would only pass it on to
-/// [`PlainHttpService`], whereas it completes the headers of answers without a body, such as those to HEAD and OPTIONS.
+/// Returns true for a GET or POST to an application method, which may bypass the router and go straight to
+/// [`PlainHttpService`]. Other requests need the router, which completes the headers of bodiless responses, as for HEAD
+/// and OPTIONS.
 pub(super) fn needs_no_router<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     (path.starts_with("/v1/call/") || path.starts_with("/v1/query/"))
@@ -39,7 +39,7 @@ pub(super) fn needs_no_router<B>(request: &Request<B>) -> bool {
 }
 
 impl PlainHttpService {
-    /// Answers a request that belongs to no gRPC service.
+    /// Handles a request that matches no gRPC service.
     pub(super) async fn answer(self: Arc<Self>, mut request: Request<RequestBody>) -> Response<Body> {
         if is_grpc(request.headers()) {
             return Status::unimplemented("this node has no such service").into_http();
@@ -49,7 +49,7 @@ impl PlainHttpService {
         if let Some(Ok(host)) = request.uri().authority().map(|authority| HeaderValue::from_str(authority.as_str())) {
             request.headers_mut().entry(HOST).or_insert(host);
         }
-        // Heartbeats begin before the body is complete.
+        // If the client wants heartbeats, don't wait for the request body: they must start before it is complete.
         let takes_heartbeats = request.headers().contains_key(HEARTBEATS);
         let is_for_person =
             !takes_heartbeats && request.method() == Method::GET && is_opened_by_person(request.headers());
@@ -72,7 +72,8 @@ impl PlainHttpService {
                 call.attach_to(response, &self.users)
             }
             Err(refused) => {
-                // The body of a call with heartbeats is still unread. The refusal matters more than a broken body.
+                // A request with heartbeats still has an unread body. Ignore read errors, so that the client sees the
+                // rejection.
                 let _ = read_small_body(&mut request).await;
                 HttpError::from(refused).into()
             }

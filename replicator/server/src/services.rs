@@ -1,5 +1,5 @@
-//! Adds services to servers. No other module does, so that no service is served without the identification of its
-//! callers and access control.
+//! Assembles a server from services. All services are added here, so that none can bypass authentication and access
+//! control.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -27,7 +27,7 @@ use super::{
     users::Users,
 };
 
-/// The bounds that the router and our layers need of a gRPC service: a tower service for HTTP that never fails.
+/// The bounds that the router and middleware require of a gRPC service: an infallible tower service for HTTP.
 pub(super) trait HttpService:
     Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send + 'static>
     + Clone
@@ -46,20 +46,20 @@ impl<S> HttpService for S where
 {
 }
 
-/// The services of one server.
+/// A builder for one server, which puts each service behind access control.
 pub(super) struct Services {
     users: Users,
     dispatcher: Dispatcher,
 }
 
 impl Services {
-    /// Creates a server without services. `users` identifies the callers of all services that are added.
+    /// Creates a server without services. `users` authenticates the callers of every service added later.
     pub(super) fn new(users: Users) -> Self {
         let dispatcher = Dispatcher { routes: Routes::default(), frequent_calls: None, plain_http: None, memory: None };
         Self { users, dispatcher }
     }
 
-    /// Counts the memory of all calls against a limit.
+    /// Charges the memory of all calls to the budget `memory`.
     pub(super) fn limit_memory(mut self, memory: ClientMemory) -> Self {
         self.dispatcher.memory = Some(memory);
         self
@@ -71,19 +71,19 @@ impl Services {
         self.map_routes(|routes| routes.add_service(service))
     }
 
-    /// Adds a gRPC service that web pages of permitted origins can call too, by gRPC-Web.
+    /// Adds a gRPC service that web pages of the permitted `origins` can also call, through gRPC-Web.
     pub(super) fn add_for_pages(self, service: impl HttpService + NamedService, origins: Origins) -> Self {
         let service = Web::new(AccessControlled::new(service, &self.users), origins);
         self.map_routes(|routes| routes.add_service(service))
     }
 
-    /// Answers the frequent calls of `api` without the general layers.
+    /// Enables the fast path for unary `Execute` and `Query` calls ([`FrequentCalls`]).
     pub(super) fn add_frequent_calls(mut self, api: Arc<ClientApi>) -> Self {
         self.dispatcher.frequent_calls = Some(FrequentCalls { api, users: self.users.clone() });
         self
     }
 
-    /// Lets `api` answer all requests that are no gRPC calls, also by HTTP/1.1.
+    /// Routes all non-gRPC requests to `api`, and enables HTTP/1.1.
     pub(super) fn add_plain_http(mut self, api: HttpApi, origins: Origins) -> Self {
         let plain_http = Arc::new(PlainHttpService { api: Arc::new(api), origins, users: self.users.clone() });
         self.dispatcher.plain_http = Some(plain_http.clone());
@@ -99,7 +99,7 @@ impl Services {
         self
     }
 
-    /// Serves these connections until `stopped` completes.
+    /// Serves `incoming` until `stopped` completes.
     ///
     /// The future is boxed, so that its generic code is compiled only once.
     pub(super) fn serve(

@@ -1,4 +1,4 @@
-//! Starts a node. If its logs are damaged, peers can read the intact entries until they are repaired.
+//! Starts a node. While corrupt logs are being repaired, a temporary server lets peers read the intact entries.
 
 mod executions;
 
@@ -11,11 +11,11 @@ use tokio::sync::oneshot;
 use self::executions::log_long_executions;
 use super::{peer::PeerApi, peer_services};
 
-/// How long to wait for peers' open calls to end after the logs have been repaired.
+/// How long startup waits for the temporary server's RPCs in flight to finish.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 
-/// Starts a node. Until damaged logs are repaired, peers can read the intact entries, which they may need to repair
-/// their own logs.
+/// Starts a node. While its corrupt logs are being repaired, serves their intact entries to peers, which may need them
+/// to repair their own logs.
 ///
 /// # Errors
 /// As [`Node::start`].
@@ -25,12 +25,12 @@ pub async fn start(config: NodeConfig, environment: Environment) -> Result<Arc<N
     let serving = tokio::spawn(serve_damaged(damaged.clone(), config.clone(), environment.clone(), starting));
     let node = Node::start(config, environment, damaged).await;
     drop(started);
-    // The node itself will listen at the same address, so the temporary server must have ended.
+    // Wait for the temporary server to stop, because the node's peer server binds the same address.
     let _ = tokio::time::timeout(CLOSE_MAX, serving).await;
     node.inspect(log_long_executions)
 }
 
-/// If logs are damaged, lets peers read the intact entries until the node has started.
+/// If startup finds a corrupt log, serves the intact entries to peers until `started` completes.
 async fn serve_damaged(
     damaged: DamagedLogs,
     config: NodeConfig,

@@ -1,4 +1,4 @@
-//! Converts a node's status for operators.
+//! Converts a node's status to the protobuf response of the `Status` RPC.
 
 use std::cmp::Reverse;
 
@@ -11,8 +11,8 @@ use tonic::Status;
 
 use super::{errors, micros, millis, modules::bytes_of};
 
-/// Builds the response to a status request. With `state_hash_wanted`, also hashes the whole state, which takes a while.
-/// `faults` are those of the servers, which the node doesn't know.
+/// Builds the response of the `Status` RPC. With `state_hash_wanted`, also hashes the whole state, which is slow.
+/// `faults` are the servers' own problems, which the node doesn't know about.
 pub(super) async fn status(
     node: &Node,
     state_hash_wanted: bool,
@@ -126,7 +126,7 @@ fn backup_stores(node: &Node) -> Vec<pb::BackupStore> {
     messages.collect()
 }
 
-/// Lists the methods with calls that run or wait, with the most calls first.
+/// Lists the methods that have running or queued calls, busiest first.
 fn busy_methods(methods: &[MethodLoad]) -> Vec<pb::BusyMethod> {
     let mut busy: Vec<&MethodLoad> = methods.iter().filter(|method| count_calls(method) > 0).collect();
     busy.sort_by_key(|method| Reverse(count_calls(method)));

@@ -1,4 +1,5 @@
-//! Answers `ListChanges`. The text of a change includes its outcome, so that the programs of all releases show it.
+//! Implements `ListChanges`, which returns the node's audit records. Each record's text also states its outcome, for
+//! older tools that don't know the `outcome` field.
 
 use replicator_node::Node;
 use replicator_proto::replicator::v1::{self as pb, ChangeOutcome};

@@ -1,5 +1,5 @@
-//! Converts the cluster's limits from and to messages. They are named like the flags of `replicator init`, with times
-//! in milliseconds.
+//! Converts the cluster's limits to and from protobuf. Limits are named like the flags of `replicator init`, and times
+//! are in milliseconds.
 
 use replicator_machine::{
     Limits,
@@ -7,7 +7,7 @@ use replicator_machine::{
 };
 use replicator_proto::replicator::v1 as pb;
 
-/// Returns the limits in a request, with their new values.
+/// Resolves the limit names in a request, and returns each limit with its new value. Fails on an unknown name.
 pub(super) fn changes(given: Vec<pb::LimitValue>) -> Result<Vec<(Limit, u64)>, String> {
     let change = |pb::LimitValue { name, value }| {
         Limit::from_operators(&name, value).ok_or_else(|| format!("no limit is called {name:?}; ListLimits names them"))
@@ -15,8 +15,8 @@ pub(super) fn changes(given: Vec<pb::LimitValue>) -> Result<Vec<(Limit, u64)>, S
     given.into_iter().map(change).collect()
 }
 
-/// Returns the limits of a new cluster. 0 stands for the default. The default memory limit is what this host can
-/// provide, so that a module that needs more gets the same error on every replica.
+/// Returns the limits of a new cluster, replacing each 0 with the default. The default memory limit is capped at what
+/// this host can provide, so that a module that needs more fails in the same way on every replica.
 pub(super) fn for_founding(given: Option<pb::Limits>) -> Limits {
     let default = Limits::default().within(replicator_machine::host_memory_limit().unwrap_or(u64::MAX));
     let given = given.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Sends a replica's log to operators' tools, and takes the reports of a continuous backup.
+//! Streams a replica's log to operators' tools, and receives the progress reports of a continuous backup.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,11 +10,11 @@ use replicator_proto::replicator::v1 as pb;
 use replicator_types::{ClusterId, Lineage, LogIndex, codec};
 use tonic::Status;
 
-use super::{Answers, refused};
+use super::{ResponseStream, refused};
 
 const STORE_RECORD_BYTES_MAX: usize = 48 << 10;
 
-pub(super) fn read(node: &Node, from: LogIndex) -> Result<Answers<pb::ReadLogResponse>, Status> {
+pub(super) fn read(node: &Node, from: LogIndex) -> Result<ResponseStream<pb::ReadLogResponse>, Status> {
     node.read_log(from).map(batches).map_err(log_unreadable)
 }
 
@@ -22,7 +22,7 @@ pub(super) fn read(node: &Node, from: LogIndex) -> Result<Answers<pb::ReadLogRes
 pub(super) fn read_for_backup(
     node: Arc<Node>,
     request: &pb::ReadBackupLogRequest,
-) -> Result<Answers<pb::ReadLogResponse>, Status> {
+) -> Result<ResponseStream<pb::ReadLogResponse>, Status> {
     if !is_history(node.status().cluster, &request.cluster_id, request.lineage) {
         return Err(refused("this node belongs to another cluster or history"));
     }
@@ -48,7 +48,8 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
         return Err(refused("this node has no state: it is a witness, blank, or starting"));
     };
     let digests = node.trusted_digests(stored, stored).map_err(refused)?;
-    // The command must see what the node remembers by itself, to notice that its disk was set back.
+    // Encode the stores before applying this report, so that the backup command can detect a data directory that was
+    // rolled back.
     let stores = codec::encode(&node.images.backup_stores()).into();
     if is_history(status.cluster, &report.cluster_id, report.lineage) {
         let record = if report.store.is_empty() { StoreRecord::default() } else { decode_store(&report.store)? };
@@ -84,7 +85,7 @@ fn is_history(own: Option<(ClusterId, Lineage)>, cluster_id: &[u8], lineage: u64
     own.is_some_and(|(own_cluster, own_lineage)| own_cluster.0 == cluster_id && own_lineage.0 == lineage)
 }
 
-fn batches(reading: LogReading) -> Answers<pb::ReadLogResponse> {
+fn batches(reading: LogReading) -> ResponseStream<pb::ReadLogResponse> {
     Box::pin(stream::try_unfold(reading, async |mut reading| {
         let batch = reading.next().await.map_err(log_unreadable)?;
         Ok(batch.map(|batch| {

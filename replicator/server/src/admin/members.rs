@@ -1,4 +1,5 @@
-//! Carries out operators' changes of the members and of the primary. The steward decides about them, at whichever node.
+//! Operators' membership changes and leadership transfers. Any node accepts them, and forwards them to the [`steward`]
+//! that decides.
 
 use std::{
     sync::Arc,
@@ -16,13 +17,13 @@ use tonic::{Request, Status};
 
 use super::{AdminApi, errors, grpc_timeout, invalid_argument, operator_change::OperatorChange};
 
-/// How long a call waits for a change whose obstacle is about to go, unless its caller has set a shorter deadline.
+/// Maximum time for which a call retries a change that is temporarily blocked.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long the primary waits for the confirmation of its role. Measured round trips are added.
+/// Timeout for confirming this node's leadership. Two round trips are added.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the disk of the member called `name`: the one that votes, while another one is about to replace it.
-/// `what` describes the members in `among`, for the error.
+/// Returns the replica id of the member called `name`. While a replica is being replaced, two members share the name,
+/// and the voter is chosen. `what` is the noun for `among` in the error message.
 fn find_member<'a>(name: &str, what: &str, among: impl Iterator<Item = &'a Member> + Clone) -> Result<DiskId, Status> {
     let found = among.clone().filter(|member| member.node == name).max_by_key(|member| member.voter);
     found.map(|member| member.disk).ok_or_else(|| {
@@ -31,13 +32,14 @@ fn find_member<'a>(name: &str, what: &str, among: impl Iterator<Item = &'a Membe
     })
 }
 
-/// Returns until when a call asks again for a change that waits. A caller that sends [`WAITING_KEY`] does that itself.
+/// Returns the deadline for retrying a blocked change: half the caller's timeout, at most [`WAIT_MAX`]. A caller that
+/// sends [`WAITING_KEY`] retries by itself, so its deadline is now.
 fn wait_until<T>(request: &Request<T>) -> Instant {
     let asked = grpc_timeout(request.metadata().as_ref()).map_or(WAIT_MAX, |asked| asked / 2).min(WAIT_MAX);
     Instant::now() + if request.metadata().contains_key(WAITING_KEY) { Duration::ZERO } else { asked }
 }
 
-/// Asks the steward for a change, and again `until` this time while it waits.
+/// Requests `change` from the steward, and retries on [`Answer::Waiting`] up to the deadline `until`.
 async fn ask(node: &Node, change: Change, until: Instant) -> Result<Answer, Status> {
     let running = node.running().map_err(|error| errors::error_with_details(node, error))?;
     loop {
@@ -48,14 +50,15 @@ async fn ask(node: &Node, change: Change, until: Instant) -> Result<Answer, Stat
     }
 }
 
-/// Whether the group confirms that this node is the primary. It may have been deposed without knowing it.
+/// Returns true if the group confirms this node's leadership. A deposed primary may not know that it is deposed.
 async fn is_confirmed(node: &Node) -> bool {
     let Ok(running) = node.running() else { return false };
     let bound = CONFIRM_MAX + 2 * running.strategy.group().round_trip_max();
     matches!(tokio::time::timeout(bound, running.strategy.read_index()).await, Ok(Some(_)))
 }
 
-/// Records the steward's answer, and converts it for the operator. `refused` makes an error of a reason.
+/// Completes the audit `record` with the steward's `answer`, and converts that to the RPC's result. `refused` builds
+/// the error from a reason.
 async fn conclude(
     node: &Node,
     record: OperatorChange,
@@ -72,7 +75,7 @@ async fn conclude(
             status.metadata_mut().insert(WAITING_KEY, 1.into());
             status
         }
-        // The primary runs an older release, to which no change can be passed on.
+        // The leader runs a release without a steward, so the change can't be forwarded.
         Answer::Elsewhere(_) => {
             let primary =
                 node.redirect_target().map_or_else(|| "unknown".to_owned(), |(name, at)| format!("{name} at {at}"));
@@ -87,7 +90,7 @@ impl AdminApi {
         Ok(self.node.running().map_err(|error| errors::error_with_details(&self.node, error))?.members())
     }
 
-    /// Makes a change of the member called `name`, and records it as `what`.
+    /// Requests `change` for the member called `name`, with `what` as the text of the audit record.
     pub(super) async fn change_member<T: Sync>(
         &self,
         request: &Request<T>,
@@ -110,7 +113,7 @@ impl AdminApi {
         if matches!(answer, Ok(Answer::Elsewhere(_))) {
             answer = Ok(match node.identity.invite(&member).await {
                 Ok(()) => Answer::Done,
-                // Only the primary's answer may have been lost.
+                // Only in this case may the change have happened, with the primary's response lost.
                 Err(error @ AdmissionError::NoPrimary) => Answer::Unknown(error.to_string()),
                 Err(error) => Answer::Refused(error.to_string()),
             });
@@ -125,7 +128,7 @@ impl AdminApi {
             false => find_member(name, "voter", members.iter().filter(|member| member.may_lead())),
         };
         let refused = |why| Status::unavailable(format!("can't make {name} the primary: {why}"));
-        // A transfer that changes nothing gets no record.
+        // A transfer to the current primary is a no-op, and gets no audit record.
         if name == node.config().name.as_str() && node.is_primary() && is_confirmed(node).await {
             return Ok(());
         }

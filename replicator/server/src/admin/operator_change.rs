@@ -1,4 +1,4 @@
-//! Describes operators' calls and their results for the node's records ([`replicator_node::Changes`]).
+//! Builds the audit records of operators' calls and their outcomes ([`replicator_node::Changes`]).
 
 use replicator_environment::ConnectionOrigin;
 use replicator_node::{BegunCall, CallKind, Node, OperatorCall};
@@ -11,14 +11,14 @@ use tonic::{Code, Request, Status, codegen::http::header::AUTHORIZATION};
 
 use crate::users::AdmittedCaller;
 
-/// How much of a request or of an error is quoted in its record.
+/// Maximum number of bytes that an audit record quotes from a request or an error.
 const QUOTED_BYTES_MAX: usize = 700;
 
-/// A change that this node is carrying out for an operator. If the caller goes away before it has ended, the change may
-/// still happen, so dropping this leaves its outcome unknown.
+/// The audit record of an operator's change in progress. Dropping it leaves the outcome unknown, because the change may
+/// still happen after the caller disconnects.
 pub(super) struct OperatorChange {
     begun: BegunCall,
-    /// Whether the module's errors are recorded. They may repeat a part of the request.
+    /// True if the module's error messages may be recorded. They can echo parts of the request.
     is_quoted: bool,
 }
 
@@ -27,19 +27,20 @@ impl OperatorChange {
         Self { is_quoted: call.list == ChangeList::Tools, begun: node.changes.clone().begin(call).await }
     }
 
-    /// Describes the change more exactly than was possible at its beginning.
+    /// Replaces the record's description, once more details are known.
     pub(super) fn describe(&self, what: String) {
         self.begun.describe(what);
     }
 
-    /// Records the result, durably, and returns it for the operator.
+    /// Durably records `result` as the outcome, unless it is an ambiguous error ([`Self::check`]), and returns it.
     pub(super) async fn end<T>(self, result: Result<T, impl Into<Status>>) -> Result<T, Status> {
         let (change, value) = self.check(result).await?;
         change.begun.end(Ok(()), None).await;
         Ok(value)
     }
 
-    /// Ends the change if one of its steps has failed.
+    /// Passes a successful `step` through. A definite failure is recorded as the outcome. An error after which the
+    /// change may still have happened leaves the outcome unknown.
     pub(super) async fn check<T>(self, step: Result<T, impl Into<Status>>) -> Result<(Self, T), Status> {
         let status: Status = match step {
             Ok(value) => return Ok((self, value)),
@@ -55,7 +56,8 @@ impl OperatorChange {
         Err(status)
     }
 
-    /// Like [`Self::end`] for a request, which a service refuses by its answer.
+    /// Like [`Self::end`], for a request to the module. A response that begins with `{"error":` or `{"invalid":` is
+    /// recorded as a refusal.
     pub(super) async fn end_request(
         self,
         executed: Result<pb::ExecuteResponse, Status>,
@@ -72,14 +74,15 @@ impl OperatorChange {
     }
 }
 
-/// Describes a call, with a verb first. `what` must have no data of users.
+/// Describes an operator's call for the audit `list`. `what` begins with a verb, and must contain no user data.
 pub(super) fn call<T>(request: &Request<T>, list: ChangeList, what: impl Into<String>) -> OperatorCall {
     let connection = request.extensions().get::<ConnectionOrigin>().map_or(0, |origin| origin.number);
     let (operator, what) = (operator(request), what.into());
     OperatorCall { list, operator, connection, kind: CallKind::Attempt, what, data: String::new() }
 }
 
-/// Describes a call by a verb and a user. After an erasure only the kind of user is left, such as `account:`.
+/// Describes a call as `verb` followed by `user`. Unless `user` is an operator, the name is stored as erasable data, so
+/// an erasure leaves only its prefix, such as `account:`.
 pub(super) fn call_about<T>(request: &Request<T>, list: ChangeList, verb: &str, user: &User) -> OperatorCall {
     let name = user.as_str();
     let kept = if user.is_operator() { name.len() } else { name.find(':').map_or(0, |colon| colon + 1) };
@@ -97,8 +100,8 @@ fn operator<T>(request: &Request<T>) -> String {
     login.map_or_else(|| "anybody".to_owned(), ToString::to_string)
 }
 
-/// Describes a request that an operator sends as `user`. The requests of operators' tools are quoted, up to the end of
-/// their first line. Those of other users aren't, since they may contain passwords.
+/// Describes a request that an operator sends as `user`. If `user` is an operator, as for operators' tools, the
+/// request's first line is quoted. Other users' requests may contain passwords, and aren't quoted.
 pub(super) fn request_as(request: &Request<pb::ExecuteAsRequest>, user: &User) -> OperatorCall {
     let ordinary = CallKind::Request { user: user.to_string() };
     if !user.is_operator() {
@@ -114,7 +117,8 @@ pub(super) fn request_as(request: &Request<pb::ExecuteAsRequest>, user: &User) -
     OperatorCall { kind, data, ..call(request, ChangeList::Tools, format!("{verb} as {user}: ")) }
 }
 
-/// Recognises the requests of an import (docs/reference/guest-abi.md).
+/// Classifies `request` as an upload or an import, with the import's id (docs/reference/guest-abi.md). `None` for other
+/// requests.
 fn import_step(request: &[u8]) -> Option<CallKind> {
     let start = request.strip_prefix(br#"{""#)?;
     let name = ["$stage", "$import_step", "$import_file", "$import_rows"]

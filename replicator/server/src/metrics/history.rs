@@ -1,5 +1,5 @@
-//! The metrics of the last hour, in the memory of the node. `replicator metrics` and the console show them, also where
-//! no Prometheus collects them.
+//! An in-memory history of the last hour's metrics, so that `replicator metrics` and the console work without
+//! Prometheus.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,9 +22,9 @@ pub(in super::super) struct MetricsHistory(Arc<Mutex<Samples>>);
 
 #[derive(Default)]
 struct Samples {
-    /// Times of the samples, in microseconds since 1970, oldest first.
+    /// The sample times, in microseconds since the Unix epoch, oldest first.
     times_us: VecDeque<i64>,
-    /// The values at these times, by the name and the labels of the metric. NaN stands for no value.
+    /// For each series (a metric's name and labels), one value per element of `times_us`. NaN marks a missing value.
     series: BTreeMap<String, VecDeque<f64>>,
 }
 
@@ -51,7 +51,8 @@ impl MetricsHistory {
 }
 
 impl Samples {
-    /// Adds a sample: a page in the text format of Prometheus.
+    /// Parses `page`, in the Prometheus text format, and appends it as a sample. Evicts the oldest sample beyond
+    /// `SAMPLES_MAX`, and any series with no value left.
     fn add(&mut self, now_us: i64, page: &str) {
         let earlier = self.times_us.len();
         self.times_us.push_back(now_us);

@@ -22,35 +22,35 @@ const HEADER_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent connections to the monitoring endpoints.
 const CONNECTIONS_MAX: usize = 16;
 
-/// What the metrics describe.
+/// The sources of a node's metrics.
 pub(super) struct Monitored {
     node: Arc<Node>,
     fetches: Arc<Fetches>,
     /// The slots of the clients' connections.
     clients: ConnectionSlots,
-    /// When the process started, in microseconds since 1970.
+    /// When the process started, in microseconds since the Unix epoch.
     started_us: i64,
 }
 
 impl Monitored {
-    /// Describes a node whose process has just started.
+    /// Takes the current time as the start time of the process.
     pub(super) fn new(node: Arc<Node>, fetches: Arc<Fetches>, clients: ConnectionSlots) -> Self {
         Self { started_us: node.environment.clock.now_us(), node, fetches, clients }
     }
 
-    /// Returns the present metrics, in the text format of Prometheus.
+    /// Renders the current metrics in the Prometheus text format.
     fn page(&self) -> String {
         page::page(&self.node, &self.fetches, &self.clients, self.started_us)
     }
 }
 
-/// Serves the monitoring endpoints on `address` until the process ends.
+/// Binds `address`, and serves the monitoring endpoints in a background task until the process exits.
 pub(super) async fn serve(monitored: Arc<Monitored>, address: &str) -> io::Result<()> {
     let listener = replicator_environment::bind(address).await?;
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     tokio::spawn(async move {
         loop {
-            let place = places.clone().acquire_owned().await;
+            let permit = permits.clone().acquire_owned().await;
             let Ok((stream, _)) = listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(50)).await; // out of file descriptors
                 continue;
@@ -61,9 +61,9 @@ pub(super) async fn serve(monitored: Arc<Monitored>, address: &str) -> io::Resul
                     service_fn(|request| std::future::ready(Ok::<_, Infallible>(answer(&monitored, &request))));
                 let mut http = http1::Builder::new();
                 http.timer(TokioTimer::new()).header_read_timeout(HEADER_MAX);
-                // An error is no problem, because the client may disconnect at any time.
+                // Connection errors are ignored, because a client may disconnect at any time.
                 let _ = http.serve_connection(TokioIo::new(stream), answer).await;
-                drop(place);
+                drop(permit);
             }));
         }
     });

@@ -1,10 +1,10 @@
-//! What `/metrics` tells about a node.
+//! The metrics that `/metrics` exports.
 //!
-//! Everything here is read from memory or from the kernel, so a scrape is also answered while the disk is slow or the
-//! state machine stands still.
+//! All values come from memory or the kernel, so a scrape succeeds even while the disk is slow or the state machine is
+//! stalled.
 //!
-//! Every node describes every metric, also while it has no value for it. A test makes the manual's list of metrics from
-//! these descriptions, so each must make sense alone, and name the metric's labels in backticks.
+//! Every node writes the help text of every metric, even without a value. A test generates the manual's list of metrics
+//! from these texts, so each text must make sense alone, and name the metric's labels in backticks.
 
 use replicator_environment::{CertificateUse, ConnectionSlots};
 use replicator_node::{
@@ -15,7 +15,7 @@ use replicator_replication::{Images as _, ReplicaRole};
 use super::text::MetricsText;
 use crate::{Fetches, refusals};
 
-/// Writes all metrics of a node, whose process has started at `started_us`.
+/// Renders all of `node`'s metrics. `started_us` is the start time of the process.
 pub(super) fn page(node: &Node, fetches: &Fetches, clients: &ConnectionSlots, started_us: i64) -> String {
     let status = node.status();
     let mut page = MetricsText::default();
@@ -60,7 +60,7 @@ fn write_condition(page: &mut MetricsText, node: &Node, status: &NodeStatus) {
     page.flag("quarantined", "Whether this replica differs from the others.", is_quarantined);
     let help = "How often this replica's state was found to differ, since the start. It then gets a new one.";
     page.counter("wrong_states_total", help, node.wrong_states());
-    // A node that doesn't take part yet has no epoch. A 0 would look like a change.
+    // A node that hasn't joined yet has no epoch. Exporting 0 would look like a change of primary.
     let epoch = (status.epoch.0 > 0).then_some(status.epoch.0 as f64);
     page.optional_gauge("epoch", "The term or epoch: rises with each change of primary.", epoch);
     let voters = status.members.iter().filter(|(member, _)| member.voter).count();
@@ -217,7 +217,7 @@ fn write_activity(
     page.head(name, "gauge", help);
     for method in &load.methods {
         let activity = select(method);
-        // Most methods only ever get one kind of calls, and the node keeps an hour of each series.
+        // Omit zeros: most methods get only requests or only queries, and the history keeps an hour of each series.
         if method.name.is_some() && activity == Activity::default() {
             continue;
         }

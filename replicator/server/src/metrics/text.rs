@@ -1,10 +1,10 @@
-//! The text format of Prometheus.
+//! A writer for the Prometheus text format.
 
 use std::fmt::Write as _;
 
 use replicator_node::{LATENCY_BOUNDS_US, LatencyHistogram};
 
-/// A page of metrics. The names get the prefix `replicator_`, unless they have another one.
+/// A page of metrics being written. Names get the prefix `replicator_`, unless they begin with `process_`.
 #[derive(Default)]
 pub(super) struct MetricsText(pub(super) String);
 
@@ -16,7 +16,7 @@ fn prefixed(name: &str) -> String {
 }
 
 impl MetricsText {
-    /// Begins a metric. Its samples must follow at once.
+    /// Writes a metric's `# HELP` and `# TYPE` lines. Its samples must follow directly.
     pub(super) fn head(&mut self, name: &str, kind: &str, help: &str) {
         let name = prefixed(name);
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
@@ -33,7 +33,7 @@ impl MetricsText {
         self.optional_gauge(name, help, Some(value));
     }
 
-    /// Describes a gauge, and writes its sample if there is a `value`.
+    /// Writes a gauge's header, and its sample if there is a `value`.
     pub(super) fn optional_gauge(&mut self, name: &str, help: &str, value: Option<f64>) {
         self.head(name, "gauge", help);
         if let Some(value) = value {

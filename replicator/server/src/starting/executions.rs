@@ -1,4 +1,4 @@
-//! Logs calls of the module that take long, with the method's name and the user.
+//! Logs slow executions of the wasm module, with the method name and the user.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use tokio::runtime::Handle;
 
 use crate::{http::Application, interface::Interface};
 
-/// Logs all long executions of this node from now on. It names their methods on the caller's runtime, because the
-/// thread that executes them must go on.
+/// Registers a callback that logs `node`'s slow executions. The method name is looked up on the current runtime, so
+/// that the executing thread isn't delayed.
 pub(super) fn log_long_executions(node: &Arc<Node>) {
     let (application, runtime, watched) = (Application::default(), Handle::current(), Arc::downgrade(node));
     node.requests.report_long_executions(move |execution| {
@@ -23,7 +23,7 @@ pub(super) fn log_long_executions(node: &Arc<Node>) {
 
 async fn log(node: &Node, application: &Application, execution: LongExecution) {
     let LongExecution { is_query, request, user, index, took } = execution;
-    // Without a description, the log has the rest.
+    // If the module doesn't describe its interface, log without the method name.
     let Some(module) = node.requests.next_module(None).await else { return };
     let described = application.description(node, module).await.ok();
     let interface = described.and_then(|described| Interface::read(&described.text).ok()?);
@@ -37,8 +37,8 @@ async fn log(node: &Node, application: &Application, execution: LongExecution) {
     tracing::warn!(method, user, index = index.0, took_ms, "{what} was executed for long: all others waited for it");
 }
 
-/// Returns the name of the method that a request calls, if the module describes one that fits. A request is the
-/// method's name, or an object with the method's name as a key (docs/reference/guest-abi.md).
+/// Returns the method of `interface` that the JSON `request` calls, if any. A request is the method's name, or an
+/// object with that name as a key (docs/reference/guest-abi.md).
 fn method_of(interface: &Interface, request: &[u8]) -> Option<String> {
     let name = |name: &String| interface.method(name).map(|method| method.name.clone());
     match serde_json::from_slice(request).ok()? {
