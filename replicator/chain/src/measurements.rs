@@ -1,4 +1,4 @@
-//! What a node measures about its links and its disk. Time limits follow these values; safety never depends on them.
+//! A node's network and disk latencies. They only adjust timeouts; safety never depends on them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,22 +8,23 @@ use std::{
 use replicator_types::DiskId;
 use serde::{Deserialize, Serialize};
 
-/// One node's measurements. Each node sends them to all others, as any of them may become the coordinator.
+/// One node's latency measurements. Each node sends them to all peers, as any peer may become the coordinator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measurements {
-    /// The round trips to the nodes that answer.
+    /// Round-trip time to each peer that responds to this node's probes.
     pub round_trips: BTreeMap<DiskId, Duration>,
-    /// How long the last completed flushes took. A flush that hangs doesn't count, or it would extend its own limit.
+    /// Latency of recently completed fsyncs. A hung fsync doesn't count, or it would extend its own timeout.
     pub flush: Duration,
-    /// The disks from which bytes of entries are arriving. On a thin link, nothing else shows progress for seconds.
+    /// The peers from which bytes of entries are arriving. On a low-bandwidth link, this may be the only sign of
+    /// progress for seconds.
     pub receiving_from: BTreeSet<DiskId>,
 }
 
 impl Measurements {
-    /// The longest interval between two reports of a node.
+    /// Maximum interval between two reports of a node's measurements.
     pub const PERIOD_TICKS: u64 = 20;
 
-    /// Returns the round trip to `disk`, or zero if it doesn't answer.
+    /// Returns the round-trip time to `disk`, or zero if that peer doesn't respond.
     #[must_use]
     pub fn round_trip(&self, disk: DiskId) -> Duration {
         self.round_trips.get(&disk).copied().unwrap_or_default()

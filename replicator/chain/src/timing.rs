@@ -1,47 +1,48 @@
-//! Time limits in ticks, and limits on how much is sent ahead. A tick is one heartbeat.
+//! The chain protocol's timeouts and flow control limits.
 
 use std::time::Duration;
 
-/// How soon the chain reacts to failures, and how much it sends ahead.
+/// The chain protocol's timeouts, in heartbeat ticks, and its flow control limits.
 ///
-/// The limits on waits for other nodes suit one room. [Measured](crate::Measurements) round trips and flushes are added
-/// to them, and a wait for entries lasts while these arrive. `slow_ticks` and the pauses between retries wait for no
-/// answer, and are fixed.
+/// Timeouts for other nodes are base values for a LAN. They are extended by [measured](crate::Measurements) round trips
+/// and fsync latencies, and while awaited entries keep arriving. `slow_ticks` and the retry backoffs are not extended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChainTiming {
-    /// The length of a tick.
+    /// The heartbeat interval, which is one tick.
     pub tick: Duration,
-    /// How long a member or a link is silent before it counts as dead.
+    /// Failure timeout: a member or link that doesn't respond for this long is suspected.
     pub suspect_ticks: u64,
-    /// How long each phase of an attempt to change the chain waits for replicas that are alive but don't answer.
+    /// How long each phase of a reconfiguration attempt waits for replicas that send heartbeats but don't respond.
     pub answer_ticks: u64,
-    /// How long all other members must have been silent before the chain is reduced to one member.
+    /// How long all other members must be unresponsive before the chain shrinks to one member (safety rule 9).
     pub alone_ticks: u64,
-    /// How long the coordinator waits for the disks of all members after every member has stopped, before it continues
-    /// with those that have returned.
+    /// After all members have stopped, how long the coordinator waits for all to restart before it continues with a
+    /// subset. Also the timeout for other slow steps, such as a commit of the configuration group.
     pub cold_ticks: u64,
-    /// How long an entry that all members have received may stay uncommitted. After that, the coordinator attempts to
-    /// change the chain, which shows whose disk hangs.
+    /// How long an entry that all members have received may stay uncommitted. The coordinator then starts a
+    /// reconfiguration, which reveals the member whose disk hangs.
     pub stall_ticks: u64,
-    /// How long a member's disk must be slow before the member is left out, and fast again before it may join.
+    /// How long a member's disk must be slow before the member is excluded, and fast again before it may rejoin.
     pub slow_ticks: u64,
-    /// How long a member that was left out waits before it may join again, and how long a replica waits before it asks
-    /// for an image again. Doubles each time.
+    /// Initial value of the exponential backoffs: before an excluded member may rejoin, before another reconfiguration
+    /// for the same link or slow disk, and before another request for an image (snapshot).
     pub patience_min_ticks: u64,
-    /// The longest wait before a member may join again, before an image is requested again, and for an answer to
-    /// `Fetch`. A member that has been in the chain for as long begins again with the shortest wait.
+    /// Cap on all exponential backoffs, including `Fetch` retries. A member that stays in the chain for this long has
+    /// its rejoin backoff reset. Also the last-resort timeout for a stall, and for a replica without which writes can't
+    /// resume.
     pub patience_max_ticks: u64,
-    /// How many committed entries a learner may lack when it joins.
+    /// Maximum number of committed entries that a learner may lack when it joins. A chain that urgently needs a replica
+    /// accepts up to `window_entries_max`.
     pub join_lag_max: u64,
-    /// How many entries may be on their way to the successor.
+    /// Send window: the maximum number of entries in flight to the successor.
     pub window_entries_max: usize,
-    /// How many payload bytes a message may have, unless a single entry is larger.
+    /// Maximum payload bytes in one message, unless a single entry is larger.
     pub message_bytes_max: usize,
 }
 
 impl ChainTiming {
-    /// Converts a measured duration to the nearest number of ticks, which is 0 in one room. The result is so small that
-    /// no limit overflows, whatever a peer reports.
+    /// Rounds `duration` to the nearest number of ticks, which is 0 for LAN latencies. The result is capped at
+    /// `u32::MAX`, so that no value from a peer can overflow a timeout.
     #[must_use]
     pub fn ticks(&self, duration: Duration) -> u64 {
         let tick = self.tick.as_micros().max(1);

@@ -1,11 +1,11 @@
-//! Adapts the coordinator's time limits to far nodes and slow disks, and names the far members.
+//! Extends the coordinator's timeouts by measured network and disk latency, and reports distant members.
 //!
-//! Each limit is a part from [`ChainTiming`](crate::ChainTiming), which suits one room, plus the round trips and
-//! flushes that the awaited step needs, according to the nodes' [`Measurements`]. Only the nodes that take part in a
-//! step count, so a far witness delays no failover.
+//! Each timeout is a LAN value from [`ChainTiming`](crate::ChainTiming), plus the round trips and fsyncs that the
+//! awaited step needs, according to the nodes' [`Measurements`]. Only the nodes involved in a step count, so a distant
+//! witness doesn't delay a failover.
 //!
-//! Measurements lag behind a route that suddenly gets longer. But such a *jump* shows at once, as a gap in the node's
-//! beats. So twice the gap is added to the node's round trips until they have been measured anew.
+//! Measurements lag behind a sudden increase in latency. Such a *jump* shows immediately as a gap in the node's
+//! heartbeats, so twice the gap is added to the node's round trips until the measurements have caught up.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,15 +14,15 @@ use replicator_types::DiskId;
 use super::Coordinator;
 use crate::{LinkStatus, Measurements, MemberId};
 
-/// How long measurements count without being repeated, and how long they may lag behind a jump.
+/// Ticks after which a node's report, or a latency jump, expires.
 const VALID_TICKS: u64 = 5 * Measurements::PERIOD_TICKS;
-/// The gaps between two beats that suggest a jump. Shorter ones are noise, and longer ones were outages.
+/// Heartbeat gaps that suggest a latency jump. Shorter gaps are noise, and longer gaps are outages.
 const JUMP_TICKS: std::ops::RangeInclusive<u64> = 3..=20;
-/// The gaps between beats that count as a slow node's pace if they recur.
+/// Heartbeat gaps that, if they recur, are taken as a slow node's normal heartbeat interval.
 const PACE_TICKS: std::ops::RangeInclusive<u64> = 3..=40;
-/// A promise takes three flushes, and may wait for three others.
+/// Persisting a promise takes three fsyncs, and may queue behind three others.
 const FLUSHES_PER_PROMISE: u32 = 6;
-/// The least round trip that the status mentions.
+/// Minimum round-trip time at which the status reports a replica as distant.
 const FAR: Duration = Duration::from_millis(75);
 
 /// The measurements of all nodes, including this one.
@@ -30,7 +30,7 @@ const FAR: Duration = Duration::from_millis(75);
 pub(super) struct Distances {
     /// Each node's last report, and the tick of its arrival.
     reports: BTreeMap<DiskId, (Measurements, u64)>,
-    /// By how many ticks a node's round trips may have grown, and the tick at which that was noticed.
+    /// Each node's suspected latency jump: the ticks to add to its round trips, and the tick when it was noticed.
     jumps: BTreeMap<DiskId, (u64, u64)>,
 }
 
@@ -49,7 +49,7 @@ impl Distances {
         self.reports.get(&disk).map(|(report, _)| report)
     }
 
-    /// The disks from which `disk` is receiving entries.
+    /// The replicas from which `disk` is receiving entries.
     pub(super) fn senders(&self, disk: DiskId) -> impl Iterator<Item = &DiskId> {
         self.report(disk).into_iter().flat_map(|report| &report.receiving_from)
     }
@@ -58,11 +58,12 @@ impl Distances {
         self.senders(disk).next().is_some()
     }
 
-    /// Whether `by` reports that `to` doesn't answer its probes.
+    /// True if `by` reports that `to` doesn't respond to its probes.
     pub(super) fn misses(&self, by: DiskId, to: DiskId) -> bool {
         self.report(by).is_some_and(|report| !report.round_trips.contains_key(&to))
     }
 
+    /// True if either `a` or `b` reports that its probes to the other fail.
     pub(super) fn is_cut(&self, a: DiskId, b: DiskId) -> bool {
         self.misses(a, b) || self.misses(b, a)
     }
@@ -77,7 +78,8 @@ impl Distances {
 }
 
 impl Coordinator {
-    /// Notes that `member` is heard now, perhaps after a gap. Returns false if a later incarnation is known.
+    /// Records a message from `member`, and a latency jump if a gap preceded it. Returns false if a later incarnation
+    /// is known.
     pub(super) fn hear(&mut self, member: MemberId) -> bool {
         let (disk, gap) = (member.disk, self.silence(member.disk));
         let was_heard = self.detector.disks.get(&disk).is_some_and(|known| known.member == member);
@@ -88,10 +90,10 @@ impl Coordinator {
         self.detector.record_message(member, self.now)
     }
 
-    /// The round trip between two nodes. If neither has reported it, the way through this node stands in for it.
+    /// The round-trip time between `a` and `b`. If neither has reported it, estimates it by the path via this node.
     fn round_trip(&self, a: DiskId, b: DiskId) -> Duration {
         let from_here = |disk| self.distances.measured(self.own, disk).unwrap_or_default();
-        // The clock of `a` counts the ticks that are compared with the result. That of `b` may be faster.
+        // Prefer `a`'s measurement: the result is compared with ticks of `a`'s clock, and `b`'s clock may run faster.
         let measured = self.distances.measured(a, b).or_else(|| self.distances.measured(b, a));
         measured.unwrap_or_else(|| from_here(a).saturating_add(from_here(b)))
     }
@@ -115,28 +117,28 @@ impl Coordinator {
         sources.map(|source| self.round_trip_ticks(source, disk)).fold(self.distance_ticks(disk), u64::max)
     }
 
-    /// How long `disk` may need to store a promise, or what it has received.
+    /// Ticks that `disk` may need to persist a promise or received entries.
     pub(super) fn storing_ticks(&self, disk: DiskId) -> u64 {
         let flush = self.distances.report(disk).map(|report| report.flush).unwrap_or_default();
         self.timing.ticks(flush.saturating_mul(FLUSHES_PER_PROMISE))
     }
 
-    /// How many ticks longer than in one room a step may take that can involve any node, such as a commit of the
-    /// configuration group: four of the longest round trips, and a promise on the slowest disk.
+    /// Extra ticks, beyond the LAN timeout, for a step that may involve any node, such as a commit of the configuration
+    /// group: four times the longest round trip, plus the time to persist a promise on the slowest disk.
     #[must_use]
     pub fn allowance_ticks(&self) -> u64 {
         self.allowance_for(self.distances.reports.keys().copied())
     }
 
-    /// How long the coordinator waits for the last members after all have stopped. Nothing is written meanwhile, so a
-    /// slow disk outside the chain doesn't count.
+    /// Ticks to wait for the remaining members to restart after all have stopped. Writes are blocked meanwhile, so a
+    /// slow disk outside the chain doesn't extend this timeout.
     pub(super) fn return_ticks(&self) -> u64 {
         self.timing.cold_ticks + self.allowance_for(self.eligible())
     }
 
     fn allowance_for(&self, disks: impl Iterator<Item = DiskId>) -> u64 {
-        // A node with a fast clock reports round trips that are too long, so the other end limits them. But this node's
-        // own clock also counts the ticks.
+        // A node with a fast clock overstates round trips, so cap each by the other end's measurement. This node's own
+        // measurements need no cap, as the same clock drives its ticks.
         let believed = |by, to, took: Duration| match self.distances.measured(to, by) {
             Some(back) if by != self.own => took.min(back),
             _ => took,
@@ -149,8 +151,8 @@ impl Coordinator {
         4 * self.timing.ticks(longest.unwrap_or_default()) + slowest.unwrap_or_default()
     }
 
-    /// The length of the longest chain that `node` could make as the coordinator: the replicas that it reaches, if one
-    /// of them is a member. None if that is unknown.
+    /// Length of the longest chain that `node` could form as coordinator: the number of replicas that it reaches, or 0
+    /// if it reaches no current member. `None` without a configuration, or without measurements from `node`.
     #[must_use]
     pub fn longest_chain(&self, node: DiskId) -> Option<usize> {
         let report = self.configuration().and(self.distances.report(node))?;
@@ -160,7 +162,7 @@ impl Coordinator {
         Some(if self.eligible().any(reaches) { replicas } else { 0 })
     }
 
-    /// Whether the successor of this node answers, but reports that no byte of the entries that it lacks is arriving.
+    /// True if this node's successor responds and lacks sent entries, but reports that no bytes of them are arriving.
     #[must_use]
     pub fn are_entries_stuck(&self, link: LinkStatus) -> bool {
         link.sent > link.received
@@ -168,15 +170,18 @@ impl Coordinator {
             && self.distances.report(link.to).is_some_and(|report| !report.receiving_from.contains(&self.own))
     }
 
-    /// Whether entries are arriving at any node.
+    /// True if any node reports that entries are arriving.
     #[must_use]
     pub fn are_entries_moving(&self) -> bool {
         self.distances.reports.keys().any(|disk| self.distances.is_receiving(*disk))
     }
 
-    /// How much longer than in one room `disk` may be silent. Distance doesn't widen the gaps between beats, but a lost
-    /// packet does. The first beat comes only after the node has heard of this coordinator. A node whose beats all
-    /// come late may miss one: if it counted as dead between any two, no attempt that needs it would ever end.
+    /// Extra ticks, beyond `suspect_ticks`, before `disk` times out.
+    ///
+    /// - Before its first heartbeat: two round trips, as the node must first learn of this coordinator.
+    /// - Afterwards: half a round trip, because a retransmitted packet delays heartbeats.
+    /// - If its last three heartbeats were all late: also twice their shortest interval. If the node timed out between
+    ///   any two heartbeats, no attempt that needs it could finish.
     pub(super) fn silence_allowance_ticks(&self, disk: DiskId) -> u64 {
         let round_trip = self.timing.ticks(self.distances.measured(self.own, disk).unwrap_or_default());
         let Some(known) = self.detector.disks.get(&disk) else { return 2 * round_trip };
@@ -184,21 +189,21 @@ impl Coordinator {
         round_trip / 2 + 2 * pace.unwrap_or_default()
     }
 
-    /// Whether the successor of `from` has owed an answer for too long. Before its first answer, it must hear of the
-    /// epoch and may have to connect.
+    /// True if the acknowledgement from the successor of `from` is overdue. The timeout includes three round trips,
+    /// because the successor may first have to connect and learn of the epoch.
     #[must_use]
     pub fn is_overdue(&self, from: DiskId, link: LinkStatus) -> bool {
         u64::from(link.silent_ticks) >= self.timing.suspect_ticks + 3 * self.round_trip_ticks(from, link.to)
     }
 
-    /// How long an entry may stay uncommitted after all members have received it.
+    /// Ticks for which an entry may stay uncommitted after all members of `chain` have received it.
     pub(super) fn stall_ticks(&self, chain: &[MemberId]) -> u64 {
         let way: u64 = chain.windows(2).map(|pair| self.round_trip_ticks(pair[0].disk, pair[1].disk)).sum();
         way + chain.iter().map(|member| self.storing_ticks(member.disk)).fold(self.timing.stall_ticks, u64::max)
     }
 
-    /// Names the far or slow members that the chain waits for, and such replicas outside it, by their disk ids. Empty
-    /// unless this coordinator leads.
+    /// Status messages about distant or slow members that delay writes, and about such replicas outside the chain. The
+    /// messages name replicas by [`DiskId`]. Empty unless this node leads the configuration group.
     #[must_use]
     pub fn advice(&self) -> Vec<String> {
         let Some(configuration) = self.configuration().filter(|_| self.leading) else { return Vec::new() };

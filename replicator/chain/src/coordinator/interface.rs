@@ -1,4 +1,4 @@
-//! The events that a coordinator takes, and the effects that it returns.
+//! The coordinator's inputs (events) and outputs (effects).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,19 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Configuration, ConfigurationCommand, ConfigurationRecord, Measurements, MemberId, Message};
 
-/// A requested change of the chain: by an operator, or by a member that is about to stop.
+/// A planned reconfiguration, requested for an operator or for a member that is shutting down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeRequest {
-    /// Make this member the primary.
+    /// Make this replica the primary.
     Primary(DiskId),
-    /// Remove this disk from the chain. It can't join again while it is a voter of the configuration group.
+    /// Remove this replica from the chain, and keep it out while its vote in the configuration group is being removed.
     Remove(DiskId),
-    /// Remove this member, whose process is about to end. The disk may join again after its restart.
+    /// Remove this member, whose process is shutting down. The replica may rejoin after its restart.
     Leave(MemberId),
 }
 
 impl ChangeRequest {
-    /// Whether the configuration `now` fulfils the request.
+    /// True if the configuration `now` fulfils the request.
     #[must_use]
     pub fn is_done(self, now: &Configuration) -> bool {
         match self {
@@ -33,66 +33,57 @@ impl ChangeRequest {
     }
 }
 
-/// An event that a coordinator takes.
+/// An input of [`Coordinator::step`](crate::Coordinator::step).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CoordinatorEvent {
     /// This node has become the leader of the configuration group (true), or no longer is (false).
     Leading(bool),
-    /// The configuration group's record has changed. A record that is older than the last one is ignored.
+    /// The configuration group has changed its record. A record older than the last known record is ignored.
     Recorded(ConfigurationRecord),
     /// One heartbeat interval has passed.
     Tick,
-    /// A replica has sent `Beat`, `Sealed` or `Equal`. Other messages are ignored.
-    Received {
-        /// Disk of the sender.
-        from: DiskId,
-        message: Message,
-    },
-    /// An operator or a stopping member asks for a change. The leader's coordinator answers once, by `ChangeDone` or
-    /// `ChangeRefused`. It ignores the request while it works on this or another one, and forgets it when it stops
-    /// leading. So the caller repeats the request until it is answered, or the record fulfils it.
+    /// A replica has sent `Beat`, `Sealed`, `Equal` or `Purged`. Other messages are ignored.
+    Received { from: DiskId, message: Message },
+    /// Requests a planned reconfiguration. The leader's coordinator responds with `ChangeDone` or `ChangeRefused`. It
+    /// handles one request at a time and ignores the rest, and may drop the pending request, for example on losing
+    /// leadership. So the caller must retry until it gets a response, or the configuration fulfils the request.
     ChangeRequested(ChangeRequest),
-    /// The configuration group hasn't accepted this command, or has lost it. It is proposed again at the next tick if
-    /// it is still wanted.
+    /// The configuration group has rejected or lost this command. If the command is still pending, the next tick
+    /// proposes it again.
     ProposalRefused(ConfigurationCommand),
-    /// The disks that may be in the chain: all voters of the configuration group that aren't witnesses.
+    /// The replicas that may be chain members: the configuration group's voters, except witnesses, which store no data.
     Voters(Vec<DiskId>),
-    /// Disks whose state machines can't answer clients, while another disk's can. They become primary only if no other
-    /// member can.
+    /// The replicas whose state machine can't serve clients, while another replica's can. They are avoided as primary.
     Unable(BTreeSet<DiskId>),
-    /// How long each disk takes at the moment to make a write durable, as its own node measures it. To be repeated
-    /// about once a second. Disks whose latency isn't known are missing.
+    /// Each replica's current fsync latency, as measured by its own node. Expected about once a second. Replicas with
+    /// unknown latency are omitted.
     DiskLatencies(BTreeMap<DiskId, Duration>),
     /// A node, perhaps this one, has reported its measurements.
     Measured {
-        /// Disk of the node.
+        /// The reporting node.
         by: DiskId,
         measurements: Measurements,
     },
 }
 
-/// What a coordinator asks its driver to do. An effect that gets lost is repeated later.
+/// An action that the coordinator asks its driver to execute. A lost proposal or message is retried later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CoordinatorEffect {
     /// Propose a command to the configuration group.
     Propose(ConfigurationCommand),
     /// Send a message to a replica, perhaps the one on this node.
-    Send {
-        /// Disk of the replica.
-        to: DiskId,
-        message: Message,
-    },
+    Send { to: DiskId, message: Message },
     /// The current configuration fulfils the request.
     ChangeDone(ChangeRequest),
-    /// The request can't be fulfilled, for this reason.
+    /// The request is rejected, for this human-readable reason.
     ChangeRefused(ChangeRequest, String),
-    /// A member's log ends at an impossible position: its folder was wiped, or replaced by an old copy. The disk no
-    /// longer counts as a member, and its node needs a new disk id (safety rules 1 and 2).
+    /// A member has lost entries that it confirmed: its data directory was wiped, or replaced by an old copy. The
+    /// replica no longer counts as a member, and its node needs a new [`DiskId`] (safety rules 1 and 2).
     Regressed {
         disk: DiskId,
         /// The last entry in the member's log.
         last: Option<Position>,
-        /// The last entry that the member had confirmed when the epoch began.
+        /// The epoch's start: the log end that the member confirmed before the epoch began.
         start: Option<Position>,
     },
 }

@@ -1,4 +1,4 @@
-//! The order of the next chain, which avoids links that are stuck.
+//! Orders the next chain so that it avoids *bad* links: links between live replicas that recently failed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,27 +9,27 @@ use replicator_types::DiskId;
 
 use crate::{ChainTiming, MemberId};
 
-/// How many steps the search for an order without bad links may take. After that, bad links are accepted.
+/// Step limit of the backtracking search for an order without bad links. Reaching it counts as finding no order.
 const ORDERS_MAX: usize = 10_000;
-/// For this long after a cut, the nodes may still report that their probes are answered.
+/// How long after a link fails the nodes may still report successful probes on it.
 const PROBE_LAG: Duration = Duration::from_millis(3_500);
 
-/// A link between two replicas that was reported as stuck. All times are in ticks.
+/// A link between two replicas that was reported as stuck, or whose probes failed. All times are in ticks.
 #[derive(Clone, Debug)]
 struct BadLink {
-    /// Tick at which the link no longer counts as bad, unless a replica reports it again.
+    /// Tick at which the last report expires.
     until: u64,
     /// Tick until which the link stays bad without reports, while both of its ends are in the chain.
     kept_until: u64,
-    /// Tick from which the chain may be changed again because of this link.
+    /// Earliest tick for another reconfiguration attempt because of this link.
     next_try: u64,
-    /// How many ticks to wait after the next attempt to avoid this link. Doubles each time.
+    /// Backoff after the next attempt to avoid this link. Doubles with each attempt.
     wait: u64,
-    /// Tick from which answered probes show that the link is mended.
+    /// Tick from which successful probes prove that the link has recovered. Earlier results may predate the failure.
     probes_count_from: u64,
 }
 
-/// Pairs of disks whose link was stuck lately, although both were alive.
+/// The links that recently failed although both ends were alive. A link has no direction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BadLinks {
     pairs: BTreeMap<(DiskId, DiskId), BadLink>,
@@ -57,13 +57,15 @@ impl BadLinks {
         self.pairs.contains_key(&pair(a, b))
     }
 
+    /// True if the link between `a` and `b` is bad, and its backoff allows another reconfiguration attempt.
     pub(super) fn may_try(&self, a: DiskId, b: DiskId, now: u64) -> bool {
         self.pairs.get(&pair(a, b)).is_some_and(|bad| bad.next_try <= now)
     }
 
-    /// Keeps all bad links until tick `until`, unless an attempt was already made for the link between `a` and `b`.
-    /// Only neighbours report their link, so the chain could otherwise alternate between two orders that are stuck.
-    /// Repeated attempts keep nothing, or a link that no order avoids would keep the mended ones bad for ever.
+    /// On the first attempt for the link between `a` and `b`, keeps all bad links between members until tick `until`.
+    ///
+    /// Only neighbours report their link, so the chain could otherwise alternate between two stuck orders. Repeated
+    /// attempts extend nothing, or an unavoidable bad link would keep recovered links marked forever.
     pub(super) fn keep_for_first_attempt(&mut self, a: DiskId, b: DiskId, until: u64, timing: &ChainTiming) {
         if self.pairs.get(&pair(a, b)).is_some_and(|bad| bad.wait == timing.patience_min_ticks) {
             for bad in self.pairs.values_mut() {
@@ -72,8 +74,7 @@ impl BadLinks {
         }
     }
 
-    /// Records an attempt to change the chain because of this link. If no order avoids the link, the next attempt waits
-    /// twice as long.
+    /// Records a reconfiguration attempt because of the link between `a` and `b`, and doubles that link's backoff.
     pub(super) fn record_attempt(&mut self, a: DiskId, b: DiskId, now: u64, timing: &ChainTiming) {
         if let Some(bad) = self.pairs.get_mut(&pair(a, b)) {
             bad.next_try = now + bad.wait;
@@ -81,8 +82,8 @@ impl BadLinks {
         }
     }
 
-    /// Forgets the links that weren't reported lately, unless their probes still fail, according to `is_cut`.
-    /// Only links within `chain` are kept for longer. That of a learner would keep it out of a chain that needs it.
+    /// Forgets the links whose reports have expired, unless their probes still fail (`is_cut`). `kept_until` applies
+    /// only to links within `chain`, so that a learner's stale bad link doesn't keep out a needed replica.
     pub(super) fn remove_expired(&mut self, now: u64, chain: &[MemberId], is_cut: impl Fn(DiskId, DiskId) -> bool) {
         let is_member = |disk| chain.iter().any(|member| member.disk == disk);
         self.pairs.retain(|&(a, b), bad| {
@@ -90,8 +91,8 @@ impl BadLinks {
         });
     }
 
-    /// Forgets the links whose probes are answered, according to `works`.
-    pub(super) fn remove_mended(&mut self, now: u64, works: impl Fn(DiskId, DiskId) -> bool) {
+    /// Forgets the links whose probes succeed (`works`), unless those results may predate the failure.
+    pub(super) fn remove_recovered(&mut self, now: u64, works: impl Fn(DiskId, DiskId) -> bool) {
         self.pairs.retain(|&(a, b), bad| now < bad.probes_count_from || !works(a, b));
     }
 
@@ -99,12 +100,12 @@ impl BadLinks {
         self.pairs.retain(|(a, b), _| disks.contains(a) && disks.contains(b));
     }
 
-    /// Whether `disks` can be ordered so that no neighbours have a bad link.
+    /// True if `disks` can be ordered so that no two neighbours share a bad link.
     pub(super) fn has_good_order(&self, disks: &[DiskId]) -> bool {
         self.pairs.is_empty() || self.find_good_order(disks).is_some()
     }
 
-    /// Counts `disks`. Two with a bad link count as one, as they make no chain without a third.
+    /// Counts the replicas in `disks`. Exactly two replicas with a bad link count as one, as they can't form a chain.
     pub(super) fn usable_copies(&self, disks: impl Iterator<Item = DiskId>) -> usize {
         match &disks.collect::<Vec<_>>()[..] {
             [a, b] if self.is_bad_link(*a, *b) => 1,
@@ -112,8 +113,9 @@ impl BadLinks {
         }
     }
 
-    /// The order nearest to `disks` in which no neighbours have a bad link, with `head` first if it is given. If there
-    /// is none, the disk with the most bad links is left out, as long as more than two disks remain.
+    /// Returns the order closest to `disks` that avoids bad links, preferring `head` as the first replica. While there
+    /// is no such order and more than two replicas remain, drops the replica with the most bad links (on a tie, the
+    /// last). A result of two replicas may still have a bad link.
     pub(super) fn choose_order(&self, disks: &[DiskId], head: Option<DiskId>) -> Vec<DiskId> {
         let mut disks = disks.to_vec();
         if let Some(place) = disks.iter().position(|disk| Some(*disk) == head) {
@@ -130,12 +132,13 @@ impl BadLinks {
         disks
     }
 
-    /// An order without bad links that keeps as many of the first disks as possible in their places.
+    /// Finds an order without bad links that shares the longest possible prefix with `disks`.
     fn find_good_order(&self, disks: &[DiskId]) -> Option<Vec<DiskId>> {
         let (mut order, mut rest, mut tries_left) = (Vec::with_capacity(disks.len()), disks.to_vec(), ORDERS_MAX);
         self.extend_order(&mut order, &mut rest, &mut tries_left).then_some(order)
     }
 
+    /// Backtracking search: moves all of `rest` to `order` without using a bad link. Returns false if that fails.
     fn extend_order(&self, order: &mut Vec<DiskId>, rest: &mut Vec<DiskId>, tries_left: &mut usize) -> bool {
         for i in 0..rest.len() {
             let next = rest[i];

@@ -1,5 +1,5 @@
-//! When a member that was left out may join again. Each change of the chain interrupts writes, so a node that comes and
-//! goes waits longer each time (safety rule 9).
+//! Rejoin delays for replicas that were excluded from the chain. Each reconfiguration pauses writes, so a flapping
+//! replica gets an exponential backoff (safety rule 9).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,34 +7,35 @@ use replicator_types::DiskId;
 
 use crate::{ChainTiming, MemberId};
 
-/// When a disk that was left out of the chain may join again.
+/// The rejoin delay of one excluded replica.
 #[derive(Debug)]
 struct Rejoin {
-    /// The disk and its incarnation when it was left out. A later incarnation has only the shortest wait: the death of
-    /// a process says nothing about the disk or its link.
+    /// The incarnation that was excluded. A later incarnation gets only the minimum delay, as a crash is no evidence
+    /// against the replica's disk or link.
     member: MemberId,
-    /// Tick at which the disk was left out.
+    /// Tick at which the replica was excluded.
     since: u64,
-    /// How long the disk must stay out, in ticks.
+    /// The rejoin delay, in ticks from `since`.
     wait: u64,
-    /// Tick at which the disk joined the chain again.
+    /// Tick at which the replica rejoined. `None` while it is out of the chain.
     joined: Option<u64>,
-    /// Whether the disk hung, or failed to join. Otherwise it was silent, or slower than the others.
+    /// True if the replica stalled commits or failed to join. False if it was excluded otherwise, such as for a
+    /// timeout.
     failed: bool,
 }
 
-/// The disks that were left out of the chain lately. Each coordinator keeps this list in memory, so it knows only what
-/// has happened since its process began.
+/// The replicas that were recently excluded from the chain. This state is local to a coordinator, and not persisted.
 #[derive(Debug, Default)]
 pub(super) struct Rejoins {
     disks: BTreeMap<DiskId, Rejoin>,
-    /// Disks that an operator has removed, until they are no longer voters of the configuration group. Each has the
-    /// number of ticks since its removal was last requested.
+    /// Replicas that are being removed but are still voters of the configuration group, each with the ticks since its
+    /// removal was last requested.
     pub(super) removed: BTreeMap<DiskId, u64>,
 }
 
 impl Rejoins {
-    /// Whether the replica may join now. If `is_urgent`, as the chain is short, it waits only after a failure.
+    /// True if `member` isn't being removed, and its rejoin delay is over. With `is_urgent`, set when the chain lacks
+    /// replicas, the delay applies only after a stall or failed join.
     pub(super) fn may_join(&self, member: MemberId, is_urgent: bool, now: u64, timing: &ChainTiming) -> bool {
         let waited = |rejoin: &Rejoin| {
             let wait = if rejoin.member == member { rejoin.wait } else { timing.patience_min_ticks };
@@ -43,15 +44,16 @@ impl Rejoins {
         !self.removed.contains_key(&member.disk) && self.disks.get(&member.disk).is_none_or(waited)
     }
 
-    /// Ends the wait of `disk`, and forgets how often it was left out.
-    pub(super) fn forgive(&mut self, disk: DiskId) {
+    /// Cancels the rejoin delay of `disk`, and resets its backoff.
+    pub(super) fn reset_delay(&mut self, disk: DiskId) {
         self.disks.remove(&disk);
     }
 
-    /// Records that a member was left out of the chain, or `failed`: its disk hung, or it couldn't join. The wait
-    /// doubles only if the last one was over. A node that has just started replays all decisions of the configuration
-    /// group at once, and must not take them for a member that comes and goes. The first failure has the shortest wait,
-    /// however often the member was left out for being slow.
+    /// Starts the rejoin delay of `member`. `failed` means that it stalled commits or failed to join.
+    ///
+    /// The delay doubles only if the previous delay has elapsed: a restarted node replays all past configurations at
+    /// once, and must not mistake them for flapping. A first failure gets the minimum delay, regardless of earlier
+    /// exclusions for other reasons.
     pub(super) fn record_exclusion(&mut self, member: MemberId, failed: bool, now: u64, timing: &ChainTiming) {
         let counts = |before: &&Rejoin| before.member == member && (before.failed || !failed);
         let wait = match self.disks.get(&member.disk).filter(counts) {
@@ -62,15 +64,16 @@ impl Rejoins {
         self.disks.insert(member.disk, Rejoin { member, since: now, wait, joined: None, failed });
     }
 
-    /// Records that a disk has left because its process is ending. That takes a while if the node is far away, and the
-    /// process mustn't join again meanwhile.
+    /// Sets the maximum delay for a replica that has left in order to shut down. A distant node takes a while to stop,
+    /// and must not rejoin meanwhile.
     pub(super) fn record_stop(&mut self, disk: DiskId, timing: &ChainTiming) {
         if let Some(rejoin) = self.disks.get_mut(&disk) {
             rejoin.wait = timing.patience_max_ticks;
         }
     }
 
-    /// Records who has left the chain and who has joined it. `failed` says that those who have left were hanging.
+    /// Records the replicas that left or joined between the chains `before` and `chain`. `failed` is true if the
+    /// reconfiguration was due to stalled commits.
     pub(super) fn on_new_epoch(
         &mut self,
         before: &[MemberId],
@@ -91,12 +94,13 @@ impl Rejoins {
         }
     }
 
+    /// Resets the backoff of replicas that have been back in the chain for `patience_max_ticks`.
     pub(super) fn remove_expired(&mut self, now: u64, timing: &ChainTiming) {
         self.disks.retain(|_, rejoin| rejoin.joined.is_none_or(|joined| now - joined < timing.patience_max_ticks));
     }
 
-    /// Counts a tick, and gives up the removals that nobody has repeated for `ticks_max`. The configuration group
-    /// hasn't completed them, the operator has got an error, and the chain needs its replica back.
+    /// Counts a tick, and cancels removals that haven't been requested again for `ticks_max`. The configuration group
+    /// hasn't completed such a removal, and the operator got an error, so the replica may rejoin.
     pub(super) fn age_removals(&mut self, ticks_max: u64) {
         self.removed.values_mut().for_each(|ticks| *ticks += 1);
         self.removed.retain(|_, ticks| *ticks <= ticks_max);

@@ -14,7 +14,7 @@ const SLOWDOWN_MAX: u64 = 3;
 
 /// A replica's response to `Seal`, and its progress since.
 #[derive(Debug)]
-struct Answer {
+struct SealResponse {
     member: MemberId,
     /// Response latency, in ticks.
     took: u64,
@@ -40,7 +40,7 @@ pub(super) struct Round {
     learners_first: bool,
     /// Learners that may join the chain in this attempt.
     learners: BTreeSet<DiskId>,
-    answers: BTreeMap<DiskId, Answer>,
+    answers: BTreeMap<DiskId, SealResponse>,
     /// The position at which all logs must end. `None` during sealing, and if the target is the empty log.
     target: Option<Position>,
 }
@@ -185,9 +185,10 @@ impl Coordinator {
             return; // A duplicate, which must not reset `equal`.
         }
         let took = self.now - if is_member { round.begun } else { round.granted };
-        round
-            .answers
-            .insert(member.disk, Answer { member, took, last, equal: false, needs_image: false, last_transfer: 0 });
+        round.answers.insert(
+            member.disk,
+            SealResponse { member, took, last, equal: false, needs_image: false, last_transfer: 0 },
+        );
         self.check_regression(member.disk, last);
         if matches!(self.stage, Stage::Equalising(_)) {
             self.send_equalises();
@@ -341,8 +342,9 @@ impl Coordinator {
         let Stage::Equalising(round) = &self.stage else { return };
         // Ignore the confirmation of a replica that has since timed out. It may be dead, and a chain of dead replicas
         // would lock out the live ones.
-        let confirms =
-            |answer: &Answer| (answer.equal || is_planted("unequal-member")) && !self.is_silent(answer.member.disk);
+        let confirms = |answer: &SealResponse| {
+            (answer.equal || is_planted("unequal-member")) && !self.is_silent(answer.member.disk)
+        };
         let equal = |disk: &DiskId| round.answers.get(disk).is_some_and(confirms);
         let held = self.eligible().any(|disk| equal(&disk));
         let held_by_wanted = self.eligible().any(|disk| equal(&disk) && !self.is_unwanted(disk));
@@ -391,7 +393,7 @@ impl Coordinator {
 
     /// The responses of members that certainly hold all committed entries, so that each log end is a safe target.
     /// Excludes restarted members, which may run on an old copy of their data directory.
-    fn complete_answers<'a>(&'a self, round: &'a Round) -> impl Iterator<Item = &'a Answer> {
+    fn complete_answers<'a>(&'a self, round: &'a Round) -> impl Iterator<Item = &'a SealResponse> {
         let committed = self.detector.disks.values().filter_map(|disk| disk.beat.as_ref()?.commit).max();
         round.answers.values().filter(move |answer| {
             answer.last >= committed && self.configuration().is_some_and(|now| now.chain.contains(&answer.member))
@@ -399,7 +401,7 @@ impl Coordinator {
     }
 
     /// True if the replica of `answer` is alive and not leaving, but hasn't received the entries up to `target`.
-    fn has_failed_to_fetch(&self, answer: &Answer, target: Option<Position>) -> bool {
+    fn has_failed_to_fetch(&self, answer: &SealResponse, target: Option<Position>) -> bool {
         let disk = answer.member.disk;
         let beat = self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref());
         !answer.equal
@@ -455,7 +457,7 @@ impl Coordinator {
     /// Surviving members come first, in their old order, then restarted members, which must replay their logs, then
     /// learners. A requested primary, or else the first replica that can serve clients, moves to the head. Avoiding bad
     /// links may override this order, or drop replicas.
-    fn next_chain(&self, round: &Round, takes: impl Fn(&Answer) -> bool) -> Vec<MemberId> {
+    fn next_chain(&self, round: &Round, takes: impl Fn(&SealResponse) -> bool) -> Vec<MemberId> {
         let Some(configuration) = self.configuration() else { return Vec::new() };
         let taken = round.answers.iter().filter(|(_, answer)| takes(answer));
         let mut candidates: BTreeMap<DiskId, MemberId> = taken.map(|(disk, answer)| (*disk, answer.member)).collect();

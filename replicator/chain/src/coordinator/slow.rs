@@ -1,8 +1,7 @@
-//! Slow disks: when a member is left out because writes wait for its disk, and when that disk may join again.
+//! Slow disks: excludes a member whose disk delays every write, and decides when it may rejoin.
 //!
-//! Each node measures how long its disk takes to make a write durable, and the coordinator is told all of these
-//! latencies about once a second. A disk is slow if it takes long both in itself and compared with the members that
-//! would be left. So when all disks are slow, nobody is left out.
+//! The coordinator gets each replica's fsync latency about once a second. A disk is slow if its latency is high both
+//! absolutely and relative to the members that would remain. So if all disks are equally slow, no member is excluded.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,42 +10,42 @@ use replicator_types::{DiskId, is_planted};
 use super::{Coordinator, Distances, Reason};
 use crate::{ChainTiming, Configuration, MemberId};
 
-/// The least write latency with which a disk can count as slow. Below half of it, the disk counts as fast again.
+/// Minimum fsync latency at which a disk can count as slow. Below half of this, the disk counts as fast again.
 pub const SLOW_LATENCY: Duration = replicator_types::SLOW_FLUSH;
-/// How many times longer a slow disk takes than the other members' disks. Below half of this ratio it counts as fast
-/// again.
+/// Minimum ratio of a slow disk's latency to the second fastest member's. Below half of this ratio, the disk counts as
+/// fast again.
 const SLOW_RATIO: u32 = 4;
-/// How many members must remain in the chain when a slow member is left out.
+/// Minimum number of members that must remain after a slow member is excluded.
 const COPIES_MIN: usize = 2;
 
-/// A disk that is slow, or was until lately.
+/// A disk that is or recently was slow. Between the two thresholds, it is neither slow nor fast.
 #[derive(Debug)]
 struct SlowDisk {
     latency: Duration,
-    /// Tick since which the disk has been slow without a break. None if it isn't slow at the moment.
+    /// Tick since which the disk has been continuously slow. `None` if it isn't slow now.
     slow_since: Option<u64>,
-    /// Tick since which the disk has been fast without a break.
+    /// Tick since which the disk has been continuously fast. `None` if it isn't fast now.
     fast_since: Option<u64>,
-    /// Whether the disk was slow for long enough to be left out, and in more than a single flush.
+    /// True once the disk was slow for `slow_ticks`, in completed fsyncs and not just in a single hung fsync.
     has_lasted: bool,
-    /// Tick before which no further attempt is made to leave out this disk.
+    /// Earliest tick for another attempt to exclude this replica.
     next_try: u64,
-    /// How many ticks to wait after the next attempt to leave out this disk. Doubles each time.
+    /// Backoff in ticks after the next attempt to exclude this replica. Doubles with each attempt.
     wait: u64,
 }
 
-/// All disks that are slow or were until lately. A disk is dropped from here when it is fast: after lasting slowness
-/// for as long as a member must be slow to be left out, and otherwise at once.
+/// The disks that are or recently were slow. A disk is forgotten once it is fast: after `slow_ticks` if `has_lasted` is
+/// set, otherwise immediately.
 #[derive(Debug, Default)]
 pub(super) struct SlowDisks {
-    /// The write latency of each disk, as last reported.
+    /// The last reported fsync latency of each replica.
     latencies: BTreeMap<DiskId, Duration>,
     disks: BTreeMap<DiskId, SlowDisk>,
 }
 
 impl SlowDisks {
-    /// Takes the newly reported write latencies. A disk without a latency counts as fast: its node is silent, or runs a
-    /// program that doesn't measure it.
+    /// Classifies the disks by their new `latencies`. A disk without a latency counts as fast: its node is unreachable,
+    /// or runs a release that doesn't report it.
     fn update(
         &mut self,
         latencies: &BTreeMap<DiskId, Duration>,
@@ -92,7 +91,7 @@ impl SlowDisks {
         });
     }
 
-    /// Whether the disk has been slow for long enough to be left out of the chain.
+    /// True if `disk` has been slow for `slow_ticks`, so that its replica may be excluded.
     fn is_too_slow(&self, disk: DiskId, now: u64, timing: &ChainTiming) -> bool {
         let since = self.disks.get(&disk).and_then(|known| known.slow_since);
         since.is_some_and(|since| now - since >= timing.slow_ticks)
@@ -102,8 +101,7 @@ impl SlowDisks {
         self.disks.get(&disk).is_some_and(|known| known.next_try <= now)
     }
 
-    /// Records an attempt to leave out this disk. If the disk is still a member afterwards, the next attempt waits
-    /// twice as long.
+    /// Records an attempt to exclude `disk`, and doubles the backoff for further attempts.
     pub(super) fn record_attempt(&mut self, disk: DiskId, now: u64, timing: &ChainTiming) {
         if let Some(known) = self.disks.get_mut(&disk) {
             known.next_try = now + known.wait;
@@ -123,27 +121,27 @@ impl Coordinator {
         self.slow_disks.is_too_slow(disk, self.now, &self.timing)
     }
 
-    /// How many members must remain in the chain when a slow one is left out.
+    /// Minimum chain length that tolerates excluding a slow member: at least two, and enough to accept writes.
     pub(super) fn copies_min(&self) -> usize {
         COPIES_MIN.max(self.record.least_chain as usize)
     }
 
-    /// Whether `disk`, which isn't in the chain, has to stay out until it has been fast for long enough. The candidate
-    /// of a transfer only has to be fast now.
+    /// True if the non-member `disk` must stay out because it is or recently was slow. A chain that lacks replicas
+    /// accepts it anyway, and the candidate of a primary transfer only has to be fast now.
     pub(super) fn is_held_off(&self, configuration: &Configuration, disk: DiskId) -> bool {
         let must_wait = |known: &SlowDisk| known.fast_since.is_none() || self.candidate() != Some(disk);
         (!self.is_short(configuration) || is_planted("slow-disk-kept-out"))
             && self.slow_disks.disks.get(&disk).is_some_and(must_wait)
     }
 
-    /// Whether enough of `disks` remain for a chain if the slow ones are left out.
+    /// True if `disks`, without slow and leaving replicas, still form a chain of `copies_min` that avoids bad links.
     pub(super) fn can_spare_slow(&self, disks: impl Iterator<Item = DiskId>) -> bool {
         let stays = |disk: &DiskId| !self.is_too_slow(*disk) && !self.is_unwanted(*disk);
         let rest: Vec<DiskId> = disks.filter(stays).collect();
         rest.len() >= self.copies_min() && self.bad_links.has_good_order(&rest)
     }
 
-    /// Finds a member whose slow disk has delayed all writes for long, if the chain can do without it.
+    /// Finds a member whose disk has been slow for `slow_ticks`, if the chain can do without that member.
     pub(super) fn find_slow_member(&self, configuration: &Configuration) -> Option<Reason> {
         let present = configuration.chain.iter().map(|member| member.disk).filter(|disk| self.is_alive(*disk));
         let slow = |disk: &DiskId| self.is_too_slow(*disk) && self.slow_disks.may_try(*disk, self.now);
@@ -151,7 +149,7 @@ impl Coordinator {
         self.can_spare_slow(present).then_some(Reason::Slow(slow))
     }
 
-    /// Describes the slow disk of a replica that is about to join a short chain, for the end of a sentence.
+    /// Describes a live non-member with a slow disk, as a suffix for the status message about a too short chain.
     pub(super) fn describe_slow_learner(&self, configuration: &Configuration) -> Option<String> {
         let joins = |disk: DiskId| configuration.member_id(disk).is_none() && self.is_alive(disk);
         let mut slow =

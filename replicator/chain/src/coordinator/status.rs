@@ -1,11 +1,11 @@
-//! The coordinator's status, and its answers to requested changes of the chain.
+//! The coordinator's status, and its handling of planned reconfigurations ([`ChangeRequest`]).
 
 use replicator_types::DiskId;
 
 use super::{ChangeRequest, Coordinator, CoordinatorEffect, Reason, Stage};
 use crate::{Configuration, ConfigurationCommand};
 
-/// The phase of a coordinator's work.
+/// What a coordinator is currently doing, for status output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CoordinatorPhase {
     /// This node doesn't lead the configuration group.
@@ -14,13 +14,13 @@ pub enum CoordinatorPhase {
     Unfounded,
     /// The chain needs no change, or none is possible.
     Watching,
-    /// The configuration group is asked to grant an attempt to change the chain.
+    /// Waiting for the configuration group to grant a reconfiguration attempt.
     Granting,
-    /// The members are asked to promise that they acknowledge nothing more in this epoch.
+    /// Waiting for the members to promise that they acknowledge nothing more in this epoch.
     Sealing,
-    /// The members' logs are made to end at the same position.
+    /// Waiting for the replicas to truncate or extend their logs to the same position.
     Equalising,
-    /// The configuration group is asked to begin the next epoch.
+    /// Waiting for the configuration group to commit the next epoch.
     Configuring,
 }
 
@@ -29,11 +29,11 @@ pub struct CoordinatorStatus {
     pub phase: CoordinatorPhase,
     /// How many ticks the phase has taken so far.
     pub ticks: u64,
-    /// Why the chain is being changed. None if it isn't.
+    /// Why the chain is being reconfigured. `None` if it isn't.
     pub reason: Option<String>,
-    /// The disks from which the coordinator still expects an answer.
+    /// The replicas whose response or heartbeat the coordinator is waiting for.
     pub waiting_for: Vec<DiskId>,
-    /// A description of the chain's problem and of what would help. None if there is no problem.
+    /// The chain's problem and its remedy, for operators. `None` if there is no problem.
     pub trouble: Option<String>,
 }
 
@@ -42,7 +42,7 @@ fn join_ids(disks: impl IntoIterator<Item = DiskId>) -> String {
 }
 
 impl Coordinator {
-    /// This coordinator's progress. Texts name disks by their ids.
+    /// This coordinator's current status. Its messages name replicas by [`DiskId`].
     #[must_use]
     pub fn status(&self) -> CoordinatorStatus {
         let phase = match (&self.stage, self.configuration()) {
@@ -126,9 +126,11 @@ impl Coordinator {
         None
     }
 
+    /// Accepts, completes or rejects `request`. Ignores it if this node isn't the leader, another request is pending,
+    /// or a member's first heartbeat is still due.
     pub(super) fn request_change(&mut self, request: ChangeRequest) {
         let awaits_first_beat = self.eligible().any(|disk| !self.is_alive(disk) && !self.is_silent(disk));
-        // A transfer that waits for its candidate gives way to a request that is possible now.
+        // A request that is possible now replaces a primary transfer whose candidate isn't ready.
         let gives_way =
             self.leaves_members_alone() && self.candidate_obstacle().is_some() && self.check_request(request).is_ok();
         if !self.leading || self.request.is_some() && !gives_way || awaits_first_beat {
@@ -140,7 +142,7 @@ impl Coordinator {
                 && self.configuration().is_some_and(|now| !request.is_done(now))
         };
         match (request, self.check_request(request)) {
-            (ChangeRequest::Primary(disk), _) if may_get_ready(disk) => self.rejoins.forgive(disk),
+            (ChangeRequest::Primary(disk), _) if may_get_ready(disk) => self.rejoins.reset_delay(disk),
             (_, Err(why)) => return self.effects.push(CoordinatorEffect::ChangeRefused(request, why)),
             (ChangeRequest::Remove(disk), Ok(())) => drop(self.rejoins.removed.insert(disk, 0)),
             (_, Ok(())) => {}
@@ -152,6 +154,7 @@ impl Coordinator {
         }
     }
 
+    /// Checks that `request` is possible now. The error is a message for the operator.
     pub(super) fn check_request(&self, request: ChangeRequest) -> Result<(), String> {
         let configuration = self.configuration().ok_or("there is no chain yet; run `replicator init` first")?;
         let members = configuration.chain.len();
@@ -192,7 +195,8 @@ impl Coordinator {
                     self.record.least_chain
                 ))
             }
-            // Two members must remain: if all nodes stop at once, the last epoch must not be on one disk alone.
+            // Two members must remain: if all nodes shut down at once, the last epoch must not exist on only one
+            // replica.
             ChangeRequest::Leave(member)
                 if self.eligible().filter(|other| *other != member.disk && self.is_alive(*other)).count() < 2 =>
             {
@@ -202,7 +206,8 @@ impl Coordinator {
         }
     }
 
-    /// Refuses the current change request if no attempt begins for it, or the configuration group decides nothing.
+    /// Rejects the pending request on timeout: its candidate or links stay unusable, no attempt starts for it, or the
+    /// configuration group commits nothing. Sealing and equalising have their own timeouts.
     pub(super) fn refuse_stalled_change(&mut self) {
         let Some((_, arrived)) = self.request else { return };
         let limit = self.cold_ticks();
@@ -215,7 +220,8 @@ impl Coordinator {
         }
         if let Some(disk) = self.blocked_primary() {
             self.last_blocked = self.now;
-            // Probes may need `limit` to notice that a cut has ended. The requester waits twice as long.
+            // Probes may need `limit` to notice that a link has recovered. The requester's timeout is about
+            // `2 * limit`.
             if self.now - arrived >= limit + limit / 2 {
                 self.refuse_change(format!("no order that begins with {disk} avoids the links that are stuck"));
             }
@@ -231,7 +237,7 @@ impl Coordinator {
         }
     }
 
-    /// Refuses the current change request, for this reason.
+    /// Rejects the pending request, if any, for the reason `why`.
     pub(super) fn refuse_change(&mut self, why: String) {
         let refused = self.clear_request().map(|request| CoordinatorEffect::ChangeRefused(request, why));
         self.effects.extend(refused);
@@ -245,7 +251,8 @@ impl Coordinator {
         Some(request)
     }
 
-    /// Answers the current change request if `configuration` fulfils it or makes it impossible.
+    /// Updates the pending request for a new `configuration`: completes it, rejects it if its own attempt didn't fulfil
+    /// it, or keeps it pending.
     pub(super) fn check_change(&mut self, configuration: &Configuration) {
         let Some((request, _)) = self.request else { return };
         let epoch = configuration.epoch;
@@ -256,7 +263,7 @@ impl Coordinator {
             }
             self.effects.push(CoordinatorEffect::ChangeDone(request));
         } else if self.candidate_obstacle().is_some() {
-            // The wait begins anew if the candidate has missed the attempt, or has joined and must apply its log.
+            // Restart the timeout if the candidate missed the attempt, or has just joined and must replay its log.
             let has_joined =
                 |disk| self.reason == Some(Reason::Learner(disk)) && configuration.member_id(disk).is_some();
             if self.reason == Some(Reason::Requested) || self.candidate().is_some_and(has_joined) {

@@ -1,17 +1,17 @@
-//! Holds back a request for another primary until that replica, the *candidate*, can take the role.
+//! Primary transfer: delays a request for a new primary until that replica, the *candidate*, can take over.
 //!
-//! The candidate may have been left out for a moment, or still be applying its log, or each order that begins with it may
-//! have a link that doesn't work. An attempt would interrupt writes in vain, or make a chain that must be changed back at
-//! once. A refusal would be too early, as all of these may end within seconds. Only neighbours report stuck links, so the
-//! nodes' probes say whether the other links work.
+//! The candidate may be briefly out of the chain or still replaying its log, or every order that starts with it may
+//! include a broken link. Reconfiguring then would pause writes for nothing, or produce a chain that must be changed
+//! again at once. Rejecting the request would be premature, as these conditions may clear within seconds. Only chain
+//! neighbours report stuck links, so the other links are judged by the nodes' periodic probes.
 
 use replicator_types::DiskId;
 
 use super::{BadLinks, ChangeRequest, Coordinator, Reason, Stage};
 
 impl Coordinator {
-    /// Returns the bad links together with all whose probes fail. They are recorded only when the transfer's own
-    /// attempt begins: an earlier one for another reason would leave out members for probes that may be outdated.
+    /// Returns a copy of `bad_links` that also includes the members' links whose probes fail. Only the transfer's own
+    /// attempt stores this set: probe results may be stale, and must not make an unrelated attempt exclude members.
     pub(super) fn links_with_cuts(&self) -> BadLinks {
         let mut links = self.bad_links.clone();
         for disk in self.eligible() {
@@ -22,25 +22,26 @@ impl Coordinator {
         links
     }
 
-    /// Whether the current attempt may put the candidate `head` before the other `disks`. An attempt for another reason
-    /// leaves that to the transfer if two neighbours would then be cut from each other.
+    /// True if the current attempt may move the candidate `head` to the front of `disks`. An attempt that wasn't
+    /// started for the transfer doesn't do so if probes fail between two neighbours of the resulting order.
     pub(super) fn can_head(&self, head: DiskId, disks: &[DiskId]) -> bool {
         let is_cut = |pair: &[DiskId]| self.distances.is_cut(pair[0], pair[1]);
         matches!(self.reason, Some(Reason::Requested))
             || !self.bad_links.choose_order(disks, Some(head)).windows(2).any(is_cut)
     }
 
-    /// Forgets the bad links whose probes are answered, while a transfer waits.
+    /// While a primary transfer is waiting, forgets the bad links whose probes succeed again.
     pub(super) fn update_links_for_transfer(&mut self) {
         if self.waiting_primary().is_none() {
             return;
         }
-        // One end's word must do if the other one sends no reports, like a node of release 0.5.
+        // A measurement from either end suffices, because a node of release 0.5 reports none.
         let is_probed = |a, b| self.distances.measured(a, b).or(self.distances.measured(b, a)).is_some();
-        self.bad_links.remove_mended(self.now, |a, b| is_probed(a, b) && !self.distances.is_cut(a, b));
+        self.bad_links.remove_recovered(self.now, |a, b| is_probed(a, b) && !self.distances.is_cut(a, b));
     }
 
-    /// The candidate, if bad links keep it from the head of the chain.
+    /// Returns the waiting transfer's candidate if broken links prevent an order that starts with it and keeps all
+    /// members.
     pub(super) fn blocked_primary(&self) -> Option<DiskId> {
         let (head, members): (_, Vec<_>) = (self.waiting_primary()?, self.eligible().collect());
         let order = self.links_with_cuts().choose_order(&members, Some(head));
@@ -48,12 +49,12 @@ impl Coordinator {
         (order.first() != Some(&head) || order.len() < members.len() || would_part).then_some(head)
     }
 
-    /// Why the current request waits for its candidate. None if the candidate is ready, or the request is no transfer.
+    /// Why the transfer's candidate can't become primary yet. `None` if it can, or if no transfer is pending.
     pub(super) fn candidate_obstacle(&self) -> Option<String> {
         self.check_request(ChangeRequest::Primary(self.candidate()?)).err()
     }
 
-    /// The replica that the current request shall make the primary.
+    /// The replica that the pending request would make primary. `None` if no transfer is pending.
     pub(super) fn candidate(&self) -> Option<DiskId> {
         match self.request {
             Some((ChangeRequest::Primary(disk), _)) => Some(disk),
@@ -61,7 +62,7 @@ impl Coordinator {
         }
     }
 
-    /// The candidate, unless an attempt is in progress.
+    /// The pending transfer's candidate, unless a reconfiguration attempt is in progress.
     fn waiting_primary(&self) -> Option<DiskId> {
         self.candidate().filter(|_| matches!(self.stage, Stage::Watching))
     }
