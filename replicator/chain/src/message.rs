@@ -1,5 +1,5 @@
-//! The messages between replicas and coordinators. A message may be lost: a sender that waits for an answer repeats the
-//! message at a later tick.
+//! The messages between replicas and coordinators. Any message may be lost: a sender that awaits a response retries at
+//! a later tick.
 
 use bytes::Bytes;
 use replicator_types::{DiskId, Epoch, LogIndex, Position, codec};
@@ -11,67 +11,71 @@ use crate::{Configuration, MemberId, Promise};
 pub struct LogEntry {
     /// The epoch in which a primary appended the entry, and the entry's index.
     pub position: Position,
-    /// The content, which the protocol never reads.
+    /// Opaque to the protocol.
     #[serde(with = "codec::part")]
     pub payload: Bytes,
 }
 
-/// The state of a replica's link to its successor, for the coordinator and for `status`.
+/// A replica's replication progress to its successor, for the coordinator and for `status`. An index of 0 can also mean
+/// that there is no such entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LinkStatus {
-    /// Disk of the successor.
+    /// The successor.
     pub to: DiskId,
     /// The last index sent to the successor.
     pub sent: LogIndex,
     /// The last index that the successor has received.
     pub received: LogIndex,
-    /// The last index that the successor and all replicas behind it hold durably.
+    /// The last index that is durable on the successor and on all replicas downstream.
     pub durable: LogIndex,
-    /// How many ticks have passed since the successor's last answer.
+    /// Ticks since the successor's last acknowledgement.
     pub silent_ticks: u32,
 }
 
-/// A message from one disk to another. Each carries the sender's epoch. docs/internals/chain.md says what a receiver in another
-/// epoch does with it.
+/// A message of the chain protocol. Each carries an epoch; docs/internals/chain.md, "Messages between replicas", says
+/// how a receiver in another epoch handles it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message {
-    /// From a predecessor to its successor: entries, the commit index and the newest read barrier. Without entries it
-    /// is a heartbeat, or announces a commit or a barrier.
+    /// From a predecessor to its successor: replicates entries, the commit index and the newest read barrier. Without
+    /// entries, it is a heartbeat, or announces a new commit index or barrier.
     Append {
         /// The sender's epoch.
         epoch: Epoch,
-        /// Position of the entry before the first one of `entries`. None at the beginning of the log, and in an
-        /// announcement that may overtake entries.
+        /// Position of the entry that precedes `entries`. `None` at the beginning of the log, and in an empty `Append`
+        /// that may overtake entries in flight.
         previous: Option<Position>,
         /// Entries with contiguous indexes. May be empty.
         entries: Vec<LogEntry>,
         /// The last committed position. None if nothing is committed.
         commit: Option<Position>,
-        /// Number of the newest barrier in this epoch. Linearizable reads wait until a barrier has passed all members.
+        /// Sequence number of the newest read barrier in this epoch. A linearizable read waits until all members have
+        /// acknowledged its barrier.
         barrier: u64,
     },
-    /// From a successor to its predecessor. Within an epoch no field but `gap` ever decreases.
+    /// From a successor to its predecessor: reports replication progress. Within an epoch, `received`, `durable` and
+    /// `barrier` never decrease.
     Acknowledged {
         /// The sender's epoch.
         epoch: Epoch,
         /// The last entry in the sender's log.
         received: Option<Position>,
-        /// The sender and all replicas behind it hold the log durably up to here.
+        /// The last entry that is durable on the sender and on all replicas downstream.
         durable: Option<Position>,
-        /// Number of the last read barrier that the sender and all replicas behind it have passed.
+        /// The newest read barrier that has reached the sender and all replicas downstream.
         barrier: u64,
-        /// Whether the sender misses entries before the last `Append`. The predecessor then sends again from after
+        /// True if the sender may have missed entries. It asks the predecessor to retransmit everything after
         /// `received`.
         gap: bool,
     },
-    /// From a coordinator to a member or learner: promise to acknowledge nothing more in this epoch.
+    /// From a coordinator to a member or learner: requests a durable promise to acknowledge nothing more in this epoch.
+    /// The response is `Sealed`.
     Seal {
         /// The configuration that the attempt is to replace.
         configuration: Configuration,
-        /// Number of the attempt to change the chain, which the configuration group has granted to the coordinator.
+        /// Number of the reconfiguration attempt that the configuration group has granted to the coordinator.
         attempt: u64,
     },
-    /// Answers `Seal`. Both the promise and the log are durable by then.
+    /// Response to `Seal`, sent once the promise and the sender's whole log are durable.
     Sealed {
         /// The sender's durable promise, for the attempt of the `Seal`.
         promise: Promise,
@@ -80,38 +84,40 @@ pub enum Message {
         /// The last entry in the sender's log.
         last: Option<Position>,
     },
-    /// From a coordinator to a replica that has answered `Seal`: make your log end at `target`.
+    /// From a coordinator to a replica that has sent `Sealed`: truncate the log, or fetch entries, so that it ends at
+    /// `target`. The response is `Equal`.
     Equalise {
-        /// The epoch to end and the number of the attempt to change the chain, as the receiver has promised them.
+        /// The epoch and reconfiguration attempt. Must equal the receiver's promise.
         promise: Promise,
         /// The position at which every log must end.
         target: Option<Position>,
-        /// Disk of a replica that has all entries up to `target`.
+        /// A replica that has all entries up to `target`.
         source: DiskId,
     },
-    /// Answers `Equalise`: the sender's log ends at its `target`, durably.
+    /// Response to `Equalise`, sent once the sender's log durably ends at the `target`.
     Equal {
-        /// The epoch to end and the number of the attempt to change the chain.
+        /// The epoch and reconfiguration attempt of the `Equalise`.
         promise: Promise,
         /// The sender.
         member: MemberId,
         /// The last entry in the sender's log, which is the `target` of `Equalise`.
         last: Option<Position>,
     },
-    /// Asks for the entries after `last`.
+    /// From a learner, or a replica that got `Equalise`: requests the entries after `last`. The response is `Fetched`
+    /// or `Purged`.
     Fetch {
         /// The sender's epoch.
         epoch: Epoch,
-        /// Number of the attempt to change the chain for which the sender fetches: the receiver then sends all its
-        /// entries. None if the sender only wants committed ones.
+        /// The reconfiguration attempt for which the sender fetches; the response then includes uncommitted entries.
+        /// `None` requests only committed entries.
         attempt: Option<u64>,
         /// The last position that the sender believes to be in both logs. None for the beginning of the log.
         last: Option<Position>,
-        /// Number of this request, which the answer repeats.
+        /// Request number, echoed in the response.
         number: u64,
     },
-    /// Answers `Fetch` with the entries after `previous`. If the receiver's log differs there, it gets no entries and
-    /// an earlier `previous`, from which it asks again.
+    /// Response to `Fetch`. If the sender's log doesn't contain the requested `last`, the response has no entries and
+    /// an earlier `previous`, from which the requester continues to search for a common position.
     Fetched {
         /// The sender's epoch.
         epoch: Epoch,
@@ -124,8 +130,8 @@ pub enum Message {
         /// The last position that the sender knows to be committed.
         commit: Option<Position>,
     },
-    /// Answers `Fetch` if the wanted entries are purged: the sender's log begins after `through`. A learner that gets
-    /// this in an attempt passes it on to the coordinator.
+    /// Response to `Fetch` if the requested entries have been purged. A replica that gets this while fetching for a
+    /// reconfiguration attempt forwards it to the coordinator.
     Purged {
         /// The sender's epoch.
         epoch: Epoch,
@@ -134,13 +140,14 @@ pub enum Message {
         /// The last entry that the source has purged.
         through: Position,
     },
-    /// From a replica to the coordinator, at each tick: it is alive, and this is its state.
+    /// Heartbeat from a replica to the coordinator, sent at each tick. Also sent to a peer in a newer epoch, which
+    /// responds with `Configured`.
     Beat {
         /// The sender.
         member: MemberId,
         /// The newest epoch that the sender knows.
         epoch: Epoch,
-        /// The sender's promise.
+        /// The sender's highest durable promise.
         promise: Promise,
         /// The last entry in the sender's log.
         last: Option<Position>,
@@ -162,8 +169,8 @@ impl Message {
         matches!(self, Self::Append { entries, .. } | Self::Fetched { entries, .. } if !entries.is_empty())
     }
 
-    /// Whether the message must arrive in order with entries: it has some, or says which ones were sent before it. A
-    /// large entry delays such messages by seconds on a slow link; all others may overtake it.
+    /// True if the message must be delivered in order with entries, because it carries entries or refers to those sent
+    /// before it. On a slow link, a large entry delays such messages by seconds; other messages may overtake it.
     #[must_use]
     pub const fn is_ordered_with_entries(&self) -> bool {
         match self {

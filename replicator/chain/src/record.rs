@@ -1,16 +1,17 @@
-//! The state of the configuration group: the chain's members, and the attempt that may change them.
+//! The replicated state machine of the configuration group (Raft): the chain's members, and the reconfiguration attempt
+//! that may replace them.
 
 use std::fmt;
 
 use replicator_types::{DiskId, Epoch, Incarnation, Position, codec::Format};
 use serde::{Deserialize, Serialize};
 
-/// The id of a chain member: a disk, and one run of a process on it. A disk acknowledges entries only in the
-/// incarnation that the configuration names. In later incarnations, its log still counts when the next chain is formed.
+/// Identifies a chain member: a replica id, and one run of that replica's process. A replica acknowledges entries only
+/// in the incarnation that the configuration names. After a restart, its log still counts in forming the next chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct MemberId {
     pub disk: DiskId,
-    /// How often a process has started on the disk.
+    /// How many times a process has started on the replica's data directory.
     pub incarnation: Incarnation,
 }
 
@@ -25,7 +26,7 @@ impl fmt::Display for MemberId {
 pub struct Configuration {
     /// Number of the configuration, from 1.
     pub epoch: Epoch,
-    /// The members from primary to tail. Never empty, and no disk twice.
+    /// The members from primary to tail. Invariant: not empty, and no replica appears twice.
     pub chain: Vec<MemberId>,
     /// The position at which every member's log ended when the epoch began. None if the logs were empty.
     pub start: Option<Position>,
@@ -35,13 +36,13 @@ impl Configuration {
     /// The first member, which orders and commits the entries.
     ///
     /// # Panics
-    /// If the chain is empty, which no configuration of a [`ConfigurationRecord`] is.
+    /// If the chain is empty, which it never is in a [`ConfigurationRecord`].
     #[must_use]
     pub fn primary(&self) -> MemberId {
         *self.chain.first().expect("a recorded chain has a member")
     }
 
-    /// The id with which `disk` is a member. None if it isn't one.
+    /// The member id, with its incarnation, of the replica `disk`. `None` if the replica isn't in the chain.
     #[must_use]
     pub fn member_id(&self, disk: DiskId) -> Option<MemberId> {
         self.chain.iter().copied().find(|member| member.disk == disk)
@@ -61,28 +62,30 @@ impl Configuration {
         self.chain.get(at.checked_sub(1)?).copied()
     }
 
-    /// Whether the log of a member's disk can end at `last`: at the start, which the member had confirmed, or with an
-    /// entry that was appended in this epoch. A log that ends elsewhere is an old copy, even above the start: its last
-    /// entries were cut off before the epoch began. If the last entry is of a later epoch, this configuration is
-    /// outdated, and the disk isn't.
+    /// True if a member's log can legitimately end at `last`: at `start`, or with a later entry of this or a newer
+    /// epoch.
+    ///
+    /// Any other log has lost entries or is an old copy. That includes a log that passes `start` with entries of an
+    /// older epoch, as those were truncated before this epoch began. An entry of a newer epoch only shows that this
+    /// configuration is outdated.
     pub(crate) fn matches_log_end(&self, last: Option<Position>) -> bool {
         last == self.start || last >= self.start && last.is_some_and(|last| last.epoch >= self.epoch)
     }
 
-    /// Whether the members can form a chain: there is at least one, and no disk twice.
+    /// True if `chain` is valid: it isn't empty, and no replica appears twice.
     pub(crate) fn is_chain(chain: &[MemberId]) -> bool {
         let twice = |(at, member): (usize, &MemberId)| chain[..at].iter().any(|before| before.disk == member.disk);
         !chain.is_empty() && !chain.iter().enumerate().any(twice)
     }
 }
 
-/// A disk's durable promise to acknowledge nothing more in `epoch` or an earlier one, and to obey no attempt to change
-/// the chain before number `attempt`.
+/// A replica's durable promise to acknowledge nothing more in `epoch` or earlier, and to ignore reconfiguration
+/// attempts below `(epoch, attempt)`. Comparable to a promise in Paxos.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Promise {
-    /// The last epoch in which the disk acknowledges nothing more. 0 if it has promised nothing.
+    /// The highest epoch in which the replica acknowledges nothing more. 0 if it has promised nothing.
     pub epoch: Epoch,
-    /// Number of the attempt to change the chain, counted within the epoch.
+    /// Number of the reconfiguration attempt, counted within the epoch.
     pub attempt: u64,
 }
 
@@ -92,7 +95,7 @@ pub struct Promise {
 pub struct Attempt {
     /// How many attempts were granted in this epoch. 0 if none was.
     pub number: u64,
-    /// Disk of the coordinator that asked for the attempt, and a number that no other request of this disk has.
+    /// The coordinator that requested the attempt, and a nonce that is unique among that node's requests.
     pub by: (DiskId, u64),
 }
 
@@ -101,17 +104,17 @@ pub struct Attempt {
 pub struct ConfigurationRecord {
     /// The current configuration. None before the chain is founded.
     pub configuration: Option<Configuration>,
-    /// The last attempt to replace the configuration that was granted in its epoch.
+    /// The last reconfiguration attempt granted in the current epoch.
     pub attempt: Attempt,
-    /// The least number of members with which the chain takes writes.
+    /// Minimum chain length for accepting writes.
     pub least_chain: u32,
 }
 
 /// A change of the [`ConfigurationRecord`]. Each is an entry of the configuration group's log.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ConfigurationCommand {
-    /// Founds the chain. A new cluster begins with epoch 1 and empty logs. After `replicator recover`, the chain begins
-    /// where the surviving log ends, in an epoch above all that the disk has seen.
+    /// Sets the first configuration. A new cluster starts in epoch 1 with empty logs. After `replicator recover`, the
+    /// chain starts at the end of the surviving log, in an epoch above all that the surviving replica has seen.
     Found {
         /// The first epoch, at least 1.
         epoch: Epoch,
@@ -119,17 +122,18 @@ pub enum ConfigurationCommand {
         chain: Vec<MemberId>,
         /// The position at which every member's log ends. None if the logs are empty.
         start: Option<Position>,
-        /// The least number of members with which the chain takes writes.
+        /// Minimum chain length for accepting writes.
         least_chain: u32,
     },
     /// Asks the configuration group to grant the next attempt to replace the configuration of `epoch`.
     Attempt {
         /// The epoch that the attempt is to end.
         epoch: Epoch,
-        /// Disk of the coordinator that asks, and a number that no other request of this disk has.
+        /// The requesting coordinator, and a nonce that is unique among that node's requests.
         by: (DiskId, u64),
     },
-    /// Begins the next epoch, unless `epoch` has ended or a later attempt was granted in it (safety rule 7).
+    /// Begins the next epoch by compare-and-set: fails if `epoch` has ended, or if `attempt` isn't the last attempt
+    /// granted in it (safety rule 7).
     Configure {
         /// The epoch that ends.
         epoch: Epoch,
@@ -152,12 +156,12 @@ impl Format for ConfigurationCommand {
 pub enum CommandResult {
     /// The record has changed.
     Done,
-    /// The record hasn't changed, as the command was made for another state of it.
+    /// The record is unchanged: the command expected another epoch or attempt, or is invalid.
     Stale,
 }
 
 impl ConfigurationRecord {
-    /// Applies a command from the configuration group's log. The result is the same on every voter.
+    /// Applies a committed command from the configuration group's log. Deterministic.
     pub fn apply(&mut self, command: ConfigurationCommand) -> CommandResult {
         match command {
             ConfigurationCommand::Found { epoch, chain, start, least_chain } => {

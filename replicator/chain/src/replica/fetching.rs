@@ -1,8 +1,8 @@
-//! Fetches missing entries from another replica, and serves them. A learner fetches from the chain. In an attempt to
-//! change the chain, a replica fetches from one whose log it must copy.
+//! Log catch-up, for both the requester and the source. A learner fetches committed entries from chain members. During
+//! a reconfiguration attempt, a sealed replica fetches up to the coordinator's target.
 //!
-//! If the source has purged the wanted entries, a learner continues from an image. No other replica needs one: purged
-//! entries are committed, so every member of the epoch holds them.
+//! If the source has purged the needed entries, a learner continues from an image (snapshot). Members never need an
+//! image: purged entries are committed, so every member of the epoch has them.
 
 use std::collections::BTreeSet;
 
@@ -15,83 +15,85 @@ use super::{
 };
 use crate::{ChainTiming, LogEntry, Message};
 
-/// The state of a replica that fetches missing entries from others. One question is in flight at a time.
+/// The requester's catch-up state. At most one `Fetch` is outstanding at a time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Fetching {
-    question: Option<Question>,
-    /// Counts the replicas that were asked for entries, to choose the next one.
-    turn: usize,
-    /// Ticks since the last `Fetch` was sent, or since entries were last arriving from its receiver.
+    request: Option<FetchRequest>,
+    /// Round-robin index into `Replica::sources`, modulo its length.
+    source_index: usize,
+    /// Ticks since the last `Fetch` was sent, or since entries were last arriving from one of its sources.
     waited_ticks: u64,
-    /// How many ticks an answer may take before the question is repeated. Doubles each time.
-    patience_ticks: u64,
-    /// The last position that the source of the entries is known to have.
+    /// Backed-off timeout before the `Fetch` is resent. Doubles with each retry; 0 selects the base timeout.
+    timeout_ticks: u64,
+    /// The last position that a source is known to have. Only for status output.
     goal: Option<Position>,
-    /// The log is committed up to here, according to a source. It may not be durable yet.
+    /// The local log is committed up to here, according to a source. These entries may not be locally durable yet.
     known_commit: Option<Position>,
-    /// Whether to fetch more as soon as the log's last change is durable.
+    /// True if fetching continues at the next `LogDurable`.
     fetch_when_durable: bool,
-    /// Whether an image has been requested.
+    /// True while a `GetImage` is outstanding.
     awaits_image: bool,
-    /// Ticks until an image may be requested again, after a request that failed.
+    /// Remaining ticks before an image may be requested again after a failure.
     image_pause_ticks: u64,
-    /// The last wait between two requests for an image, in ticks. Doubles each time.
+    /// The last backoff between image requests, in ticks. Doubles with each failure.
     image_wait_ticks: u64,
 }
 
+/// An outstanding `Fetch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Question {
+struct FetchRequest {
     source: DiskId,
-    /// All disks that were asked this question; `source` was the last. The first answer counts.
+    /// All replicas that were sent this request, most recently `source`. The first response wins.
     asked: BTreeSet<DiskId>,
     number: u64,
-    /// A position of this log that the source may hold too.
+    /// A position in the local log that the source may have too. Sent as `last`.
     guess: Option<Position>,
 }
 
 /// The content of a `Fetched` message.
 #[derive(Debug, Clone)]
-pub(super) struct Answer {
+pub(super) struct FetchResponse {
     pub(super) previous: Option<Position>,
     pub(super) entries: Vec<LogEntry>,
     pub(super) commit: Option<Position>,
 }
 
-/// What a replica fetches entries for.
+/// Why a replica is fetching entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// To make its log end at the position that the coordinator demands.
+    /// To make its log end at the target of a reconfiguration attempt.
     Target(Option<Position>),
-    /// To get all committed entries.
+    /// To catch up with the committed entries, as a learner.
     Committed {
-        /// Whether the log must keep all its entries, because the next chain may depend on them.
+        /// True if the log must not be truncated, because the next chain may depend on its entries.
         only_append: bool,
     },
 }
 
 impl Fetching {
     pub(super) fn source_and_goal(&self) -> Option<(DiskId, Option<Position>)> {
-        self.question.as_ref().map(|question| (question.source, self.goal))
+        self.request.as_ref().map(|request| (request.source, self.goal))
     }
 
-    /// Counts a tick. Returns whether to ask the next source. An answer may still be on its way over a slow link, where
-    /// copies of it would only delay what follows. So each repetition doubles the time that an answer may take.
-    pub(super) fn tick(&mut self, first_patience_ticks: u64, timing: &ChainTiming) -> bool {
+    /// Counts a tick. Returns true if the outstanding `Fetch` has timed out and must be resent, to the next source.
+    /// Each retry doubles the timeout: the response may still be crossing a slow link, which duplicates would only
+    /// congest.
+    pub(super) fn tick(&mut self, base_timeout_ticks: u64, timing: &ChainTiming) -> bool {
         self.image_pause_ticks = self.image_pause_ticks.saturating_sub(1);
         self.waited_ticks += 1;
-        let patience = self.patience_ticks.max(first_patience_ticks);
-        let again = self.question.is_some() && self.waited_ticks >= patience;
+        let timeout = self.timeout_ticks.max(base_timeout_ticks);
+        let again = self.request.is_some() && self.waited_ticks >= timeout;
         if again {
-            self.patience_ticks = (2 * patience).min(timing.patience_max_ticks);
-            self.turn += 1;
+            self.timeout_ticks = (2 * timeout).min(timing.patience_max_ticks);
+            self.source_index += 1;
         }
         again
     }
 }
 
 impl Replica {
-    /// What to fetch entries for, and from which disk. None if nothing is to be fetched. A disk of the chain that has
-    /// promised to end the epoch fetches only for the attempt, as its log end may determine the target.
+    /// Returns why to fetch and from which replica, or `None` if this replica must not fetch. A sealed member fetches
+    /// only after `Equalise`, because the log end that it reported may determine the target.
     fn purpose(&self) -> Option<(Purpose, DiskId)> {
         let configuration = self.configuration.as_ref()?;
         let eligible = configuration.member_id(self.member.disk).is_some();
@@ -106,40 +108,39 @@ impl Replica {
         }
         let only_append = eligible || self.promise.epoch >= configuration.epoch;
         let sources = self.sources();
-        let source = *sources.get(self.fetching.turn.checked_rem(sources.len())?)?;
+        let source = *sources.get(self.fetching.source_index.checked_rem(sources.len())?)?;
         Some((Purpose::Committed { only_append }, source))
     }
 
-    /// The other members of the chain, in the order in which a learner asks them for entries: the tail first.
+    /// The other chain members, in the order in which a learner tries them: tail first.
     fn sources(&self) -> Vec<DiskId> {
         let chain = self.configuration.iter().flat_map(|configuration| configuration.chain.iter().rev());
         chain.map(|member| member.disk).filter(|disk| *disk != self.member.disk).collect()
     }
 
-    /// Whether the entries that aren't durable yet fit into a window. If not, nothing more is fetched, as these entries
-    /// take up memory.
+    /// True if the entries that aren't durable yet fit into a send window. Otherwise fetching pauses, to bound memory.
     fn is_flushed_enough(&self) -> bool {
         let entries = LogIndex::after(self.log_progress.last).0 - LogIndex::after(self.log_progress.durable).0;
         entries < self.timing.window_entries_max as u64
             && self.log_progress.unflushed_bytes < WINDOW_MESSAGES * self.timing.message_bytes_max
     }
 
-    /// Continues fetching at a tick. During an attempt to change the chain, a question is repeated sooner, as the
-    /// coordinator doesn't wait for a replica that gets no entries.
+    /// Continues fetching at a tick, and retries a `Fetch` that has timed out. The timeout is shorter while equalising,
+    /// because the coordinator soon gives up on a replica that makes no progress.
     pub(super) fn continue_fetching(&mut self, log: &dyn LogView) {
         let ChainTiming { suspect_ticks, answer_ticks, .. } = self.timing;
-        let patience = if self.is_equalising() { answer_ticks / 2 } else { suspect_ticks };
-        let asked = || self.fetching.question.iter().flat_map(|question| &question.asked);
+        let timeout = if self.is_equalising() { answer_ticks / 2 } else { suspect_ticks };
+        let asked = || self.fetching.request.iter().flat_map(|request| &request.asked);
         let round_trip = asked().map(|source| self.measurements.round_trip(*source)).max().unwrap_or_default();
         if asked().any(|source| self.measurements.receiving_from.contains(source)) {
             self.fetching.waited_ticks = 0;
         }
-        let again = self.fetching.tick(patience + 2 * self.timing.ticks(round_trip), &self.timing);
+        let again = self.fetching.tick(timeout + 2 * self.timing.ticks(round_trip), &self.timing);
         self.fetch(again, log);
     }
 
-    /// Takes the next step of fetching: truncates the log, or sends a question. With `again` it repeats the question
-    /// that is in flight.
+    /// Takes the next catch-up step: truncates a log that extends beyond the target, or sends a `Fetch`. An outstanding
+    /// `Fetch` is resent only if `again` is set or the source has changed.
     pub(super) fn fetch(&mut self, again: bool, log: &dyn LogView) {
         let Some((purpose, source)) = self.purpose() else { return };
         if let Purpose::Target(target) = purpose {
@@ -157,23 +158,23 @@ impl Replica {
             self.fetching.fetch_when_durable = true;
             return;
         }
-        match &mut self.fetching.question {
-            Some(question) if question.source == source && !again => {}
-            Some(question) if question.guess == self.log_progress.last => {
-                question.source = source;
-                question.asked.insert(source);
-                self.send_question();
+        match &mut self.fetching.request {
+            Some(request) if request.source == source && !again => {}
+            Some(request) if request.guess == self.log_progress.last => {
+                request.source = source;
+                request.asked.insert(source);
+                self.send_request();
             }
             _ => self.ask(source, self.log_progress.last),
         }
     }
 
-    /// Handles a new connection to `disk`. A question to it may be lost, and the silence until now says nothing about
-    /// the new connection.
+    /// Handles a new connection to `disk`: resends a `Fetch` that may have been lost, and resets the backoff, as
+    /// earlier timeouts say nothing about the new connection.
     pub(super) fn on_source_connected(&mut self, disk: DiskId) {
-        self.fetching.patience_ticks = 0;
-        if self.fetching.question.as_ref().is_some_and(|question| question.source == disk) {
-            self.send_question();
+        self.fetching.timeout_ticks = 0;
+        if self.fetching.request.as_ref().is_some_and(|request| request.source == disk) {
+            self.send_request();
         }
     }
 
@@ -182,57 +183,57 @@ impl Replica {
     }
 
     fn ask(&mut self, source: DiskId, guess: Option<Position>) {
-        self.question_number += 1;
-        let (asked, number) = (BTreeSet::from([source]), self.question_number);
-        self.fetching.question = Some(Question { source, asked, number, guess });
-        self.send_question();
+        self.request_number += 1;
+        let (asked, number) = (BTreeSet::from([source]), self.request_number);
+        self.fetching.request = Some(FetchRequest { source, asked, number, guess });
+        self.send_request();
     }
 
-    fn send_question(&mut self) {
+    fn send_request(&mut self) {
         self.fetching.waited_ticks = 0;
-        if let Some(Question { source, number, guess, .. }) = self.fetching.question {
+        if let Some(FetchRequest { source, number, guess, .. }) = self.fetching.request {
             let attempt = self.is_equalising().then_some(self.promise.attempt);
             let message = Message::Fetch { epoch: self.epoch(), attempt, last: guess, number };
             self.effects.push(ReplicaEffect::Send { to: source, message });
         }
     }
 
-    /// Ends the question in flight if this message answers it. Otherwise the answer is late, and the result is None.
-    /// `goal` is the last position of the source, which also gets the next question.
-    fn end_question(&mut self, from: DiskId, number: u64, goal: Option<Position>) -> Option<Question> {
-        let turn = self.sources().iter().position(|source| *source == from);
+    /// Removes and returns the outstanding `Fetch` if response `number` from `from` matches it; `None` for a stale
+    /// response. A learner sends its next `Fetch` to the same source, which is known to have `goal`.
+    fn complete_request(&mut self, from: DiskId, number: u64, goal: Option<Position>) -> Option<FetchRequest> {
+        let source_index = self.sources().iter().position(|source| *source == from);
         let fetching = &mut self.fetching;
-        let question =
-            fetching.question.take_if(|question| question.number == number && question.asked.contains(&from))?;
-        fetching.turn = turn.unwrap_or(fetching.turn);
+        let request = fetching.request.take_if(|request| request.number == number && request.asked.contains(&from))?;
+        fetching.source_index = source_index.unwrap_or(fetching.source_index);
         fetching.goal = goal;
-        Some(question)
+        Some(request)
     }
 
-    /// Truncates the log to `position`, as the source doesn't have the later entries. If a write is still in flight,
-    /// this is tried again when it is durable.
+    /// Truncates the log to `position`, unless `purpose` forbids it. If a write is in flight, does nothing yet:
+    /// fetching resumes when the write is durable.
     fn truncate(&mut self, position: Option<Position>, purpose: Purpose) {
         self.fetching.fetch_when_durable = true;
         if self.log_progress.is_settled() && purpose != (Purpose::Committed { only_append: true }) {
-            self.fetching.question = None;
+            self.fetching.request = None;
             self.log_progress.truncate(position);
             self.effects.push(ReplicaEffect::TruncateLog(position));
         }
     }
 
-    /// Handles `Fetched`. It has entries that follow this log's end, or an earlier position that both logs may have.
-    pub(super) fn on_fetched(&mut self, from: DiskId, number: u64, answer: Answer, log: &dyn LogView) {
+    /// Handles `Fetched`. If `previous` is the local log's end, appends the entries. If it is an earlier local
+    /// position, truncates the divergent suffix. Otherwise continues the search for a common position, as in Raft.
+    pub(super) fn on_fetched(&mut self, from: DiskId, number: u64, response: FetchResponse, log: &dyn LogView) {
         let Some((purpose, _)) = self.purpose() else { return };
-        if !continues(answer.previous, &answer.entries, self.epoch()) {
+        if !continues(response.previous, &response.entries, self.epoch()) {
             return;
         }
-        let Some(Question { guess, .. }) = self.end_question(from, number, answer.commit) else { return };
-        let previous = answer.previous;
+        let Some(FetchRequest { guess, .. }) = self.complete_request(from, number, response.commit) else { return };
+        let previous = response.previous;
         if previous > guess || LogIndex::after(previous) > LogIndex::after(guess) {
-            return; // A correct replica never sends this. The question is repeated at a later tick.
+            return; // A correct replica never sends this. The next tick sends a new `Fetch`.
         }
         if previous == guess && previous == self.log_progress.last {
-            self.take_fetched(purpose, answer, log);
+            self.take_fetched(purpose, response, log);
         } else if holds(log, previous) {
             self.truncate(previous, purpose); // Both logs have this position.
         } else {
@@ -240,16 +241,16 @@ impl Replica {
         }
     }
 
-    /// Appends fetched entries, which follow this log's end.
-    fn take_fetched(&mut self, purpose: Purpose, answer: Answer, log: &dyn LogView) {
-        let Answer { mut entries, commit, .. } = answer;
+    /// Appends fetched entries, which follow the local log's end, and requests more if the log is still behind.
+    fn take_fetched(&mut self, purpose: Purpose, response: FetchResponse, log: &dyn LogView) {
+        let FetchResponse { mut entries, commit, .. } = response;
         if let Purpose::Target(target) = purpose {
             let index = target.map(|target| target.index);
             entries.retain(|entry| Some(entry.position.index) <= index);
             let end = entries.last().map(|end| end.position);
             if end != target && end.is_some_and(|end| Some(end.index) == index) {
-                // The source doesn't have the target entry. The coordinator will name another source, or leave this
-                // replica out.
+                // The source has another entry at the target's index. The coordinator will name another source, or
+                // exclude this replica.
                 return;
             }
         }
@@ -259,7 +260,7 @@ impl Replica {
             self.effects.push(ReplicaEffect::AppendLog(entries));
         }
         if let Purpose::Committed { .. } = purpose {
-            // The source holds this log's last entry, so both logs are equal up to there.
+            // The source has the local log's last entry, so both logs are equal up to there (invariant 5).
             self.fetching.known_commit = commit.min(self.log_progress.last);
         }
         self.commit_fetched();
@@ -277,7 +278,7 @@ impl Replica {
         self.effects.extend(self.log_progress.commit_to(position).map(ReplicaEffect::Committed));
     }
 
-    /// Commits and fetches more after a write has become durable, so that the disk sets the pace.
+    /// After a write has become durable, commits the fetched entries and fetches more.
     pub(super) fn on_fetched_durable(&mut self, log: &dyn LogView) {
         self.commit_fetched();
         if std::mem::take(&mut self.fetching.fetch_when_durable) || self.is_equalising() {
@@ -285,24 +286,25 @@ impl Replica {
         }
     }
 
-    /// Handles `Purged`: the source no longer has the wanted entries.
+    /// Handles `Purged`: requests an image (snapshot) if this replica may load one. If it is equalising, notifies the
+    /// coordinator instead.
     pub(super) fn on_source_purged(&mut self, from: DiskId, number: u64, through: Position) {
-        if self.end_question(from, number, Some(through)).is_none() {
+        if self.complete_request(from, number, Some(through)).is_none() {
             return;
         }
         if !self.may_enter(through) {
             return self.decline_attempt(through);
         }
         if self.fetching.image_pause_ticks > 0 {
-            self.fetching.turn += 1; // Another source's log may begin earlier.
+            self.fetching.source_index += 1; // Another source's log may begin earlier.
             return;
         }
         self.fetching.awaits_image = true;
         self.effects.push(ReplicaEffect::GetImage { from, at_least: through });
     }
 
-    /// Whether this replica may continue from an image of this position. A disk whose log may count for the next epoch
-    /// must keep its entries, and an image below the commit index would lose committed ones.
+    /// True if this replica may load an image (snapshot) at position `image`. A replica whose log may count for the
+    /// next epoch must keep its entries, and an image below the commit index would lose committed entries.
     fn may_enter(&self, image: Position) -> bool {
         let learns = matches!(self.purpose(), Some((Purpose::Committed { only_append: false }, _)));
         learns
@@ -317,21 +319,22 @@ impl Replica {
         let fetching = &mut self.fetching;
         fetching.awaits_image = false;
         let Some(image) = image else {
-            // The next source is asked at the next tick. The wait before the next image doubles.
-            fetching.turn += 1;
+            // Try the next source at the next tick, and back off before requesting another image.
+            fetching.source_index += 1;
             fetching.image_wait_ticks = (2 * fetching.image_wait_ticks).clamp(patience_min_ticks, patience_max_ticks);
             fetching.image_pause_ticks = fetching.image_wait_ticks;
             return;
         };
-        fetching.question = None; // Its answer would refer to the old log.
+        fetching.request = None; // Its response would refer to the old log.
         fetching.image_wait_ticks = 0;
         fetching.fetch_when_durable = true;
         self.log_progress.enter(image, log.position(image.index) == Some(image));
         self.effects.push(ReplicaEffect::EnterImage(image));
     }
 
-    /// Handles `Fetch`: sends the entries after `last` if this log has that position, and otherwise an earlier position
-    /// that both logs may have.
+    /// Handles `Fetch`: sends the entries after `last` if the local log contains `last`, and otherwise an earlier
+    /// candidate for a common position. An active member serves committed entries. A sealed replica serves its whole
+    /// log, but only for the attempt that it has promised.
     pub(super) fn serve(
         &mut self,
         from: DiskId,

@@ -1,24 +1,24 @@
-//! The events that a replica takes, the effects that it returns, and how it reads the log.
+//! The replica's inputs (events), its outputs (effects), and its read access to the log.
 
 use bytes::Bytes;
 use replicator_types::{DiskId, Epoch, LogIndex, Position};
 
 use crate::{Configuration, LinkStatus, LogEntry, Measurements, MemberId, Message, Promise};
 
-/// Read access to the log, as the effects of all earlier steps have left it. Indexes begin at 0, and epochs never
-/// decrease.
+/// Read access to the log, which must reflect all effects of earlier steps. Indexes start at 0, and epochs never
+/// decrease along the log.
 pub trait LogView {
-    /// The last entry that was purged after an image. None if the log still has its beginning.
+    /// The last entry that was purged because an image (snapshot) covers it. `None` if nothing was purged.
     fn purged(&self) -> Option<Position>;
 
-    /// Position of the last entry. None if the log is empty.
+    /// Position of the last entry. Equals `purged` if the log is empty.
     fn last(&self) -> Option<Position>;
 
-    /// The position of the entry with this index, if the log has it. The last purged entry's position is known too.
+    /// Position of the entry at `index`, if that entry is in the log or is the last purged entry.
     fn position(&self, index: LogIndex) -> Option<Position>;
 
-    /// The entries of `from..to` that exist: at least one if there is one, and no more once `bytes_max` of payload are
-    /// read. Returns none on failure, and the driver then stops the node.
+    /// Reads the existing entries in `from..to`, up to `bytes_max` payload bytes, but always includes the first entry.
+    /// On an I/O error, returns no entries, and the driver must stop the node.
     fn read(&self, from: LogIndex, to: LogIndex, bytes_max: usize) -> Vec<LogEntry>;
 }
 
@@ -33,7 +33,7 @@ pub enum PersistOrder {
     Parallel,
 }
 
-/// An event that a replica takes.
+/// An input of [`Replica::step`](crate::Replica::step).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplicaEvent {
     /// One heartbeat interval has passed.
@@ -42,104 +42,99 @@ pub enum ReplicaEvent {
     Configured {
         /// The current configuration.
         configuration: Configuration,
-        /// The fewest replicas with which the chain accepts writes.
+        /// Minimum chain length for accepting writes.
         least_chain: u32,
     },
     /// A message has arrived.
-    Received {
-        /// Disk of the sender.
-        from: DiskId,
-        message: Message,
-    },
-    /// There is a new connection to this disk. Messages sent on the old one may be lost.
+    Received { from: DiskId, message: Message },
+    /// A new connection to this peer is established. Messages sent on the old connection may have been lost.
     Connected(DiskId),
     /// A client proposes entries with these payloads, in this order. The same step returns `Accepted` or `Refused`.
     Proposed(Vec<Bytes>),
-    /// A linearizable read needs the log index that it must see. A later step returns `ReadConfirmed` or `ReadRefused`,
+    /// Requests the read index for a linearizable read. This or a later step returns `ReadConfirmed` or `ReadRefused`,
     /// unless the node stops.
     ReadRequested {
-        /// Number that the answer repeats.
+        /// Request number, echoed in the resulting effect.
         number: u64,
     },
-    /// The log is durable up to this position. Positions rise, except after `TruncateLog`: then the next event has that
-    /// effect's position, and says that the truncation is durable.
+    /// The log is durable up to this position. Positions increase, except after `TruncateLog`: the next `LogDurable`
+    /// then has the truncation's position, and confirms the truncation.
     LogDurable(Option<Position>),
     /// The promise of `StorePromise` is durable.
     PromiseStored(Promise),
-    /// The leader of the configuration group has changed. This is its disk, which gets the replica's beats. None if the
-    /// leader isn't known.
+    /// The configuration group has a new leader, to which the replica sends its heartbeats. `None` if the leader is
+    /// unknown.
     Coordinator(Option<DiskId>),
-    /// Answers `GetImage` with the position of an image that is now durable on this disk. None if the peer sent none.
+    /// Completes `GetImage` with the position of the image (snapshot), which is now durable locally. `None` if the
+    /// transfer failed.
     ImageReceived(Option<Position>),
     /// This node has new measurements.
     Measured(Measurements),
 }
 
-/// What a replica asks its driver to do before the next step.
+/// An action that the replica's driver must issue before the next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplicaEffect {
-    /// Append these entries, which follow the log's end, flush, and report `LogDurable`. Several appends may share a
-    /// flush.
+    /// Append these entries to the log, fsync, and report `LogDurable`. Several appends may share an fsync.
     AppendLog(Vec<LogEntry>),
-    /// Drop all entries after this position, flush, and report `LogDurable` with this position. No append is in flight.
+    /// Remove all entries after this position, fsync, and report `LogDurable` with this position. No append is in
+    /// flight.
     TruncateLog(Option<Position>),
-    /// Write this promise to `meta`, and report `PromiseStored` when it is durable (safety rules 4 and 6).
+    /// Persist this promise in the node's `meta` file, then report `PromiseStored` (safety rules 4 and 6).
     StorePromise(Promise),
-    /// Get an image from a peer, and report `ImageReceived`. There is at most one such request at a time.
+    /// Download an image (snapshot) from a peer, and report `ImageReceived`.
     GetImage {
-        /// Disk of the peer. Its log begins after `at_least`.
+        /// The peer, which has purged its log through `at_least`.
         from: DiskId,
-        /// The least position of the image.
+        /// The image must cover the log at least up to here.
         at_least: Position,
     },
-    /// Load the image of this position, which is on this disk, into the machine, and purge the log up to there. A log
-    /// that doesn't hold the position is dropped as a whole. Flush, and report `LogDurable` with the log's end. No
+    /// Load the downloaded image (snapshot) at this position into the state machine, and purge the log up to there, or
+    /// entirely if the log doesn't contain the position. Then fsync, and report `LogDurable` with the log's end. No
     /// append is in flight.
     EnterImage(Position),
-    /// Send a message, which may be lost. The receiver may be this disk, as its node may have the coordinator.
-    Send {
-        /// Disk of the receiver.
-        to: DiskId,
-        message: Message,
-    },
+    /// Send a message, without a delivery guarantee. The receiver may be this node, if it runs the coordinator.
+    Send { to: DiskId, message: Message },
     /// All entries up to here are committed and durable, and can be applied. The position never decreases.
     Committed(Position),
-    /// The proposal was taken, and its last entry has this position. Whether it stays in the log follows from
-    /// `Committed`, and from the start of the configuration that `Entered` or `Left` names.
+    /// The proposal was accepted, and its last entry has this position. It isn't committed yet: its fate follows from
+    /// `Committed`, or from the `start` of the configuration in the next `Entered` or `Left`.
     Accepted(Position),
-    /// The proposal was refused, and has no effect.
+    /// The proposal was rejected, and has no effect.
     Refused(ProposalRefusal),
-    /// A machine that has applied the log up to `index` may answer the read (safety rule 11).
+    /// The read may be served by a state machine that has applied the log up to `index` (safety rule 11).
     ReadConfirmed {
-        /// Number of the read.
+        /// The number from `ReadRequested`.
         number: u64,
-        /// The log index that the read must see: the commit index when the read's barrier began.
+        /// The read index: the commit index when the read's barrier started.
         index: LogIndex,
     },
-    /// The read gets no index: this replica isn't an active primary, nothing is committed yet, or too many reads wait.
+    /// The read is rejected: this replica isn't, or no longer is, an active primary, nothing is committed yet, or too
+    /// many reads are unconfirmed.
     ReadRefused {
-        /// Number of the read.
+        /// The number from `ReadRequested`.
         number: u64,
     },
-    /// The new configuration names this incarnation of the disk. Entries that the replica accepted in an earlier epoch,
-    /// beyond the configuration's start, won't be committed.
+    /// A new configuration includes this incarnation of the replica. Entries of earlier epochs beyond the
+    /// configuration's `start` will never be committed.
     Entered(Configuration),
-    /// The new configuration leaves out this incarnation of the disk. Entries that the replica accepted in an
-    /// earlier epoch, beyond the configuration's start, won't be committed.
+    /// A new configuration excludes this incarnation of the replica. Entries of earlier epochs beyond the
+    /// configuration's `start` will never be committed.
     Left(Configuration),
-    /// The disk has lost entries that it had confirmed, or is an old copy. Stop the node with this message. The replica
-    /// does nothing more.
+    /// The replica has lost entries that it confirmed, or runs on an old copy of its data directory. Stop the node with
+    /// this message. The replica ignores all further events.
     Damaged(String),
 }
 
-/// Why a proposal was refused.
+/// Why a proposal was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProposalRefusal {
     /// This replica isn't an active primary.
     NotPrimary,
-    /// The chain has too few members to take writes, or the least number isn't known yet.
+    /// The chain is shorter than the minimum length for writes, or that minimum isn't known yet.
     ChainTooShort,
-    /// Too many entries are uncommitted. Proposals are taken again when half of them are committed.
+    /// Too many entries or bytes are uncommitted. Proposals are accepted again once both are below half of their
+    /// limits.
     Full,
     /// The proposal has no entries.
     Empty,
@@ -171,7 +166,7 @@ pub struct ReplicaStatus {
     pub epoch: Epoch,
     /// The chain of this epoch, from primary to tail.
     pub chain: Vec<MemberId>,
-    /// The disk's last durable promise to end an epoch.
+    /// The replica's highest durable promise.
     pub promise: Promise,
     /// The last entry in the log.
     pub last: Option<Position>,
@@ -179,10 +174,11 @@ pub struct ReplicaStatus {
     pub durable: Option<Position>,
     /// The replica knows the log to be committed up to this entry.
     pub commit: Option<Position>,
-    /// How many entries the primary has sent to the backups and not yet written to its own log.
+    /// How many entries the primary has accepted but not yet appended to its own log. See
+    /// [`PersistOrder::BackupsFirst`].
     pub held: usize,
     /// The link to the successor.
     pub link: Option<LinkStatus>,
-    /// The disk from which the replica fetches entries, and the last position that this disk is known to have.
+    /// While a `Fetch` is in flight: its source, and the last position that a source is known to have.
     pub fetching: Option<(DiskId, Option<Position>)>,
 }

@@ -1,33 +1,33 @@
-//! The ends of the log: last, durable and committed. Also finds positions that two logs have in common.
+//! Tracks the log's last, durable and committed positions, and finds positions that two logs have in common.
 
 use replicator_types::{Epoch, LogIndex, Position};
 
 use super::LogView;
 use crate::LogEntry;
 
-/// The positions of the log's last entry, of the last durable one and of the last committed one.
+/// The log's last, last durable and last committed positions.
 ///
 /// Invariant 7 of docs/internals/safety.md: `commit <= durable <= last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct LogProgress {
-    /// The last entry given to the log.
+    /// The last appended entry, which may not be durable yet.
     pub(super) last: Option<Position>,
     pub(super) durable: Option<Position>,
     pub(super) commit: Option<Position>,
     /// Payload bytes appended since the whole log was last durable.
     pub(super) unflushed_bytes: usize,
-    /// Whether a truncation isn't durable yet. Until it is, nothing is appended: a late report that the log is durable
-    /// could be taken for that of another write.
+    /// True while a truncation, or the switch to an image (snapshot), isn't durable. Nothing may be appended meanwhile,
+    /// or its `LogDurable` could be mistaken for that of the append.
     pub(super) truncating: bool,
 }
 
 impl LogProgress {
-    /// Whether the whole log is durable.
+    /// True if no write to the log is in flight.
     pub(super) fn is_settled(&self) -> bool {
         self.durable == self.last && !self.truncating
     }
 
-    /// Notes that `entries` are appended. There is at least one.
+    /// Records an append of `entries`, which must directly follow `last`.
     pub(super) fn append(&mut self, entries: &[LogEntry]) {
         let (Some(first), Some(end)) = (entries.first(), entries.last()) else { return };
         assert!(
@@ -40,7 +40,7 @@ impl LogProgress {
         self.unflushed_bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
     }
 
-    /// Notes that everything after `position`, which the log holds, is cut off.
+    /// Records the truncation of all entries after `position`, which must be in the log and not below `commit`.
     pub(super) fn truncate(&mut self, position: Option<Position>) {
         assert!(
             self.is_settled(),
@@ -54,8 +54,8 @@ impl LogProgress {
         self.truncating = true;
     }
 
-    /// Notes that an image replaces the log up to `position`. If the log doesn't hold this position, the image replaces
-    /// all of it.
+    /// Records that an image (snapshot) replaces the log up to `position`. `holds` is false if the log doesn't contain
+    /// `position`; the image then replaces the whole log.
     pub(super) fn enter(&mut self, position: Position, holds: bool) {
         let image = Some(position);
         assert!(self.is_settled(), "an image of {position} while {:?} of {:?} is durable", self.durable, self.last);
@@ -68,7 +68,7 @@ impl LogProgress {
         self.truncating = true;
     }
 
-    /// Takes the log's report that it is durable up to `position`.
+    /// Records that the log is durable up to `position`.
     pub(super) fn on_flushed(&mut self, position: Option<Position>) {
         if self.truncating {
             self.truncating = position != self.last;
@@ -81,7 +81,7 @@ impl LogProgress {
         }
     }
 
-    /// Commits everything up to `position`. Returns None if that was committed before.
+    /// Advances the commit index to `position`, and returns it. Returns `None` if `position` was already committed.
     pub(super) fn commit_to(&mut self, position: Option<Position>) -> Option<Position> {
         assert!(position <= self.durable, "a commit of {position:?} above the durable {:?} (7)", self.durable);
         if position <= self.commit {
@@ -92,13 +92,13 @@ impl LogProgress {
     }
 }
 
-/// Whether the log has an entry with exactly this position. True for None, the beginning of every log.
+/// True if `log` has an entry at exactly `position`. Also true for `None`, the beginning of every log.
 pub(super) fn holds(log: &dyn LogView, position: Option<Position>) -> bool {
     position.is_none_or(|position| log.position(position.index) == Some(position))
 }
 
-/// The last position of the log, or its purged end, whose epoch and index are both at most those of `bound`. None if
-/// there is no such position, or if the bound is the beginning.
+/// Returns the last position in `log`, including the last purged entry, with `epoch <= bound.epoch` and
+/// `index <= bound.index`. It is the next candidate for a position shared with a log that contains `bound`.
 pub(super) fn last_not_above(log: &dyn LogView, bound: Option<Position>) -> Option<Position> {
     let (bound, end) = (bound?, log.last()?);
     // Epochs never decrease, so a binary search finds the first entry of a later epoch, `above`.
@@ -115,8 +115,8 @@ pub(super) fn last_not_above(log: &dyn LogView, bound: Option<Position>) -> Opti
         .filter(|found| found.epoch <= bound.epoch && found.index <= bound.index)
 }
 
-/// Whether `entries` can follow `previous` in a log: their indexes are contiguous, and their epochs never decrease and
-/// are at most `epoch`. Entries from a correct sender always can.
+/// True if `entries` can follow `previous` in a log: indexes are contiguous, and epochs never decrease or exceed
+/// `epoch`. Entries from a correct sender always pass.
 pub(super) fn continues(previous: Option<Position>, entries: &[LogEntry], epoch: Epoch) -> bool {
     let mut before = previous;
     for entry in entries {

@@ -32,7 +32,7 @@ pub use self::interface::{
 };
 use self::{
     active::{Acknowledgement, Active, StepContext},
-    fetching::{Answer, Fetching},
+    fetching::{FetchResponse, Fetching},
     log_progress::LogProgress,
     sealing::Sealed,
     successor::{Announcement, Successor},
@@ -58,7 +58,7 @@ pub struct Replica {
     state: State,
     fetching: Fetching,
     /// Request number of the last `Fetch`. Starts at `incarnation << 32`, so that no number is reused after a restart.
-    question_number: u64,
+    request_number: u64,
     coordinator: Option<DiskId>,
     /// Peers that were sent the configuration, or asked for theirs, since the last tick. Limits both to once per tick.
     informed: BTreeSet<DiskId>,
@@ -94,7 +94,7 @@ impl Replica {
             promise,
             promise_stored: promise,
             log_progress: LogProgress { last, durable: last, ..LogProgress::default() },
-            question_number: member.incarnation.0 << 32,
+            request_number: member.incarnation.0 << 32,
             ..Self::default()
         }
     }
@@ -229,7 +229,7 @@ impl Replica {
             Message::Equalise { promise, target, source } => self.equalise(from, promise, target, source, log),
             Message::Fetch { attempt, last, number, .. } => self.serve(from, attempt, last, number, log),
             Message::Fetched { number, previous, entries, commit, .. } => {
-                self.on_fetched(from, number, Answer { previous, entries, commit }, log);
+                self.on_fetched(from, number, FetchResponse { previous, entries, commit }, log);
             }
             Message::Purged { number, through, .. } => self.on_source_purged(from, number, through),
             Message::Configured { configuration } => self.adopt_configuration(configuration, log),
