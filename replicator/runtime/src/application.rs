@@ -1,4 +1,4 @@
-//! Runs the module: calls for log entries, with rollback after a trap, and queries.
+//! Runs the module: applies log entries, rolls back calls that trap, and serves queries.
 
 mod querying;
 mod restoring;
@@ -28,7 +28,7 @@ use crate::{
     swap::{Rehearsal, StateReader, Swap, SwapError},
 };
 
-/// Why the module is called.
+/// The reason for a call of the module. The discriminant is passed in the call's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum CallKind {
@@ -38,13 +38,13 @@ pub enum CallKind {
     Disconnect = 3,
     /// The module runs a timer that is due, if there is one.
     Timer = 4,
-    /// The last call of the kind `Timer` was undone.
+    /// The preceding `Timer` call was rolled back.
     TimerFailed = 5,
-    /// The module gets the answer to a fetch.
+    /// Delivers the response to a fetch (an outgoing HTTP request).
     Answer = 6,
 }
 
-/// What the module learns about a call, in addition to the request.
+/// The metadata that the module receives with each call, in the header before the request.
 #[derive(Debug, Clone, Copy)]
 pub struct Context {
     pub kind: CallKind,
@@ -57,8 +57,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// Encodes the 64-byte header that precedes the request, little-endian (`docs/reference/guest-abi.md`). `user` is the user
-    /// field that follows the header.
+    /// Encodes the 64-byte little-endian header that precedes the request (`docs/reference/guest-abi.md`). Its length
+    /// field includes `user`, the user field that follows the header.
     #[inline]
     fn header(&self, user: &[u8]) -> [u8; HEADER_BYTES] {
         let mut header = [0; HEADER_BYTES];
@@ -73,32 +73,32 @@ impl Context {
     }
 }
 
-/// The live instance of the module, and the state for rollback and queries.
+/// The module's *live* instance, which applies log entries, with its rollback journal and its query instances.
 pub struct Application {
     live: Guest,
     journal: Journal,
     views: Views,
-    /// Number of traps in calls for log entries, except for those with which the module refused a request on purpose.
+    /// Number of traps in calls for log entries. Excludes refusals, which a module signals by trapping on purpose.
     pub traps: u64,
     pub last_trap: Option<Trap>,
-    /// Log lines that say where calls of the current entry have run out of fuel. The place is no part of a result.
+    /// Log lines that say where the current entry's calls ran out of fuel. Diagnostic only, and never part of a result.
     pub trap_places: Vec<String>,
-    /// Fuel used by calls for log entries, except for those after whose traps it isn't exact.
+    /// Wrapping total of the fuel used by calls for log entries. Excludes traps whose fuel count isn't exact, and
+    /// successful calls that were rolled back for an oversized reply.
     pub fuel: u64,
-    /// Fuel used by the last call, for an entry or a query.
+    /// Fuel used by the last call for a log entry, or by the last [`Self::query`].
     pub last_call_fuel: u64,
     rules: Rules,
-    /// The calls for log entries since `Machine::take_calls`. None if they aren't
-    /// recorded.
+    /// The calls for log entries since the last `Machine::take_calls`. `None` if recording is off.
     pub recorded: Option<Vec<RecordedCall>>,
 }
 
 /// A call of the module for a log entry, recorded for the offline tools.
 #[derive(Debug, Clone)]
 pub struct RecordedCall {
-    /// The header and the request, as the module got them (`docs/reference/guest-abi.md`).
+    /// The module's exact input: header, user field and request (`docs/reference/guest-abi.md`).
     pub input: Vec<u8>,
-    /// The reply, or the trap that has undone the call.
+    /// The reply, or the trap for which the call was rolled back.
     pub result: RequestResult,
 }
 
@@ -121,11 +121,13 @@ impl Application {
         })
     }
 
-    /// Initializes the module at genesis, with the largest stack budget. The feature level is still the first, but a
-    /// program with a smaller budget either gets the same result, or halts.
+    /// Initializes the module for the genesis entry, the first entry of the log.
     ///
-    /// For the same reason, the module gets `setup` and its planned fuel only after it has failed without them. A program
-    /// that doesn't know setups halts at that failure, and the logs of such programs keep their results.
+    /// Genesis runs at the first feature level, so this must agree with older releases, or make them halt:
+    ///
+    /// - Initialization gets the largest stack budget. A release with a smaller budget gets the same result, or halts.
+    /// - The module gets `setup` and the fuel from `rsm_plan` only after it has failed without them. An older release
+    ///   halts at that failure, so logs written by such releases keep their results.
     pub fn begin(prepared: Arc<CompiledModule>, limits: &Limits, config: &[u8], setup: Setup) -> Result<Self, Halt> {
         prepared.info.fits(limits)?;
         let mut live = Guest::live(Arc::clone(&prepared), limits)?;
@@ -145,23 +147,23 @@ impl Application {
         Self::from_guest(live)
     }
 
-    /// Continues with the rules of another feature level.
+    /// Switches to the `rules` of another feature level.
     pub fn set_rules(&mut self, rules: Rules) {
         self.rules = rules;
         self.live.may_fetch = self.has_timers();
         self.live.allows_long_work = rules.allows_long_work;
-        // The calls that a rollback repeats have succeeded, so a larger budget doesn't change their results.
+        // A rollback replays only calls that succeeded, so a larger stack budget can't change their results.
         self.live.set_stack_budget(stack::budget_bytes(rules));
         self.views.clear();
     }
 
-    /// Whether each timer of the module runs in a call of its own, and the module may begin fetches.
+    /// True if each of the module's timers runs in its own call, and the module may start fetches.
     pub fn has_timers(&self) -> bool {
         self.rules.has_timers && self.info().wants_timers()
     }
 
-    /// Calls the module for a log entry. A trap leaves no effect. Fetches of more than `fetch_bytes_max` bytes are a
-    /// trap.
+    /// Calls the module for a log entry. A call that traps is rolled back. Starting fetches that cost more than
+    /// `fetch_bytes_max` in total counts as a trap.
     #[inline]
     pub fn call(
         &mut self,
@@ -173,8 +175,8 @@ impl Application {
         Ok(called.expect("no reply is longer than that"))
     }
 
-    /// Calls the module for a log entry, like [`Self::call`]. Returns None if its reply or trap message is longer than
-    /// `reply_bytes_max`. The call is then rolled back.
+    /// Like [`Self::call`], but on behalf of `user`. If the reply or trap message exceeds `reply_bytes_max`, rolls back
+    /// the call and returns `None`.
     #[inline]
     pub fn call_within(
         &mut self,
@@ -217,7 +219,7 @@ impl Application {
             Ok(called) if called.output.reply.len() > reply_bytes_max => self.roll_back().map(|()| None),
             Ok(called) => {
                 if !called.output.fetches.is_empty()
-                    && let Err(trap) = costs::check_room(&called.output.fetches, fetch_bytes_max)
+                    && let Err(trap) = costs::check_fetch_limit(&called.output.fetches, fetch_bytes_max)
                 {
                     return self.undo_trapped_call(trap, reply_bytes_max);
                 }
@@ -232,7 +234,7 @@ impl Application {
         }
     }
 
-    /// Rolls back a call that has trapped. Returns None if the trap's message is longer than `reply_bytes_max`.
+    /// Records and rolls back a call that trapped. Returns `None` if the trap's message exceeds `reply_bytes_max`.
     #[cold]
     fn undo_trapped_call(&mut self, trap: Trap, reply_bytes_max: usize) -> Result<Option<Result<Output, Trap>>, Halt> {
         if trap.kind.has_exact_fuel() {
@@ -248,6 +250,8 @@ impl Application {
         Ok((trap.message.len() <= reply_bytes_max).then_some(Err(trap)))
     }
 
+    /// Undoes the last call (safety rule 17): from recently saved pages if possible, otherwise by restoring the
+    /// rollback copy and replaying the successful calls since. Halts if a replayed call has a different result.
     #[cold]
     fn roll_back(&mut self) -> Result<(), Halt> {
         if self.journal.undo_last_call(&mut self.live)? {
@@ -268,27 +272,28 @@ impl Application {
         if self.journal.is_slow_to_replay(self.live.memory().len()) {
             self.take_copy(Rank::Log)?;
         }
-        // A call that grows the memory can't be undone alone, so saving pages for more of them would only take memory.
+        // The fast undo can't revert `memory.grow`, so after such a trap, saving pages would only waste memory.
         if trapped_bytes == self.live.memory().len() {
             self.journal.expect_traps(&mut self.live);
         }
         Ok(())
     }
 
-    /// Takes a new rollback copy, which the instances for queries follow.
+    /// Takes a new rollback copy, and updates the query instances to match it.
     fn take_copy(&mut self, rank: Rank) -> Result<(), Halt> {
         let marked = self.journal.take_copy(&mut self.live, rank).inspect_err(|_| self.views.clear())?;
         self.views.follow(self.live.memory(), &marked, self.journal.keeps_memory_twice());
         Ok(())
     }
 
-    /// Makes the rollback copy, and so the memory's file, equal to the live state.
+    /// Takes a new rollback copy if a call has succeeded since the last, so that the memory file equals the live
+    /// memory.
     #[inline]
     fn update_copy(&mut self, rank: Rank) -> Result<(), Halt> {
         if self.journal.calls.is_empty() { Ok(()) } else { self.take_copy(rank) }
     }
 
-    /// Continues with other limits. `request_bytes` must be unchanged.
+    /// Replaces the limits. `request_bytes` must be unchanged.
     pub fn set_limits(&mut self, limits: &Limits) -> Result<(), Halt> {
         self.views.clear();
         self.live.set_limits(limits);
@@ -297,9 +302,10 @@ impl Application {
         self.take_copy(Rank::Log)
     }
 
-    /// Replaces the module by the one of `swap`, which takes over the logical state. Returns the size of that state.
+    /// Executes `swap`: its module takes over the logical state and replaces the current module. Returns the size of
+    /// the logical state in bytes.
     ///
-    /// If the module is refused, nothing changes. An image that is being written isn't affected.
+    /// If the swap is rejected, nothing changes. An image (snapshot) that is being written isn't affected.
     pub fn activate(&mut self, swap: Swap) -> Result<u64, SwapError> {
         let successor = swap.run(self.fork()?)?;
         let old_file = Arc::clone(self.live.file());
@@ -310,9 +316,10 @@ impl Application {
         Ok(successor.state_bytes)
     }
 
-    /// Prepares a swap on a copy of the live instance, which another thread can run while this one goes on.
+    /// Prepares a dry run of `swap` on a copy-on-write fork of the live instance. Another thread can run it while this
+    /// thread keeps applying entries.
     pub fn rehearse(&mut self, swap: Swap) -> Result<Rehearsal, Halt> {
-        self.journal.make_room_for_rehearsal();
+        self.journal.free_memory_for_rehearsal();
         self.take_copy(Rank::Swap)?;
         let fork = self.fork()?;
         fork.file().pin_view(fork.memory().len())?;
@@ -320,27 +327,29 @@ impl Application {
         Ok(Rehearsal::new(swap, fork))
     }
 
-    /// Starts to export the logical state from a copy of the live instance.
+    /// Starts exporting the logical state from a copy-on-write fork of the live instance.
     pub fn state_reader(&mut self) -> Result<StateReader<'_>, Halt> {
         StateReader::start(self.fork()?)
     }
 
-    /// Returns a copy of the live instance, for use until the next call. Calls to it have no effect on the state.
+    /// Returns a copy-on-write fork of the live instance. Calls to the fork don't affect the state. Unless its view is
+    /// pinned, the fork is valid only until the next call of the live instance.
     pub(crate) fn fork(&mut self) -> Result<Guest, Halt> {
-        self.views.clear(); // A swap may need its memory, and a successor needs another one.
+        self.views.clear(); // A swap may need their memory, and a new module needs new query instances.
         self.update_copy(Rank::Log)?;
         query::fork(&mut self.live, false)
     }
 
-    /// Returns the module's part of an image: its memory, readable from another thread, its globals and its input
-    /// address.
+    /// Returns the module's part of an image (snapshot): a point-in-time copy of its memory that another thread can
+    /// read, its globals, and the address of its input buffer.
     pub fn freeze(&mut self) -> Result<(FrozenMemory, Vec<GlobalBits>, u64), Halt> {
         self.journal.longest_copy = CopyDuration::default();
         self.take_copy(Rank::Log)?;
         Ok((self.journal.freeze(), self.journal.globals.clone(), self.live.input as u64))
     }
 
-    /// Returns numbers that identify the content of memory and globals, without reading all of it.
+    /// Returns a fingerprint of the state: the memory size, an incrementally updated hash of the memory, and the
+    /// globals.
     pub fn fingerprint(&mut self) -> Result<Vec<u64>, Halt> {
         self.update_copy(Rank::Log)?;
         let mut numbers = vec![self.journal.memory_bytes as u64, self.journal.page_sum()];
@@ -374,8 +383,8 @@ impl Application {
         self.live.allocated_bytes().unwrap_or(self.live.memory().len() as u64)
     }
 
-    /// Returns the maximum size of the module's memory in bytes. It is the limit, or the maximum in the module itself
-    /// if that is lower.
+    /// Returns the maximum size of the module's memory in bytes: the cluster's limit, or the module's own declared
+    /// maximum if that is lower.
     pub fn memory_max(&self) -> u64 {
         self.live.memory_bytes_max().unwrap_or(u64::MAX).min(self.live.limits.memory_bytes() as u64)
     }
@@ -385,12 +394,13 @@ impl Application {
     }
 }
 
-/// Encodes the part of the header that names the user. Empty without a user, or if the module doesn't ask for users.
+/// Encodes the input's user field. Empty if there is no user, or if the module doesn't ask for user names.
 #[inline]
 fn user_field_for(guest: &Guest, user: Option<&User>) -> Bytes {
     user.filter(|_| guest.wants_users).map_or_else(Bytes::new, user_field)
 }
 
+/// Extracts the log index from an encoded call header.
 fn index_of(header: &[u8; HEADER_BYTES]) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|i| header[8 + i]))
 }

@@ -57,7 +57,7 @@ pub struct SwapParts {
     pub restore_fuel: u64,
 }
 
-/// Measures what a swap to `module` would cost, without changing the machine.
+/// Measures what a swap to `module` would cost, without changing the state.
 ///
 /// # Panics
 /// If the swap would fail.

@@ -1,4 +1,4 @@
-//! Shares compiled modules between processes, so that a machine compiles each module once.
+//! A cache of compiled modules shared between processes, so that each computer compiles a module only once.
 
 use std::{
     fmt::Debug,
@@ -14,20 +14,20 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::perf_map::PerfMap;
 
-/// Length of the checksum before the code. It detects damage by the disk.
+/// Length of the checksum that precedes the stored code, and detects corruption.
 const SUM_BYTES: usize = size_of::<u128>();
 
-/// How long a process waits for another one to compile a module: several times as long as that should take. The other
-/// process may be stopped, or have a low priority.
-const PATIENCE: Duration = Duration::from_secs(2);
-const PATIENCE_PER_BYTE: Duration = Duration::from_micros(8);
+/// Base timeout for another process to compile a module; `LOCK_TIMEOUT_PER_BYTE` is added. The sum is several times the
+/// expected duration. The wait is bounded because the other process may be suspended or have low priority.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT_PER_BYTE: Duration = Duration::from_micros(8);
 
 static COMPILER: OnceLock<Compiler> = OnceLock::new();
 
 /// How this process compiles modules.
 #[derive(Debug, Default)]
 pub struct Compiler {
-    /// Whether to compile on all cores. Not for nodes, whose threads have different priorities.
+    /// True to compile on all cores. Nodes don't, because pool threads would inherit the priority of the first caller.
     pub is_parallel: bool,
     /// Where compiled modules are stored.
     pub store: Option<Box<dyn CodeStore>>,
@@ -36,7 +36,7 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    /// Makes this the compiler of the process. Without effect if a module was compiled before.
+    /// Installs these settings for the process. Has no effect if settings were already installed or used.
     pub fn install(self) {
         let _ = COMPILER.set(self);
     }
@@ -62,7 +62,7 @@ impl Compiler {
         if let Some(module) = self.load(engine, code) {
             return Ok(module);
         }
-        let _lock = store.lock(&key(engine, code), PATIENCE + PATIENCE_PER_BYTE * instrumented.len() as u32);
+        let _lock = store.lock(&key(engine, code), LOCK_TIMEOUT + LOCK_TIMEOUT_PER_BYTE * instrumented.len() as u32);
         match self.load(engine, code) {
             Some(module) => Ok(module),
             None => compile(instrumented).inspect(|module| self.save(engine, code, module)),
@@ -93,18 +93,18 @@ impl Compiler {
 /// Stores compiled modules outside of this process. A module that can't be read or written is just compiled again.
 ///
 /// # Safety
-/// What [`CodeStore::read`] returns runs as native code. So it must return only what this user's `replicator` has
-/// written with the same key, or a damaged form of it.
+/// The bytes from [`CodeStore::read`] are executed as native code. So it must return only what this user's `replicator`
+/// wrote under the same key, possibly with accidental corruption, which a checksum detects.
 pub unsafe trait CodeStore: Debug + Send + Sync {
     /// Returns what was written with this key, which consists of letters, digits and `-`.
     fn read(&self, key: &str) -> Option<Vec<u8>>;
 
-    /// Stores `code`, and may delete what was written long ago.
+    /// Stores `code` under `key`. May evict old entries.
     fn write(&self, key: &str, code: &[u8]);
 
-    /// Waits until no other process or thread has locked this key, and locks it. Returns None if the store has no
-    /// locks, or after `patience`.
-    fn lock(&self, _key: &str, _patience: Duration) -> Option<CodeLock> {
+    /// Acquires an exclusive lock on `key` across processes and threads. Returns `None` if the store has no locks, or
+    /// on timeout.
+    fn lock(&self, _key: &str, _timeout: Duration) -> Option<CodeLock> {
         None
     }
 }
@@ -112,8 +112,8 @@ pub unsafe trait CodeStore: Debug + Send + Sync {
 /// Holds a lock of a [`CodeStore`] until it is dropped.
 pub type CodeLock = Box<dyn Debug>;
 
-/// Identifies a compiled module: by its source, and by everything that affects the code, such as the version of wasmtime
-/// and the features of the processor.
+/// Returns a compiled module's cache key: the hash of its wasm, plus a hash of everything else that affects native
+/// code, such as wasmtime's version and the CPU features.
 fn key(engine: &Engine, code: ModuleHash) -> String {
     let mut hasher = DefaultHasher::new();
     engine.precompile_compatibility_hash().hash(&mut hasher);

@@ -36,8 +36,8 @@ pub fn precompile(bytes: &[u8]) -> Result<SharedModule, Halt> {
     find_or_compile(hash(bytes), bytes)
 }
 
-/// Like [`precompile`], for `bytes` that should have the hash `wanted`. If that module is in the cache, they are only
-/// compared with its checksum: SHA-256 takes tens of milliseconds for a large module.
+/// Like [`precompile`], but verifies that `bytes` have the hash `wanted`. For a cached module, compares only a fast
+/// checksum, because SHA-256 takes tens of milliseconds for a large module.
 ///
 /// # Errors
 /// [`Halt::ModuleDamaged`] if the bytes have another hash. Also those of [`precompile`].
@@ -81,7 +81,7 @@ fn find_or_compile(hash: ModuleHash, bytes: &[u8]) -> Result<SharedModule, Halt>
     Ok(if is_cached { CACHE.put(prepared) } else { prepared })
 }
 
-/// Compiled modules, ordered by their last use.
+/// Compiled modules, least recently used first.
 struct Cache(Mutex<Vec<Arc<CompiledModule>>>);
 
 impl Cache {
@@ -98,8 +98,8 @@ impl Cache {
         cache.iter().map(|prepared| &prepared.code).find(|code| code.hash == hash).cloned()
     }
 
-    /// Adds a module, and evicts the least recently used ones that have no references. Returns the cached module if it
-    /// is there already.
+    /// Adds a module, and evicts the least recently used modules without references. If the module is already cached,
+    /// returns the cached copy.
     fn put(&self, prepared: Arc<CompiledModule>) -> Arc<CompiledModule> {
         if let Some(before) = self.get(prepared.hash) {
             return before;
@@ -116,7 +116,8 @@ impl Cache {
     }
 }
 
-/// Prepares a module that has passed the load checks for compilation.
+/// Instruments a module that has passed the load checks: exports its globals, and adds stack counting and dirty-page
+/// marking.
 pub(crate) fn instrumented(bytes: &[u8], shape: &Shape) -> Result<Vec<u8>, Halt> {
     // Export every mutable global as `__wizer_global_N`, so that images can include them.
     let (_, exporting) = Wizer::new().instrument(bytes).map_err(|error| failed(&error))?;
@@ -124,7 +125,7 @@ pub(crate) fn instrumented(bytes: &[u8], shape: &Shape) -> Result<Vec<u8>, Halt>
     Ok(marking::add_marking(&counting).map_err(|error| LoadError::Compile(error.to_string()))?)
 }
 
-/// Loads the code of an instrumented module from the store of this process, or compiles and stores it.
+/// Loads an instrumented module's native code from the process's code store, or compiles and stores it.
 fn load_or_compile(instrumented: &[u8]) -> Result<Module, Halt> {
     Compiler::installed().load_or_else(engine(), instrumented, compile)
 }

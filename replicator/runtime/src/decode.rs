@@ -1,8 +1,8 @@
 //! Decodes a guest's output list, which consists of little-endian records `{u32 tag; u32 len; [u8; 16] to; bytes; pad
 //! to 8}`.
 //!
-//! The guest can leave anything in its memory, so every field is checked. A malformed list is refused as a whole, by a
-//! trap that is equal on every replica.
+//! The guest is untrusted, so every field is validated. A malformed list is rejected as a whole, with a trap that is
+//! identical on every replica.
 
 use bytes::Bytes;
 use replicator_module::{
@@ -25,9 +25,9 @@ const TAG_FETCH: u32 = 3;
 pub struct Output {
     /// Empty if the guest gave no reply.
     pub reply: Bytes,
-    /// Whether the module has marked the reply as equal for all users.
+    /// True if the module has declared that the reply is the same for all users.
     pub is_for_all: bool,
-    /// Whether the module has marked the reply as equal at all times.
+    /// True if the module has declared that the reply doesn't depend on the time.
     pub is_timeless: bool,
     pub pushes: Vec<Push>,
     pub logs: Vec<String>,
@@ -35,15 +35,15 @@ pub struct Output {
 }
 
 impl Output {
-    /// Returns the size of the pushes and log lines. Each counts with the overhead of a retained push.
+    /// Returns the bytes that the pushes and log lines count towards limits: each payload plus [`PUSH_OVERHEAD_BYTES`].
     pub fn counted_bytes(&self) -> u64 {
         let sizes = self.pushes.iter().map(|push| push.payload.len()).chain(self.logs.iter().map(String::len));
         sizes.map(|bytes| bytes as u64 + PUSH_OVERHEAD_BYTES).sum()
     }
 }
 
-/// Decodes the output list of a guest call. Copies each reply and push once, into its own allocation. If the call
-/// mustn't begin fetches, their tag is unknown, as it is to programs without fetches.
+/// Decodes the output list of a guest call, copying each payload into its own allocation. Without `may_fetch`, a fetch
+/// record is rejected as an unknown tag, exactly as by releases that predate fetches.
 #[inline]
 pub(crate) fn decode(mut list: &[u8], may_fetch: bool) -> Result<Output, Trap> {
     let mut output = Output::default();

@@ -1,7 +1,8 @@
 //! The wasm engine: one per process, with exactly the settings of `docs/reference/guest-abi.md`.
 //!
-//! Whatever can change a result (fuel, features, NaN bits, instrumentation) is in [`engine_fingerprint`], which the
-//! genesis entry logs. The host's CPU flags are not: they change the code, never the results.
+//! Everything that can change a result (fuel, features, NaN bits, instrumentation) is covered by
+//! [`engine_fingerprint`], which the genesis entry records. CPU features aren't: they change the native code, but never
+//! the results.
 
 use std::{
     io,
@@ -18,8 +19,8 @@ use crate::{code_store::Compiler, halt::HostMemoryError, memory::HostMemoryCreat
 /// features are recorded separately.
 const INSTRUMENTATION: u32 = 2;
 
-/// The oldest wasmtime version whose results equal those of the linked one, including fuel. So clusters that started
-/// with it need no upgrade of their engine (`docs/internals/decisions.md`).
+/// The oldest wasmtime version with the same results, including fuel, as the linked version. Clusters that started with
+/// it therefore need no engine upgrade (`docs/internals/decisions.md`).
 const WASMTIME_VERSION: &str = "48.0.8";
 
 /// Identifies everything about the wasm engine that can affect results. It must be equal on all nodes of a cluster
@@ -35,8 +36,8 @@ pub fn engine_fingerprint() -> String {
     format!("wasmtime-{WASMTIME_VERSION} features={features} stack={stack} instr={INSTRUMENTATION}")
 }
 
-/// Whether the error is a shortage of the system, such as of memory. That isn't the module's fault, and must not become
-/// a result.
+/// True if `error` is an OS failure, such as a lack of memory. That isn't the module's fault, and must never become a
+/// log entry's result.
 pub(crate) fn is_system_shortage(error: &wasmtime::Error) -> bool {
     error.is::<OutOfMemory>()
         || error.is::<HostMemoryError>()
@@ -50,7 +51,8 @@ pub(crate) fn engine() -> &'static Engine {
     &ENGINE
 }
 
-/// Returns the engine's fuel cost of each instruction, given those that marking needs for free.
+/// Builds the fuel cost table. The given operators, which dirty-page marking uses, are free. `nop` costs 1 instead, and
+/// instrumentation adds a `nop` wherever the module itself uses such an operator.
 macro_rules! operator_costs {
     ($($name:ident),*) => {
         OperatorCost { Nop: 1, $($name: 0,)* ..OperatorCost::new() }
@@ -62,7 +64,7 @@ fn config() -> Config {
     config
         .wasm_features(WasmFeatures::all(), false)
         .wasm_features(load::features(), true)
-        .wasm_features(WasmFeatures::MULTI_MEMORY, true) // for the marks; the load checks refuse it to modules
+        .wasm_features(WasmFeatures::MULTI_MEMORY, true) // for the marks; the load checks reject it in modules
         .strategy(Strategy::Cranelift)
         .cranelift_opt_level(OptLevel::Speed)
         // A node compiles only on the caller's thread. Threads of a pool would keep the priority of whoever compiled

@@ -107,7 +107,7 @@ pub(crate) struct Guest {
     allocated: Option<usize>,
     /// Address of the module's `u64` counter of repeatedly failing timers, if it exports one.
     failing_timers: Option<usize>,
-    /// Address of the input buffer. Invariant after initialization: `input + input_room() <= memory().len()`.
+    /// Address of the input buffer. Invariant after initialization: `input + input_buffer_bytes() <= memory().len()`.
     pub(crate) input: usize,
     /// Whether the module's input contains a user field.
     pub(crate) wants_users: bool,
@@ -266,7 +266,7 @@ impl Guest {
     /// Returns the required size of the module's input buffer: [`Self::input_capacity`], plus the user field if the
     /// module wants one.
     #[inline]
-    pub(crate) const fn input_room(&self) -> usize {
+    pub(crate) const fn input_buffer_bytes(&self) -> usize {
         self.input_capacity() + if self.wants_users { USER_FIELD_BYTES_MAX } else { 0 }
     }
 
@@ -410,7 +410,7 @@ impl Guest {
     #[inline]
     pub(crate) fn put_input(&mut self, given: &Input<'_>, fuel: u64) -> Result<(u32, u32), Halt> {
         let Input { header, user, payload } = given;
-        let (len, max) = (HEADER_BYTES + user.len() + payload.len(), self.input_room());
+        let (len, max) = (HEADER_BYTES + user.len() + payload.len(), self.input_buffer_bytes());
         assert!(len <= max, "an input of {len} bytes, at most {max} fit");
         let input = self.input;
         self.marks().mark(input..input + len);
@@ -525,7 +525,7 @@ impl Guest {
     /// Sets the address of the input buffer, as returned by `rsm_input`. Fails if it is null or the buffer is out of
     /// bounds.
     pub(crate) fn set_input(&mut self, address: usize) -> Result<(), String> {
-        let len = self.input_room();
+        let len = self.input_buffer_bytes();
         if address == 0 || address + len > self.memory().len() {
             return Err(format!("it answered address {address}, where {len} bytes don't fit"));
         }

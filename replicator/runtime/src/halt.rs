@@ -3,17 +3,17 @@
 use replicator_module::load::LoadError;
 use replicator_types::{ModuleHash, Position};
 
-/// An error that is fatal to this node, and never a logged result. The node stops applying entries and reports it.
+/// A node-local error that stops the state machine from applying entries. It never becomes a log entry's result.
 ///
-/// After [`Halt::ModuleMissing`], [`Halt::ModuleDamaged`], [`Halt::IndexBackwards`], [`Halt::AwaitsEngine`] and every
-/// halt at genesis, the machine is unchanged. The same entry can be applied again once the cause is removed. After any
-/// other halt, the machine only returns [`Halt::Halted`], and must be rebuilt from an image or a peer.
+/// After [`Halt::ModuleMissing`], [`Halt::ModuleDamaged`], [`Halt::IndexBackwards`], [`Halt::AwaitsEngine`] and any
+/// halt at genesis, the state machine is unchanged, and the entry can be retried once the cause is fixed. After any
+/// other halt, it only returns [`Halt::Halted`], and must be rebuilt from an image (snapshot) or a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum Halt {
     /// The module store doesn't have the module. Fetch it from a peer, and apply the same entry again.
     #[error("module {0} isn't in the module store; fetch it from a peer")]
     ModuleMissing(ModuleHash),
-    /// The module store returned other bytes than requested. Fetch the module again.
+    /// The bytes from the module store don't match the requested hash. Fetch the module again.
     #[error("the module store gave {found} for module {wanted}; fetch it again from a peer")]
     ModuleDamaged {
         /// Hash of the requested module.
@@ -21,13 +21,13 @@ pub enum Halt {
         /// Hash of the returned bytes.
         found: ModuleHash,
     },
-    /// The module of the genesis entry can't run on any host.
+    /// The module is invalid or fails to initialize, as it would on any host.
     #[error("the cluster's module is refused: {0}")]
     ModuleRefused(#[from] LoadError),
     /// The genesis entry's limits are out of range.
     #[error("the cluster's limits are refused: {0}")]
     LimitsRefused(String),
-    /// The history or the image needs another wasm engine than this program has.
+    /// The log or the image (snapshot) requires a different wasm engine than this binary's.
     #[error(
         "the cluster's wasm engine is {logged:?}, this program's is {ours:?}; start the program that the cluster runs (after an upgrade the new \
          program goes on from an image that the old one took at the upgrade or later)"
@@ -38,8 +38,8 @@ pub enum Halt {
         /// The wasm engine of this program.
         ours: String,
     },
-    /// The cluster was upgraded to another wasm engine, and only programs with that engine apply the entries after the
-    /// upgrade. This machine still answers queries, and can write an image.
+    /// The cluster was upgraded to another wasm engine, and only binaries with that engine may apply later entries.
+    /// This state machine still serves queries, and can write an image (snapshot).
     #[error(
         "the cluster was upgraded to the wasm engine {awaited:?}, this program's is {ours:?}; start the program of the new engine, which goes on \
          from an image that was taken at the upgrade or later"
@@ -75,27 +75,28 @@ pub enum Halt {
     /// wasmtime failed with an error that isn't a trap.
     #[error("wasm engine: {0}")]
     Engine(String),
-    /// Calls needed more native stack than calculated (`docs/internals/decisions.md`): this host's compiler has generated larger
-    /// frames than expected, or the host has too little memory for a whole stack.
+    /// The native stack overflowed before the module exhausted its deterministic stack budget
+    /// (`docs/internals/decisions.md`): the compiler generated larger frames than expected, or the host has too little
+    /// memory for a full-size stack.
     #[error(
         "the native stack ended before the module's calls had used up what they have (docs/internals/decisions.md); keep the module and report it, and start \
          this node with a newer program, on a host with at least 2 GiB of memory and a vm.overcommit_memory other than 2"
     )]
     NativeStack,
-    /// After a trap, the calls since the last copy of the state are repeated, and one had another result than the first
-    /// time. Either the host or its memory is broken, or the module isn't deterministic.
+    /// During a rollback, a replayed call had a different result than originally. Either the host or its memory is
+    /// faulty, or the module isn't deterministic.
     #[error("rollback after a trap: entry {index} came to something else than the first time; rebuild this node")]
     RollbackDiffers {
-        /// Log index of the entry whose repeated call had another result.
+        /// Log index of the entry whose replay differed.
         index: u64,
     },
-    /// The machine has halted earlier, and can't continue.
+    /// The state machine halted earlier, for this reason, and can't continue.
     #[error("halted earlier: {0}")]
     Halted(String),
 }
 
-/// The host can't provide memory that the logged limits allow. The message says why. This halts the machine, and never
-/// becomes a result.
+/// The host can't provide memory that the logged limits allow, for the given reason. This halts the state machine or
+/// fails a query, and never becomes a log entry's result.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct HostMemoryError(pub(crate) String);

@@ -1,14 +1,15 @@
-//! The budget of the host's memory. All work on a module's memory asks here before it takes more.
+//! The host's memory budget. Work on a module's memory must get a grant here before it allocates more.
 //!
-//! The kernel kills a process that exceeds its limit, and after a restart the same log entry would get it killed again.
-//! The budget can't be an account of all memory, because the kernel copies pages unseen. So it reads what is free
-//! ([`system`]), and reads again after it has granted a part of that.
+//! The kernel kills a process that exceeds its memory limit, and after a restart the same log entry would get it killed
+//! again. Exact accounting is impossible, because copy-on-write faults allocate pages invisibly. So the budget reads
+//! the free memory from the OS ([`system`]), and rereads it after granting a fraction of that amount.
 //!
-//! Work has a [`Rank`], and lower ranks give way. A long query holds its memory as a [`Lease`], which all other work may
-//! *revoke*: its pages are freed at once, without waiting for its thread. If that isn't enough for the log, lower ranks
-//! get nothing more while it waits. After a minute the machine halts and says why, and the node goes on replicating.
+//! Each grant has a priority, its [`Rank`]. A long query holds its memory as a [`Lease`], which all other work may
+//! *revoke*: the pages are freed immediately, without waiting for the query's thread. If that isn't enough for a log
+//! entry, the entry waits, and queries and swaps outside the log get no grants meanwhile. After a minute the state
+//! machine halts with an error, and the node keeps replicating.
 //!
-//! *Invariant:* free memory never influences the result of a log entry. The logged limits alone do.
+//! *Invariant:* free memory never influences the result of a log entry. Only the logged limits do.
 
 pub(crate) mod system;
 
@@ -30,62 +31,63 @@ use crate::{
 
 /// The memory that a busy node needs besides that of the module, mostly for the log's cache and for clients.
 const NODE_BYTES: u64 = 256 << 20;
-/// The kernel is asked again after this many bytes were granted, or a quarter of the free ones.
+/// Free memory is reread after granting this many bytes, or a quarter of the free bytes if that is less.
 const UNCHECKED_BYTES_MAX: i64 = 8 << 20;
-/// Each [`Lease::check`] counts this much towards the next reading. So a query that has stopped growing still
-/// notices when other memory does.
+/// Each [`Lease::check`] counts as a grant of this size, so that a query that has stopped growing still triggers
+/// readings, and notices when other memory use grows.
 const CHECK_BYTES: i64 = 512 << 10;
-/// A lease leaves as much free as it holds, up to this part of the host's memory. The calls of log entries write pages
-/// before they ask for them.
+/// A lease must leave as much memory free as it holds, up to `1 / HEADROOM_SHARE` of the host's memory, because calls
+/// for log entries dirty pages before they request a grant.
 const HEADROOM_SHARE: i64 = 16;
 /// Leases may together use this much of the node's reserve, so that small queries work on a node that is nearly full.
 const SMALL_LEASE_BYTES: i64 = 4 << 20;
-/// A lease isn't worth revoking if another one is this many times as large.
+/// A lease isn't worth revoking if another lease is more than this many times as large.
 const NEGLIGIBLE_RATIO: i64 = 8;
 
-/// The kinds of work that take memory, lowest rank first. Leases are below all of them.
+/// The priority of a memory grant, lowest first. A [`Lease`] ranks below all of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rank {
     /// A brief query, or the preparation of a long one.
     Query,
-    /// A swap without a log entry: a rehearsal or an export.
+    /// A swap's dry run (rehearsal), or an export of the state.
     Swap,
     Image,
-    /// A log entry. It can't fail, so it waits.
+    /// Applying a log entry. It must not fail for lack of memory, so it waits.
     Log,
 }
 
-/// Why a lease has lost its memory.
+/// Why a lease was revoked.
 #[derive(Debug, Clone)]
 pub(crate) enum Revocation {
-    /// Other work needed the memory. Another attempt may succeed.
+    /// Other work needed the memory. A retry may succeed.
     GaveWay,
-    /// The lease doesn't fit, although no other one holds much.
+    /// The lease exceeds the free memory, and no other lease is large enough to matter.
     TooLarge(HostMemoryError),
 }
 
+/// The memory budget of a process: grants memory by [`Rank`], and revokes leases to make grants fit.
 pub(crate) struct HostMemory {
     read: Box<dyn Fn() -> Reading + Send + Sync>,
     ledger: Mutex<Ledger>,
-    /// How many threads wait for memory for a log entry.
+    /// Number of threads waiting for a grant at [`Rank::Log`].
     waiting: AtomicUsize,
     keeps_memory_once: AtomicBool,
 }
 
 #[derive(Default)]
 struct Ledger {
-    /// The last reading. None if it is outdated.
+    /// The last reading of free memory. `None` initially, and after a revocation.
     reading: Option<Reading>,
     /// The bytes that were granted since the reading.
     granted: i64,
     /// The leases that can be revoked, oldest first.
     leases: BTreeMap<u64, Holding>,
     next_lease: u64,
-    /// How many leases were revoked. A reading during which this changes may miss their memory, and is repeated.
+    /// Number of revocations so far. A reading that overlaps a revocation may miss the freed memory, and is repeated.
     revocations: u64,
 }
 
-/// The memory of a lease.
+/// The ledger's record of one lease.
 struct Holding {
     used: i64,
     /// Bytes that are about to be written, so that no reading includes them yet.
@@ -106,7 +108,7 @@ impl HostMemory {
         Arc::new(Self { read: Box::new(read), ledger, waiting, keeps_memory_once })
     }
 
-    /// Returns the budget of this process. All its machines share it, as they share its limit.
+    /// Returns the budget of this process. All its state machines share it, as they share the process's memory limit.
     pub(crate) fn current() -> Arc<Self> {
         static PROCESS: LazyLock<Arc<HostMemory>> = LazyLock::new(|| HostMemory::new(system::reader()));
         #[cfg(test)]
@@ -120,7 +122,8 @@ impl HostMemory {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes sure that work of this `rank` may take `bytes` more. Only the log waits for that.
+    /// Requests `bytes` more for work of priority `rank`. Only [`Rank::Log`] blocks, for up to a minute, if memory is
+    /// short.
     pub(crate) fn grant(&self, rank: Rank, bytes: usize) -> Result<(), HostMemoryError> {
         let granted = self.try_grant(rank, bytes);
         if granted.is_ok() || rank < Rank::Log {
@@ -132,7 +135,7 @@ impl HostMemory {
         granted
     }
 
-    /// Like [`Self::grant`], but never waits.
+    /// Like [`Self::grant`], but never blocks. Revokes leases if necessary.
     pub(crate) fn try_grant(&self, rank: Rank, bytes: usize) -> Result<(), HostMemoryError> {
         let (bytes, may_fail) = (bytes as i64, rank < Rank::Image);
         if may_fail && self.waiting.load(Ordering::Relaxed) > 0 {
@@ -148,14 +151,15 @@ impl HostMemory {
         {
             needed -= ledger.revoke(victim, Revocation::GaveWay);
         }
-        // The free memory of a whole computer is an estimate, which is no reason to halt.
+        // Only a cgroup limit fails the grant here. System-wide free memory is just an estimate, and no reason to halt.
         reading.group.filter(|group| needed > group.free).map_or(Ok(()), |group| Err(group.shortage()))
     }
 
-    /// Returns how much memory is free for an optimisation, such as a helper's instance. No lease is revoked to free more.
+    /// Returns how much memory is free for an optimisation, such as a query helper's instance, without revoking leases.
+    /// 0 while a log entry waits for memory.
     ///
-    /// The host's free memory isn't read at each call. `bytes` is what the caller is about to take: the more callers
-    /// have taken, the sooner it is read again.
+    /// The result may come from a cached reading. `bytes` is the amount that the caller is about to allocate, and
+    /// counts towards the next reading.
     pub(crate) fn spare_bytes(&self, bytes: usize) -> usize {
         let headroom = |allowance: Allowance| allowance.size / HEADROOM_SHARE;
         drop(self.read_if_needed(CHECK_BYTES.max(bytes as i64), headroom));
@@ -164,8 +168,8 @@ impl HostMemory {
         tightest.map_or(0, |now| (now.free - headroom(now) - ledger.promised()).max(0) as usize)
     }
 
-    /// Counts a grant of `bytes`. Returns a new reading, unless the last one leaves no doubt that they are free, with
-    /// `headroom` to spare.
+    /// Counts a grant of `bytes`, and takes a new reading of the free memory. Returns `None` instead if the cached
+    /// reading clearly covers the grant, with `headroom` to spare.
     fn read_if_needed(
         &self,
         bytes: i64,
@@ -179,7 +183,7 @@ impl HostMemory {
         }
         loop {
             let revocations = ledger.revocations;
-            drop(ledger); // The log shall not wait while a thread of low priority reads.
+            drop(ledger); // A low-priority thread must not block log entries while it reads.
             let reading = (self.read)();
             ledger = self.ledger();
             if ledger.revocations == revocations {
@@ -189,7 +193,8 @@ impl HostMemory {
         }
     }
 
-    /// Begins an empty lease. If it is revoked, any thread calls `free`, but never after [`Lease::end`] has returned.
+    /// Creates an empty lease. On revocation, `free` is called on an arbitrary thread, but never after [`Lease::end`]
+    /// has returned.
     pub(crate) fn lease(self: &Arc<Self>, free: impl FnOnce() + Send + 'static) -> Lease {
         let (mut ledger, revocation) = (self.ledger(), Arc::default());
         let number = ledger.next_lease;
@@ -199,14 +204,14 @@ impl HostMemory {
         Lease { budget: Arc::clone(self), number, revocation }
     }
 
-    /// How many bytes work of any rank could get, including those of leases.
+    /// The free memory in bytes, plus what revoking all leases would free.
     fn available(&self) -> u64 {
         ((self.read)().tightest().free + self.ledger().used()).max(0) as u64
     }
 
-    /// Whether there is room for what a swap of a memory of `bytes` builds: an instance of each module, and perhaps the
-    /// serialised state.
-    pub(crate) fn has_room_for_swap(&self, bytes: usize) -> bool {
+    /// True if there is enough memory to swap a module whose memory has `bytes` bytes: for an instance of each module,
+    /// and perhaps the serialised state.
+    pub(crate) fn has_memory_for_swap(&self, bytes: usize) -> bool {
         self.available() >= 3 * bytes as u64
     }
 
@@ -214,7 +219,8 @@ impl HostMemory {
         self.keeps_memory_once.load(Ordering::Relaxed)
     }
 
-    /// How large a second copy of the module's memory may become on this host.
+    /// Limit on the live memory's private pages, which duplicate the rollback copy: a third of the host's memory after
+    /// subtracting `NODE_BYTES`.
     pub(crate) fn second_copy_bytes_max(&self) -> u64 {
         if let Some(ImitatedHost::SecondCopyUpTo(bytes)) = ImitatedHost::current() {
             return bytes;
@@ -222,7 +228,7 @@ impl HostMemory {
         let last = self.ledger().reading;
         let Reading { group, computer } = last.unwrap_or_else(&self.read);
         let size = group.map_or(computer.size, |group| group.size.min(computer.size));
-        // An image or a swap can take as much as the module's memory for a while.
+        // One third each for the memory file, the private pages, and an image or a swap in progress.
         (size as u64).saturating_sub(NODE_BYTES) / 3
     }
 }
@@ -242,8 +248,8 @@ impl Ledger {
         self.leases.values().map(|holding| holding.promised).sum()
     }
 
-    /// Returns the newest of the large leases, and whether it is the only large one. So the oldest query gets to its
-    /// end, and small ones aren't disturbed.
+    /// Chooses the lease to revoke: the newest large lease, so that the oldest query can finish and small queries
+    /// aren't disturbed. Also returns whether it is the only large lease.
     fn choose_victim(&self) -> Option<(u64, bool)> {
         let largest = self.leases.values().map(Holding::bytes).max()?;
         let mut large = self.leases.iter().filter(|(_, holding)| holding.bytes() * NEGLIGIBLE_RATIO >= largest);
@@ -261,7 +267,8 @@ impl Ledger {
     }
 }
 
-/// Memory that other work may take away. Clones share it. Its owner must [`end`](Self::end) it.
+/// A long query's memory, which other work may revoke at any time. Clones refer to the same lease. The owner must
+/// [`end`](Self::end) it.
 #[derive(Debug, Clone)]
 pub(crate) struct Lease {
     budget: Arc<HostMemory>,
@@ -270,17 +277,17 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    /// Adds `bytes` that were just written. If memory is short, leases are revoked, perhaps this one.
+    /// Adds `bytes` that were just allocated. If memory is short, revokes leases, possibly including this lease.
     pub(crate) fn add(&self, bytes: usize) {
         self.change(bytes, |holding| holding.used += bytes as i64);
     }
 
-    /// Announces `bytes` that are written next, in place of the last promise. May revoke leases, like [`Self::add`].
+    /// Reserves `bytes` for an imminent write, replacing the last reservation. May revoke leases, like [`Self::add`].
     pub(crate) fn promise(&self, bytes: usize) {
         self.change(bytes, |holding| holding.promised = bytes as i64);
     }
 
-    /// Revokes leases if other memory has grown too far. The owner calls this every few milliseconds.
+    /// Revokes leases if free memory has become short. The owner must call this every few milliseconds.
     pub(crate) fn check(&self) {
         self.change(CHECK_BYTES as usize, |_| ());
     }
@@ -306,7 +313,7 @@ impl Lease {
         }
     }
 
-    /// Revokes this lease, unless it has ended. Its query may start again.
+    /// Revokes this lease, unless it has ended. Its query may be retried.
     pub(crate) fn give_way(&self) {
         let mut ledger = self.budget.ledger();
         if ledger.leases.contains_key(&self.number) {
@@ -324,28 +331,28 @@ impl Lease {
     }
 }
 
-/// Makes sure that an image which is being loaded may take `bytes` more.
+/// Requests `bytes` more host memory for loading an image (snapshot).
 ///
 /// # Errors
-/// If the host lacks them.
+/// If the process's cgroup limit doesn't allow that much.
 pub fn grant_to_image(bytes: usize) -> Result<(), Halt> {
     Ok(HostMemory::current().grant(Rank::Image, bytes)?)
 }
 
-/// The memory limit of this process, if its control groups have one.
+/// The cgroup memory limit of this process in bytes, if there is one.
 #[must_use]
 pub fn host_memory_limit() -> Option<u64> {
     (HostMemory::current().read)().group.map(|group| group.size as u64)
 }
 
-/// How many more bytes this process may take for modules, if its queries give way.
+/// How many more bytes this process can use for modules, if long queries are cancelled to free their memory.
 #[must_use]
 pub fn free_host_memory() -> u64 {
     HostMemory::current().available()
 }
 
-/// Makes the machines that this process creates from now on keep the module's memory once, even if the host has room
-/// for a second copy. Their writes are slower, so this is for tools that mostly read.
+/// Makes state machines created from now on drop their dirty pages after copying them for rollback, even if the host
+/// could keep the module's memory twice. This saves memory but slows writes, so it suits tools that mostly read.
 pub fn keep_memory_once() {
     HostMemory::current().keeps_memory_once.store(true, Ordering::Relaxed);
 }

@@ -1,4 +1,4 @@
-//! Lets tests and benchmarks imitate a computer with little memory, or one on which most queries are long.
+//! Lets tests and benchmarks simulate a host with little memory, or a lower fuel threshold for long queries.
 
 use std::cell::Cell;
 
@@ -6,17 +6,17 @@ thread_local! {
     static IMITATED: Cell<Option<ImitatedHost>> = const { Cell::new(None) };
 }
 
-/// A host that keeps the memory, or answers queries, in another way than usual.
+/// An override of one host-dependent threshold, for tests and benchmarks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImitatedHost {
-    /// There is room for a second copy of the module's memory only up to this many bytes.
+    /// The host can keep the module's memory twice (live pages and rollback copy) only up to this many bytes.
     SecondCopyUpTo(u64),
-    /// A query counts as long after this much fuel.
+    /// A query is restarted as a long (detached) query after this much fuel.
     BriefQueryFuel(u64),
 }
 
 impl ImitatedHost {
-    /// Calls `run`. Meanwhile, state machines on the current thread behave as if they ran on this kind of host.
+    /// Calls `run` with this override in effect for the current thread.
     pub fn runs<T>(self, run: impl FnOnce() -> T) -> T {
         let before = IMITATED.replace(Some(self));
         let done = run();
@@ -24,7 +24,7 @@ impl ImitatedHost {
         done
     }
 
-    /// Returns the host that the current thread imitates, if any.
+    /// Returns the current thread's override, if any.
     pub(crate) fn current() -> Option<Self> {
         IMITATED.get()
     }

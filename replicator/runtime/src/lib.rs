@@ -1,16 +1,18 @@
-//! Runs a module: compiles it, calls it, undoes its traps, answers queries from views of its memory, and swaps it.
+//! Runs the application's wasm module: compiles it, calls it, rolls back calls that trap, serves queries from
+//! copy-on-write views of its memory, and *swaps* it for a new module that takes over its state.
 //!
 //! ```text
-//! Application ──▶ guest (an instance) ──▶ live memory ── written pages ──▶ shadow (a file in memory)
+//! Application ──▶ guest (an instance) ──▶ live memory ─── dirty pages ───▶ shadow (a memfd)
 //!                                                                            ├──▶ rollback after a trap
 //!                                                                            ├──▶ views, for queries and swaps
 //!                                                                            └──▶ frozen memory, for an image
 //! ```
 //!
-//! Fuel, traps and swaps decide results, so they are deterministic. The host's clock and memory affect only speed, and
-//! whether a query fails or the node halts ([`Halt`]).
+//! Fuel, traps and swaps determine results, so they are deterministic. The host's clock and free memory affect only
+//! speed, and whether a query fails or the state machine halts ([`Halt`]).
 //!
-//! All unsafe code of the machine is here. The functions that map memory rely on their callers, so they stay private.
+//! All unsafe code of the state machine is in this crate. The functions that map memory rely on their callers for
+//! soundness, so they stay private.
 
 #[doc(hidden)]
 pub mod bare;

@@ -1,14 +1,16 @@
-//! The marks that tell which pages of its memory an instance has written. Its code sets them ([`replicator_module::marking`]).
+//! Dirty-page tracking. Instrumented guest code sets a *mark* for each 4 KiB page that it writes, in a second wasm
+//! memory ([`replicator_module::marking`]) with this layout:
 //!
 //! ```text
 //! 0                                  1 MiB                                                          5 MiB
 //! | for each page, 1 if it is marked | for each page, the end of the longest range that begins there |
 //! ```
 //!
-//! *Invariant:* each byte that was written since the marks were cleared is in one of [`WriteMarks::ranges`], or in the
-//! *overhang* of one: the [`OVERHANG_BYTES`] after it. A marked page needn't have changed.
+//! *Invariant:* each byte written since the marks were cleared is in one of the [`WriteMarks::ranges`], or in a range's
+//! *overhang*: the next [`OVERHANG_BYTES`], which a store with a small offset can reach without marking them. A marked
+//! page may be unchanged.
 //!
-//! Finding the marks reads one byte for each page of the memory, which takes some microseconds for each GiB.
+//! Scanning the marks reads one byte per page, which takes a few microseconds per GiB of memory.
 
 use std::{ops::Range, ptr, slice, sync::Arc};
 
@@ -19,12 +21,12 @@ use rustix::{
 };
 use wasmtime::LinearMemory;
 
-/// The host's access to the marks of an instance. It is stored beside the instance's store, so no guest code runs while
-/// one of its methods does.
+/// The host's handle to an instance's dirty-page marks. It is stored next to the instance's `Store`, so no guest code
+/// runs during its methods.
 pub(crate) struct WriteMarks(Arc<Mapping>);
 
 impl WriteMarks {
-    /// Creates the marks, and the memory through which the instance sets them. The engine expects that memory to
+    /// Creates the marks, and the wasm memory through which the instance sets them. wasmtime requires that memory to
     /// reserve `reserved` bytes of address space.
     pub(crate) fn new(reserved: usize) -> io::Result<(Self, Box<dyn LinearMemory>)> {
         assert!(reserved >= MARKS_BYTES, "{reserved} bytes are reserved for a memory");
@@ -34,14 +36,14 @@ impl WriteMarks {
         let mapping = Arc::new(Mapping { base: base.expose_provenance(), reserved });
         // SAFETY: the range is within the new mapping.
         unsafe {
-            // Most of the marks are never touched. A kernel without huge pages refuses this call, which is fine.
+            // Most marks are never touched, so disable huge pages. A kernel without them rejects this, which is fine.
             let _ = madvise(base, MARKS_BYTES, Advice::LinuxNoHugepage);
             mprotect(base, MARKS_BYTES, MprotectFlags::READ | MprotectFlags::WRITE)?;
         }
         Ok((Self(Arc::clone(&mapping)), Box::new(MarksMemory(mapping))))
     }
 
-    /// Returns the mark and the end of each page.
+    /// Returns the two per-page arrays: the marks, and the end addresses of the longest writes that start in each page.
     #[inline]
     fn parts(&mut self) -> (&mut [u8], &mut [[u8; 4]]) {
         // SAFETY: so many bytes of the mapping are accessible, and only guest code has other access to them.
@@ -50,13 +52,13 @@ impl WriteMarks {
         (marks, ends.as_chunks_mut().0)
     }
 
-    /// Marks the pages with these bytes, which the host has written.
+    /// Marks the pages that cover `bytes` as dirty, for a write by the host.
     #[inline]
     pub(crate) fn mark(&mut self, bytes: Range<usize>) {
         self.parts().0[pages(&bytes)].fill(1);
     }
 
-    /// Returns the marked pages of a memory of `memory_bytes`, as ascending ranges of bytes that don't touch.
+    /// Returns the dirty pages of a memory of `memory_bytes`, as ascending, non-adjacent byte ranges.
     pub(crate) fn ranges(&mut self, memory_bytes: usize) -> Vec<Range<usize>> {
         let (marks, ends) = self.parts();
         let marks = &marks[..memory_bytes / PAGE_BYTES];
@@ -76,7 +78,7 @@ impl WriteMarks {
         for page in ranges.iter().flat_map(pages) {
             marks[page] = 0;
             if ends[page] != [0; 4] {
-                ends[page] = [0; 4]; // Writing a zero over a zero could take a new page of memory.
+                ends[page] = [0; 4]; // Writing a zero over a zero could allocate a page.
             }
         }
     }
@@ -86,14 +88,15 @@ fn pages(bytes: &Range<usize>) -> Range<usize> {
     bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES)
 }
 
-/// Returns the position of the first mark. The C library uses the widest vectors that the processor has.
+/// Returns the index of the first set mark. Uses `memchr`, which selects the CPU's widest vector instructions.
 fn find_mark(marks: &[u8]) -> Option<usize> {
     // SAFETY: memchr reads only the bytes of the slice.
     let found = unsafe { libc::memchr(marks.as_ptr().cast(), 1, marks.len()) };
     (!found.is_null()).then(|| found.addr() - marks.as_ptr().addr())
 }
 
-/// Returns the overhang of a marked range. It is empty at the end of a memory of `memory_bytes`.
+/// Returns the bytes after a `marked` range that a store may have written without marking them. Empty at the end of a
+/// memory of `memory_bytes`.
 pub(crate) fn overhang(marked: &Range<usize>, memory_bytes: usize) -> Range<usize> {
     marked.end..(marked.end + OVERHANG_BYTES).min(memory_bytes)
 }
@@ -126,7 +129,7 @@ impl Drop for Mapping {
     }
 }
 
-/// The marks as a memory of an instance.
+/// Exposes the marks to the instance as a wasm memory.
 struct MarksMemory(Arc<Mapping>);
 
 // SAFETY: `as_ptr` is valid for `byte_size` bytes, which are zero at first, and the memory never grows.

@@ -1,9 +1,9 @@
-//! Linear memories backed by files: the memory of the live instance, and views of it for queries.
+//! File-backed linear memories: the live instance's memory, and copy-on-write views of it for queries and swaps.
 //!
-//! A new memory is a shared mapping of a memory file (memfd). Once it has its first state, the file serves as the
-//! rollback copy ([`crate::shadow`]), and the live memory becomes a private mapping: it gets a private copy of a page
-//! at its first write there. A *view* is another private mapping of the same file, so no query can change the state.
-//! If a view grows beyond the live memory, the additional pages don't belong to the file.
+//! A new memory is a `MAP_SHARED` mapping of a memfd, the *memory file*. Once the memory has its initial state, the
+//! file becomes the rollback copy ([`crate::shadow`]), and the live memory is remapped `MAP_PRIVATE`. A *view* is
+//! another private mapping of the same file, so no query can change the state. If a view grows beyond the live memory,
+//! its additional pages are anonymous.
 //!
 //! ```text
 //! base                     size                     capacity (4 GiB)         + guard
@@ -14,9 +14,8 @@
 //! *Invariant:* compiled code can address 4 GiB from `base`, plus an offset that is limited by the guard. All of that
 //! is reserved, and only `[base, base + size)` is accessible.
 //!
-//! A page of a view shows later changes of the file as long as the view hasn't written it. So it is only used
-//! between entries. Only a *pinned* view keeps its content, and may be used on another thread while the machine goes on
-//! ([`pinned`]).
+//! A view sees later changes of the file in every page that it hasn't written, so it is valid only between log entries.
+//! A *pinned* view ([`pinned`]) keeps its content, and may be used on another thread while entries are applied.
 
 use std::{
     cell::RefCell,
@@ -52,27 +51,27 @@ thread_local! {
     static CREATION: RefCell<Creation> = RefCell::default();
 }
 
-/// Asks for a view of a live memory.
+/// Requests that a new instance's memory be a copy-on-write view of `file`.
 #[derive(Clone)]
 pub(crate) struct ViewOf {
     pub(crate) file: Arc<MemoryFile>,
-    /// Whether the view may be a spare one. Then it must be pinned before guest code runs, as more than its size may
-    /// be accessible until then.
+    /// True if a recycled mapping may be reused. The view must then be pinned before guest code runs, because bytes
+    /// beyond its size may be accessible until then.
     pub(crate) may_be_spare: bool,
 }
 
 /// The memories of an instance that is being created.
 #[derive(Default)]
 struct Creation {
-    /// The file of which the module's memory is a view, or None for a live memory.
+    /// The file to map as a view, or `None` to create a live memory.
     view_of: Option<ViewOf>,
-    /// The file of the module's memory, which is created first.
+    /// The file behind the module's memory. Once this is set, the next `new_memory` call creates the marks.
     file: Option<Arc<MemoryFile>>,
     marks: Option<WriteMarks>,
 }
 
-/// Creates an instance with `make`. Its memory is a view of the live memory `view_of`, or else a new live memory. Also
-/// returns the memory's file and its marks.
+/// Runs `make`, which instantiates a module. The instance's memory is a view of `view_of`, or else a new live memory.
+/// Also returns the memory file and the dirty-page marks, if both were created.
 pub(crate) fn with_memory<T>(
     view_of: Option<ViewOf>,
     make: impl FnOnce() -> T,
@@ -83,21 +82,23 @@ pub(crate) fn with_memory<T>(
     (made, file.zip(marks))
 }
 
-/// The file behind a live memory, and its mappings. Except for those about the view, the methods are only for the
-/// thread that owns the live instance. Any thread may [`read`](Self::read) and [`recycle_view`](Self::recycle_view).
+/// The memfd behind a live memory, and the addresses of its mappings. Methods that change the file or the live mapping
+/// are only for the thread that owns the live instance. Any thread may [`read`](Self::read) and
+/// [`recycle_view`](Self::recycle_view).
 #[derive(Debug)]
 pub(crate) struct MemoryFile {
     fd: OwnedFd,
-    /// Size of the file. Beyond it, nothing can be mapped.
+    /// Size of the file, and so the limit of the live memory. Less than `capacity` only under `ulimit -f`.
     bytes: usize,
     /// Maximum size of the live memory in bytes.
     pub(crate) capacity: usize,
+    /// Base address of the live memory.
     live: AtomicUsize,
     live_bytes: AtomicUsize,
     /// Base address of the newest copy-on-write view of the file, or 0 if there is none.
     view: AtomicUsize,
     pinned: Mutex<Vec<PinnedView>>,
-    /// The address space of views that have no instance and no private pages, but still have their page tables.
+    /// Recycled views without an instance or private pages. They keep their page tables, which saves page faults.
     spare_views: Mutex<Vec<AddressSpace>>,
     pub(crate) budget: Arc<HostMemory>,
 }
@@ -114,15 +115,15 @@ impl MemoryFile {
         Ok(Self { fd, bytes, capacity, live, live_bytes, view, pinned, spare_views, budget })
     }
 
-    /// Makes the live memory, of `bytes` bytes, a private mapping. Pages written from now on aren't in the file.
+    /// Remaps the live memory, of `bytes` bytes, as private. Later writes to it no longer reach the file.
     ///
     /// The caller holds the store that owns the live instance.
     pub(crate) fn make_live_private(&self, bytes: usize) -> Result<(), HostMemoryError> {
         self.map(self.live(), bytes, MapFlags::PRIVATE)
     }
 
-    /// Turns the view into the live memory: makes its first `bytes` bytes accessible, and drops private pages. The
-    /// previous live memory still maps the same file until it is dropped, and must not be used any more.
+    /// Turns the newest view into the live memory: drops its private pages, and makes its first `bytes` bytes
+    /// accessible. The previous live memory maps the same file until it is dropped, and must not be used again.
     ///
     /// The caller holds the store that owns the view's instance.
     pub(crate) fn make_view_live(&self, bytes: usize) -> Result<(), HostMemoryError> {
@@ -143,8 +144,8 @@ impl MemoryFile {
         unsafe {
             let flags = sharing | MapFlags::FIXED | MapFlags::NORESERVE;
             mmap(start, self.capacity, ProtFlags::empty(), flags, &self.fd, 0)?;
-            // Written pages are copied one by one, so they must be small. A kernel without huge pages refuses this
-            // call, which is fine.
+            // Dirty pages are copied individually, so disable huge pages. A kernel without them rejects this call,
+            // which is fine.
             let _ = madvise(start, self.capacity, Advice::LinuxNoHugepage);
             mprotect(start, bytes, MprotectFlags::READ | MprotectFlags::WRITE)?;
         }
@@ -173,7 +174,7 @@ impl MemoryFile {
         transfer_all(bytes.len(), |done| io::pwrite(&self.fd, &bytes[done..], (at + done) as u64))
     }
 
-    /// Returns the ranges within `bytes` for which the file has pages. The rest are zeros, and take up no memory.
+    /// Returns the allocated ranges of the sparse file within `bytes`. The holes read as zeros, and use no memory.
     pub(crate) fn pages(&self, bytes: Range<usize>) -> Result<Vec<Range<usize>>, HostMemoryError> {
         let (mut ranges, mut at) = (Vec::new(), bytes.start as u64);
         while at < bytes.end as u64 {
@@ -188,7 +189,7 @@ impl MemoryFile {
         Ok(ranges)
     }
 
-    /// Clears a range of the file, and frees its memory.
+    /// Zeroes a range of the file by punching a hole, which frees its memory.
     pub(crate) fn clear(&self, bytes: Range<usize>) -> Result<(), HostMemoryError> {
         if bytes.is_empty() {
             return Ok(());
@@ -214,10 +215,11 @@ fn transfer_all(bytes: usize, mut transfer: impl FnMut(usize) -> io::Result<usiz
     Ok(())
 }
 
-/// At most this many bytes must be available when a memory grows, because a module may grow its memory by far more than
-/// it ever writes. Copies of written pages are checked separately.
+/// Cap on the host memory requested for one `memory.grow`, because a module may grow its memory far beyond what it ever
+/// writes. Dirty pages are accounted for at each rollback copy.
 const GROWTH_RESERVE_BYTES_MAX: usize = 32 << 20;
 
+/// Creates an instance's two memories for wasmtime: first the module's memory, then the dirty-page marks.
 pub(crate) struct HostMemoryCreator;
 
 // SAFETY: a `Mapping` is zero at first (a new file, or a view that the caller asked for), reserves the requested size
@@ -247,7 +249,7 @@ unsafe impl MemoryCreator for HostMemoryCreator {
     }
 }
 
-/// Reserved addresses. Dropping them unmaps whatever is there.
+/// A reserved range of virtual addresses, which is unmapped on drop.
 #[derive(Debug)]
 struct AddressSpace(Range<usize>);
 
@@ -270,7 +272,7 @@ impl Drop for AddressSpace {
 
 struct Mapping {
     base: *mut u8,
-    /// The addresses from `base` on, with the guard. None only while the mapping is dropped.
+    /// The reservation that starts at `base`, including the guard region. `None` only during `drop`.
     space: Option<AddressSpace>,
     /// Size of the accessible part of the mapping. Invariant: at most `capacity`.
     size: usize,
@@ -334,8 +336,8 @@ impl Mapping {
         Ok(())
     }
 
-    /// Maps the part of a view beyond the live memory anonymously, once the view grows that far. Otherwise each page
-    /// written there would be created twice, and one copy would remain in the file.
+    /// When an unpinned view grows beyond the live memory, maps the excess anonymously. Otherwise each page written
+    /// there would also be allocated in the file, and remain there.
     fn map_beyond_file(&self, size: usize) -> Result<(), HostMemoryError> {
         let shared = self.file.live_bytes.load(Ordering::Relaxed);
         if (self.size..size).contains(&shared) && !self.file.is_pinned(self.base.addr()) {

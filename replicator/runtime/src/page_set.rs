@@ -1,4 +1,4 @@
-//! Keeps track of the private pages of a mapping of the memory's file ([`crate::memory`]).
+//! Tracks which pages of a copy-on-write mapping of the memory file ([`crate::memory`]) have become private.
 
 use std::{mem, ops::Range};
 
@@ -14,18 +14,18 @@ use crate::{
 
 const WORD_PAGES: usize = u64::BITS as usize;
 
-/// The pages of which a mapping may have a private copy. They are the host's pages, of 4, 16 or 64 KiB.
+/// The set of pages that may be private in a copy-on-write mapping. These are OS pages, of 4, 16 or 64 KiB.
 #[derive(Debug, Default)]
 pub(crate) struct PrivatePages {
     /// A bit for each page.
     words: Vec<u64>,
-    /// The size of the pages in the set.
+    /// Total size of the pages in the set.
     pub(crate) bytes: usize,
 }
 
 impl PrivatePages {
-    /// Adds the marked ranges of a memory of `memory_bytes`, with their overhangs: a store makes a page private even if
-    /// it changes nothing. Returns the size of the pages that are new in the set.
+    /// Adds the `marked` ranges and their [`overhang`]s, because a store makes a page private even if it changes
+    /// nothing. Returns the total size of the newly added pages.
     pub(crate) fn add(&mut self, marked: &[Range<usize>], memory_bytes: usize) -> usize {
         let before = self.bytes;
         for page in host_pages(marked, memory_bytes) {
@@ -34,7 +34,7 @@ impl PrivatePages {
         self.bytes - before
     }
 
-    /// Returns at least the size that [`Self::add`] would add.
+    /// Returns an upper bound on the size that [`Self::add`] would add.
     pub(crate) fn missing_bytes(&self, marked: &[Range<usize>], memory_bytes: usize) -> usize {
         host_pages(marked, memory_bytes).filter(|page| !self.contains(*page)).count() * page_size()
     }
@@ -61,7 +61,7 @@ impl PrivatePages {
         private.map(move |page| range.start.max(page * size)..range.end.min((page + 1) * size))
     }
 
-    /// Drops all private pages of `memory`. The file's pages take their place.
+    /// Drops all private pages of `memory`, so that it shows the file's content again.
     pub(crate) fn discard(&mut self, memory: &mut [u8]) -> Result<(), HostMemoryError> {
         let (size, mut ranges) = (page_size(), Vec::new());
         for (number, word) in self.words.iter_mut().enumerate().filter(|(_, word)| **word != 0) {
@@ -77,18 +77,18 @@ impl PrivatePages {
     }
 }
 
-/// Returns the numbers of the host's pages with the `marked` ranges and their overhangs.
+/// Returns the numbers of the OS pages that cover the `marked` ranges and their overhangs.
 fn host_pages(marked: &[Range<usize>], memory_bytes: usize) -> impl Iterator<Item = usize> {
     marked.iter().flat_map(move |range| pages_of(&(range.start..overhang(range, memory_bytes).end)))
 }
 
-/// Returns the numbers of the host's pages with these bytes. Each query needs dozens, so this avoids divisions.
+/// Returns the numbers of the OS pages that cover `bytes`. Uses shifts, as each query calls this dozens of times.
 fn pages_of(bytes: &Range<usize>) -> Range<usize> {
     let size = page_size();
     bytes.start >> size.ilog2()..(bytes.end + size - 1) >> size.ilog2()
 }
 
-/// Drops the private pages among `pages`, a part of a private mapping. The file's pages take their place.
+/// Drops the private pages in `pages`, a page-aligned part of a private mapping, which then shows the file's content.
 pub(crate) fn discard(pages: &mut [u8]) -> Result<(), HostMemoryError> {
     assert!(pages.len().is_multiple_of(rustix::param::page_size()), "{} bytes are whole pages", pages.len());
     // SAFETY: the kernel refuses an address within a page, so only the bytes of the slice change. Any content is valid.

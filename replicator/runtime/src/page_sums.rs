@@ -1,11 +1,10 @@
-//! A hash of the module's memory that is cheap to update: the sum of the hashes of its pages.
+//! An incrementally updated hash of the module's memory: the sum of its pages' hashes.
 //!
-//! It describes the rollback copy ([`crate::shadow`]). Each new copy updates the hashes of the pages that it takes,
-//! which costs 0.2 µs each, as these pages were just read anyway. Equal memories have equal sums, whenever their copies
-//! were taken: each page counts with its content and place, and a page of zeros counts as 0, because it may not exist
-//! at all.
+//! It covers the rollback copy ([`crate::shadow`]). Each new copy rehashes only its dirty pages, at 0.2 µs each, as
+//! they are in the CPU cache anyway. Equal memories have equal sums, regardless of when copies were taken: a page's
+//! term depends only on its content and page number, and is 0 for a page of zeros, which may never have been allocated.
 //!
-//! This detects accidents, but not an attacker who chooses the bytes.
+//! The hash detects accidental differences, and isn't collision-resistant against an attacker.
 
 use std::{ops::Range, sync::LazyLock};
 
@@ -42,7 +41,7 @@ fn count(page: usize, bytes: &[u8]) -> u64 {
     if hash == *ZEROS { 0 } else { hash.wrapping_mul(factor(page)) }
 }
 
-/// Returns an odd factor for each place (the finalizer of splitmix64), so that swapping two pages changes the sum.
+/// Returns an odd multiplier for a page number (splitmix64's finalizer), so that swapping two pages changes the sum.
 const fn factor(page: usize) -> u64 {
     let mut mixed = (page as u64).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

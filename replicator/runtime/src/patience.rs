@@ -1,19 +1,18 @@
-//! Waits while the system lacks memory, file descriptors or threads.
+//! Retries operations while the OS is short of memory, file descriptors or threads.
 //!
-//! Such a shortage is often brief. Halting the machine instead would require a restart.
+//! Such a shortage is often brief, whereas halting the state machine would require a restart.
 
 use std::{
     thread,
     time::{Duration, Instant},
 };
 
-/// How long a shortage may last before the machine halts.
-const PATIENCE: Duration = Duration::from_mins(1);
-/// Delay before the operation is tried again.
-const RETRY: Duration = Duration::from_millis(50);
+/// How long to retry before the error is returned.
+const SHORTAGE_TIMEOUT: Duration = Duration::from_mins(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Repeats `attempt` until it succeeds, fails for another reason than a shortage, or the shortage has lasted for
-/// [`PATIENCE`].
+/// Retries `attempt`, blocking the thread, until it succeeds, fails with an error for which `is_shortage` is false, or
+/// [`SHORTAGE_TIMEOUT`] has elapsed.
 pub(crate) fn retry_shortage<T, E>(
     mut attempt: impl FnMut() -> Result<T, E>,
     is_shortage: impl Fn(&E) -> bool,
@@ -21,7 +20,7 @@ pub(crate) fn retry_shortage<T, E>(
     let began = Instant::now();
     loop {
         match attempt() {
-            Err(error) if is_shortage(&error) && began.elapsed() < PATIENCE => thread::sleep(RETRY),
+            Err(error) if is_shortage(&error) && began.elapsed() < SHORTAGE_TIMEOUT => thread::sleep(RETRY_INTERVAL),
             done => return done,
         }
     }

@@ -16,7 +16,7 @@ use wasmtime::Module;
 /// The file from which `perf` reads the names of this process's compiled functions.
 pub struct PerfMap {
     file: Mutex<Box<dyn Write + Send>>,
-    /// The code that the file names. The file can't say when an address gets other code, so none is ever freed.
+    /// Keeps the listed code alive. The file format can't express that an address was reused, so no code may be freed.
     modules: Mutex<Vec<Module>>,
 }
 
@@ -33,7 +33,7 @@ impl PerfMap {
         Self { file: Mutex::new(Box::new(file)), modules: Mutex::default() }
     }
 
-    /// Adds the functions of newly loaded code. One without a name gets its index.
+    /// Appends the functions of a newly loaded `module`. An unnamed function is listed by its index.
     pub(crate) fn add(&self, module: &Module, names: &FunctionNames) {
         let lines = module.functions().map(|function| {
             let (address, index) = (module.text().as_ptr().addr() + function.offset, function.index.as_u32());

@@ -1,5 +1,5 @@
-//! Asks a module to show its requests, answers, events and records as JSON, by the optional export `rsm_show`
-//! (`docs/reference/guest-abi.md`). Only tools use this: no result of a machine depends on it.
+//! Renders a module's requests, responses, events and records as JSON, through its optional export `rsm_show`
+//! (`docs/reference/guest-abi.md`). Only tools use this; no replicated result depends on it.
 
 use replicator_module::{layout::BUDGET_BYTES, limits::PAGE_BYTES};
 use wasmtime::TypedFunc;
@@ -7,16 +7,16 @@ use wasmtime::TypedFunc;
 use crate::{guest::Instance, halt::Halt, program::SharedModule};
 
 const EXPORT: &str = "rsm_show";
-/// Fuel of a call, without that for the bytes of its input.
+/// Base fuel of a call. `FUEL_PER_BYTE` is added for each input byte.
 const FUEL: u64 = 10_000_000;
 const FUEL_PER_BYTE: u64 = 1_000;
-/// Size of the first input buffer. A longer input needs a new instance.
+/// Minimum size of the input buffer. An input that exceeds the current buffer needs a new instance.
 const INPUT_BYTES_MIN: usize = 1 << 20;
 /// Memory of an instance, beyond its initial memory and its input buffer.
 const WORKING_BYTES: usize = 256 << 20;
 const MEMORY_BYTES_MAX: usize = 4 << 30;
 
-/// Bytes in a module's own format.
+/// A value to render as JSON, in the module's own encoding.
 #[derive(Debug, Clone, Copy)]
 pub enum Shown<'a> {
     Request(&'a [u8]),
@@ -25,11 +25,11 @@ pub enum Shown<'a> {
         answer: &'a [u8],
     },
     Event(&'a [u8]),
-    /// One record of the module's state, without its length.
+    /// One record of the module's exported state, without its length prefix.
     Record(&'a [u8]),
 }
 
-/// Translates a module's bytes to JSON, in an instance that has no state.
+/// Renders values in a module's own encoding as JSON, using an instance without application state.
 pub struct Presenter {
     module: SharedModule,
     /// The instance of the last call, unless that call has trapped.
@@ -51,8 +51,8 @@ impl Presenter {
         Self { module, instance: None }
     }
 
-    /// Returns the module's text, which should be JSON. None if the module lacks the export, doesn't know these bytes, or
-    /// traps. The caller's stack needs [`crate::apply_stack_bytes`].
+    /// Returns the module's rendering of `shown`, which should be JSON. `None` if the module lacks `rsm_show`, doesn't
+    /// recognise the bytes, or traps. The calling thread needs a stack of [`crate::apply_stack_bytes`].
     ///
     /// # Errors
     /// If this host can't create an instance.

@@ -6,17 +6,17 @@ use replicator_module::{data::InitialMemory, load::ModuleInfo, names::FunctionNa
 use replicator_types::ModuleHash;
 use wasmtime::{Memory, Module, Store, Trap};
 
-/// A compiled module. While a reference exists, the genesis or activation of this module doesn't compile anything on
-/// the apply thread.
+/// A shared, compiled module. While a reference exists, the module stays cached, so its genesis or activation compiles
+/// nothing on the apply thread.
 ///
-/// Without a reference, the module stays in the cache until eight other unused ones were needed more recently.
+/// Unreferenced modules are evicted in LRU order once about eight of them are cached.
 pub type SharedModule = Arc<CompiledModule>;
 
 /// A module that was checked, instrumented and compiled.
 #[derive(Debug)]
 pub struct CompiledModule {
     pub(crate) hash: ModuleHash,
-    /// A fast hash of the module's bytes, which detects a damaged copy.
+    /// A fast hash of the module's bytes, to detect a corrupt copy without computing SHA-256.
     pub(crate) checksum: u128,
     pub(crate) code: Code,
     pub(crate) info: ModuleInfo,
@@ -24,17 +24,17 @@ pub struct CompiledModule {
     pub(crate) names: FunctionNames,
 }
 
-/// What all modules have in common that differ only in their data ([`replicator_module::data`]).
+/// Compiled code, shared by all modules that differ only in their data ([`replicator_module::data`]).
 #[derive(Debug, Clone)]
 pub(crate) struct Code {
-    /// The hash of such a module without its data.
+    /// Hash of the module with its data stripped.
     pub(crate) hash: ModuleHash,
     pub(crate) module: Module,
-    /// The first limit of lower feature levels that a function exceeds.
+    /// The first limit of lower feature levels that a function exceeds, if any. Such levels reject the module.
     pub(crate) excess: Option<String>,
 }
 
-/// Everything that an instance is made of.
+/// The compiled code and initial memory from which instances are created.
 #[derive(Debug)]
 pub(crate) struct Program {
     pub(crate) module: Module,
@@ -61,8 +61,8 @@ impl Program {
         memory.grow(store, self.memory.pages).map(drop)
     }
 
-    /// Writes the segments. Each costs one unit of fuel for each byte, and one for its address. The engine has charged
-    /// for the first address already.
+    /// Writes the data segments, and charges the fuel that wasmtime would: one unit per byte, and one per segment for
+    /// its address. wasmtime has already charged for the first address.
     pub(crate) fn write<T>(&self, store: &mut Store<T>, memory: Memory) -> wasmtime::Result<()> {
         let mut fuel = store.get_fuel()?;
         for (place, (address, bytes)) in self.memory.segments.iter().enumerate() {

@@ -1,27 +1,27 @@
-//! Rolls back a module's effects after a trap (safety rule 17).
+//! Rolls back the effects of a call that trapped (safety rule 17).
 //!
-//! The journal holds the *shadow*, a copy of the module's state from some calls ago, and the calls since. After a trap,
-//! the pages written since the copy get their old bytes back, the globals their old values, and the calls are repeated,
-//! without the trapped one. Each must give the same output list and use the same fuel, or the node halts.
-//! `_initialize`, `rsm_init` and `rsm_input` never run again. Memory can't shrink, so if it has grown since the copy,
-//! its pages move to a new instance, and everything beyond the copy's size is cleared.
+//! The [`Journal`] holds a *rollback copy* of the module's state from some calls ago, whose memory is the *shadow*, and
+//! the inputs of all successful calls since. A rollback restores the dirty pages and the globals from the copy, and
+//! replays those calls. Each must produce the same output and use the same fuel, or the state machine halts.
+//! `_initialize`, `rsm_init` and `rsm_input` never run again. Wasm memory can't shrink, so if it has grown since the
+//! copy, a new instance takes over the memory file, and everything beyond the copy's size is cleared.
 //!
-//! How often a copy is taken only affects speed, never a result.
+//! The frequency of copies affects only speed, never a result.
 //!
-//! **Cost**: a copy and a rollback each read the marks ([`crate::marks`]), and copy the written pages, at about 1 µs
-//! each.
+//! **Cost**: a copy and a rollback each scan the dirty-page marks ([`crate::marks`]), and take about 1 µs per dirty
+//! page.
 //!
-//! **The memory is kept twice** while the host has room: a written page stays a private page of the live memory after
-//! it was copied, so the next write to it causes no page fault. Otherwise it is **kept once**: the private pages are
-//! dropped whenever they exceed [`ONCE_PRIVATE_BYTES_MAX`]. That makes a written page about three times as expensive.
+//! **The memory is kept twice** while the host can afford it: a dirty page remains a private page of the live mapping
+//! after it was copied, so the next write causes no page fault. Otherwise the memory is **kept once**: a copy or
+//! rollback drops the private pages if they exceed [`ONCE_PRIVATE_BYTES_MAX`], which about triples the cost per page.
 //!
-//! **How long one trap delays other requests**: at most the time to repeat [`CALLS_MAX`] calls, which used at most
-//! [`FUEL_MAX`] plus the fuel of one call, and 2 µs for each page that these calls and the trapped one wrote.
+//! **A trap delays other requests** by at most the replay of [`CALLS_MAX`] calls, which used at most [`FUEL_MAX`] plus
+//! one call's fuel, and 2 µs per page dirtied by those calls and the trapped call.
 //!
-//! **Frequent traps** cost only their own pages ([`crate::recent_pages`]). Where these are too many, a trap still
-//! repeats few calls: after a rollback that repeats more ([`REPLAY_CALLS`], [`REPLAY_FUEL`]), a new copy is taken. A trap
-//! after `memory.grow` also costs a new instance and page table: 10 ms for each GiB, and 1 µs at the first access to
-//! each page. So while traps are frequent, a call that grows the memory is followed by a copy.
+//! **Frequent traps** cost only their own dirty pages ([`crate::recent_pages`]). If those are too many, replays still
+//! stay short: a rollback that exceeds [`REPLAY_CALLS`] or [`REPLAY_FUEL`] is followed by a new copy. A trap after
+//! `memory.grow` also costs a new instance and page table: 10 ms per GiB, and 1 µs at the first access to each page. So
+//! while traps are frequent, a call that grows the memory is followed by a copy.
 
 use std::{
     collections::BTreeSet,
@@ -45,28 +45,28 @@ use crate::{
     shadow::{FrozenMemory, Shadow},
 };
 
-/// A new rollback copy is due when the calls stored since the last one have more bytes than this.
+/// A new rollback copy is due when the journaled calls exceed this many bytes.
 const BYTES_MAX: usize = 8 << 20;
-/// A new rollback copy is due when the calls since the last one have used this much fuel: 25 to 70 ms of computing.
+/// A new rollback copy is due when the journaled calls have used this much fuel: 25 to 70 ms of execution.
 const FUEL_MAX: u64 = 1 << 26;
-/// A new rollback copy is due after a number of calls that adapts between `CALLS_MIN` and `CALLS_MAX`: fewer if the
-/// calls write many pages, so that a copy takes only some milliseconds; more if they write few, so that the same pages
-/// aren't copied again and again.
+/// Lower bound of the adaptive number of calls between rollback copies. The interval shrinks if calls dirty many pages,
+/// so that a copy takes only milliseconds. It grows up to `CALLS_MAX` if they dirty few, so that hot pages are copied
+/// less often.
 const CALLS_MIN: usize = 1 << 10;
-/// Replaces `CALLS_MIN` while another thread reads an earlier copy, for an image, a rehearsal or a query. A page then
-/// costs up to 5 µs for each reader, because its old bytes are first moved to new memory.
+/// Replaces `CALLS_MIN` while another thread reads an earlier copy, for an image, a rehearsal or a long query. Each
+/// reader adds up to 5 µs per dirty page, because the page's old content must be preserved for it.
 const CALLS_MIN_FROZEN: usize = 1 << 7;
 const CALLS_MAX: usize = 1 << 15;
-/// How many written pages a rollback copy should take, at least and at most.
+/// Target range for the number of dirty pages per rollback copy.
 const PAGES_AIMED: Range<usize> = 1_536..4_096;
 
-/// How much memory the private pages may take between copies if the memory is kept once. It is enough for the pages
-/// that nearly all calls write.
+/// Limit on the live memory's private pages if the memory is kept once. Enough for the hot pages that nearly every call
+/// writes.
 const ONCE_PRIVATE_BYTES_MAX: u64 = 4 << 20;
 
-/// A rollback that repeated more calls than this takes a new copy, which costs about as much as that many calls.
+/// A rollback that replayed more calls than this is followed by a new copy, which costs about as much as that replay.
 const REPLAY_CALLS: usize = 8;
-/// A rollback whose repeated calls used more fuel than this takes a new copy.
+/// A rollback whose replay used more fuel than this is followed by a new copy.
 const REPLAY_FUEL: u64 = 1 << 15;
 
 #[cfg(test)]
@@ -75,13 +75,13 @@ thread_local! {
     pub(crate) static PANICS_AFTER: std::cell::Cell<Option<&'static str>> = const { std::cell::Cell::new(None) };
 }
 
-/// The input of a successful call, which is repeated after a rollback.
+/// The input of a successful call, kept for replay during a rollback.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) header: [u8; HEADER_BYTES],
     user_bytes: usize,
-    /// The user field of the header, followed by the payload. It is a copy, because the payload of an entry would keep
-    /// the buffer of its whole batch in memory.
+    /// The user field, followed by the payload. Copied, because a reference to the payload would keep the buffer of the
+    /// entry's whole batch alive.
     body: Box<[u8]>,
 }
 
@@ -93,8 +93,8 @@ impl Call {
     }
 }
 
-/// How long a rollback copy of the module's memory took, in wall time and in CPU time of the thread. They differ on a
-/// machine with more work than cores.
+/// How long it took to copy the module's dirty pages, in wall time and in thread CPU time. The two differ on an
+/// overloaded host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CopyDuration {
     pub clock: Duration,
@@ -119,10 +119,10 @@ pub(crate) fn thread_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-/// How much of the memory a host keeps in private pages of the live memory, besides the shadow.
+/// How many private pages the live memory retains after they were copied to the shadow.
 #[derive(Debug, Clone, Copy)]
 enum SecondCopy {
-    /// Every page that was written. The host is known to have room for `checked_bytes` of them.
+    /// Every page ever written: the memory is kept twice. The host is known to afford `checked_bytes` of them.
     Whole { checked_bytes: usize },
     /// At most `bytes_max`: the memory is kept once.
     Small { bytes_max: usize },
@@ -134,7 +134,8 @@ impl SecondCopy {
     }
 }
 
-/// A copy of the module's state, and the calls since. Invariant: applying the calls to the copy gives the live state.
+/// The rollback copy of the module's state, and the successful calls since. Invariant: replaying the calls on the copy
+/// yields the live state.
 #[derive(Debug)]
 pub(crate) struct Journal {
     shadow: Shadow,
@@ -142,9 +143,10 @@ pub(crate) struct Journal {
     private: PrivatePages,
     second_copy: SecondCopy,
     budget: Arc<HostMemory>,
-    /// Whether the last copy was interrupted by an error or a panic, which the machine survives in a query. The shadow
-    /// then has only some of the pages, and is useless until the next copy.
+    /// True if the last copy was interrupted by an error or a panic, which the state machine survives during a query.
+    /// The shadow is then inconsistent until the next copy.
     pub(crate) is_torn: bool,
+    /// The memory size at the time of the rollback copy.
     pub(crate) memory_bytes: usize,
     /// The module's globals at the time of the rollback copy.
     pub(crate) globals: Vec<GlobalBits>,
@@ -156,20 +158,21 @@ pub(crate) struct Journal {
     fuel: u64,
     /// A new rollback copy is due after this many calls.
     calls_max: usize,
-    /// For this many more calls, the last rollback counts as recent.
+    /// Number of further successful calls for which the last rollback counts as recent.
     recent_rollback_calls: usize,
-    /// The pages that undo a call alone. None unless traps are frequent.
+    /// Saved pages for undoing one call without a replay. `None` unless traps are frequent.
     recent: Option<RecentPages>,
-    /// The addresses of written pages whose marks were cleared by [`Self::set_marks_aside`].
+    /// Addresses of the dirty pages whose marks [`Self::set_marks_aside`] has cleared.
     pub(crate) marks_aside: BTreeSet<usize>,
     /// How many of `calls` have all their marks in `marks_aside`.
     calls_aside: usize,
-    /// The longest time that a rollback copy took, since (and including) the last one from which an image was made.
+    /// The longest duration of a rollback copy, starting with the copy for the last image (snapshot).
     pub(crate) longest_copy: CopyDuration,
 }
 
 impl Journal {
-    /// Makes the memory of `guest`, which is a shared mapping so far, the first rollback copy.
+    /// Creates a journal whose first rollback copy is the current state of `guest`. Its memory must still be a shared
+    /// mapping of the memory file, and becomes a private mapping.
     pub(crate) fn new(guest: &mut Guest) -> Result<Self, Halt> {
         let (began, size) = ((Instant::now(), thread_time()), guest.memory().len());
         let (pages, mut sums) = (guest.file().pages(0..size)?, PageSums::default());
@@ -205,15 +208,15 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Starts over with another module's instance.
+    /// Resets the journal for the new module's instance after a swap.
     pub(crate) fn reset_for_module(&mut self, guest: &mut Guest) -> Result<(), Halt> {
-        // This copy is part of the pause for the swap, and not of an image.
+        // Keep `longest_copy`: this copy's duration belongs to the swap's pause, not to an image's.
         *self = Self { longest_copy: self.longest_copy, ..Self::new(guest)? };
         Ok(())
     }
 
-    /// Takes a new rollback copy, and returns the ranges that were marked since the last one. The memory that the
-    /// next calls need is requested with `rank`.
+    /// Takes a new rollback copy, and returns the ranges marked dirty since the last copy. If the memory is kept once,
+    /// also requests host memory for the next calls, at priority `rank`.
     pub(crate) fn take_copy(&mut self, guest: &mut Guest, rank: Rank) -> Result<Vec<Range<usize>>, Halt> {
         self.is_torn = true;
         let began = (Instant::now(), thread_time());
@@ -226,7 +229,7 @@ impl Journal {
         assert_ne!(PANICS_AFTER.get(), Some("finding pages"));
         let written_bytes: usize = written.iter().map(Range::len).sum();
         if self.shadow.is_frozen() {
-            // The image keeps the old pages in any case, but queries make room for them.
+            // The image needs the old pages whether or not this succeeds, but the request revokes long queries' memory.
             let _ = self.budget.grant(Rank::Image, written_bytes);
         }
         self.shadow.update(guest.memory(), &written)?;
@@ -234,7 +237,7 @@ impl Journal {
         assert_ne!(PANICS_AFTER.get(), Some("moving pages"));
         guest.marks().clear(&marked);
         if self.add_private_pages(&marked, size) {
-            // A page that can't be dropped equals that of the file, so it only takes up memory.
+            // Ignore a failure: a page that stays private equals the file's page, and only wastes memory.
             let _ = self.private.discard(guest.memory_mut());
         }
         self.memory_bytes = size;
@@ -245,7 +248,7 @@ impl Journal {
         self.recent = recent.map(RecentPages::after_copy);
         self.longest_copy = self.longest_copy.max(CopyDuration::since(began));
         if let SecondCopy::Small { .. } = self.second_copy {
-            // The next calls may write as many pages again, and each takes memory until the next copy.
+            // The next calls may dirty as many pages again, and each stays private until the next copy.
             self.budget.grant(rank, written_bytes)?;
         }
         Ok(marked)
@@ -255,35 +258,36 @@ impl Journal {
         matches!(self.second_copy, SecondCopy::Whole { .. })
     }
 
-    /// Whether a call has succeeded since the last copy, and since marks were last set aside.
+    /// True if a call has succeeded since the last rollback copy and the last [`Self::set_marks_aside`].
     pub(crate) const fn has_new_calls(&self) -> bool {
         self.calls.len() > self.calls_aside
     }
 
-    /// Returns the ranges of memory that the [new calls](Self::has_new_calls) of `guest` have written. None if the marks
-    /// don't show all changes, as after the memory has grown. A query then needs a rollback copy.
+    /// Returns the ranges that the [new calls](Self::has_new_calls) of `guest` have dirtied. `None` if the marks don't
+    /// show all changes, for example after the memory has grown; a query then needs a rollback copy.
     pub(crate) fn new_marks(&self, guest: &mut Guest) -> Option<Vec<Range<usize>>> {
         let has_all_marks = !self.is_torn && self.recent.is_none() && guest.memory().len() == self.memory_bytes;
         has_all_marks.then(|| guest.marks().ranges(self.memory_bytes))
     }
 
-    /// Clears the result of [`Self::new_marks`] until the next copy or rollback, so that later calls' marks stand out.
+    /// Moves the marks from [`Self::new_marks`] to `marks_aside`, so that only later calls' writes are marked. The next
+    /// copy or rollback restores them.
     pub(crate) fn set_marks_aside(&mut self, guest: &mut Guest, marked: &[Range<usize>]) {
         self.marks_aside.extend(marked.iter().flat_map(|range| range.clone().step_by(PAGE_BYTES)));
         guest.marks().clear(marked);
         self.calls_aside = self.calls.len();
     }
 
-    /// Gives up the second copy of the module's memory if the host has no room for the rehearsal of a swap. Its pages
-    /// are freed when the rollback copy is next brought up to date.
-    pub(crate) fn make_room_for_rehearsal(&mut self) {
-        if !self.budget.has_room_for_swap(self.memory_bytes) {
+    /// Switches to keeping the memory once if the host lacks memory for a dry run of a swap. The next rollback copy
+    /// frees the private pages.
+    pub(crate) fn free_memory_for_rehearsal(&mut self) {
+        if !self.budget.has_memory_for_swap(self.memory_bytes) {
             self.second_copy = SecondCopy::small(&self.budget);
         }
     }
 
-    /// Records that the `marked` pages of a memory of `size` are private. Returns whether all private pages must be
-    /// dropped.
+    /// Records that the `marked` pages of a memory of `size` bytes are private, and switches to keeping the memory once
+    /// if the host can't afford them. Returns true if the caller must drop all private pages.
     fn add_private_pages(&mut self, marked: &[Range<usize>], size: usize) -> bool {
         let added = self.private.add(marked, size);
         if let SecondCopy::Whole { checked_bytes } = self.second_copy {
@@ -302,14 +306,14 @@ impl Journal {
         matches!(self.second_copy, SecondCopy::Small { bytes_max } if self.private.bytes > bytes_max)
     }
 
-    /// Adapts the number of calls before the next copy to the number of pages that this one took. Does nothing after
-    /// only a few calls, which say little.
+    /// Halves or doubles `calls_max` to bring the dirty `pages` per copy into `PAGES_AIMED`. Ignores a copy after only
+    /// a few calls, which is too small a sample.
     fn adapt_copy_interval(&mut self, pages: usize, guest: &Guest) {
         if self.calls.len() < CALLS_MIN_FROZEN / 2 {
             return;
         }
         let expected = pages * self.calls_max / self.calls.len();
-        // For each thread that reads an earlier copy, a page is first copied to new memory.
+        // Each reader of an earlier copy makes a dirty page costlier, as the old content must be preserved for it.
         let readers = usize::from(self.shadow.is_frozen()) + guest.file().pinned_views();
         let (weight, least) = (1 + 5 * readers, if readers > 0 { CALLS_MIN_FROZEN } else { CALLS_MIN });
         if expected * weight >= PAGES_AIMED.end {
@@ -319,13 +323,12 @@ impl Journal {
         }
     }
 
-    /// Takes the next copy after fewer calls, because another thread begins to read this one, which makes each written
-    /// page cost more.
+    /// Shortens the interval between copies, because a new reader of the current copy makes each dirty page costlier.
     pub(crate) fn shorten_copy_interval(&mut self) {
         self.calls_max = (self.calls_max / 8).max(CALLS_MIN_FROZEN);
     }
 
-    /// Stores a successful call of `guest` that used `fuel`. Returns whether a new rollback copy is due.
+    /// Journals a successful call of `guest` that used `fuel`. Returns true if a new rollback copy is due.
     #[inline]
     pub(crate) fn record_call(
         &mut self,
@@ -349,19 +352,19 @@ impl Journal {
             || (self.recent_rollback_calls > 0 && guest.memory().len() > self.memory_bytes)
     }
 
-    /// Undoes the last call of `guest` without repeating others. Returns false if it needs [`Self::restore_copy`].
+    /// Tries to undo the last call of `guest` without a replay. Returns false if [`Self::restore_copy`] is needed.
     pub(crate) fn undo_last_call(&mut self, guest: &mut Guest) -> Result<bool, Halt> {
         self.recent_rollback_calls = CALLS_MAX;
         self.recent.as_mut().map_or(Ok(false), |recent| recent.undo_call(guest))
     }
 
-    /// Makes the next calls of `guest` quick to undo.
+    /// Starts saving the pages that each call of `guest` dirties, so that [`Self::undo_last_call`] can succeed.
     pub(crate) fn expect_traps(&mut self, guest: &mut Guest) {
         self.recent = RecentPages::begin(guest);
     }
 
-    /// Makes the marks tell again where the memory may differ from the copy. Stops saving the pages of each call, and
-    /// returns those that were saved.
+    /// Restores the marks cleared for `marks_aside` and `recent`, so that the marks again cover all differences from
+    /// the rollback copy. Stops saving each call's pages, and returns the pages saved so far.
     fn restore_marks(&mut self, guest: &mut Guest) -> Option<RecentPages> {
         self.calls_aside = 0;
         mem::take(&mut self.marks_aside).into_iter().for_each(|page| guest.marks().mark(page..page + PAGE_BYTES));
@@ -370,8 +373,8 @@ impl Journal {
         Some(recent)
     }
 
-    /// Makes the memory and the globals of `guest` equal to the rollback copy again. If its memory has grown since,
-    /// `guest` is replaced by another instance.
+    /// Resets the memory and globals of `guest` to the rollback copy. If the memory has grown since, replaces `guest`
+    /// with a new instance.
     pub(crate) fn restore_copy(&mut self, guest: &mut Guest) -> Result<(), Halt> {
         assert!(!self.is_torn, "an interrupted copy is repeated before the next call");
         self.restore_marks(guest);
@@ -392,8 +395,8 @@ impl Journal {
         guest.set_globals(self.globals.iter().copied())
     }
 
-    /// Whether repeating the stored calls after another trap would cost more than a new rollback copy. They have left a
-    /// memory of `size`.
+    /// True if replaying the journaled calls after another trap would cost more than a new rollback copy. `size` is the
+    /// memory size after those calls.
     pub(crate) fn is_slow_to_replay(&self, size: usize) -> bool {
         self.calls.len() > REPLAY_CALLS || self.fuel > REPLAY_FUEL || size > self.memory_bytes
     }
@@ -403,7 +406,8 @@ impl Journal {
         self.sums.sum
     }
 
-    /// Returns the memory of the rollback copy, to be read by another thread. Only one image may exist at a time.
+    /// Freezes the rollback copy's memory for another thread to read. Panics if an earlier [`FrozenMemory`] still
+    /// exists.
     pub(crate) fn freeze(&mut self) -> FrozenMemory {
         self.shorten_copy_interval();
         self.shadow.freeze()

@@ -15,14 +15,14 @@ pub struct Sandbox {
     instance: Instance,
 }
 
-/// Why a [`Sandbox`] can't be created, or a call has no result.
+/// Error of creating or calling a [`Sandbox`].
 #[derive(Debug, thiserror::Error)]
 pub enum SandboxError {
     #[error("the module exports no function {export:?} with {arguments} integer parameters")]
     NoFunction { export: String, arguments: usize },
     #[error("{0}")]
     Trap(TrapKind),
-    /// This host has failed.
+    /// The host failed, through no fault of the module.
     #[error(transparent)]
     Halt(#[from] Halt),
 }
@@ -37,7 +37,8 @@ impl Sandbox {
         Ok(Self { instance: Instance::new(&compiled.program, memory_bytes_max, u64::MAX, None)? })
     }
 
-    /// Calls an exported function with at most `fuel`. Returns its result without sign, or 0 if it has none.
+    /// Calls an exported function with a budget of `fuel`. Returns its first result, zero-extended, or 0 if it has
+    /// none.
     ///
     /// # Errors
     /// If there is no such function, or if it traps.
@@ -46,7 +47,7 @@ impl Sandbox {
         let Instance { store, exports, .. } = &mut self.instance;
         let function = exports.get_func(&mut *store, export).ok_or_else(missing)?;
         let kind = function.ty(&*store);
-        // Only the exports of the guest ABI have wrappers that pass the stack budget.
+        // Exports without an instrumentation wrapper take the stack budget as an extra, last argument.
         let budget = (!load::is_called_by_host(export)).then_some(u64::from(BUDGET_BYTES));
         let arguments: Vec<u64> = arguments.iter().copied().chain(budget).collect();
         let values = kind.params().zip(&arguments).map(|(parameter, &argument)| match parameter {

@@ -1,16 +1,15 @@
-//! The shadow: a copy of the module's memory from some calls ago, for rollbacks and images.
+//! The *shadow*: a copy of the module's memory from some calls ago, for rollbacks and images (snapshots).
 //!
-//! It is the memory's file ([`crate::memory`]), of which the live memory is a private mapping. An update copies the
-//! written pages to the file, and a rollback copies them back. Queries read the file too ([`crate::query`]).
+//! The shadow is the memory file ([`crate::memory`]), of which the live memory is a private mapping. An update writes
+//! the dirty pages to the file, and a rollback reads them back. Queries map the file too ([`crate::query`]).
 //!
-//! **Freezing** gives another thread a snapshot of the shadow to read, chunk by chunk, while the shadow changes. Before
-//! a page changes that the reader hasn't reached yet, its old bytes are saved for the reader. So a reader costs at most
-//! one more copy of the memory, and nothing for pages that don't change. Dropping the frozen memory frees the saved
-//! pages at once.
+//! **Freezing** gives another thread a point-in-time copy to read chunk by chunk, while the shadow keeps changing.
+//! Before a page that the reader hasn't reached is overwritten, its old content is saved. So a reader costs at most one
+//! more copy of the memory, and nothing for unchanged pages. Dropping the [`FrozenMemory`] frees the saved pages.
 //!
-//! The reader doesn't hold the lock while it copies a chunk, since it may be a low-priority thread that the system
-//! suspends for long at any moment. It takes the chunk's saved pages afterwards, so these include whatever has changed
-//! meanwhile. A waiting writer gets the lock before the reader.
+//! The reader doesn't hold the lock while it reads a chunk, because it may run at low priority and be descheduled for a
+//! long time. It applies the chunk's saved pages afterwards, which repairs any concurrent write. A waiting writer gets
+//! the lock before the reader.
 
 use std::{
     mem,
@@ -27,7 +26,7 @@ use crate::{
     memory::MemoryFile,
 };
 
-/// The size of a chunk: a wasm page, so that each memory is a whole number of chunks.
+/// Size of the chunks in which a [`FrozenMemory`] is read: one wasm page, so that a memory consists of whole chunks.
 pub const CHUNK_BYTES: usize = replicator_module::limits::PAGE_BYTES;
 
 type Bytes = Box<[u8]>;
@@ -35,7 +34,7 @@ type Bytes = Box<[u8]>;
 /// A copy of the module's memory from some calls ago, for rollbacks and images. The apply thread owns it.
 #[derive(Debug)]
 pub(crate) struct Shadow {
-    /// The size of the chunks that aren't known to be all zeros.
+    /// Total size of the chunks that may contain nonzero bytes.
     pub(crate) bytes: usize,
     shared: Arc<Shared>,
 }
@@ -51,7 +50,7 @@ struct Shared {
 
 #[derive(Debug)]
 struct Chunks {
-    /// For each chunk of the memory, whether it was ever stored. The others are zeros.
+    /// For each chunk, true if it was ever written to the file. Other chunks are all zeros.
     present: Vec<bool>,
     frozen: Option<FrozenState>,
 }
@@ -59,7 +58,7 @@ struct Chunks {
 /// The progress of the thread that reads a frozen copy, and the old pages that it still needs.
 #[derive(Debug)]
 struct FrozenState {
-    /// For each chunk, whether it was stored when the copy was frozen. The others were zeros.
+    /// `Chunks::present` at the time of the freeze.
     present: Vec<bool>,
     /// The reader has finished all chunks before this one.
     next: usize,
@@ -72,8 +71,8 @@ struct FrozenState {
 type SavedPages = [Option<Bytes>; PAGES];
 
 impl Shadow {
-    /// Returns a shadow that is the first `bytes` bytes of `file`, which has these `pages`. From now on, only the
-    /// shadow may write to the file.
+    /// Creates a shadow from the first `bytes` bytes of `file`, whose allocated ranges are `pages`. From now on, only
+    /// the shadow may write to the file.
     pub(crate) fn new(file: &Arc<MemoryFile>, bytes: usize, pages: &[Range<usize>]) -> Self {
         let mut present = vec![false; bytes / CHUNK_BYTES];
         pieces(pages).for_each(|(number, _)| present[number] = true);
@@ -82,8 +81,8 @@ impl Shadow {
         Self { bytes, shared: Arc::new(Shared { file: Arc::clone(file), turnstile: Mutex::default(), chunks }) }
     }
 
-    /// Returns the pages in which `memory` may differ from the shadow: the `marked` ones, and those whose beginning was
-    /// changed as an overhang.
+    /// Returns the page ranges in which `memory` may differ from the shadow: the `marked` ranges, each extended by one
+    /// page if its [`overhang`] has changed.
     pub(crate) fn find_written(
         &self,
         memory: &[u8],
@@ -100,7 +99,7 @@ impl Shadow {
         Ok(written)
     }
 
-    /// Copies `ranges` from `memory`, which may have grown since the last copy.
+    /// Copies `ranges` from `memory` to the shadow. The memory may have grown since the last update.
     ///
     /// # Errors
     /// If the file can't be written. Some of the ranges may have been copied then.
@@ -119,7 +118,7 @@ impl Shadow {
         Ok(())
     }
 
-    /// Makes the `marked` ranges of the live `memory`, and their overhangs, equal to the shadow.
+    /// Restores the `marked` ranges of the live `memory`, and their overhangs, from the shadow.
     pub(crate) fn put_back(&self, memory: &mut [u8], marked: &[Range<usize>]) -> Result<(), HostMemoryError> {
         for range in marked {
             let end = overhang(range, memory.len()).end;
@@ -165,7 +164,7 @@ impl Shared {
 }
 
 impl FrozenState {
-    /// Saves the old bytes of a range within one chunk, if the reader still needs them.
+    /// Saves the old content of the pages that cover `bytes`, a range within one chunk, if the reader still needs them.
     fn save_pages(&mut self, bytes: &Range<usize>, file: &MemoryFile) -> io::Result<()> {
         let number = bytes.start / CHUNK_BYTES;
         if number < self.next || !self.present.get(number).is_some_and(|present| *present) {
@@ -185,7 +184,7 @@ impl FrozenState {
 
 const PAGES: usize = CHUNK_BYTES / PAGE_BYTES;
 
-/// The copy of the module's memory, as it was when it was frozen. Any thread can read its chunks, once and in order.
+/// A point-in-time copy of the module's memory. Any thread can read its chunks, once and in order.
 #[derive(Debug)]
 pub struct FrozenMemory {
     shared: Arc<Shared>,
@@ -194,7 +193,7 @@ pub struct FrozenMemory {
 }
 
 impl FrozenMemory {
-    /// Copies the next chunk that isn't known to be all zeros into `buffer`, and returns its number.
+    /// Reads the next chunk into `buffer`, and returns its number, or `None` at the end. Skips chunks known to be zero.
     pub fn next(&mut self, buffer: &mut [u8; CHUNK_BYTES]) -> io::Result<Option<usize>> {
         let Some(number) = self.find_next() else { return Ok(None) };
         self.shared.file.read(number * CHUNK_BYTES, buffer)?;
@@ -209,8 +208,8 @@ impl FrozenMemory {
         (held.next..held.present.len()).find(|&number| held.present[number])
     }
 
-    /// Puts the old content of changed pages into `buffer`, into which the chunk `number` has been read. After that, no
-    /// more pages of this chunk are saved.
+    /// Patches `buffer`, which holds chunk `number` as read from the file, with the saved old pages. No further pages
+    /// of this chunk are saved afterwards.
     fn finish(&mut self, number: usize, buffer: &mut [u8; CHUNK_BYTES]) {
         let saved = {
             let mut chunks = self.shared.lock_second();
@@ -243,7 +242,7 @@ fn pieces(ranges: &[Range<usize>]) -> impl Iterator<Item = (usize, Range<usize>)
     })
 }
 
-/// Whether all bytes are zero. Their number must be a multiple of 64.
+/// True if all `bytes` are zero. The length must be a multiple of 64.
 pub fn is_zero(bytes: &[u8]) -> bool {
     // Compilers turn whole cache lines into a few vector instructions; going byte by byte takes ten times as long.
     bytes.chunks_exact(64).all(|line| line.iter().fold(0, |any, byte| any | byte) == 0)

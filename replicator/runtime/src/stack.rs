@@ -1,4 +1,5 @@
-//! The stack of a module's calls: its budget, which [`replicator_module::instrument`] counts, and the threads that have room for it.
+//! The stack for guest calls: the deterministic stack budget, which [`replicator_module::instrument`] enforces, and
+//! threads with enough native stack for it.
 
 use std::{
     any::Any,
@@ -24,7 +25,7 @@ pub(crate) const fn budget_bytes(rules: Rules) -> u32 {
     if rules.runs_large_programs { BUDGET_BYTES } else { FIRST_BUDGET_BYTES }
 }
 
-/// Returns the stack size of a thread that calls a `Machine`: about 1 GiB. Only pages in use take up memory.
+/// Returns the stack size needed by a thread that calls modules: about 1 GiB. Only touched pages use memory.
 #[must_use]
 pub fn apply_stack_bytes() -> usize {
     wasm_stack_bytes() + HOST_BYTES
@@ -36,17 +37,18 @@ pub(crate) fn wasm_stack_bytes() -> usize {
     *BYTES
 }
 
-/// Whether the kernel reserves all of a thread's stack, so that an optional thread would take memory from the log.
+/// True if the kernel commits a thread's whole stack (strict overcommit), so that an optional thread would take memory
+/// that log entries may need.
 pub(crate) fn is_reserved_whole() -> bool {
     static IS_STRICT: LazyLock<bool> = LazyLock::new(system::is_strict);
     *IS_STRICT
 }
 
-/// Returns more stack space than any frames can use within the budget, unless the kernel wouldn't grant that much: it
-/// refuses a stack that is larger than its `memory`, and with strict accounting it reserves all of each stack.
+/// Returns the native stack size that covers the worst case of the stack budget, unless the kernel wouldn't grant that
+/// much: it rejects a stack larger than physical `memory`, and with `is_strict` it commits each whole stack.
 ///
-/// The frames of real programs are smaller than they count, so they fit then too. Otherwise the node halts
-/// ([`crate::Halt::NativeStack`]), as for any other lack of memory.
+/// Real programs' frames are smaller than their counted size, so they fit into a reduced stack too. Otherwise the state
+/// machine halts with [`crate::Halt::NativeStack`], as for any other lack of memory.
 fn native_bytes(memory: u64, is_strict: bool) -> usize {
     let per_counted_byte = if is_strict { 2 } else { u64::from(NATIVE_BYTES_MAX) };
     (per_counted_byte * u64::from(BUDGET_BYTES) + UNCOUNTED_BYTES).min(memory / 4 * 3) as usize
@@ -58,10 +60,10 @@ fn native_bytes(memory: u64, is_strict: bool) -> usize {
 /// If the system can't start a thread.
 ///
 /// # Panics
-/// If `run` panics, with the same message. The node's panic hook ignores the panic of the thread, which it knows by its
-/// name, and judges the one of the caller.
+/// If `run` panics, with the same message. The node's panic hook ignores the inner thread, which it recognises by name,
+/// so that the caller's thread determines whether the panic is fatal.
 pub fn with_apply_stack<T: Send>(run: impl FnOnce() -> T + Send) -> io::Result<T> {
-    // If a thread can't be started, its closure is dropped. `run` must survive that for the next attempt.
+    // A failed spawn drops its closure, so keep `run` outside of the closure for the retry.
     let run = &Mutex::new(Some(run));
     thread::scope(|scope| {
         let start = || {

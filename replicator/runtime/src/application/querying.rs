@@ -1,7 +1,7 @@
-//! Answers queries from the present state, on one thread or on several.
+//! Serves queries from the current state, on the apply thread and optionally on *helper* threads.
 //!
-//! Each thread needs a [`QueryRunner`], with an instance of its own. The runners borrow the application, so the state
-//! can't change while one of them exists:
+//! Each thread needs a [`QueryRunner`], which has its own wasm instance. The runners borrow the [`Application`], so the
+//! state can't change while any runner exists:
 //!
 //! ```text
 //! apply thread:  entries │ runner 0: query, query, query │ entries
@@ -22,13 +22,13 @@ use crate::{
     stack,
 };
 
-/// A helper's instance is dropped after it has followed this many rollback copies without being needed.
+/// A helper thread's instance is dropped after this many rollback copies without being used.
 const IDLE_COPIES_MAX: u32 = 64;
 
-/// The instances for brief queries.
+/// The cached instances for brief queries, one per thread.
 #[derive(Default)]
 pub(super) struct Views {
-    /// The apply thread's slot, and then those of the helpers.
+    /// The apply thread's slot, followed by the helper threads' slots.
     slots: Vec<Slot>,
     /// The live globals when runners were last created.
     globals: Vec<GlobalBits>,
@@ -36,9 +36,9 @@ pub(super) struct Views {
 
 #[derive(Default)]
 struct Slot {
-    /// None before the first query, and after one that couldn't be undone.
+    /// `None` before the first query, and after a query whose writes couldn't be undone.
     instance: Option<Box<QueryInstance>>,
-    /// The number of rollback copies since a runner has had this slot.
+    /// Number of rollback copies since this slot was last given to a runner.
     idle_copies: u32,
 }
 
@@ -47,12 +47,11 @@ impl Views {
         self.slots.clear();
     }
 
-    /// Updates the instances after the `marked` ranges of the `live` memory were copied to the memory's file.
+    /// Updates the query instances after the `marked` ranges of the `live` memory were written to the memory file.
     ///
-    /// The instances of idle helpers are dropped instead. `has_room` is false if the host is short of memory, and then
-    /// only the apply thread keeps its instance.
-    pub(super) fn follow(&mut self, live: &[u8], marked: &[Range<usize>], has_room: bool) {
-        let needed = self.slots.partition_point(|slot| has_room && slot.idle_copies < IDLE_COPIES_MAX);
+    /// Idle helpers' instances are dropped instead. Without `has_spare_memory`, all helpers' instances are dropped.
+    pub(super) fn follow(&mut self, live: &[u8], marked: &[Range<usize>], has_spare_memory: bool) {
+        let needed = self.slots.partition_point(|slot| has_spare_memory && slot.idle_copies < IDLE_COPIES_MAX);
         self.slots.truncate(needed.max(1));
         for Slot { instance, idle_copies } in &mut self.slots {
             *idle_copies = idle_copies.saturating_add(1);
@@ -61,7 +60,7 @@ impl Views {
     }
 }
 
-/// Answers queries on one thread, whose stack must have [`crate::apply_stack_bytes`].
+/// Serves queries on one thread, which needs a stack of [`crate::apply_stack_bytes`].
 pub struct QueryRunner<'a> {
     instance: &'a mut Option<Box<QueryInstance>>,
     state: QueryState<'a>,
@@ -71,8 +70,8 @@ pub struct QueryRunner<'a> {
 }
 
 impl QueryRunner<'_> {
-    /// Answers a query without changing the state. Returns None if it must be detached: it needs more than `fuel_max`,
-    /// and the limit allows more, or this runner is a helper that lacks stack or memory for it.
+    /// Runs a query without changing the state. Returns `None` if the query must be restarted as a [`DetachedQuery`]:
+    /// it exhausted `fuel_max` below its fuel limit, or this runner is a helper and lacks stack or memory for it.
     pub fn query(
         &mut self,
         context: &Context,
@@ -87,7 +86,7 @@ impl QueryRunner<'_> {
         answered.unwrap_or_else(|halt| (!self.is_helper).then(|| query::failure(&halt)))
     }
 
-    /// The instance is out of its slot during the query, so that an error or a panic drops it.
+    /// Runs a query. The instance is taken out of its slot meanwhile, so that an error or a panic drops it.
     fn try_query(&mut self, input: &Input<'_>, fuel: u64, limit: u64) -> Result<Option<QueryOutcome>, Halt> {
         let mut instance = match self.instance.take() {
             Some(instance) => instance,
@@ -101,7 +100,7 @@ impl QueryRunner<'_> {
 }
 
 impl Application {
-    /// Answers one query on this thread, however long it takes.
+    /// Runs one query to completion on this thread, with its full fuel limit.
     pub fn query(&mut self, context: &Context, user: Option<&User>, request: &[u8]) -> QueryOutcome {
         let mut runner = match self.query_runners(1) {
             Ok(mut runners) => runners.remove(0),
@@ -112,10 +111,11 @@ impl Application {
         outcome
     }
 
-    /// Returns a runner for this thread, and then one for each helper among `threads` for which the host has memory.
+    /// Returns between 1 and `threads` runners: first for this thread, then for as many helper threads as the host has
+    /// memory for.
     ///
     /// # Errors
-    /// The outcome for the next query, if this host can't prepare it. Another attempt may succeed.
+    /// If the host can't prepare the state for queries, the outcome to report for the next query. A retry may succeed.
     pub fn query_runners(&mut self, threads: usize) -> Result<Vec<QueryRunner<'_>>, QueryOutcome> {
         let threads = self.add_slots(threads);
         if threads > 1 || !self.try_overlay() {
@@ -134,12 +134,13 @@ impl Application {
         Ok(runners.collect())
     }
 
-    /// Makes sure of a slot for each of the `threads`, as far as the host can spare their memory. Returns for how many.
+    /// Creates slots for up to `threads` threads, as far as the host has spare memory. Returns the number of usable
+    /// slots, at least 1.
     fn add_slots(&mut self, threads: usize) -> usize {
         let slots = &mut self.views.slots;
         let mut threads_max = 1;
         if threads > 1 && self.journal.keeps_memory_twice() && !stack::is_reserved_whole() {
-            // The apply thread counts like a helper, because its query can write as many pages at the same time.
+            // Budget for the apply thread like for a helper, because its concurrent query can dirty as many pages.
             let spare_bytes = self.live.file().budget.spare_bytes(0);
             threads_max = (spare_bytes / QueryInstance::helper_bytes_max(&self.live)).max(1);
             slots.truncate(threads_max);
@@ -150,7 +151,8 @@ impl Application {
         threads
     }
 
-    /// Brings the apply thread's instance up to date without a rollback copy. Returns whether that was possible.
+    /// Tries to update the apply thread's instance by copying the newly dirty pages into it, which avoids a rollback
+    /// copy. Returns true if the instance is now up to date.
     fn try_overlay(&mut self) -> bool {
         let Some(Slot { instance: Some(instance), .. }) = self.views.slots.first_mut() else { return false };
         if self.journal.has_new_calls()
@@ -163,7 +165,7 @@ impl Application {
         !self.journal.has_new_calls()
     }
 
-    /// Prepares a query that another thread can answer from the present state, while entries go on.
+    /// Prepares a query on a snapshot of the current state. Any thread can run it while entries continue to be applied.
     pub fn detach_query(&mut self, context: &Context, user: Option<&User>, request: &[u8]) -> DetachedQuery {
         let (fuel, user) = (query::fuel_limit(self.live.limits.query_fuel, user), user_field_for(&self.live, user));
         let input = Input { header: &context.header(&user), user: &user, payload: request };
@@ -175,7 +177,7 @@ impl Application {
         detach().unwrap_or_else(|halt| DetachedQuery::failed(query::failure(&halt)))
     }
 
-    /// Drops the instances for queries. The next query gets a new one.
+    /// Drops the cached query instances. The next query creates a new instance.
     pub fn drop_query_instance(&mut self) {
         self.views.clear();
     }

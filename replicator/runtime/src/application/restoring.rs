@@ -1,4 +1,4 @@
-//! Restores the module from an image. No code of the module runs.
+//! Restores the module's instance from an image (snapshot), without running any guest code.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::{
     program::CompiledModule,
 };
 
-/// What an image says about the module's instance, besides the content of its memory.
+/// The instance state that an image (snapshot) stores, apart from the memory's content.
 #[derive(Debug, Clone, Copy)]
 pub struct SavedInstance<'a> {
     pub limits: &'a Limits,
@@ -30,7 +30,7 @@ pub enum RestoreError {
 }
 
 impl Application {
-    /// Restores the module. `fill` writes the memory, which is zero at first.
+    /// Restores the module from an image (snapshot). `fill` must write the saved content to the zeroed memory.
     pub fn restore<E: From<RestoreError> + From<Halt>>(
         prepared: Arc<CompiledModule>,
         saved: SavedInstance<'_>,
@@ -45,12 +45,13 @@ impl Application {
 }
 
 impl SavedInstance<'_> {
-    /// Checks that the module can have these values.
+    /// Checks that the saved memory size, globals and input address are valid for the module.
     pub fn check(self, prepared: Arc<CompiledModule>) -> Result<(), RestoreError> {
         self.instantiate(prepared).map(drop)
     }
 
-    /// Creates an instance with the globals and the input address, but still with the module's initial memory.
+    /// Validates the saved values, and creates an instance with the saved globals and input address. Its memory is
+    /// still the module's initial memory.
     fn instantiate(self, prepared: Arc<CompiledModule>) -> Result<Guest, RestoreError> {
         let Self { limits, memory_bytes: bytes, globals, input } = self;
         prepared.info.fits(limits).map_err(Halt::from)?;
@@ -67,7 +68,7 @@ impl SavedInstance<'_> {
         if !live.globals().eq(globals.iter().copied()) {
             return Err(RestoreError::Impossible("such values in its globals".to_owned()));
         }
-        if input == 0 || input.saturating_add(live.input_room() as u64) > bytes {
+        if input == 0 || input.saturating_add(live.input_buffer_bytes() as u64) > bytes {
             return Err(RestoreError::Impossible("its input there".to_owned()));
         }
         live.input = usize::try_from(input).expect("it is within the memory");

@@ -12,26 +12,27 @@ use wasmtime::{TypedFunc, WasmResults};
 use super::Instance;
 use crate::{halt::Halt, program::Program, stack};
 
-/// What the data segments, `_initialize` and the call that follows may use together.
+/// The resources for instantiation, `_initialize` and the describing export. The fuel covers all three together.
 #[derive(Clone, Copy)]
 struct Allowance {
     fuel: u64,
     stack_bytes: u32,
 }
 
-/// The fuel is the default of `apply_fuel`, which `_initialize` has in a cluster.
+/// The full allowance. Its fuel is the default `apply_fuel`, which `_initialize` gets in a cluster.
 const ALLOWANCE: Allowance = Allowance { fuel: 1_000_000_000, stack_bytes: BUDGET_BYTES };
-/// The allowance for a description without the rule `runs_large_programs`.
+/// The allowance at feature levels without `Rules::runs_large_programs`.
 const FIRST_ALLOWANCE: Allowance = Allowance { fuel: 10_000_000, stack_bytes: FIRST_BUDGET_BYTES };
-/// Memory of the temporary instance in pages, unless the module's initial memory is larger.
+/// Memory limit of the temporary instance in wasm pages, unless the module's initial memory is larger.
 const PAGES: u64 = 1_024;
 const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
 const INTERFACE_BYTES_MAX: usize = 1 << 20;
 
-/// Reads the module's description into `info`, and notes there if that takes more than lower feature levels allow.
+/// Calls `rsm_describe`, and stores the result in `info`. If the call exceeds `FIRST_ALLOWANCE`, retries with
+/// `ALLOWANCE`, and sets `info.excess`, so that lower feature levels reject the module.
 ///
 /// # Errors
-/// [`Halt::ModuleRefused`] if the module is at fault; other errors are this node's.
+/// [`Halt::ModuleRefused`] if the module is at fault. Other errors are host failures.
 pub(crate) fn describe(program: &Program, info: &mut ModuleInfo) -> Result<(), Halt> {
     let describe = |allowance| ask(program, info, "rsm_describe", allowance, DESCRIPTION_BYTES_MAX);
     let is_exhausted = |reason: &str| {
@@ -59,7 +60,8 @@ pub(crate) fn interface(program: &Program, info: &ModuleInfo) -> Result<String, 
     }
 }
 
-/// Calls `export` on a separate thread with a large stack, and returns the text that it gives.
+/// Calls `export` in a temporary instance, on a thread with a large stack, and returns its text of at most `most`
+/// bytes.
 fn ask(
     program: &Program,
     info: &ModuleInfo,

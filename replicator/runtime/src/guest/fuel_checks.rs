@@ -1,20 +1,20 @@
-//! Watches a call whenever the engine finds its fuel, or a slice of it, used up.
+//! A wasmtime call hook that runs whenever a call exhausts its fuel, or a *slice* of it (the async yield interval).
 //!
-//! wasmtime's call hook runs before that is handled, with the module's stack still in place. The engine charges a unit
-//! for each byte of `memory.fill` or `memory.copy`, and checks the fuel before it writes. So a slice that is far
-//! overdrawn announces a large write, which no later check could interrupt.
+//! The hook runs before wasmtime traps or yields, so it can still capture the guest's stack. wasmtime charges one unit
+//! per byte of `memory.fill` or `memory.copy`, and checks the fuel before writing. So a heavily overdrawn slice
+//! announces a large write, which no later check could interrupt.
 
 use wasmtime::{CallHook, FrameInfo, StoreContextMut, WasmBacktrace};
 
 use super::instance::Host;
 use crate::host_memory::Lease;
 
-/// The fuel after which a call in slices is suspended: some 15 µs of computing.
+/// Fuel after which a long query yields: about 15 µs of execution.
 pub(super) const SLICE_FUEL: u64 = 1 << 16;
-/// From this size on, a write is promised before it happens.
+/// Minimum size of a bulk write that is reserved in the query's lease before it happens.
 const LARGE_WRITE_BYTES: u64 = 1 << 20;
 
-/// A call in slices, whose memory is a lease.
+/// The state of a long query, which yields after each slice of fuel and holds its memory as a lease.
 pub(super) struct Slices {
     pub(super) lease: Lease,
     /// The fuel that was left after the last slice.
@@ -22,7 +22,7 @@ pub(super) struct Slices {
     pub(super) promised_bytes: u64,
 }
 
-/// The call hook of all stores.
+/// The call hook of every store. Records the stack when fuel runs out, and reserves memory for large bulk writes.
 pub(super) fn watch_fuel(mut store: StoreContextMut<'_, Host>, hook: CallHook) -> wasmtime::Result<()> {
     if !matches!(hook, CallHook::CallingHost) {
         return Ok(());
@@ -38,7 +38,7 @@ pub(super) fn watch_fuel(mut store: StoreContextMut<'_, Host>, hook: CallHook) -
         let bytes = if overdrawn >= LARGE_WRITE_BYTES { overdrawn } else { 0 };
         if bytes > 0 || slices.promised_bytes > 0 {
             slices.promised_bytes = bytes;
-            // The call is suspended next, and isn't resumed if this revokes its lease.
+            // The call yields next, and isn't resumed if this revokes its lease.
             slices.lease.promise(bytes as usize);
         }
     }

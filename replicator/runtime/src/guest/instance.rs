@@ -1,4 +1,4 @@
-//! An instance of a module and its store: finds its exports, and classifies errors of calls.
+//! A wasmtime instance with its store: looks up exports, enforces the memory limit, and classifies call errors.
 
 use std::{
     pin::pin,
@@ -27,18 +27,19 @@ pub(crate) struct Instance {
     pub(crate) store: Store<Host>,
     pub(crate) exports: wasmtime::Instance,
     pub(crate) memory: Memory,
-    /// File of the memory. For a view, the file of the live memory.
+    /// The memfd behind `memory`. A view shares the live memory's file.
     pub(super) file: Arc<MemoryFile>,
     pub(crate) marks: WriteMarks,
-    /// A global that is set to 1 if a call has exhausted the stack budget.
+    /// A global that instrumented code sets to 1 when a call exhausts the stack budget.
     exhausted: Global,
     /// A global with the stack budget of each call.
     budget: Global,
 }
 
 impl Instance {
-    /// Creates an instance with up to `memory_bytes_max` bytes of memory. With `view_of`, its memory is a view of that
-    /// live memory. The first call has what instantiation leaves of `fuel`. Calls have the largest stack budget.
+    /// Creates an instance whose memory may grow to `memory_bytes_max`, as a copy-on-write view if `view_of` is given.
+    /// Instantiation consumes part of `fuel`, and leaves the rest for the first call. The stack budget starts at its
+    /// maximum.
     pub(crate) fn new(
         program: &Program,
         memory_bytes_max: usize,
@@ -98,7 +99,7 @@ impl Instance {
         }
     }
 
-    /// Calls a function to its end, also after a call in slices.
+    /// Calls `function` to completion. After a long query, the store allows only async calls, so this polls in a loop.
     pub(super) fn call_to_end<P: WasmParams + Sync>(
         &mut self,
         function: &TypedFunc<P, u32>,
@@ -115,7 +116,7 @@ impl Instance {
         }
     }
 
-    /// Returns the value of an exported global, if it is an address.
+    /// Returns an exported `i32` global as an address. `None` if there is no such global.
     pub(crate) fn address(&mut self, name: &str) -> Option<usize> {
         let global = self.exports.get_global(&mut self.store, name)?;
         match global.get(&mut self.store) {
@@ -131,7 +132,7 @@ impl Instance {
         names.filter_map(|name| self.exports.get_global(&mut self.store, name)).collect()
     }
 
-    /// Returns which trap the error of a call stands for. An error that isn't a trap halts the machine.
+    /// Classifies a call's `error` as a trap, and resets the `exhausted` flag. Any other error is a [`Halt`].
     pub(crate) fn trap(&mut self, error: &wasmtime::Error) -> Result<TrapKind, Halt> {
         let is_exhausted = !matches!(self.exhausted.get(&mut self.store), Val::I32(0));
         self.exhausted.set(&mut self.store, Val::I32(0)).expect("instrumentation makes it a mutable i32");
@@ -144,22 +145,23 @@ impl Instance {
 
 /// The host data of a store.
 pub(crate) struct Host {
-    /// How many memories instantiation has created: first the module's, then the one with the marks.
+    /// How many memories instantiation has created: first the module's memory, then the dirty-page marks.
     memories: u8,
-    /// The maximum in the type of the marks. That of the module's memory is another.
+    /// The declared maximum of the marks memory. It differs from that of the module's memory, and so identifies the
+    /// marks in `memory_growing`.
     marks_max: Option<usize>,
     pub(crate) memory_bytes_max: usize,
-    /// Whether the memory tried to grow beyond the limit.
+    /// True if a `memory.grow` was denied by `memory_bytes_max`.
     pub(crate) limit_reached: bool,
-    /// Whether the memory tried to grow beyond the limit, or beyond the maximum in the module.
+    /// True if a `memory.grow` exceeded `memory_bytes_max` or the module's declared maximum.
     pub(crate) is_full: bool,
-    /// The rank with which `budget` is asked before the memory grows: in a brief query, and in the temporary instances
-    /// of a swap.
+    /// If set, each growth needs a grant from `budget` at this priority: during a brief query, and in a swap's
+    /// temporary instances.
     pub(super) growth_rank: Option<Rank>,
     budget: Arc<HostMemory>,
-    /// Set once the store has made a call in slices. wasmtime allows no other calls after that.
+    /// Set once the store has run a long query. wasmtime allows only async calls after that.
     pub(super) slices: Option<Slices>,
-    /// The call stack when the fuel last ran out, as function indexes from the innermost on.
+    /// The call stack when fuel last ran out, as function indexes, innermost first.
     pub(super) exhausted_in: Vec<u32>,
 }
 
@@ -172,12 +174,13 @@ impl ResourceLimiter for Host {
                 return Ok(true); // The limit doesn't apply to the marks.
             }
         } else if own_max == self.marks_max {
-            // The next instruction is `unreachable`, which would take a signal (`replicator_module::marking`).
+            // Instrumented code grows the marks to announce an `unreachable`. Trapping here avoids the cost of a signal
+            // (`replicator_module::marking`).
             return Err(wasmtime::Trap::UnreachableCodeReached.into());
         }
         let granted = desired <= self.memory_bytes_max;
-        // The memory of a query comes on top of what this host needs for the state. If there isn't enough, the query
-        // must fail: the system would kill the process, and then those of the nodes that get the same query next.
+        // A query's memory adds to the state's. If the host lacks it, the query must fail: otherwise the kernel would
+        // kill this process, and then every node on which the client retries the query.
         if granted && let Some(rank) = self.growth_rank {
             self.budget.grant(rank, desired.saturating_sub(size))?;
         }
@@ -186,8 +189,8 @@ impl ResourceLimiter for Host {
         Ok(granted)
     }
 
-    /// Halts the machine if the host lacks memory. The guest must not get -1 for that, because the result would depend
-    /// on the host. It gets -1 if the memory reaches the maximum in its type, which is equal on all hosts.
+    /// Aborts the call if the host lacks memory: returning -1 to the guest would make the result depend on the host.
+    /// The guest does get -1 at its declared maximum, which is the same on all hosts.
     fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
         if engine::is_system_shortage(&error) { Err(error) } else { Ok(()) }
     }
@@ -199,13 +202,13 @@ impl ResourceLimiter for Host {
 
 fn instantiation_failed(error: wasmtime::Error) -> Halt {
     match kind_of(&error) {
-        // An active segment doesn't fit into the memory or the fuel, which is the module's fault.
+        // An active segment is out of bounds or exhausts the fuel, which is the module's fault.
         Ok(kind) => Halt::ModuleRefused(LoadError::Call { call: "instantiation", reason: kind.to_string() }),
         Err(_) => Halt::HostMemory(format!("{error:#}")),
     }
 }
 
-/// Returns the trap that a wasmtime error stands for. An error that isn't a trap halts the machine.
+/// Maps a wasmtime error to a deterministic trap. Any other error, including a native stack overflow, is a [`Halt`].
 fn kind_of(error: &wasmtime::Error) -> Result<TrapKind, Halt> {
     use wasmtime::Trap as T;
     if engine::is_system_shortage(error) {
@@ -229,7 +232,7 @@ pub(crate) fn engine_failed(error: wasmtime::Error) -> Halt {
     Halt::Engine(format!("{error:#}"))
 }
 
-/// Reports a missing export that the load checks should have found.
+/// Returns the error for a module that violates what the load checks guarantee, such as a required export.
 pub(super) fn unchecked(what: &str) -> Halt {
     Halt::Engine(format!("the module lacks {what:?}, which the load checks make sure of"))
 }

@@ -1,11 +1,12 @@
-//! The pipe: a function of the host through which a module writes or reads its whole state in a single call
+//! The *pipe*: a host function through which a module streams its whole state in a single call
 //! (`docs/reference/guest-abi.md`).
 //!
-//! Modules have no imports, as older hosts would refuse them. So the module names a placeholder in its table, and the
-//! host takes that place for the duration of the call. Afterwards the table is as before, so images needn't contain it.
+//! Modules have no imports, as older hosts would reject them. Instead, `rsm_pipe` returns the table index of a
+//! placeholder function, which the host replaces for the duration of the call. The table is restored afterwards, so
+//! images (snapshots) needn't contain it.
 //!
-//! The exports for this get no wrappers from [`replicator_module::instrument`], which would change what the load checks accept. So
-//! the host passes the stack budget itself, as the last argument.
+//! The pipe's exports get no wrappers from [`replicator_module::instrument`], as that would change which modules pass
+//! the load checks. So the host passes the stack budget itself, as the last argument.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,8 +23,8 @@ const EXPORTS: [(&str, usize, usize); 3] = [("rsm_pipe", 0, 1), ("rsm_write_stat
 
 /// The host's end of a pipe.
 pub(crate) trait Pipe: Send + 'static {
-    /// Takes the bytes of `buffer` from the module, or fills its beginning for the module. Returns how many bytes that
-    /// were. None makes the module trap.
+    /// Consumes `buffer` from a writing module, or fills a prefix of it for a reading module. Returns the number of
+    /// bytes transferred, or `None` to make the module trap.
     fn transfer(&mut self, buffer: &mut [u8]) -> Option<usize>;
 }
 
@@ -55,13 +56,12 @@ impl Guest {
         module.get_export(TABLE).is_some() && EXPORTS.into_iter().all(is_exported)
     }
 
-    /// Lets the module write its state to `pipe`, and returns that again.
+    /// Has the module write its state to `pipe`. Returns the pipe, and the call's result.
     pub(crate) fn write_state<P: Pipe>(&mut self, pipe: P, fuel: Fuel) -> (P, Result<(), Failure>) {
         self.call_with_pipe("rsm_write_state", self.stack_budget, pipe, fuel)
     }
 
-    /// Lets the module read a state of `schema` from `pipe`, and returns that again. If the module refuses the state,
-    /// the result has its error code and its reason.
+    /// Has the module read a state in format `schema` from `pipe`. Returns the pipe, and the call's result.
     pub(crate) fn read_state<P: Pipe>(&mut self, schema: u32, pipe: P, fuel: Fuel) -> (P, Result<Verdict, Failure>) {
         let (pipe, code) = self.call_with_pipe("rsm_read_state", (schema, self.stack_budget), pipe, fuel);
         (pipe, code.map(|code| self.verdict(code)))
@@ -74,7 +74,7 @@ impl Guest {
         pipe: P,
         fuel: Fuel,
     ) -> (P, Result<R, Failure>) {
-        // The store keeps a function of the host as long as it exists, so the function only borrows the pipe.
+        // The store keeps a host function until it is dropped, so share the pipe in order to take it back afterwards.
         let lent = Arc::new(Mutex::new(Some(pipe)));
         let function = self.pipe_function(Arc::clone(&lent), fuel.per_byte);
         let result = self.call_connected(export, arguments, function, fuel.left);
@@ -82,7 +82,7 @@ impl Guest {
         (pipe.expect("only this function takes the pipe"), result)
     }
 
-    /// Calls `export` while `pipe` has the placeholder's place in the table.
+    /// Calls `export` with `pipe` installed in the placeholder's table slot.
     fn call_connected<A: WasmParams, R: WasmResults>(
         &mut self,
         export: &'static str,
@@ -103,7 +103,7 @@ impl Guest {
         result
     }
 
-    /// Creates the function that the module calls. Each call costs [`CALL_FUEL`].
+    /// Creates the pipe's host function. Each call costs [`CALL_FUEL`], and earns `per_byte` fuel per transferred byte.
     fn pipe_function<P: Pipe>(&mut self, pipe: Arc<Mutex<Option<P>>>, per_byte: u64) -> Func {
         let memory = self.instance.memory;
         let transfer = move |mut caller: Caller<'_, Host>, start: u32, len: u32, _stack_budget: u32| {
@@ -121,5 +121,5 @@ impl Guest {
     }
 }
 
-/// Whether a module has accepted a state. If not, its error code and its reason.
+/// `Ok` if the module accepted a state, otherwise its error code and message.
 type Verdict = Result<(), (u32, String)>;

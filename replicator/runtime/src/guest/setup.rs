@@ -1,14 +1,15 @@
-//! Gives a new instance the time and the seed of the log entry that creates it (`docs/reference/guest-abi.md`).
+//! Passes the time and random seed of the log entry that creates an instance to that instance
+//! (`docs/reference/guest-abi.md`).
 //!
-//! `rsm_init` and the calls of a restore have no header, so the host writes both to the address in the export
-//! `rsm_setup`. A module that needs them and doesn't find them there must fail. In the same place, the old instance
-//! learns that its snapshot is for an erasure.
+//! `rsm_init` and the restore calls have no header, so the host writes both values to the address exported as
+//! `rsm_setup`. A module that needs them and finds none must fail. The same buffer tells the old instance that its
+//! snapshot is for an erasure, and must omit remnants of deleted data.
 
 use replicator_types::Seed;
 
 use super::Guest;
 
-/// The time and the seed for the initialisation and the restore of an instance.
+/// The deterministic time and random seed for initialising and restoring a new instance.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Setup {
     pub time_us: i64,
@@ -16,12 +17,12 @@ pub struct Setup {
 }
 
 impl Guest {
-    /// Writes `setup` to an instance that isn't initialized yet. Returns false if the module has no place for it.
+    /// Writes `setup` to an uninitialized instance. Returns false if the module exports no valid `rsm_setup` buffer.
     pub(crate) fn put_setup(&mut self, setup: Setup) -> bool {
         self.write_setup(1, setup.time_us, setup.seed.0)
     }
 
-    /// Tells a copy of the live instance that its next snapshot is for an erasure.
+    /// Tells a fork of the live instance that its next snapshot is for an erasure of deleted data.
     pub(crate) fn put_erasure(&mut self, time_us: i64) {
         self.write_setup(2, time_us, [0; 16]);
     }

@@ -1,5 +1,4 @@
-//! Reads how much memory the system still allows this process: by the limits of its control groups, which are also those
-//! of its container, and by the free memory of the computer.
+//! Reads how much memory this process can still use, from its cgroup (container) limits and from `/proc/meminfo`.
 
 use std::path::{Path, PathBuf};
 
@@ -10,21 +9,21 @@ use rustix::{
 
 use crate::halt::HostMemoryError;
 
-/// Where control groups are mounted, for both versions.
+/// Mount point of cgroups, both v1 and v2.
 const ROOT: &str = "/sys/fs/cgroup";
-/// The memory limit divided by this number stays free for the rest of the node.
+/// `limit / RESERVED_SHARE` of a cgroup's memory is reserved for the rest of the node.
 const RESERVED_SHARE: u64 = 16;
 /// The kernel reports an absent limit as a number at least this large.
 const UNLIMITED: u64 = 1 << 50;
 
-/// This much of the computer's memory stays free.
+/// System-wide memory that is reserved, and never granted.
 const RESERVED_BYTES: i64 = 16 << 20;
 
-/// The memory of a control group or of the computer, in bytes.
+/// Total and free memory of a cgroup or of the whole system, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Allowance {
     pub(super) size: i64,
-    /// What is left besides the reserve. Negative if some of the reserve is in use.
+    /// Free bytes beyond the reserve. Negative if part of the reserve is in use.
     pub(super) free: i64,
     pub(super) is_group: bool,
 }
@@ -55,10 +54,10 @@ impl Allowance {
     }
 }
 
-/// What the kernel has reported at one moment.
+/// One reading of the free memory.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reading {
-    /// The control group that has the least free. None if none has a limit.
+    /// The cgroup with the least free memory. `None` if no cgroup has a limit.
     pub(super) group: Option<Allowance>,
     pub(super) computer: Allowance,
 }
@@ -103,9 +102,9 @@ static CGROUP_V2: GroupFiles =
     GroupFiles { limit: "memory.max", used: "memory.current", cache: ["inactive_file", "active_file"] };
 
 impl ControlGroup {
-    /// Returns the control groups with a memory limit that `named`, the content of `/proc/PID/cgroup`, lists, and their
-    /// parents. In a container, the path there may be the host's and not exist; the container's own group is then at
-    /// the root.
+    /// Returns the cgroups listed in `named`, the content of `/proc/PID/cgroup`, and their ancestors, if they have a
+    /// numeric memory limit. In a container, the listed path may be the host's and not exist; the container's own
+    /// cgroup is then at `root`.
     fn find_all(named: &str, root: &Path) -> Vec<Self> {
         let mut groups = Vec::new();
         for line in named.lines() {
@@ -141,12 +140,12 @@ impl ControlGroup {
     }
 }
 
-/// Returns the size of the machine's memory, whatever the limits of this process are.
+/// Returns the system's physical memory in bytes, ignoring this process's limits.
 pub(crate) fn physical_memory() -> u64 {
     meminfo_bytes(&read(Path::new("/proc/meminfo")).unwrap_or_default(), "MemTotal:").unwrap_or(UNLIMITED)
 }
 
-/// Whether the kernel reserves memory for all writable pages, even if they are never used.
+/// True under strict overcommit accounting, where the kernel commits memory for all writable pages, even if unused.
 pub(crate) fn is_strict() -> bool {
     read(Path::new("/proc/sys/vm/overcommit_memory")).is_some_and(|mode| mode.trim() == "2")
 }
@@ -156,7 +155,7 @@ fn meminfo_bytes(meminfo: &str, key: &str) -> Option<u64> {
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
-/// Reads a small file of the kernel.
+/// Reads a small file from procfs or sysfs. `None` on any error.
 fn read(path: &Path) -> Option<String> {
     let file = open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?;
     let (mut bytes, mut piece) = (Vec::new(), [0; 4 << 10]);

@@ -1,8 +1,9 @@
-//! Pinned views, which keep their content while the file changes: each gets a private copy of a page before that is
-//! written. The live memory must be a private mapping, so that only [`MemoryFile::write`] changes the file.
+//! Pinned views, which keep their content while the memory file changes: before a page of the file is overwritten, each
+//! pinned view gets a private copy. The live memory must be a private mapping, so that only [`MemoryFile::write`]
+//! changes the file.
 //!
-//! A new view has a page fault for every few pages that it reads, which can cost several times as much as the query. So
-//! a view that isn't needed any more drops its private pages, follows the file again, and waits as a *spare* one.
+//! A new view takes a page fault for every few pages that it reads, which can cost several times as much as the query.
+//! So a finished view drops its private pages and is kept, with its page tables, as a *spare* view for reuse.
 
 use std::{
     hint::black_box,
@@ -17,7 +18,7 @@ use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap, mmap_anonymous};
 use super::{AddressSpace, MemoryFile, lock};
 use crate::{halt::HostMemoryError, host_memory::Lease, marks::WriteMarks, page_set::PrivatePages};
 
-/// How many spare views are kept. The page tables of each take up to 2 MiB for each GiB of the module's memory.
+/// Maximum number of spare views. Each keeps up to 2 MiB of page tables per GiB of the module's memory.
 const SPARE_VIEWS_MAX: usize = 4;
 const REPLACING: MapFlags = MapFlags::PRIVATE.union(MapFlags::FIXED).union(MapFlags::NORESERVE);
 
@@ -26,7 +27,7 @@ pub(super) struct PinnedView {
     base: usize,
     /// How many bytes of the file the view shows.
     bytes: usize,
-    /// The pages that were copied because the file has changed.
+    /// The pages that were made private before the file's content changed.
     copied: PrivatePages,
     lease: Option<Lease>,
     state: State,
@@ -35,24 +36,24 @@ pub(super) struct PinnedView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     KeepsContent,
-    /// The view gets no more copies, but may have private pages.
+    /// The view is being recycled: its content is no longer preserved, but it may still have private pages.
     Ended,
-    /// The view has no private pages within the file.
+    /// The view has no private pages within the file, and may become a spare view.
     Clean,
 }
 
 impl MemoryFile {
-    /// Makes the newest view, which has `bytes` bytes, keep its content until it is dropped.
+    /// Pins the newest view, of `bytes` bytes, so that it keeps its content until it is dropped.
     ///
     /// The caller holds the store that owns the view's instance.
     pub(crate) fn pin_view(&self, bytes: usize) -> Result<(), HostMemoryError> {
         let base = self.view();
-        // The live memory may grow, but a view that grows must find zeros.
+        // Map the rest anonymously: the live memory may grow into that part of the file, but the view must see zeros.
         let (beyond, rest) = (ptr::with_exposed_provenance_mut(base + bytes), self.capacity - bytes);
         // SAFETY: the range is within the view's mapping. Nothing refers to these bytes, which are beyond its size.
         unsafe {
             mmap_anonymous(beyond, rest, ProtFlags::empty(), REPLACING)?;
-            // A query's memory is counted by its page faults. A kernel without huge pages refuses this, which is fine.
+            // Disable huge pages, as a query's memory is estimated from its page faults. A failure is harmless.
             let _ = madvise(beyond, rest, Advice::LinuxNoHugepage);
         }
         self.view.store(0, Ordering::Relaxed);
@@ -61,8 +62,8 @@ impl MemoryFile {
         Ok(())
     }
 
-    /// Like [`Self::pin_view`], but the view loses its content if the lease is revoked, at any moment. So only guest
-    /// code may use it until the lease has ended.
+    /// Like [`Self::pin_view`], but the view's private pages are held as a [`Lease`]. A revocation discards them at any
+    /// moment, so only guest code may access the view until the lease has ended.
     pub(crate) fn lease_view(&self, bytes: usize) -> Result<Lease, HostMemoryError> {
         let (base, capacity) = (self.view(), self.capacity);
         self.pin_view(bytes)?;
@@ -74,8 +75,8 @@ impl MemoryFile {
         Ok(lease)
     }
 
-    /// Drops the private pages of the pinned view with this `memory` and these `marks`. When its instance is dropped,
-    /// it becomes a spare one. Nothing may write to it until then.
+    /// Drops the private pages of the pinned view with this `memory` and these `marks`, so that it can become a spare
+    /// view when its instance is dropped. The view must not be written afterwards.
     pub(crate) fn recycle_view(&self, memory: &mut [u8], marks: &mut WriteMarks) {
         let base = memory.as_ptr().addr();
         let end = |view: &mut PinnedView| {
@@ -89,7 +90,7 @@ impl MemoryFile {
         }
     }
 
-    /// Takes the addresses of a view whose instance is gone, and unmaps them unless it becomes a spare one.
+    /// Releases the mapping of a view whose instance is gone: keeps it as a spare view if possible, or else unmaps it.
     pub(super) fn release_view(&self, space: AddressSpace) {
         let Some(view) = lock(&self.pinned).extract_if(.., |view| view.base == space.0.start).next() else { return };
         view.lease.iter().for_each(Lease::end);
@@ -101,7 +102,7 @@ impl MemoryFile {
         }
     }
 
-    /// Maps the rest of the file behind a view without an instance, so that it can grow with the live memory.
+    /// Replaces the anonymous tail of an unused view with the file again, so that a reuse sees a grown live memory.
     fn map_rest(&self, view: &PinnedView) -> Result<(), HostMemoryError> {
         let (beyond, rest) = (ptr::with_exposed_provenance_mut(view.base + view.bytes), self.capacity - view.bytes);
         // SAFETY: the range is within the view's mapping, which nobody uses.
@@ -112,12 +113,14 @@ impl MemoryFile {
         Ok(())
     }
 
-    /// Records that the machine no longer uses this file, so that only the views of long queries keep its `bytes` in
-    /// memory. Their leases share that amount. If the next swap may need the memory, the queries are ended now: the
-    /// file is freed only when its last view is dropped, which would be too late for the swap.
+    /// Records that the state machine no longer uses this file after a swap, so that only long queries keep its `bytes`
+    /// alive, and charges these evenly to their leases.
+    ///
+    /// If the next swap might need the memory, revokes the leases now instead: the file is freed only when its last
+    /// view is dropped, which would be too late for that swap.
     pub(crate) fn leave_to_leases(&self, bytes: usize) {
         let leases: Vec<Lease> = lock(&self.pinned).iter().filter_map(|view| view.lease.clone()).collect();
-        if leases.is_empty() || self.budget.has_room_for_swap(bytes) {
+        if leases.is_empty() || self.budget.has_memory_for_swap(bytes) {
             leases.iter().for_each(|lease| lease.add(bytes / leases.len()));
         } else {
             leases.iter().for_each(Lease::give_way);
@@ -141,7 +144,7 @@ impl MemoryFile {
         lock(&self.pinned).iter_mut().find(|view| view.base == base).map(change)
     }
 
-    /// Gives each pinned view a private copy of the pages with these bytes of the file.
+    /// Forces a copy-on-write of the pages that cover `bytes` in each pinned view, before the file changes there.
     pub(super) fn copy_to_pinned_views(&self, bytes: Range<usize>) {
         let size = rustix::param::page_size();
         for view in lock(&self.pinned).iter_mut() {
@@ -154,7 +157,7 @@ impl MemoryFile {
                     // SAFETY: the address is writable, and stays so while the lock is held. The view's thread may use
                     // the byte meanwhile, but an atomic OR with zero neither changes it nor undoes a write.
                     let byte = unsafe { AtomicU8::from_ptr(ptr::with_exposed_provenance_mut(view.base + page * size)) };
-                    byte.fetch_or(black_box(0), Ordering::Relaxed); // The compiler would turn a visible zero into a read.
+                    byte.fetch_or(black_box(0), Ordering::Relaxed); // A constant zero would be optimized to a load.
                 }
             }
             if let Some(lease) = view.lease.as_ref().filter(|_| view.copied.bytes > before) {

@@ -1,10 +1,10 @@
-//! Long queries, which run in short steps on any thread while the machine goes on.
+//! Long queries, which run in short steps on any thread while the state machine keeps applying entries.
 //!
-//! The module is called on a stack of its own, and wasmtime suspends it after each slice of fuel. So the call can wait
-//! between two steps without a thread, and ends when it is dropped. It uses exactly as much fuel as in one piece.
+//! The call runs on its own stack (a wasmtime fiber), and yields after each slice of fuel. So it occupies no thread
+//! between steps, and dropping it cancels it. Yielding doesn't change its fuel use.
 //!
-//! The query reads a pinned view ([`crate::memory`]). The pages that it writes there, and the old content of those that
-//! log entries change, are a [`Lease`] of the host's memory.
+//! The query reads a pinned view ([`crate::memory`]). The pages that it writes, and the old content of pages that log
+//! entries change, are held as a revocable [`Lease`] of host memory.
 
 use std::{
     mem::MaybeUninit,
@@ -23,15 +23,15 @@ use crate::{
     rollback::thread_time,
 };
 
-/// How long a step lasts. Page faults limit the memory that a query can take in this time to a few MiB.
+/// Duration of one step. The cost of page faults limits the memory that a query can allocate in this time to a few MiB.
 const STEP_TIME: Duration = Duration::from_millis(2);
-/// A step also ends after this many slices, as the clock of a simulation stands still.
+/// A step also ends after this many fuel slices, because the simulation's clock doesn't advance during a step.
 const STEP_SLICES_MAX: usize = 256;
 
-/// A query that reads the state as it was when the query was created.
+/// A long query, which runs in resumable steps on a snapshot of the state at its creation.
 pub struct DetachedQuery {
     call: Pin<Box<dyn Future<Output = QueryEnd> + Send>>,
-    /// None if the module can't be called.
+    /// `None` if the query failed before it could start.
     lease: Option<Lease>,
 }
 
@@ -39,9 +39,10 @@ pub struct DetachedQuery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueryEnd {
     Answered(QueryOutcome),
-    /// Other work has taken the query's memory. Another attempt may succeed.
+    /// The query was cancelled because other work needed its memory. A retry may succeed.
     GaveWay,
-    /// The query didn't fit into the free memory, although no other query held much. The outcome says so.
+    /// The query exceeded the free memory, although no other query held much. Contains the error outcome for the
+    /// client.
     TooLarge(QueryOutcome),
 }
 
@@ -55,7 +56,7 @@ impl From<&Revocation> for QueryEnd {
 }
 
 impl DetachedQuery {
-    /// Prepares a query for `fork`, the newest view of the memory's file.
+    /// Prepares a query on `fork`, which must be the newest view of its memory file.
     pub(crate) fn new(mut fork: Guest, input: &Input<'_>, fuel: u64) -> Result<Self, Halt> {
         let arguments = fork.put_input(input, fuel)?;
         let lease = fork.file().lease_view(fork.memory().len())?;
@@ -66,8 +67,8 @@ impl DetachedQuery {
         Self { call: Box::pin(async { QueryEnd::Answered(outcome) }), lease: None }
     }
 
-    /// Computes for about two milliseconds. Returns the CPU time of that, and the query's end if it was reached. No
-    /// step may follow the end.
+    /// Runs the query for about 2 ms. Returns the CPU time used, and the query's end if it was reached. Must not be
+    /// called again after the end.
     pub fn step(&mut self) -> (Duration, Option<QueryEnd>) {
         let (began, thread_began, faults) = (Instant::now(), thread_time(), page_faults());
         let mut end = None;
@@ -78,7 +79,7 @@ impl DetachedQuery {
             }
         }
         if let Some(lease) = &self.lease {
-            // Faults of reads take no memory, but they are few: each maps many pages.
+            // This overcounts, as read faults allocate nothing. But they are few, because each maps many pages.
             lease.add((page_faults() - faults) * rustix::param::page_size());
             lease.check();
         }
@@ -86,7 +87,7 @@ impl DetachedQuery {
         (thread_time().saturating_sub(thread_began).min(began.elapsed()), end.or_else(|| self.revoked()))
     }
 
-    /// Makes all steps.
+    /// Runs the query to its end on this thread.
     #[must_use]
     pub fn run(mut self) -> QueryEnd {
         loop {
@@ -110,7 +111,7 @@ impl DetachedQuery {
 
 async fn call(mut guest: Guest, arguments: (u32, u32), lease: Lease) -> QueryEnd {
     let region = guest.call_query_in_slices(arguments, lease.clone()).await;
-    lease.end(); // From here on, the host may read the view.
+    lease.end(); // No revocation can discard pages now, so the host may read the view.
     if let Some(revocation) = lease.revocation() {
         return revocation.into();
     }
@@ -120,7 +121,7 @@ async fn call(mut guest: Guest, arguments: (u32, u32), lease: Lease) -> QueryEnd
     QueryEnd::Answered(outcome)
 }
 
-/// Returns how many page faults the current thread has had without reading a disk.
+/// Returns the current thread's count of minor page faults.
 fn page_faults() -> usize {
     let mut usage = MaybeUninit::<libc::rusage>::zeroed();
     // SAFETY: the call writes only to `usage`, which consists of numbers, and so is valid even if the call fails.

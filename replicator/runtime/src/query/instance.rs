@@ -1,7 +1,7 @@
-//! An instance for brief queries, which is used again and again.
+//! A reusable instance for brief queries.
 //!
-//! For example, a look-up writes some pages of its stack and heap. They become private pages of the view, and get
-//! the live bytes back afterwards. The next look-up writes the same pages, without a page fault.
+//! A typical lookup writes a few pages of its stack and heap. These become private pages of the view, and are restored
+//! from the live memory afterwards. The next lookup then writes the same pages without page faults.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -19,16 +19,16 @@ use crate::{
     page_set::PrivatePages,
 };
 
-/// The most memory that the apply thread's instance keeps in private pages.
+/// Limit on the private pages of the apply thread's instance.
 const PRIVATE_BYTES_MAX: usize = 32 << 20;
-/// Pages are laid over the file only up to this size of the private pages. The rest is room for the writes of queries.
-/// Requests that write all over a larger state take rollback copies from then on, as each page would cost a page fault.
+/// Limit on private pages up to which dirty live pages are copied into the view (the *overlay*). The rest is left for
+/// the queries' own writes. Beyond it, rollback copies are cheaper, as each new overlay page would cost a page fault.
 const OVERLAY_BYTES_MAX: usize = PRIVATE_BYTES_MAX / 2;
-/// The most memory that a helper's instance keeps in private pages.
+/// Limit on the private pages of a helper thread's instance.
 const HELPER_PRIVATE_BYTES_MAX: usize = 4 << 20;
-/// How far a query may grow the memory on a helper thread.
+/// Limit on memory growth during a query on a helper thread.
 const HELPER_GROWTH_BYTES_MAX: usize = 4 << 20;
-/// The stack budget on a helper thread. A thread never gives back the pages of its stack, so this is small.
+/// Stack budget on a helper thread. Small, because a thread never releases the stack pages that it has touched.
 const HELPER_STACK_BYTES: u32 = FIRST_BUDGET_BYTES;
 
 /// The state that brief queries read.
@@ -36,27 +36,29 @@ const HELPER_STACK_BYTES: u32 = FIRST_BUDGET_BYTES;
 pub(crate) struct QueryState<'a> {
     pub(crate) live: &'a Guest,
     pub(crate) globals: &'a [GlobalBits],
-    /// The addresses of the pages in which, or in whose overhangs, the live memory may differ from its file.
+    /// Addresses of the pages dirtied since the last rollback copy. The memory file may be stale in these pages and in
+    /// their overhangs.
     pub(crate) overlay: &'a BTreeSet<usize>,
 }
 
 /// An instance of the module whose memory is a copy-on-write view of the memory's file.
 ///
-/// Invariant between queries: its memory has no marks, and isn't larger than the live one. It has the content that the
-/// live one had at the last [`Self::follow`] or [`Self::try_overlay`].
+/// Invariant between queries: its memory has no dirty marks, isn't larger than the live memory, and equals the live
+/// memory as of the last [`Self::follow`] or successful [`Self::try_overlay`].
 pub(crate) struct QueryInstance {
     pub(crate) guest: Guest,
-    /// The pages that were written in the view, which therefore no longer follow the file.
+    /// The pages written in the view, which therefore no longer reflect changes of the file.
     private: PrivatePages,
-    /// Whether this instance is for another thread than the apply thread.
+    /// True if this instance runs on a helper thread instead of the apply thread.
     is_helper: bool,
-    /// Whether this instance has outlasted a rollback copy. Some modules need a new instance for most queries, and each
-    /// new one would have to get the whole overlay.
+    /// True once this instance has survived a rollback copy. Only then is the overlay used: some modules need a new
+    /// instance for most queries, and each would have to copy the whole overlay.
     has_lasted: bool,
 }
 
 impl QueryInstance {
-    /// Returns the most memory that a helper can take. Little fuel is enough to write to each page of the `live` memory.
+    /// Returns the worst-case memory use of a helper thread. Even a brief query can dirty every page of the `live`
+    /// memory.
     pub(crate) fn helper_bytes_max(live: &Guest) -> usize {
         live.memory().len() + HELPER_GROWTH_BYTES_MAX + HELPER_STACK_BYTES as usize
     }
@@ -81,7 +83,8 @@ impl QueryInstance {
         self.has_lasted = true;
     }
 
-    /// Lays the `marked` ranges of the `live` memory over the file. Returns false if that wouldn't pay or fit.
+    /// Copies the `marked` ranges of the `live` memory into the view, bypassing the file. Returns false, copying
+    /// nothing, if that wouldn't pay off or fit.
     pub(crate) fn try_overlay(&mut self, live: &[u8], marked: &[Range<usize>]) -> bool {
         let new_bytes = self.private.missing_bytes(marked, live.len());
         let fits = self.has_lasted
@@ -94,8 +97,8 @@ impl QueryInstance {
         fits
     }
 
-    /// Answers a query with `fuel`. Returns None if it needs more fuel below the `limit`, or more stack or memory
-    /// than a helper has. [`Self::undo_writes`] must follow.
+    /// Runs a query with `fuel`. Returns `None` if it must be restarted as a long query: it exhausted a `fuel` below
+    /// `limit`, or a helper's stack or memory. [`Self::undo_writes`] must follow.
     pub(crate) fn query(
         &mut self,
         state: QueryState<'_>,
@@ -119,7 +122,7 @@ impl QueryInstance {
         }
     }
 
-    /// Undoes the last query. Returns false if that isn't possible, so that this instance must be dropped.
+    /// Undoes the last query's writes. Returns false if that is impossible, and the instance must be dropped.
     pub(crate) fn undo_writes(&mut self, state: QueryState<'_>) -> bool {
         let live = state.live.memory();
         if self.guest.memory().len() != live.len() {
@@ -144,7 +147,7 @@ impl QueryInstance {
 /// Copies the `marked` ranges with their overhangs from the `live` memory to a `view`.
 fn copy_marked(live: &[u8], view: &mut [u8], marked: &[Range<usize>]) {
     for range in marked {
-        // Copying an unchanged overhang could make its page private for nothing.
+        // Skip an unchanged overhang: copying it could needlessly make its page private.
         let overhang = overhang(range, live.len());
         let end = if view[overhang.clone()] == live[overhang.clone()] { range.end } else { overhang.end };
         view[range.start..end].copy_from_slice(&live[range.start..end]);

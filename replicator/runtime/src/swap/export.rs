@@ -1,7 +1,7 @@
-//! Exports a module's logical state on a thread of its own.
+//! Exports a module's logical state on a separate thread.
 //!
-//! A module with a pipe writes or reads its whole state in one call, so the two modules of a swap each need a stack.
-//! With two threads they also work at the same time, which shortens the pause.
+//! A module with a pipe (a host function for streaming) writes or reads its whole state in one call, so the two modules
+//! of a swap each need a stack. Two threads also let them run concurrently, which shortens the swap's pause.
 
 use std::{
     io::{self, BufRead, Read},
@@ -30,17 +30,17 @@ use crate::{
 /// How many chunks the exporting module may be ahead of the reader.
 const QUEUED_CHUNKS_MAX: usize = 4;
 
-/// Reads the logical state of a machine, as its module exports it. Dropping the reader ends the export.
+/// Streams the logical state that the module exports. Dropping the reader cancels the export.
 ///
 /// As a [`Read`], it wraps a [`SwapError`] in [`io::Error::other`].
 pub struct StateReader<'machine> {
     export: Export,
-    /// The export reads the machine's memory, which mustn't change meanwhile.
+    /// Borrows the state machine, whose memory must not change during the export.
     machine: PhantomData<&'machine mut ()>,
 }
 
 impl StateReader<'_> {
-    /// Starts the export of `fork`, with the allowance of the newest rules, and at least the default fuel.
+    /// Starts exporting `fork`, with the newest feature level's allowance, and at least the default `snapshot_fuel`.
     pub(crate) fn start(mut fork: Guest) -> Result<Self, Halt> {
         fork.limits.snapshot_fuel = fork.limits.snapshot_fuel.max(Limits::default().snapshot_fuel);
         let allowance = Allowance::grant(&mut fork, Rules::NEWEST, Rank::Swap);
@@ -50,7 +50,7 @@ impl StateReader<'_> {
     /// Returns the next bytes of the state, at most 1 MiB. None at the end.
     ///
     /// # Errors
-    /// If the module traps or doesn't end, or if this host lacks the memory.
+    /// If the module traps or exceeds the fuel or size limit, or if the host lacks memory.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, SwapError> {
         let chunk = self.export.unread()?.to_vec();
         self.export.consume(chunk.len());
@@ -82,16 +82,16 @@ impl Read for StateReader<'_> {
     }
 }
 
-/// A running export, as its reader sees it.
+/// The consumer's end of a running export.
 pub(super) struct Export {
-    /// The chunks, none of which is empty, and the thread that sends them. It returns the memory that the module took,
-    /// or why it has failed. None after the end.
+    /// The channel of non-empty chunks, and the exporting thread, which returns `memory_bytes` or its error. `None`
+    /// after the end.
     running: Option<(Receiver<Vec<u8>>, ExportThread)>,
     chunk: Vec<u8>,
     /// How many bytes of `chunk` were consumed.
     offset: usize,
     pub(super) consumed_bytes: u64,
-    /// An estimate of the memory that the module took for the export. Known after the end.
+    /// Estimated host memory that the export needed. 0 until the export has ended.
     pub(super) memory_bytes: u64,
 }
 
@@ -99,7 +99,7 @@ type ExportThread = JoinHandle<Result<u64, SwapError>>;
 
 impl Export {
     pub(super) fn start(fork: Guest, allowance: Allowance) -> Result<Self, Halt> {
-        // A thread that can't be started drops its closure, so the instance is sent to it afterwards.
+        // A failed spawn drops its closure, so send `fork` to the thread only after it has started.
         let start = || {
             let ((give, take), (sender, chunks)) = (sync_channel(1), sync_channel(QUEUED_CHUNKS_MAX));
             let run = move || export(take.recv().expect("the instance follows"), allowance, sender);
@@ -127,7 +127,7 @@ impl Export {
         self.consumed_bytes += bytes as u64;
     }
 
-    /// Fills the beginning of `buffer`, and returns how many bytes that were: 0 at the end.
+    /// Reads into `buffer`, and returns the number of bytes read: 0 at the end.
     #[inline]
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> Result<usize, SwapError> {
         let unread = self.unread()?;
@@ -148,7 +148,7 @@ impl Export {
 }
 
 impl Drop for Export {
-    /// Waits until the module has stopped, which it does at its next chunk. It mustn't see later changes of the state.
+    /// Cancels the export, which stops at its next chunk, and joins the thread, so that it sees no later state changes.
     fn drop(&mut self) {
         let Some((chunks, thread)) = self.running.take() else { return };
         drop(chunks);
@@ -159,7 +159,7 @@ impl Drop for Export {
     }
 }
 
-/// Sends the snapshot of `fork` to `chunks`. Returns an estimate of the memory that the module took for that.
+/// Sends the logical snapshot of `fork` to `chunks`. Returns an estimate of the host memory that this needed.
 fn export(mut fork: Guest, allowance: Allowance, chunks: SyncSender<Vec<u8>>) -> Result<u64, SwapError> {
     let (limit, max) = (fork.limits.snapshot_fuel, allowance.snapshot_bytes_max);
     let size = fork.memory().len() as u64;
@@ -170,7 +170,7 @@ fn export(mut fork: Guest, allowance: Allowance, chunks: SyncSender<Vec<u8>>) ->
         free_bytes = 0;
         (writer, written) = fork.write_state(writer, allowance.fuel(limit));
     } else {
-        // The module may build its snapshot in memory that it has freed, and the host then copies those pages.
+        // The module may build its snapshot in freed heap memory, which needs private pages but no `memory.grow`.
         free_bytes = size - fork.allocated_bytes().unwrap_or(size);
         written = write_chunks(&mut fork, &mut writer, allowance.fuel(limit));
     }
@@ -179,7 +179,7 @@ fn export(mut fork: Guest, allowance: Allowance, chunks: SyncSender<Vec<u8>>) ->
         _ if bytes > max => Err(ActivationRefusal::SnapshotTooLong { max }.into()),
         Ok(()) => {
             writer.flush();
-            // The host copies each page that the module changes. In an erasure, that may be a whole index.
+            // Each page that the module dirties becomes a private copy. In an erasure, that may be a whole index.
             let changed_bytes: usize = fork.marks().ranges(size as usize).iter().map(|range| range.len()).sum();
             Ok(fork.memory().len() as u64 - size + free_bytes.min(bytes).max(changed_bytes as u64))
         }
@@ -191,7 +191,7 @@ fn export(mut fork: Guest, allowance: Allowance, chunks: SyncSender<Vec<u8>>) ->
     }
 }
 
-/// Calls `rsm_snapshot` until the snapshot ends, or `writer` takes no more. The chunks keep their sizes.
+/// Calls `rsm_snapshot` until the snapshot ends or `writer` stops the export. Preserves the module's chunk boundaries.
 fn write_chunks(fork: &mut Guest, writer: &mut ChunkWriter, mut fuel: Fuel) -> Result<(), Failure> {
     loop {
         let chunk = fork.snapshot_chunk(&mut fuel.left)?;
@@ -220,10 +220,10 @@ impl ChunkWriter {
             return None;
         }
         while !bytes.is_empty() {
-            let room = self.chunk_bytes - self.pending.len();
-            let (now, later) = bytes.split_at(bytes.len().min(room));
+            let capacity = self.chunk_bytes - self.pending.len();
+            let (now, later) = bytes.split_at(bytes.len().min(capacity));
             self.pending.extend_from_slice(now);
-            if now.len() == room {
+            if now.len() == capacity {
                 self.flush()?;
             }
             bytes = later;

@@ -1,13 +1,13 @@
-//! Rehearses a swap on a copy of the state, on any thread, while the machine goes on.
+//! Dry run of a swap on a fork of the state, on any thread, while the state machine keeps applying entries.
 
 use super::{Swap, SwapError};
 use crate::{guest::Guest, halt::Halt};
 
-/// A swap that changes nothing. It has the result that a log entry would have had when the rehearsal was created,
-/// but for its random numbers.
+/// A dry run of a module swap. Apart from random numbers, it has the result that a logged swap would have had when the
+/// rehearsal was created.
 pub struct Rehearsal {
     swap: Swap,
-    /// An instance over a pinned view of the memory's file. It takes memory only for the pages that either side writes.
+    /// A fork of the live instance, over a pinned view. It uses memory only for pages that either instance writes.
     copy: Guest,
 }
 
@@ -16,11 +16,11 @@ impl Rehearsal {
         Self { swap: Swap { is_rehearsal: true, ..swap }, copy }
     }
 
-    /// Runs the swap, and drops its result. Returns how many bytes of memory a host needs for the real swap, in
-    /// addition to what it has in use. The thread needs a stack of [`crate::apply_stack_bytes`].
+    /// Runs the swap, and discards the new instance. Returns an estimate of the additional host memory, in bytes, that
+    /// the real swap needs. The calling thread needs a stack of [`crate::apply_stack_bytes`].
     ///
     /// # Errors
-    /// If the module is refused, or if this host lacks the memory. Neither affects the machine.
+    /// If the swap is rejected, or if the host lacks memory. Neither affects the state machine.
     pub fn run(self) -> Result<u64, SwapError> {
         let successor = self.swap.run(self.copy)?;
         let guest = &successor.guest;

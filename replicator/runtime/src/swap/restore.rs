@@ -8,7 +8,7 @@ use replicator_module::{
 use super::{Allowance, Export, SwapError, out_of_memory};
 use crate::guest::{Failure, Fuel, Guest, Pipe};
 
-/// Lets `guest` restore all of `export`, whose format is `schema`. Returns the export, which has ended.
+/// Has `guest` restore the whole `export`, whose format is `schema`. Returns the finished export.
 pub(super) fn restore(
     guest: &mut Guest,
     export: Export,
@@ -33,7 +33,7 @@ fn restore_chunks(guest: &mut Guest, mut export: Export, schema: u32, mut fuel: 
         export.consume(len);
         let is_last = export.unread()?.is_empty();
         fuel.add_bytes(len);
-        guest.take_limit_reached(); // Reset the flag: earlier failures to grow didn't matter.
+        guest.take_limit_reached(); // Reset the flag: the module survived any earlier failure to grow.
         let restored = guest.restore_piece(len, schema, is_last, &mut fuel.left);
         check_restored(guest, restored, bytes_before)?;
         if is_last {
@@ -56,7 +56,7 @@ fn restore_through_pipe(guest: &mut Guest, export: Export, schema: u32, fuel: Fu
     Ok(export)
 }
 
-/// Turns the result of a call into the swap's. The module had `bytes` bytes of the state before.
+/// Converts the result of a restore call to the swap's result. `bytes` is the position in the state to report on error.
 fn check_restored(
     guest: &mut Guest,
     restored: Result<Result<(), (u32, String)>, Failure>,
