@@ -30,7 +30,8 @@ pub enum NodeCondition {
     Running(ReplicaRole),
     /// The node has stopped applying entries, because of an error.
     Halted,
-    /// The node replicates entries but serves no clients, because its state has diverged from other replicas.
+    /// The node replicates entries but serves no clients, because its state differs from other replicas' state. It is
+    /// either outvoted or in a tie.
     Quarantined,
 }
 

@@ -30,7 +30,8 @@ pub(crate) struct CountedBody {
     memory: CallMemory,
     /// False if the frames aren't charged: there is no budget, the response is short, or its memory is shared.
     counts_parts: bool,
-    /// Memory that the body holds besides its frames. Charged with the first frame, and then zero.
+    /// Memory that the body holds besides its frames. If `counts_parts`, it is charged with the first frame, and then
+    /// zero.
     extra_bytes: usize,
     /// Whether the body ends with a gRPC status in trailers.
     has_trailers: bool,

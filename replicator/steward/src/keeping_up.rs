@@ -19,7 +19,7 @@ use crate::{
     steward::{Hold, Obstacle, Request},
 };
 
-/// The lag limit of a member with a fast disk on a LAN.
+/// The base of [`Steward::lag_limit`], to which a member's [`Steward::allowance`] is added.
 const LAG_MAX: Duration = Duration::from_secs(3);
 /// Cap on the flush latency and the round-trip time that count towards [`Steward::allowance`].
 const DELAY_MAX: Duration = Duration::from_secs(10);

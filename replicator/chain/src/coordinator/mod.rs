@@ -87,8 +87,8 @@ pub struct Coordinator {
     /// Tick at which the stage began.
     stage_since: u64,
     reason: Option<Reason>,
-    /// True if the configuration group has rejected or lost the pending command, so that the next tick proposes it
-    /// again.
+    /// True if the pending command was rejected by the configuration group or has an unknown outcome, so that the next
+    /// tick proposes it again.
     is_proposal_refused: bool,
     /// Tick before which no attempt is requested: a backoff after another coordinator's grant, or after a failed
     /// attempt.

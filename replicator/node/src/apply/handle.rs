@@ -39,7 +39,7 @@ pub(crate) enum Work {
     Ask { question: MachineQuestion, anyway: bool },
     /// Captures an in-memory image (snapshot) of the state machine. The caller persists the image.
     Image(oneshot::Sender<Result<Image, ImageUnavailable>>),
-    /// Installs this state machine, unless the current state machine is ahead of it.
+    /// Installs this state machine, unless the current state machine is ahead of it and hasn't been dropped.
     AdoptMachine(Box<Machine>, oneshot::Sender<()>),
     /// Drops the state machine to free memory for its replacement, and replies whether there was anything to free. With
     /// `only_wrong`, does nothing unless the state machine is marked as divergent.

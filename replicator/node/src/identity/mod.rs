@@ -55,7 +55,8 @@ const ROUND: Duration = Duration::from_millis(100);
 /// Base timeout of a `Hello` RPC. A peer that needs longer to persist this node's incarnation finishes the write
 /// anyway, and responds to a retry.
 const RPC_TIMEOUT: Duration = Duration::from_millis(900);
-/// Interval for sending `Hello` RPCs to members that haven't acknowledged this node's incarnation and log length yet.
+/// Interval for sending `Hello` RPCs to members that haven't acknowledged this node's incarnation and log length yet,
+/// or that have several addresses.
 const REGISTER: Duration = Duration::from_secs(5);
 /// Interval between `Hello` rounds while no primary confirms its leadership. It is short, because `status` then uses
 /// the results to name the unreachable members.

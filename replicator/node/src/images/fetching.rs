@@ -176,8 +176,9 @@ impl NodeImages {
         self.addresses.others().into_iter().flat_map(sources).collect()
     }
 
-    /// Fetches an image from `peer`. Returns `None` if other peers should be tried first: `peer` is the primary, or
-    /// offers a different image than the partially received one.
+    /// Fetches an image from `peer`. Returns `None` if other peers should be tried first: with `others_first`, if
+    /// `peer` rejects the request, as the primary does; with `only_the_rest`, if `peer` offers a different image than a
+    /// useful partially received image.
     async fn fetch_from(
         self: &Arc<Self>,
         peer: &ImageSource,

@@ -56,8 +56,8 @@ const LATE_MAX: Duration = Duration::from_secs(15);
 const PING_PERIOD: Duration = Duration::from_secs(5);
 /// HTTP/2 keepalive timeout on [`Lane::Bulk`], where a ping can queue behind 4 MiB in the kernel's send buffer.
 const BULK_PING_MAX: Duration = Duration::from_secs(60);
-/// A late ping indicates a dead connection only if at most this many bytes precede it. Even a low-bandwidth link
-/// transmits them well within [`PROBE_MAX`].
+/// On [`Lane::Bulk`], a late ping indicates a dead connection only if at most this many bytes precede it. Even a
+/// low-bandwidth link transmits them well within [`PROBE_MAX`].
 const QUIET_BYTES_MAX: usize = 32 << 10;
 
 /// One of the two connections to a peer.

@@ -31,7 +31,8 @@ pub struct ImageInfo {
     pub digest: u128,
     /// The Raft membership at the image's position, in the replication strategy's own encoding. Empty in a chain.
     pub extra: Vec<u8>,
-    /// When the image was taken, in microseconds since 1970 by the clock of the node that took it. Only for display.
+    /// When the image was taken, in microseconds since 1970 by the clock of the node that took it. Retention, erasure
+    /// and backups use it to choose images by age.
     pub created_us: i64,
 }
 
