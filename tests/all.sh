@@ -58,7 +58,7 @@ step_judge() { # TypeScript gives the same results in a module as with tsc and N
     CACHE_DIRECTORY=${CACHE_DIRECTORY:-$PWD/target/tmp/cache} REPLICATOR=$(realpath "$programs/replicator") \
       xargs -r node tests/typescript/judge/judge.mjs
 }
-step_faults() { STRICT=1 CUT_EVERY=5 SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
+step_faults() { STRICT=1 CUT_EVERY=$((5 * SHARES)) SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
 step_torture() {
   printf '%s\n' "--mode "{majority,chain}" --rounds "{"10 --wipe --full-disk","10 --swap --limits","5 --tables --swap"} |
     tests/share.sh | xargs -r -L 1 "$programs/replicator" torture --seed "$CHOICE"

@@ -103,7 +103,7 @@ async fn count_orders(cluster: &Cluster) -> Result<u64> {
 }
 
 #[test]
-#[ignore = "takes minutes: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn large_shop_is_exported_compared_swapped_and_restored() {
     scenario(async |s| {
         s.may_take(3);
