@@ -18,8 +18,8 @@ use tonic::{
 const LIMIT: usize = 8 << 20;
 /// What each kind of client makes the node hold, if nothing stops it.
 const DEMAND: usize = 10 * LIMIT;
-/// How much the node may grow. That includes its code, the buffers of connections, and what the allocator keeps.
-const GROWTH_MAX: usize = 6 * LIMIT;
+/// How much the node may grow. That includes its code, the buffers of connections, and fragmentation.
+const GROWTH_MAX: usize = 4 * LIMIT;
 /// The size of a long request or reply.
 const LONG: usize = 256 << 10;
 /// The tags of output records (docs/reference/guest-abi.md).
