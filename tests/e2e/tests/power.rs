@@ -89,7 +89,9 @@ async fn read_at_any_replica(cluster: &Cluster, name: &str) -> Result<u64> {
 /// Reads a counter at one replica, which may have to rejoin its chain first.
 async fn read_after_rejoin(cluster: &Cluster, replica: usize, name: &str) -> Result<u64> {
     let read = async || cluster.counter_at(replica, name).await;
-    let found = wait_until_within(REJOIN_BACKOFF_MAX + PATIENCE, "the replica serves again", read).await;
+    let is_chain = cluster.iter().any(|node| node.witness);
+    let limit = if is_chain { REJOIN_BACKOFF_MAX + PATIENCE } else { PATIENCE };
+    let found = wait_until_within(limit, "the replica serves again", read).await;
     found.context("TIMEOUT, and other replicas have all acknowledged requests")
 }
 
