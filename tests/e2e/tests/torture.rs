@@ -336,7 +336,7 @@ fn bench_experiments_compare_loads_and_report_results() {
 }
 
 #[test]
-#[ignore = "takes a minute: make test-all"]
+#[ignore = "depends on speed: make test-release"]
 fn bench_applications_runs_each_load_and_compares_with_a_baseline() {
     scenario(async |s| {
         let small = "bench applications --nodes 1 --seconds 1 --rounds 1 -o json --state-mib 8 --keys 100 --listeners 30 \
