@@ -8,6 +8,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 hash aarch64-linux-gnu-gcc qemu-aarch64 ||
   { echo "test-arm: install the packages gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and qemu-user"; exit 1; }
+# Debian 12's qemu 7.2 rejects an mprotect of zero bytes, which Linux accepts.
+[[ $(qemu-aarch64 --version) =~ version\ [1-9][0-9] ]] ||
+  { echo "test-arm: this needs qemu-user 10 or later; Debian 12 has it in bookworm-backports"; exit 1; }
 triple=aarch64-unknown-linux-gnu
 rustup target list --installed | grep -qx $triple || rustup target add $triple
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
