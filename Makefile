@@ -108,8 +108,10 @@ table-modules: target
 test-modules: small-modules
 	@if tests/prebuilt.sh check chat; then cp $(EMBEDDED_DIR)/*.wasm $(MODULES_DIR); else $(MAKE) --no-print-directory chat-modules; fi
 
+check_module_paths = ! grep -lF -e "$(CURDIR)/" -e "$${CARGO_HOME:-$$HOME/.cargo}/" $(MODULES_DIR)/*.wasm || { echo "these modules hold paths of this machine"; exit 1; }
+
 modules: chat-modules small-modules table-modules ## Build the wasm modules into target/modules
-	@! grep -lF -e "$(CURDIR)/" -e "$${CARGO_HOME:-$$HOME/.cargo}/" $(MODULES_DIR)/*.wasm || { echo "these modules hold paths of this machine"; exit 1; }
+	@$(check_module_paths)
 
 # Each of these targets uses the results of those before it.
 generate: ## Update the committed files that are built: runs page, sqlite, engine, embed-chat, licenses and reference
@@ -175,6 +177,7 @@ other-tests:
 	@$(CARGO) test --locked --workspace --exclude replicator-tests --no-fail-fast
 
 test-share: test table-modules ## Run `make test`, and a share of each long suite on the same programs, as CI does. As root, after tests/install.sh. CHOICE=N selects the share
+	@$(check_module_paths)
 	@CARGO="$(CARGO)" PROGRAMS=debug SHARES=$(CI_SHARES) tests/all.sh --long
 
 test-release: all ## Test the optimised programs, as root: tests that depend on speed, torture, the package, and the data of releases

@@ -10,6 +10,7 @@ cd "$(dirname "$0")/.." || exit
 export PROGRAMS=${PROGRAMS:-release} SHARES=${SHARES:-1} CHOICE=${CHOICE:-0}
 target=${CARGO_TARGET_DIR:-target}
 programs=$target/$PROGRAMS
+PATH=$(realpath -m "$target")/tools/bin:$PATH
 # With --package instead of --workspace, dependencies would be compiled again with other features.
 test=("${CARGO:-cargo}" test --locked --workspace --no-fail-fast)
 
@@ -20,13 +21,14 @@ run_tests() { xargs -r "${test[@]}" "$@" -- --ignored --exact; } # run_tests TAR
 # Prints the names of the end-to-end tests whose `#[ignore]` names `make test-release`.
 speed_tests() { grep -rh -A 1 ': make test-release"]$' tests/e2e/tests | sed -n 's/^ *fn \(\w*\).*/\1/p'; }
 
+# The committed chat modules are what the sources give. `make embed-chat` updates them. `make test-all` has built the
+# modules anew, and `make test-share` has done so unless they match their recorded hash.
+step_chat() {
+  cmp {"$target/modules",replicator/tools/dev/generated}/chat.wasm &&
+    cmp {"$target/modules",replicator/tools/dev/generated}/chat-v1.wasm
+}
 # is_trusted BINARY: true if only a share runs, and the committed binary matches the hash that its committer recorded.
 is_trusted() { [ "$SHARES" != 1 ] && tests/prebuilt.sh check "$1"; }
-step_chat() { # The committed chat modules are what the sources give. `make embed-chat` updates them.
-  is_trusted chat || { make --no-print-directory chat-modules &&
-    cmp {"$target/modules",replicator/tools/dev/generated}/chat.wasm &&
-    cmp {"$target/modules",replicator/tools/dev/generated}/chat-v1.wasm; }
-}
 step_sqlite() { # The committed SQLite is what the sources give. `make sqlite` updates it.
   local out=$target/prebuilt/sqlite
   is_trusted sqlite || { statemachine/service/sqlite/build.sh "$out" && cmp {"$out",statemachine/service/generated}/libsqlite3.a; }
@@ -58,7 +60,9 @@ step_judge() { # TypeScript gives the same results in a module as with tsc and N
     CACHE_DIRECTORY=${CACHE_DIRECTORY:-$PWD/target/tmp/cache} REPLICATOR=$(realpath "$programs/replicator") \
       xargs -r node tests/typescript/judge/judge.mjs
 }
-step_faults() { STRICT=1 CUT_EVERY=$((5 * SHARES)) SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers; }
+step_faults() { # A share cuts transfers at fewer offsets, and each share at other offsets.
+  STRICT=1 CUT_EVERY=$((5 * SHARES + CHOICE % SHARES)) SEED=$((CHOICE + 1)) tests/faults.sh cuts power disks transfers
+}
 step_torture() {
   printf '%s\n' "--mode "{majority,chain}" --rounds "{"10 --wipe --full-disk","10 --swap --limits","5 --tables --swap"} |
     tests/share.sh | xargs -r -L 1 "$programs/replicator" torture --seed "$CHOICE"

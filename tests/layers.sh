@@ -140,7 +140,7 @@ for crate in module runtime machine; do
     failed=1
   fi
 done
-if grep -rnw --include='*.rs' 'planted::plant' replicator; then
+if grep -rnE --include='*.rs' 'planted::.*(\bplant\b|\*)' replicator; then
   echo "layers: only the simulation may plant a bug"
   failed=1
 fi

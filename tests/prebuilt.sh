@@ -13,8 +13,11 @@ hash_files() { # hash_files PATH…: prints a hash of each file. Tests, and what
   find "$@" \( -name tests -o -name target -o -name node_modules \) -prune -o -type f -print0 | sort -z | xargs -0 sha256sum
 }
 
-inputs_of_chat() { # Without the compiler's flags: only `make test` relies on this, and `make test-all` builds the chat.
-  hash_files replicator/tools/dev/generated statemachine/{sdk,service/macros/src/pack.rs} \
+inputs_of_chat() {
+  rustc -V
+  grep -E '^(MODULE_FLAGS|build_chat) ' Makefile
+  sed -n '/^\[profile.release\]/,/^$/p' Cargo.toml
+  hash_files .cargo/module-rustc replicator/tools/dev/generated statemachine/{sdk,service/macros/src/pack.rs} \
     statemachine/chat/{Cargo.toml,build.rs,src,v1,web/generated} proto/{Cargo.toml,build.rs,chat,src/lib.rs}
   # The dependencies with their versions and features, but without this checkout's path.
   cargo tree --locked --quiet -p chat-module --target wasm32-unknown-unknown --edges normal --prefix none \
