@@ -5,7 +5,9 @@ const LINKAGE_BYTES: u64 = 16;
 /// The instructions that hold the frame's size lie within this prefix of a function.
 const PROLOGUE_BYTES_MAX: usize = 96;
 
-/// Returns the frame size of the function whose machine code is `code`. None for an unknown prologue or processor.
+/// Returns the frame size of the function whose machine code is `code`. None on an unknown processor.
+///
+/// A prologue without a known instruction for the size counts as a leaf function's, which holds only the linkage.
 pub(super) fn size_bytes(code: &[u8]) -> Option<u64> {
     let prologue = &code[..code.len().min(PROLOGUE_BYTES_MAX)];
     let size = match std::env::consts::ARCH {
