@@ -69,5 +69,5 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: cargo install --locked cargo-deny@0.19.0
+      - run: cargo install --locked "cargo-deny@$(sed -n 's/^deny=//p' tests/install.sh)"
       - run: make advisories
