@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -21,7 +21,20 @@ const NETWORKS_MIN: usize = 16;
 
 /// The anonymous sessions that are in use at this node.
 #[derive(Default)]
-pub(super) struct AnonymousSessions(Mutex<HashMap<SessionId, InUse>>);
+pub(super) struct AnonymousSessions(Mutex<Usage>);
+
+#[derive(Default)]
+struct Usage {
+    sessions: HashMap<SessionId, InUse>,
+    /// The caller's IP network for each [`Reservation`] that exists.
+    reserved: Vec<IpAddr>,
+}
+
+/// A slot of the quota for a session whose id may not be known yet. Dropping it frees the slot.
+pub(super) struct Reservation<'a> {
+    quota: &'a AnonymousSessions,
+    network: IpAddr,
+}
 
 struct InUse {
     /// The IP network of the caller that first opened or used the session on this node.
@@ -38,35 +51,51 @@ pub(super) fn sessions_max(node: &Node, state: &CurrentState) -> usize {
 }
 
 impl AnonymousSessions {
-    /// Checks that a caller in `network` may add a session, without reserving a slot. `max` is this node's quota.
+    /// Reserves a slot for a session of a caller in `network`. `max` is this node's quota. The slot counts at once, so
+    /// that concurrent calls can't all pass the check while their sessions await the commit.
     ///
     /// # Errors
     /// If the node's quota, or `network`'s share of it, is used up.
-    pub(super) fn check_quota(&self, network: IpAddr, max: usize, now: Instant) -> Result<(), Status> {
-        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn reserve(&self, network: IpAddr, max: usize, now: Instant) -> Result<Reservation<'_>, Status> {
+        let mut usage = self.lock();
+        let Usage { sessions, reserved } = &mut *usage;
         sessions.retain(|_, session| session.until > now);
-        let in_network = sessions.values().filter(|session| session.network == network).count();
-        if sessions.len() < max && in_network < max.div_ceil(NETWORKS_MIN) {
-            return Ok(());
+        let networks = sessions.values().map(|session| session.network).chain(reserved.iter().copied());
+        let in_network = networks.filter(|other| *other == network).count();
+        if sessions.len() + reserved.len() < max && in_network < max.div_ceil(NETWORKS_MIN) {
+            reserved.push(network);
+            return Ok(Reservation { quota: self, network });
         }
         Err(Status::resource_exhausted("too many sessions of anonymous callers are open: try again later, or log in"))
     }
 
-    /// Counts `session` against the quota for [`TTL_MAX`].
-    pub(super) fn add(&self, session: SessionId, network: IpAddr, now: Instant) {
-        let opened = InUse { network, until: now + TTL_MAX };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(session, opened);
-    }
-
     /// Restarts the time to live of `session`. Returns false if this node isn't counting it.
     pub(super) fn renew(&self, session: &SessionId, now: Instant) -> bool {
-        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        sessions.get_mut(session).map(|session| session.until = now + TTL_MAX).is_some()
+        self.lock().sessions.get_mut(session).map(|session| session.until = now + TTL_MAX).is_some()
     }
 
     /// Stops counting a session that was closed.
     pub(super) fn remove(&self, session: &SessionId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(session);
+        self.lock().sessions.remove(session);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Usage> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Reservation<'_> {
+    /// Gives the slot to `session`, which then counts against the quota for [`TTL_MAX`].
+    pub(super) fn assign(self, session: SessionId, now: Instant) {
+        self.quota.lock().sessions.insert(session, InUse { network: self.network, until: now + TTL_MAX });
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let mut usage = self.quota.lock();
+        let at = usage.reserved.iter().position(|network| *network == self.network);
+        usage.reserved.swap_remove(at.expect("each reservation has an element"));
     }
 }
 
@@ -80,11 +109,7 @@ mod tests {
         let id = |network: u8, number: u8| SessionId(std::array::from_fn(|at| if at == 0 { network } else { number }));
         let open = |last: u8, number: u8, now| {
             let network = IpAddr::from([192, 0, 2, last]);
-            let admitted = sessions.check_quota(network, 64, now).is_ok();
-            if admitted {
-                sessions.add(id(last, number), network, now);
-            }
-            admitted
+            sessions.reserve(network, 64, now).map(|slot| slot.assign(id(last, number), now)).is_ok()
         };
         let opened = |network, now| (1..100).filter(|&number| open(network, number, now)).count();
         assert!(open(1, 0, start));
@@ -95,5 +120,16 @@ mod tests {
         let later = start + TTL_MAX / 2;
         assert!(sessions.renew(&id(1, 0), later));
         assert_eq!(opened(1, start + TTL_MAX), 3, "the others have expired");
+    }
+
+    #[test]
+    fn sessions_that_await_their_commit_count_against_the_quota() {
+        let (sessions, now) = (AnonymousSessions::default(), Instant::now());
+        let reserve = |last: u8| sessions.reserve(IpAddr::from([192, 0, 2, last]), 64, now).ok();
+        let first: Vec<_> = (0..100).filter_map(|_| reserve(0)).collect();
+        let others: Vec<_> = (1..100).filter_map(reserve).collect();
+        assert_eq!((first.len(), others.len()), (4, 60));
+        drop(first);
+        assert!(reserve(0).is_some(), "a call that fails frees its slot");
     }
 }

@@ -120,8 +120,7 @@ impl ClientApi {
         let now = Instant::now();
         if !self.anonymous.renew(&session, now) {
             let state = current_state(&self.node, deadline).await?;
-            self.anonymous.check_quota(network, anonymous::sessions_max(&self.node, &state), now)?;
-            self.anonymous.add(session, network, now);
+            self.anonymous.reserve(network, anonymous::sessions_max(&self.node, &state), now)?.assign(session, now);
         }
         Ok(())
     }
@@ -151,15 +150,17 @@ impl ReplicatorService for ClientApi {
         let (deadline, network) = (deadline(&request), self.anonymous_network(&request));
         let mut ttl_us = request.into_inner().ttl_ms.saturating_mul(1_000);
         let state = current_state(&self.node, deadline).await?;
+        let mut slot = None;
         if let Some(network) = network {
-            self.anonymous.check_quota(network, anonymous::sessions_max(&self.node, &state), Instant::now())?;
+            let max = anonymous::sessions_max(&self.node, &state);
+            slot = Some(self.anonymous.reserve(network, max, Instant::now())?);
             let ttl_max_us = micros(anonymous::TTL_MAX);
             ttl_us = if ttl_us == 0 { ttl_max_us } else { ttl_us.min(ttl_max_us) };
         }
         let opened = async {
             let (session, ttl_us, window, index) = self.node.sessions.open_session(ttl_us, deadline).await?;
-            if let Some(network) = network {
-                self.anonymous.add(session, network, Instant::now());
+            if let Some(slot) = slot {
+                slot.assign(session, Instant::now());
             }
             Ok(pb::OpenSessionResponse {
                 session_id: Bytes::copy_from_slice(&session.0),
