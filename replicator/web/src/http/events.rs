@@ -80,6 +80,12 @@ pub(super) async fn subscribe_events(
     Ok(subscriber.watch_permission(rules, events))
 }
 
+/// True if the client accepts server-sent events but no JSON, like a browser's `EventSource`.
+pub(super) fn is_event_source(headers: &HeaderMap) -> bool {
+    let kinds = headers.get(ACCEPT).map(text_of).unwrap_or_default();
+    kinds.contains("text/event-stream") && !kinds.contains("application/json")
+}
+
 /// Builds an SSE response from `texts`.
 ///
 /// A browser's `EventSource` never reconnects after a status other than 200, so it gets a temporary error as a stream
@@ -88,8 +94,7 @@ pub(super) fn answer<T: Into<Bytes>>(
     headers: &HeaderMap,
     texts: Result<impl Stream<Item = io::Result<T>> + Send + 'static, HttpError>,
 ) -> Result<HttpResponse, HttpError> {
-    let kinds = headers.get(ACCEPT).map(text_of).unwrap_or_default();
-    let is_event_source = kinds.contains("text/event-stream") && !kinds.contains("application/json");
+    let is_event_source = is_event_source(headers);
     let body = match texts {
         Ok(texts) => {
             let retry = is_event_source.then(|| Ok(Bytes::from(RETRY)));

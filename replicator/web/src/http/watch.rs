@@ -26,8 +26,8 @@ use super::{
     arguments::{hold_parsed, pairs},
     compression::{GZIP_HEADER, MessageCompressor, accepts_gzip},
     events::{
-        Form, Message, Text, answer, data, event_text, id, json_of, last_seen, reconnect_answer, subscribe_events,
-        texts_of,
+        Form, Message, Text, answer, data, event_text, id, is_event_source, json_of, last_seen, reconnect_answer,
+        subscribe_events, texts_of,
     },
     live::{self, PageQuery},
     pages::Pages,
@@ -36,7 +36,7 @@ use super::{
 use crate::{
     DEADLINE,
     live::QUERIES_MAX,
-    memory::{WATCHED_ITEM_BYTES, overloaded},
+    memory::{CallMemory, WATCHED_ITEM_BYTES, overloaded},
     users::Subscriber,
 };
 
@@ -88,7 +88,7 @@ pub(super) async fn watch(
         return reconnect_answer(headers, overloaded(full).into());
     }
     subscriber.topics = topics;
-    let is_compressed = positions.is_some() && accepts_gzip(headers);
+    let may_compress = positions.is_some();
     let messages = async {
         let (node, user, caller) = (subscriber.node.clone(), subscriber.user.clone(), subscriber.caller);
         let events = match positions {
@@ -108,10 +108,23 @@ pub(super) async fn watch(
         Ok(add_cluster_changes(node, pages.clone(), stream::select(events, results)))
     };
     let messages = messages.await;
-    if !is_compressed {
+    if !may_compress {
         return answer(headers, messages);
     }
-    let compressor = compressor.clone();
+    compressed_answer(headers, messages, compressor.clone(), memory)
+}
+
+/// Like [`answer`], but compresses the stream if the client accepts gzip. An `EventSource` gets a plain stream, because
+/// [`answer`] sends it an uncompressed `retry:` field first.
+fn compressed_answer(
+    headers: &HeaderMap,
+    messages: Result<impl Stream<Item = Text> + Send + 'static, HttpError>,
+    compressor: Arc<MessageCompressor>,
+    memory: CallMemory,
+) -> Result<HttpResponse, HttpError> {
+    if !accepts_gzip(headers) || is_event_source(headers) {
+        return answer(headers, messages);
+    }
     let parts = messages.map(|messages| {
         let parts = messages.and_then(move |message| {
             let (compressor, memory) = (compressor.clone(), memory.clone());
@@ -197,7 +210,25 @@ pub(super) fn over_limit(max: usize) -> HttpError {
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::BodyExt;
+    use tonic::codegen::http::header::{ACCEPT, ACCEPT_ENCODING};
+
     use super::*;
+
+    #[tokio::test]
+    async fn stream_is_declared_as_gzip_only_if_it_begins_as_gzip() {
+        for (accept, expected) in [("*/*", true), ("text/event-stream", false)] {
+            let headers = HeaderMap::from_iter([
+                (ACCEPT, HeaderValue::from_static(accept)),
+                (ACCEPT_ENCODING, HeaderValue::from_static("gzip")),
+            ]);
+            let messages = Ok(stream::empty::<Text>());
+            let response = compressed_answer(&headers, messages, Arc::default(), CallMemory::default()).unwrap();
+            let is_declared = response.headers().contains_key(CONTENT_ENCODING);
+            let body = BodyExt::collect(response.into_body()).await.unwrap().to_bytes();
+            assert_eq!((is_declared, body.starts_with(&GZIP_HEADER)), (expected, expected), "{accept}");
+        }
+    }
 
     #[test]
     fn watched_events_include_their_topic() {
