@@ -4,7 +4,7 @@ use std::{mem, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use percent_encoding::percent_decode_str;
 use replicator_environment::HeldMemory;
 use serde_json::Value;
@@ -69,8 +69,12 @@ pub(super) async fn read(body: Body, stall_timeout: Duration, memory: &HeldMemor
         let Some(frame) = next.map_err(|_| Status::deadline_exceeded("the body has not come in time"))? else {
             return Ok(bytes.freeze());
         };
-        let too_large = |error| HttpError::invalid(StatusCode::PAYLOAD_TOO_LARGE, format!("the body: {error}"));
-        if let Ok(data) = frame.map_err(too_large)?.into_data() {
+        let frame = frame.map_err(|error| {
+            let is_too_large = error.is::<LengthLimitError>();
+            let status = if is_too_large { StatusCode::PAYLOAD_TOO_LARGE } else { StatusCode::BAD_REQUEST };
+            HttpError::invalid(status, format!("the body: {error}"))
+        })?;
+        if let Ok(data) = frame.into_data() {
             let unannounced = (bytes.len() + data.len()).saturating_sub(announced.max(bytes.len()));
             memory.grow(REQUEST_COPIES * unannounced).map_err(overloaded)?;
             bytes.extend_from_slice(&data);
@@ -195,6 +199,17 @@ mod tests {
         let endless = StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Status>>());
         let late = from_body(Body::new(endless), Duration::ZERO, false, memory).await.unwrap_err();
         assert_eq!(late.status, StatusCode::GATEWAY_TIMEOUT);
+    }
+
+    #[tokio::test]
+    async fn only_a_body_beyond_the_limit_is_too_large() {
+        let long = Frame::data(Bytes::from(vec![0_u8; CLIENT_MESSAGE_BYTES_MAX + 1]));
+        for (frame, expected) in
+            [(Ok(long), StatusCode::PAYLOAD_TOO_LARGE), (Err(Status::unknown("a bad chunk")), StatusCode::BAD_REQUEST)]
+        {
+            let body = Body::new(StreamBody::new(futures::stream::iter([frame])));
+            assert_eq!(read(body, DEADLINE_MAX, &HeldMemory::default()).await.unwrap_err().status, expected);
+        }
     }
 
     #[test]
