@@ -114,6 +114,8 @@ impl FetchRequest {
         if let Some(key) = self.key(key).filter(|_| header(KEY_HEADER).is_none()) {
             request = request.header(KEY_HEADER, key);
         }
+        // A body that isn't UTF-8 is sent unchanged. It may hold a user's file, which older SDKs don't check for
+        // placeholders.
         let body = match std::str::from_utf8(&self.body) {
             Ok(text) if self.has_secrets_in_body => {
                 filler.fill(text, &SecretPlace::Body, escaping_for(header(CONTENT_TYPE).unwrap_or_default()))?.into()
