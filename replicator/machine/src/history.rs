@@ -46,8 +46,8 @@ pub(crate) struct HistoryMetadata {
     /// The genesis entry, with the current limits.
     pub(crate) genesis: Genesis,
     pub(crate) history: History,
-    /// The cluster's lineages (history ids): that of the genesis entry, then one per recovery or restore. Never empty.
-    /// The last is current.
+    /// The cluster's lineages (history ids): the genesis entry's lineage, then one per recovery or restore. Never
+    /// empty. The last is current.
     pub(crate) lineages: Vec<Lineage>,
     /// Log time, in microseconds since 1970. Decreases only at a `SetBack` entry.
     pub(crate) time_us: i64,
@@ -62,6 +62,9 @@ pub(crate) struct HistoryMetadata {
     #[serde(skip)]
     pub(crate) kept_reply_bytes: u64,
     /// The last erasure. Images contain it from level 5 on.
+    ///
+    /// No state hash covers it, and adding it would need a feature level. It affects no outcome, and the running digest
+    /// covers the position and outcome of each erasure.
     #[serde(skip)]
     pub(crate) erasure: Erasure,
     /// True while the sending of fetches is suspended. Images contain it from level 6 on.

@@ -28,6 +28,7 @@ use tonic::codegen::http::{
 use crate::users::{bearer_in, bearer_token, is_own_cookie, is_token_for, login_secret_in};
 
 /// Minimum length of a secret that is assumed to be unguessable. Slack's and Twilio's secrets have exactly this length.
+/// A prefix such as `whsec_` counts too: the remaining 26 characters still hold over 100 bits, even in hexadecimal.
 pub(crate) const LONG_SECRET_CHARS: usize = 32;
 /// Shorter secrets aren't searched for, because other data may contain them by chance.
 const SEARCHED_BYTES_MIN: usize = 12;

@@ -104,6 +104,9 @@ impl Replica {
     }
 
     /// Switches to the state `next`, rejects unconfirmed reads, and abandons any fetch in progress.
+    ///
+    /// An image download continues, so the next epoch may issue a second `GetImage`. That is safe: the node runs one
+    /// download at a time and reuses a stored image, and `on_image_loaded` checks each image against the current state.
     pub(super) fn leave_epoch(&mut self, next: State) {
         if let State::Active(active) = std::mem::replace(&mut self.state, next) {
             active.end_epoch(&mut self.effects);

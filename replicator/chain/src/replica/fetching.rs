@@ -31,7 +31,7 @@ pub(super) struct Fetching {
     known_commit: Option<Position>,
     /// True if fetching continues at the next `LogDurable`.
     fetch_when_durable: bool,
-    /// True while a `GetImage` is outstanding.
+    /// True while a `GetImage` is outstanding. `leave_epoch` resets it, although the download continues.
     awaits_image: bool,
     /// Remaining ticks before an image may be requested again after a failure.
     image_pause_ticks: u64,

@@ -26,7 +26,8 @@ impl LoginTable {
 }
 
 impl Login {
-    /// Reads the fields that follow a login's hash. An empty user name denotes a tombstone.
+    /// Reads the fields that follow a login's hash. An empty user name denotes a tombstone. That is unambiguous,
+    /// because nodes log in only users of OpenID Connect providers, whose names begin with `openid:`.
     fn read(records: &mut Records<'_, '_>) -> Result<Self, ImageError> {
         let ends_us = records.array().map(i64::from_le_bytes)?;
         let name = records.bytes()?.to_vec();

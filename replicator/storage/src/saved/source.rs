@@ -106,7 +106,8 @@ impl NodeDir {
 /// cluster can roll back to it.
 ///
 /// This crate can't decode an image's head frame, so it searches the frame's bytes for the hashes of the stored
-/// modules. The frame lists modules in activation order, so the last match wins.
+/// modules. The frame lists modules in activation order, so the last match wins. The genesis entry, whose
+/// configuration could contain any hash, precedes that list. Only the wasm engine's name, seeds and numbers follow it.
 fn previous_module(
     node: &StoppedNode,
     image: &mut ImageReader,
