@@ -163,7 +163,7 @@ fn groups(
     (groups, failed)
 }
 
-/// Dequeues the next group, sized so that its responses and those of the `running` queries fit in [`HELD_BYTES_MAX`],
+/// Dequeues the next group, sized so that its own and the `running` queries' responses fit in [`HELD_BYTES_MAX`],
 /// at an estimated `bytes` each. If no query is running, takes at least one, to guarantee progress.
 fn next_group(waiting: &mut VecDeque<(u64, QueryRequest)>, running: usize, bytes: usize) -> Option<Group> {
     let capacity = (HELD_BYTES_MAX / bytes.max(1)).saturating_sub(running).max(usize::from(running == 0));

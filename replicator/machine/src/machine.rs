@@ -99,7 +99,7 @@ struct State {
 pub struct LogTime {
     /// Log time of the last applied entry.
     pub now_us: i64,
-    /// Log time of the last tick. Before the first tick, that of the genesis entry.
+    /// Log time of the last tick, or of the genesis entry before the first tick.
     pub ticked_at_us: i64,
 }
 

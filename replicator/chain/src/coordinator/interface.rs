@@ -71,7 +71,7 @@ pub enum CoordinatorEvent {
 pub enum CoordinatorEffect {
     /// Propose a command to the configuration group.
     Propose(ConfigurationCommand),
-    /// Send a message to a replica, perhaps the one on this node.
+    /// Send a message to a replica, perhaps to the local replica.
     Send { to: DiskId, message: Message },
     /// The current configuration fulfils the request.
     ChangeDone(ChangeRequest),

@@ -17,7 +17,7 @@ pub(super) struct LogProgress {
     /// Payload bytes appended since the whole log was last durable.
     pub(super) unflushed_bytes: usize,
     /// True while a truncation, or the switch to an image (snapshot), isn't durable. Nothing may be appended meanwhile,
-    /// or its `LogDurable` could be mistaken for that of the append.
+    /// or its `LogDurable` could be mistaken for the append's `LogDurable`.
     pub(super) truncating: bool,
 }
 

@@ -11,7 +11,7 @@ use crate::{LogRecord, StorageError};
 /// position of an entry at or after the lost entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AnchoredEntries {
-    /// This log contains the anchor, so by log matching its entries up to the anchor are those of the peer.
+    /// This log contains the anchor, so by log matching its entries up to the anchor equal the peer's entries.
     Held {
         /// The position directly before the first requested entry, if this log knows it. May be the last purged
         /// position.

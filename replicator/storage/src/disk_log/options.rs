@@ -46,7 +46,7 @@ pub struct OpenReport {
     /// True if one of the watermark's two slots was torn or corrupt, so the other slot was used. The watermark records
     /// how far the log is durable.
     pub watermark_slot_lost: bool,
-    /// How many records the log's files contain, including those of purged and truncated entries.
+    /// How many records the log's files contain, including the records of purged and truncated entries.
     pub records: u64,
     /// Total size of the records in the log's files. The files are larger, as they are preallocated.
     pub bytes: u64,

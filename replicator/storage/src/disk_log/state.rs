@@ -163,8 +163,8 @@ impl State {
     fn truncate(&mut self, last: Option<Position>) {
         self.write(Change::TruncateAfter(last), &[]);
         self.index.truncate(LogIndex::after(last));
-        // Clamp the durable position, and the one that the flush in flight will report. Otherwise new entries at the
-        // truncated indexes would count as durable.
+        // Clamp the durable position, and the position that the flush in flight will report. Otherwise new entries at
+        // the truncated indexes would count as durable.
         let flying = self.in_flight.as_mut().map(|flight| &mut flight.kept);
         for position in flying.into_iter().chain([&mut self.durable]) {
             if position.map(|position| position.index) > last.map(|last| last.index) {

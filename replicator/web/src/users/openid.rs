@@ -79,7 +79,7 @@ pub(super) fn issuer_of(token: &str) -> Option<String> {
     insecure_decode_claims::<IssuerClaim>(token).ok().map(|issued| issued.iss)
 }
 
-/// Returns true if `claims` include all required claims, and aren't those of a back-channel logout token.
+/// Returns true if `claims` include all required claims, and don't belong to a back-channel logout token.
 fn can_log_in(claims: &Claims) -> bool {
     let logout = claims.get("events").and_then(|events| events.get(LOGOUT_EVENT));
     logout.is_none() && REQUIRED_CLAIMS.iter().all(|name| claims.contains_key(*name))

@@ -240,7 +240,7 @@ fn source_naming_a_position_beyond_the_request_is_ignored() {
     let start = configuration(3, &[member_id(1), member_id(2)], at(2, 7));
     let mut harness = Harness::new(member_id(4), PersistOrder::Parallel, ChainTiming::default(), log);
     harness.configure(start);
-    // The source names a position that is above the one in the question.
+    // The source names a position that is above the position in the `Fetch`.
     assert_eq!(harness.receive(2, fetched(3, FIRST, at(2, 3), &[])), vec![], "a greater epoch");
     harness.step(ReplicaEvent::Tick);
     assert_eq!(harness.receive(2, fetched(3, FIRST + 1, at(1, 9), &[])), vec![], "a greater index");

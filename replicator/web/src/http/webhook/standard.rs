@@ -116,7 +116,7 @@ fn sign(key: &[u8], message: &[u8]) -> hmac::Tag {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message)
 }
 
-/// The npm package standardwebhooks 1.4.2 has made these signatures and responses, and Node.js the one of `v1a`.
+/// The npm package standardwebhooks 1.4.2 has made these signatures and responses, and Node.js the `v1a` signature.
 #[cfg(test)]
 mod tests {
     use super::*;
