@@ -103,6 +103,7 @@ async fn wait_for_group(node: Arc<Node>, must_see: ReadConsistency, queries: Gro
 async fn answer(node: Arc<Node>, caller: CallerId, queries: Group) -> Vec<pb::QueryResult> {
     let (numbers, reads): (Vec<u64>, Vec<QueryRequest>) = queries.into_iter().unzip();
     let answers = node.reads.query(caller, &reads, Instant::now() + DEADLINE).await;
+    assert_eq!(answers.len(), numbers.len(), "each query must get one result, or its stream never ends");
     numbers.into_iter().zip(answers).map(|(number, answered)| result(number, query_response(&node, answered))).collect()
 }
 
@@ -194,6 +195,13 @@ pub fn query_all(
                 running += group.len();
                 in_flight.push(answer(node.clone(), caller, group));
             }
+            let (queued, limit) = (waiting.len(), 2 * IN_FLIGHT_MAX);
+            assert!(running + queued <= queries, "{running} queries run and {queued} wait, of only {queries}");
+            // A message is read only below `IN_FLIGHT_MAX`, and adds at most as many queries again.
+            assert!(queries < limit, "a stream has {queries} unfinished queries, and must stay below {limit}");
+            if running == 0 {
+                assert_eq!(queued, 0, "queries wait for the response budget, but no running query will free it");
+            }
             let mut results = Vec::new();
             tokio::select! {
                 biased;
@@ -248,6 +256,7 @@ pub fn query_all(
                 }
             }
         }
+        assert_eq!(catching_up.len() + in_flight.len(), 0, "a stream ends with groups of unanswered queries");
     }));
     answered
 }

@@ -100,7 +100,9 @@ pub fn execute_all(
         let mut queue: VecDeque<pb::ExecuteRequest> = VecDeque::new();
         let (mut open, mut deadline) = (true, Instant::now());
         while open || !queue.is_empty() || !pipeline.is_empty() {
-            let free_slots = IN_FLIGHT_MAX.saturating_sub(pipeline.len());
+            let in_flight = pipeline.len();
+            assert!(in_flight <= IN_FLIGHT_MAX, "a stream has {in_flight} requests in flight, of {IN_FLIGHT_MAX}");
+            let free_slots = IN_FLIGHT_MAX - in_flight;
             let mut results = Vec::new();
             tokio::select! {
                 biased;

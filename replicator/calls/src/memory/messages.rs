@@ -62,6 +62,7 @@ impl<B> WholeMessages<B> {
                 mem::take(&mut self.partial).freeze()
             }
         };
+        assert_eq!(length_of(&message), Some(message.len()), "a frame must be exactly one message");
         let fields = if message.len() < SCANNED_BYTES_MIN { 1 } else { count_fields(&message[PREFIX_BYTES..]) };
         self.count(REQUEST_COPIES * message.len() + FIELD_BYTES * fields)?;
         if !self.is_stream {
@@ -110,6 +111,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>>> Body for WholeMessages<B> {
             if let Some(message) = self.next_message()? {
                 return Poll::Ready(Some(Ok(Frame::data(message))));
             }
+            assert_eq!(self.received.len(), 0, "the next frame would overwrite unprocessed bytes");
             match ready!(self.body.as_mut().poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => self.received = data,

@@ -42,9 +42,9 @@ impl MetricsHistory {
     pub(in super::super) fn since(&self, from_us: i64) -> pb::ListMetricsResponse {
         let Samples { times_us, series } = &*self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let first = times_us.iter().position(|time_us| *time_us >= from_us).unwrap_or(times_us.len());
-        let series = series.iter().map(|(name, values)| pb::MetricSeries {
-            name: name.clone(),
-            values: values.range(first..).copied().collect(),
+        let series = series.iter().map(|(name, values)| {
+            assert_eq!(values.len(), times_us.len(), "the series {name} must have one value per sample");
+            pb::MetricSeries { name: name.clone(), values: values.range(first..).copied().collect() }
         });
         pb::ListMetricsResponse { times_us: times_us.range(first..).copied().collect(), series: series.collect() }
     }
@@ -55,6 +55,7 @@ impl Samples {
     /// `SAMPLES_MAX`, and any series with no value left.
     fn add(&mut self, now_us: i64, page: &str) {
         let earlier = self.times_us.len();
+        assert!(earlier <= SAMPLES_MAX, "the history has {earlier} samples, of {SAMPLES_MAX}");
         self.times_us.push_back(now_us);
         for line in page.lines().filter(|line| !line.starts_with('#')) {
             let Some((name, Ok(value))) = line.rsplit_once(' ').map(|(name, value)| (name, value.parse::<f64>()))

@@ -71,6 +71,8 @@ impl Slots {
         let (grant, granted) = oneshot::channel();
         let slot = {
             let mut state = lock(&self.0);
+            let waiting = state.waiters.iter().filter(|(waiter, _)| Arc::ptr_eq(&waiter.host, host)).count();
+            assert_eq!(waiting, 0, "another request of this host already waits for a slot");
             state.last_ticket += 1;
             let ticket = state.last_ticket;
             state.waiters.push((Claim { ticket, host: host.clone(), is_evicted: false }, grant));
@@ -97,7 +99,8 @@ impl Drop for Slot<'_> {
     fn drop(&mut self) {
         let mut state = lock(&self.slots.0);
         if let Some(at) = state.holders.iter().position(|holder| holder.ticket == self.ticket) {
-            state.holders.swap_remove(at).host.taken.fetch_sub(1, Relaxed);
+            let taken = state.holders.swap_remove(at).host.taken.fetch_sub(1, Relaxed);
+            assert!(taken > 0, "slot {} is freed, but its host counts no slot", self.ticket);
             state.grant_slots();
         } else {
             state.waiters.retain(|(waiter, _)| waiter.ticket != self.ticket);
@@ -109,7 +112,9 @@ impl State {
     fn grant_slots(&mut self) {
         while let Some(at) = self.choose_waiter() {
             let (claim, grant) = self.waiters.swap_remove(at);
-            claim.host.taken.fetch_add(1, Relaxed);
+            let (taken, held) = (claim.host.taken.fetch_add(1, Relaxed), self.holders.len());
+            assert!(taken < HOST_PARALLEL_MAX, "a host with {taken} slots gets another");
+            assert!(held < PARALLEL_MAX, "a slot is granted while {held} are held");
             self.holders.push(claim);
             let _ = grant.send(()); // A waiter that is being dropped frees the slot again.
         }

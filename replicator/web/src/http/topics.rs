@@ -80,8 +80,9 @@ pub(super) async fn follow(
             Err(NodeError::CursorExpired(expired))
                 if followed.oldest_position().is_some_and(|oldest| oldest < expired.trimmed) =>
             {
-                let error = failed(expired.into());
+                let (error, before) = (failed(expired.into()), followed.0.len());
                 followed.remove_expired(expired.trimmed).for_each(|topic| refuse(topic, &error));
+                assert!(followed.0.len() < before, "none of {before} topics has expired, so the retries never end");
             }
             Err(error) => return Err(failed(error)),
         }
