@@ -361,8 +361,7 @@ impl Comparison {
         };
         // Persist the quarantine before the search, so that a crash during the search doesn't make the state trusted
         // again.
-        let (noting, early) = (quarantine.clone(), divergence.clone());
-        blocking(move || noting.store_divergence(&early)).await?;
+        quarantine.store_divergence_when_possible(&divergence).await?;
         self.narrow(member, &mut divergence).await;
         // Trust images only up to the last index at which this node agreed with `member`. A majority that confirmed a
         // later index didn't include `member`, so it doesn't count.

@@ -11,9 +11,12 @@
 
 mod digests;
 
-use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use replicator_storage::StorageError;
@@ -21,10 +24,15 @@ use replicator_types::{Digest, DiskId, LogIndex, Sequence, SessionId, codec, cod
 use serde::{Deserialize, Serialize};
 
 use self::digests::Digests;
-use crate::{error::NodeError, folder::NodeFolder};
+use crate::{
+    error::NodeError,
+    folder::{NodeFolder, blocking},
+};
 
 /// The end of the log message that reports a quarantine. Tools search the log for this text.
 pub const DIVERGENCE_MESSAGE: &str = "this node answers no client from now on";
+/// Delay between attempts to write the quarantine file on a full disk.
+const STORE_RETRY: Duration = Duration::from_millis(500);
 
 /// A detected divergence of this replica from its peers. Persisted in the quarantine file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -237,8 +245,26 @@ impl Quarantine {
     }
 
     /// Persists `found` in the quarantine file, without changing the in-memory state.
-    pub(crate) fn store_divergence(&self, found: &Divergence) -> Result<(), StorageError> {
+    fn store_divergence(&self, found: &Divergence) -> Result<(), StorageError> {
         self.folder.dir.set_quarantine(Some(codec::encode(found)))
+    }
+
+    /// Like [`Self::store_divergence`], but waits while the disk is full. Giving up would leave a silenced node without
+    /// a recorded divergence, and comparisons that agree only end a recorded divergence.
+    pub(crate) async fn store_divergence_when_possible(
+        self: &Arc<Self>,
+        found: &Divergence,
+    ) -> Result<(), StorageError> {
+        loop {
+            let (quarantine, found) = (self.clone(), found.clone());
+            match blocking(move || quarantine.store_divergence(&found)).await {
+                Err(error) if error.is_full() => {
+                    tracing::warn!(%error, "can't store this node's quarantine yet; it answers no client anyway");
+                }
+                stored => return stored,
+            }
+            tokio::time::sleep(STORE_RETRY).await;
+        }
     }
 
     /// Stops serving clients, persists `found`, and only then publishes it, so that a reported divergence survives a
@@ -274,7 +300,23 @@ impl Quarantine {
 
 #[cfg(test)]
 mod tests {
+    use replicator_storage::NodeDir;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn divergence_found_on_a_full_disk_is_stored_once_there_is_space() {
+        let scratch = tempfile::tempdir().expect("a folder");
+        let folder = NodeFolder::new(NodeDir::open(scratch.path(), "n1").expect("it is blank"));
+        let quarantine = Arc::new(Quarantine::open(folder.clone()).expect("it has no file"));
+        // The first write fails with ENOSPC, and removes this link as its temporary file.
+        let link = scratch.path().join("quarantine.new");
+        std::os::unix::fs::symlink("/dev/full", &link).expect("a link");
+        let found = Divergence { index: LogIndex(17), ..Divergence::default() };
+        quarantine.store_divergence_when_possible(&found).await.expect("the second write succeeds");
+        assert!(!link.is_symlink(), "no write has met the full disk");
+        assert_eq!(Quarantine::open(folder).expect("it is readable").divergence().as_deref(), Some(&found));
+    }
 
     #[test]
     fn public_divergence_report_omits_the_request() {
