@@ -475,6 +475,18 @@ async fn fetched_image_allows_a_purge_only_after_it_was_applied() {
 }
 
 #[tokio::test]
+async fn fetching_an_image_keeps_the_history() {
+    let mut transfer = Transfer::prepare(IMAGE_BYTES).await;
+    transfer.images.as_mut().and_then(Arc::get_mut).expect("nobody else fetches").config.history = Duration::MAX;
+    let images = transfer.images();
+    let taken = [3, 5, 7].map(|index| image(images, Position::new(2, index)));
+    images.set_newest(&taken[2]);
+    fetch(images).await.expect("the server has an image");
+    let indexes: Vec<u64> = transfer.installed().iter().map(|image| image.position().index.0).collect();
+    assert_eq!((indexes, *images.purgeable.borrow()), (vec![3, 5, 7, 50], None));
+}
+
+#[tokio::test]
 async fn unreadable_last_image_is_kept_and_the_start_is_retried() {
     let dir = folder();
     let network = Arc::new(InMemory(Arc::default()));
