@@ -108,6 +108,11 @@ impl BackupStores {
         age: Option<Duration>,
         now_us: i64,
     ) -> Result<(), TooManyStores> {
+        // The unnamed store is exempt: its reports come from release 0.6, which knows no terms, and revive its record.
+        let is_stale = self.by_name.get(&report.name).is_some_and(|store| report.terms < store.record.terms);
+        if is_stale && !report.name.is_empty() {
+            return Ok(());
+        }
         if self.by_name.get(&report.name).is_none_or(|store| store.is_forgotten) {
             // Assume that this is the expected store of unknown name. If a `backup follow` of release 0.6 still runs,
             // its next report recreates that record.
@@ -232,6 +237,16 @@ mod tests {
             stores.report(2, record("a", 1), Some(Duration::ZERO), now_s * 1_000_000).unwrap();
             assert_eq!(faulty(&stores, now_s), expected);
         }
+    }
+
+    #[test]
+    fn late_report_of_a_forgotten_store_leaves_the_unnamed_store_expected() {
+        let mut stores = BackupStores::default();
+        stores.report(1, record("a", 3), None, 0).unwrap();
+        stores.forget(Some("a"));
+        stores.report(2, record("", 0), None, 0).unwrap();
+        stores.report(1, record("a", 3), None, 0).unwrap();
+        assert_eq!(faulty(&stores, 0), [""]);
     }
 
     #[test]
