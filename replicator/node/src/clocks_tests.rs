@@ -41,7 +41,7 @@ impl Node {
         Self { clocks: Clocks::new(machine.clone(), false), machine }
     }
 
-    /// Lets a second pass, and compares this clock with those of the other voters. `others` says how far each is ahead;
+    /// Lets a second pass, and compares this clock with the other voters' clocks. `others` says how far each is ahead;
     /// None if it doesn't answer.
     fn second(&self, others: &[Option<i64>]) {
         self.machine.steady_us.fetch_add(SECOND_US, Ordering::Relaxed);

@@ -276,6 +276,9 @@ impl ApplyLoop {
     }
 
     /// Stops applying entries until the node restarts. Replication continues (safety rule 18).
+    ///
+    /// Subscriptions and live queries aren't ended here. A halted node fails its health checks, and their streams end
+    /// when `HealthMonitor::wait_until_cut_off` returns.
     async fn stop_applying(mut self, mut queue: mpsc::Receiver<Work>) {
         drop(self.queries);
         self.waiters.clear();

@@ -75,7 +75,7 @@ impl NodeIdentity {
         }
         let last_log_index = self.logs.last_index();
         // For a retried `Hello`, report the preceding incarnation. Otherwise the peer would mistake its own start for
-        // that of another copy.
+        // another copy's start.
         let repeated = known.is_some_and(|known| (known.incarnation, known.start) == (hello.incarnation, hello.start));
         let known_incarnation = match known {
             Some(_) if repeated => Incarnation(hello.incarnation.0.saturating_sub(1)),

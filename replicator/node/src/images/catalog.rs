@@ -56,7 +56,8 @@ impl NodeImages {
         }
     }
 
-    /// Records that the state machine has loaded the image at `position`, and prunes older images.
+    /// Records that the state machine has loaded the image at `position`, and prunes older images. They are no use
+    /// for `history` or a reservation, because the image replaces entries that this node's log may lack.
     pub(super) fn record_loaded(&self, position: Position) -> Result<(), StorageError> {
         if let Some(entered) = self.list_readable_images()?.into_iter().find(|image| image.position() == position) {
             self.set_newest(&entered);

@@ -3,8 +3,8 @@
 
 use std::{fs, io, io::Write as _};
 
-// The serving node needs the types that the service crate uses. They differ from those of the crate under test, which
-// is compiled separately.
+// The serving node needs the types that the service crate uses. They differ from the types of the crate under test,
+// which is compiled separately.
 use replicator_environment::{Environment, ReplicationRuntime, Threads};
 use replicator_node::{
     DamagedLogs, Node,

@@ -1,5 +1,5 @@
 //! Tracks whether this replica's state is trusted (safety rule 20). [`crate::comparison`] decides that, by comparing
-//! this replica's [`digests`] with those of its peers.
+//! this replica's [`digests`] with its peers' digests.
 //!
 //! A replica that differs from a larger group of agreeing replicas is **quarantined**. In a tie, such as one against
 //! one, both sides are **disputed**, and wait for another replica to break the tie. In either state a replica still

@@ -45,6 +45,9 @@ pub async fn clusters_of_peers(config: &NodeConfig, environment: &Environment) -
 
 /// Returns true if the cluster in `meta` works without this node, so that other replicas hold all acknowledged writes:
 /// its primary confirms a linearizable read, or a peer rejects this replica as a non-member.
+///
+/// A rejection is weaker evidence than a read: a lagging peer also rejects a replica whose addition it hasn't seen yet.
+/// The data directory is only moved aside, so an operator can undo a wrong decision.
 pub(super) async fn is_dispensable(meta: &Meta, config: &NodeConfig, environment: &Environment) -> bool {
     let peers = Peers::new(environment.network.clone());
     let hello = introduction(config, environment);

@@ -116,8 +116,8 @@ fn check_recovered(path: &Path, mode: Mode, old: DiskId, plan: &Plan) {
             });
             let members: Vec<(String, bool)> = ledger.unwrap().members.into_iter().map(|m| (m.node, m.voter)).collect();
             assert_eq!(members, [("n1".into(), true), ("n2".into(), false), ("n3".into(), false)]);
-            // The log has four old entries, and after them the membership and the recovery, in a term above that of the
-            // vote.
+            // The log has four old entries, and after them the membership and the recovery, in a term above the
+            // vote's term.
             assert_eq!(end, Position::new(10, 5));
         }
         Mode::Chain => {

@@ -114,7 +114,7 @@ fn restore(saved: &Path, dir: &Path, mode: Mode, steps: &[Step]) -> Result<Recov
     Restore::open(saved)?.run(&config(dir, mode), &witnesses(mode), &Environment::real(), steps, &mut |_, _| {})
 }
 
-/// Checks that the folder is that of a startable node, with the restored image, and with the log entries that begin the
+/// Checks that a node can start from the folder, with the restored image, and with the log entries that begin the
 /// new history.
 fn check_restored(path: &Path, mode: Mode, restored: &Recovered) -> Machine {
     let dir = NodeDir::open(path, "n1").expect("the node can be started");
@@ -348,8 +348,8 @@ fn image_of_another_engine_is_refused_and_is_no_damage() {
     let mut image = Vec::new();
     machine(BASE).image().unwrap().write_to(&mut image).unwrap();
     let ours = engine_fingerprint().into_bytes();
-    // The image has two engine fingerprints: first the one in the genesis entry, then the current one, which is changed
-    // here.
+    // The image has two engine fingerprints: first the genesis entry's fingerprint, then the current fingerprint, which
+    // is changed here.
     let place = image.windows(ours.len()).rposition(|window| window == ours).expect("it is in the head");
     image[place] ^= 1;
     let folder = temp.path().join("old");

@@ -131,7 +131,7 @@ fn new_watchers_do_not_wake_the_others() {
     }
     assert!(!old.results.updates.has_changed().unwrap());
 
-    // The latest reply is the one that the old watcher has, but two of the new watchers still have others.
+    // The old watcher already has the latest reply, but two of the new watchers still have other replies.
     assert_eq!(node.next(4, now + LIVE_INTERVAL_MIN), update(&bids));
     node.publish(&bids, true, vec![reply("1", 4, 0)], now + LIVE_INTERVAL_MIN);
     let latest = || Some(("1".to_owned(), 4));

@@ -103,7 +103,8 @@ impl QueryPool {
     }
 
     /// Starts `query` on the pool. Dropping the returned receiver cancels the query. Fails if a needed thread can't be
-    /// spawned.
+    /// spawned; the query then stays queued, with its slot, until a thread discards it. The real [`Threads`] never
+    /// fails here: within a tokio runtime, it retries the spawn in the background.
     pub(super) fn run(
         self: &Arc<Self>,
         query: DetachedQuery,
