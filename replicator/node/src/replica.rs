@@ -117,7 +117,8 @@ impl Replica {
     }
 
     pub(crate) fn set_stage(&self, stage: ReplicaState) {
-        self.stage.send_replace(stage);
+        let previous = self.stage.send_replace(stage);
+        assert!(!matches!(previous, ReplicaState::Running(_)), "a running member returns to a startup stage");
     }
 
     /// Returns the running member, or [`NodeError::NotReady`] if the node isn't a running member yet.

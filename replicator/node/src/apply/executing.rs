@@ -169,7 +169,9 @@ impl ApplyLoop {
     ) -> Result<(), Halt> {
         let digest = self.machine.digest();
         let previous = results.digests.last().map(|(index, _)| *index);
-        assert!(previous < Some(index), "the digest of entry {index} follows that of {previous:?}");
+        assert!(previous < Some(index), "the digest of entry {index} follows the digest of {previous:?}");
+        let applied = self.machine.applied().map(|at| at.index);
+        assert_eq!(applied, Some(index), "a digest would be recorded under the wrong index");
         results.digests.push((index, digest));
         if is_checkpoint(index, entry) {
             let state = self.machine.checkpoint()?;

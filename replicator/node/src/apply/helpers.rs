@@ -67,6 +67,8 @@ impl Helpers {
         };
         results.extend(of_helpers.into_iter().flatten());
         results.sort_by_key(|(place, _)| *place);
+        let claimed = results.last().map_or(0, |(place, _)| place + 1);
+        assert_eq!(results.len(), claimed, "the results aren't a prefix of the items");
         results.into_iter().map(|(_, result)| result).collect()
     }
 

@@ -188,7 +188,10 @@ impl ApplyLoop {
             Work::Deliver(pushes) => self.hub.publish_ephemeral(&pushes),
             // Dropping the closure closes its reply channel. The caller then looks up the reason.
             Work::Ask { anyway, .. } if self.machine_dropped || !anyway && self.quarantine.is_silent() => {}
-            Work::Ask { question, .. } => question(&mut self.machine, &mut self.hub),
+            Work::Ask { question, .. } => {
+                assert_eq!(self.state.position, self.machine.applied(), "a question would see unpublished entries");
+                question(&mut self.machine, &mut self.hub);
+            }
             Work::Image(answer) => {
                 let image = self.machine.image();
                 if image.is_ok() {
@@ -280,6 +283,7 @@ impl ApplyLoop {
     /// Subscriptions and live queries aren't ended here. A halted node fails its health checks, and their streams end
     /// when `HealthMonitor::wait_until_cut_off` returns.
     async fn stop_applying(mut self, mut queue: mpsc::Receiver<Work>) {
+        assert!(self.state.halted.is_some(), "clients are dropped before the halt is published");
         drop(self.queries);
         self.waiters.clear();
         // Free the state machine's memory, whose size may have caused the halt.

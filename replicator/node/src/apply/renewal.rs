@@ -103,6 +103,8 @@ impl ApplyLoop {
             if next >= end || !self.apply_each(log.read(next, end)?, results).await? {
                 return Ok(());
             }
+            let reached = LogIndex::after(self.machine.applied());
+            assert!(reached > next, "the replay makes no progress: it read from {next}, and continues at {reached}");
             results.digests.drain(..results.digests.len().saturating_sub(REPLAYED_KEPT));
         }
     }

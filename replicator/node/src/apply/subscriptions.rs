@@ -164,5 +164,8 @@ impl SubscriptionHub {
                 }
             }
         }
+        if self.subscribers.is_empty() {
+            assert_eq!(self.by_target.len(), 0, "targets have queues without a subscriber");
+        }
     }
 }

@@ -278,6 +278,9 @@ impl Comparison {
     ) -> Result<(), StorageError> {
         let quarantine = self.applier.quarantine.clone();
         let standing = quarantine.divergence();
+        if let Some(standing) = &standing {
+            assert!(quarantine.is_silent(), "this node serves clients despite its divergence at {}", standing.index);
+        }
         let known = standing.as_ref().is_some_and(|standing| standing.outvoted);
         if let Some((own, difference)) = found.outvoted {
             if !known {

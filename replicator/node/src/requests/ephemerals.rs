@@ -59,6 +59,7 @@ pub(crate) async fn forward_pushes(replica: Replica, addresses: Addresses, mut p
             },
             Some(disk) = sending.next() => drop(busy.remove(&disk)),
         }
+        assert_eq!(sending.len(), busy.len(), "each busy peer has one RPC in flight");
         let Ok(running) = replica.running() else {
             groups.clear();
             continue;

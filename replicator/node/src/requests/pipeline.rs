@@ -161,6 +161,9 @@ impl<T> Pipeline<T> {
         while self.pending.pop_front_if(|request| request.is_none()).is_some() {
             self.first += 1;
         }
+        let (in_flight, slots) = (self.len, self.pending.len());
+        assert!(in_flight <= slots, "{in_flight} requests are in flight in {slots} slots");
+        assert_eq!(in_flight == 0, slots == 0, "{slots} slots remain for {in_flight} requests in flight");
         Some(request)
     }
 }

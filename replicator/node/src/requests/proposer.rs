@@ -205,6 +205,9 @@ impl Proposer {
             let is_ready =
                 is_due || state.pending.missing_entries(state.in_flight.len(), &pacer, &gate, is_primary) == 0;
             if is_ready && now >= state.send_at {
+                if !keeps_order {
+                    assert_eq!(state.in_flight.len(), 0, "a batch could overtake the batches in flight");
+                }
                 sent_at = now;
                 pacer.on_batch_sent();
                 match self.send_batch(&mut state.pending, &view, &mut order).await {
@@ -284,6 +287,7 @@ impl Proposer {
         // Record the attempt, and skip entries that no client waits for.
         let seeds = pending.batch().map(|proposal| proposal.seed);
         let wanted = self.waiters.mark_proposed(primary.disk, is_local, view.epoch, seeds);
+        assert!(!wanted.is_empty(), "a batch is due at offset {start}, but no entry is unsent");
         let batch = pending.batch().zip(&wanted).filter(|(_, wanted)| **wanted);
         let (seeds, batch): (Vec<Seed>, Vec<Bytes>) =
             batch.map(|(proposal, _)| (proposal.seed, proposal.encoded.clone())).unzip();

@@ -101,7 +101,11 @@ impl StateChanges {
     }
 
     pub(crate) fn take(&self) -> TakenChanges {
-        mem::take(&mut self.lock())
+        let taken: TakenChanges = mem::take(&mut *self.lock());
+        if taken.is_everything {
+            assert_eq!(taken.named.len(), 0, "changes are named although everything has changed");
+        }
+        taken
     }
 
     fn lock(&self) -> MutexGuard<'_, TakenChanges> {

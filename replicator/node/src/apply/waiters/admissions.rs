@@ -275,6 +275,7 @@ impl Waiters {
                 *held.entry(method).or_default() += 1;
             }
         }
+        assert_eq!(held.values().sum::<u64>(), waiting.held as u64, "the count of held requests is wrong");
         (waiting.backlog.time_use(now), held)
     }
 

@@ -113,6 +113,12 @@ impl Queries {
             self.ids.remove(&watched.query);
             self.bytes -= watched.bytes();
         }
+        let (queries, long) = (self.watched.len(), self.long.len());
+        assert_eq!(self.ids.len(), queries, "each live query has one id");
+        assert!(long <= queries, "{long} long evaluations run for {queries} live queries");
+        if queries == 0 {
+            assert_eq!(self.bytes, 0, "memory is charged without a live query");
+        }
     }
 
     /// Removes a query from the invalidation index `current`.
@@ -165,7 +171,8 @@ impl Queries {
         let id = self.next_id;
         self.next_id += 1;
         self.bytes += watched.bytes();
-        self.ids.insert(watched.query.clone(), id);
+        let replaced = self.ids.insert(watched.query.clone(), id);
+        assert_eq!(replaced, None, "the live query {id} already has another id");
         self.watched.insert(id, watched);
         self.turns.watch(id, caller);
         self.shrink();

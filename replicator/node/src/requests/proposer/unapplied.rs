@@ -45,6 +45,8 @@ impl Unapplied {
         self.sent_count = self.sent_count.saturating_sub(finished);
         self.pruned_count += finished;
         self.sent.drain(..self.sent.partition_point(|batch| batch.end <= self.pruned_count));
+        let (sent, pending) = (self.sent_count, self.queue.len());
+        assert!(sent <= pending, "{sent} entries count as sent, but only {pending} are pending");
     }
 
     pub(super) fn has_capacity(&self) -> bool {
@@ -53,6 +55,8 @@ impl Unapplied {
 
     /// Marks the next `entries` unsent entries as one sent batch.
     pub(super) fn mark_sent(&mut self, entries: usize, bytes: usize) {
+        let (last_end, start) = (self.sent.back().map_or(0, |batch| batch.end), self.next_offset());
+        assert!(last_end <= start, "the batch at offset {start} overlaps the batch that ends at {last_end}");
         self.sent_count += entries;
         self.sent.push_back(SentBatch { end: self.next_offset(), bytes, logged_by: None });
     }

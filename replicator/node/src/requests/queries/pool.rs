@@ -112,6 +112,7 @@ impl QueryPool {
         counted: RunningQuery,
         threads: &dyn Threads,
     ) -> io::Result<oneshot::Receiver<Finished>> {
+        assert!(place.is_granted, "a long query of {:?} starts without a slot", place.caller);
         let (finished, receiver) = oneshot::channel();
         let mut state = self.lock();
         state.ready.start(place.caller, Job { query, counted, place, finished });
@@ -160,6 +161,8 @@ impl QueryPool {
     fn next_job(&self) -> Option<Started<Job>> {
         let mut state = self.lock();
         state.idle_threads += 1;
+        let (idle, threads) = (state.idle_threads, state.threads);
+        assert!(idle <= threads, "{idle} of {threads} threads are idle");
         let waited = self.has_work.wait_timeout_while(state, IDLE_MAX, |state| state.ready.is_empty());
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         state.idle_threads -= 1;

@@ -49,7 +49,8 @@ impl ReadGatherer {
     /// the replication thread wakes only one task.
     async fn ask(self: Arc<Self>, mut reads: ReadWaiter) {
         tokio::task::yield_now().await; // Other connections' reads may be about to arrive.
-        *self.next() = None;
+        let was_open = self.next().take().is_some();
+        assert!(was_open, "a batch of reads was closed twice (11)");
         let (waiter, index) = oneshot::channel();
         let asked = async {
             self.rounds.send(waiter).await.ok()?;

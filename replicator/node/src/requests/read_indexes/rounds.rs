@@ -173,6 +173,8 @@ impl<'a> Rounds<'a> {
     }
 
     fn begin_round(&mut self) {
+        let (awaited, number) = (self.reads.back().map_or(0, |read| read.round), self.next_number);
+        assert!(awaited <= number, "round {number} begins, but a read waits for round {awaited}");
         // At the limit, cancel the newest round: older rounds are closer to their responses.
         self.in_flight.truncate(ROUNDS_MAX - 1);
         let answer = self.cluster.ask_primary();
