@@ -40,8 +40,8 @@ pub(super) struct Difference {
     pub(super) against: Vec<DiskId>,
 }
 
-/// Compares this node's digests with the digests of `others`, with one vote per replica. Compares the running digests first,
-/// and then the state hashes of the replicas whose running digests match.
+/// Compares this node's digests with the digests of `others`, with one vote per replica. Compares the running digests
+/// first, and then the state hashes of the replicas whose running digests match.
 pub(super) fn compare_digests(own: DigestAt, others: &[(DiskId, DigestAt)]) -> ComparisonResult {
     let answers: Vec<_> = others.iter().map(|(disk, at)| (*disk, at.digest)).collect();
     let equal = match count(own.digest, &answers) {

@@ -227,8 +227,8 @@ impl NodeImages {
         let images = self.clone();
         let finish = move || {
             let manifest = taken.finish()?;
-            // A rebuild fetches an image although the log is intact, so `history` still applies. Reservations needn't be
-            // checked: `purge_log` respects them, and a transfer keeps its image's file open.
+            // A rebuild fetches an image although the log is intact, so `history` still applies. Reservations needn't
+            // be checked: `purge_log` respects them, and a transfer keeps its image's file open.
             images.retain(images.count_for_history()?.max(KEPT), &[])?;
             Ok::<_, StorageError>(manifest)
         };
