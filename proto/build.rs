@@ -38,7 +38,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=chat");
 
     let chat = protox::compile([root.join("chat/v1/chat.proto")], [&root])?;
-    // `chat --vote` describes answers by their fields. The module, which lacks the feature, needs no serde for that.
+    // `chat --vote` serialises responses to list their fields. The wasm module is built without `grpc`, so without
+    // serde.
     let serializable = r#"#[cfg_attr(feature = "grpc", derive(serde::Serialize), serde(rename_all = "snake_case"))]"#;
     let build = tonic_prost_build::configure().build_client(false).build_server(false);
     build.type_attribute(".", serializable).compile_fds(chat)?;

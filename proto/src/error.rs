@@ -1,4 +1,4 @@
-//! Errors, in both forms that nodes send: as a status with details, and as a result in a stream.
+//! Converts between the two wire forms of an error: a gRPC status with details, and an `Error` message in a stream.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -9,7 +9,7 @@ use super::replicator::v1::{Error, ErrorReason};
 
 /// The domain in `google.rpc.ErrorInfo`.
 const DOMAIN: &str = "replicator";
-/// The trailer that tells the retry policies of gRPC's libraries how long to wait.
+/// The gRPC trailer that tells a client library's retry policy how long to back off.
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 impl ErrorReason {
@@ -44,7 +44,7 @@ impl From<Error> for Status {
     fn from(error: Error) -> Self {
         let (code, reason) = (Code::from_i32(error.code), error.reason());
         if reason == ErrorReason::Unspecified {
-            return Self::new(code, error.message); // a reason of a newer version
+            return Self::new(code, error.message); // A newer release has sent an unknown reason.
         }
         let trapped = reason == ErrorReason::ModuleTrapped;
         let metadata = [

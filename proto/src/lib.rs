@@ -21,8 +21,8 @@ pub mod replicator {
     }
 }
 
-/// The key of gRPC metadata with which the caller of a change of the members says that it asks again while the change
-/// waits. The node then doesn't wait itself, and its error has the same key.
+/// gRPC metadata key by which the caller of a membership change says that it retries while the change is pending. The
+/// node then returns at once instead of blocking, with an error that has the same key.
 #[cfg(feature = "grpc")]
 pub const WAITING_KEY: &str = "replicator-waiting";
 
