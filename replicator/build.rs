@@ -1,7 +1,7 @@
-//! Finds out which build this is: the package's version, and the time and hash of the newest commit. The time comes
-//! first, so that package managers can tell which of two builds is newer.
+//! Sets `REPLICATOR_BUILD` to `VERSION-COMMIT_TIME-COMMIT_HASH`. The time precedes the hash, so that package managers
+//! can order builds.
 //!
-//! Only the last crate contains this, so that a new commit doesn't rebuild the others.
+//! Only the top-level crate embeds the build id, so that a new commit doesn't rebuild the other crates.
 
 use std::{env, path::Path, process::Command};
 
@@ -20,9 +20,9 @@ fn main() {
     println!("cargo::rustc-env=REPLICATOR_BUILD={build}");
 }
 
-/// Returns what git prints. None if there is no git, or nothing to print.
+/// Runs git and returns its trimmed output. None if git is missing, fails or prints nothing.
 fn git(arguments: &[&str]) -> Option<String> {
-    // Allows a repository of another user, as in a container.
+    // `safe.directory` lets git read a repository that another user owns, as in a container.
     let command =
         Command::new("git").args(["-c", "safe.directory=*"]).args(arguments).env("TZ", "UTC").output().ok()?;
     let printed = String::from_utf8(command.stdout).ok()?.trim().to_owned();

@@ -1,7 +1,7 @@
-//! An allocator that waits while the system has no memory. It is based on mimalloc.
+//! A wrapper around mimalloc that retries failed allocations.
 //!
 //! Rust aborts the process if an allocation fails. Systems with strict memory accounting (`vm.overcommit_memory = 2`,
-//! `ulimit -v`) may refuse memory for a moment, which would needlessly stop a node.
+//! `ulimit -v`) may run out of memory for a moment, which would needlessly stop a node.
 
 use std::{
     alloc::{GlobalAlloc, Layout},
@@ -11,32 +11,32 @@ use std::{
 
 use mimalloc::MiMalloc;
 
-/// How long the system may refuse memory before the process aborts.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// How long a failed allocation is retried before null is returned, which usually aborts the process.
+const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Delay before a failed allocation is tried again.
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(crate) struct PatientAllocator;
+pub(crate) struct RetryingAllocator;
 
 // SAFETY: each method passes its arguments to mimalloc, whose contract is the same. A failed allocation changes
 // nothing, so it can be repeated.
-unsafe impl GlobalAlloc for PatientAllocator {
+unsafe impl GlobalAlloc for RetryingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller fulfils the contract of mimalloc.
-        patiently(|| unsafe { MiMalloc.alloc(layout) })
+        allocate_or_retry(|| unsafe { MiMalloc.alloc(layout) })
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller fulfils the contract of mimalloc.
-        patiently(|| unsafe { MiMalloc.alloc_zeroed(layout) })
+        allocate_or_retry(|| unsafe { MiMalloc.alloc_zeroed(layout) })
     }
 
     #[inline]
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         // SAFETY: the caller fulfils the contract of mimalloc.
-        patiently(|| unsafe { MiMalloc.realloc(memory, layout, bytes) })
+        allocate_or_retry(|| unsafe { MiMalloc.realloc(memory, layout, bytes) })
     }
 
     #[inline]
@@ -47,7 +47,7 @@ unsafe impl GlobalAlloc for PatientAllocator {
 }
 
 #[inline(always)]
-fn patiently(allocate: impl Fn() -> *mut u8) -> *mut u8 {
+fn allocate_or_retry(allocate: impl Fn() -> *mut u8) -> *mut u8 {
     let memory = allocate();
     if memory.is_null() { retry(allocate) } else { memory }
 }
@@ -56,9 +56,9 @@ fn patiently(allocate: impl Fn() -> *mut u8) -> *mut u8 {
 fn retry(allocate: impl Fn() -> *mut u8) -> *mut u8 {
     let began = Instant::now();
     loop {
-        thread::sleep(RETRY);
+        thread::sleep(RETRY_INTERVAL);
         let memory = allocate();
-        if !memory.is_null() || began.elapsed() >= PATIENCE {
+        if !memory.is_null() || began.elapsed() >= RETRY_TIMEOUT {
             return memory;
         }
     }

@@ -1,7 +1,7 @@
-//! Lists the commands in the program's help in groups, by who needs them.
+//! Groups the subcommands in `--help` by audience.
 //!
-//! clap has one heading for all subcommands, so the list is part of a help template. The subcommands themselves stay as
-//! they are, for manual pages, completions and `help COMMAND`.
+//! clap has one heading for all subcommands, so the list is part of a help template. The subcommands themselves are
+//! unchanged, for manual pages, completions and `help COMMAND`.
 
 use std::fmt::Write as _;
 

@@ -1,7 +1,7 @@
 //! The command line of `replicator`.
 //!
-//! Commands print tables for people, or JSON with `-o json`. Exit codes: 0 success, 1 failure, 2 wrong usage, 3
-//! disagreement between replicas or runs, or damage.
+//! Commands print tables, or JSON with `-o json`. Exit codes: 0 success, 1 failure, 2 wrong usage, 3 diverging replicas
+//! or runs, or corrupt data.
 
 mod help;
 mod licenses;
@@ -64,7 +64,7 @@ enum Command {
     },
 }
 
-/// Runs the program. A node uses `environment` as its interface to the outside world.
+/// Runs the program. `environment` provides a node's clock, entropy and network.
 #[must_use]
 pub fn main(environment: Environment) -> ExitCode {
     let environment = Environment { build: BUILD, ..environment };
@@ -130,9 +130,9 @@ fn parse(line: Vec<OsString>, variable: fn(&OsStr) -> Option<OsString>) -> Resul
     })
 }
 
-/// Builds the runtime with half of the cores, because replication and the machine have their own threads. A single
-/// worker works better without a work-stealing scheduler: tasks that wake up together run before the connection that
-/// they write to, which then sends everything at once.
+/// Builds the tokio runtime with half of the cores, because replication and the state machine have their own threads.
+/// For a single worker, the current-thread scheduler is faster: tasks that wake up together all run before their
+/// connection's task, which then sends their output in one write.
 fn runtime() -> std::io::Result<Runtime> {
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get() / 2);
     match workers {
@@ -148,7 +148,6 @@ fn completions(shell: clap_complete::Shell) -> Result<(), Failure> {
     Ok(std::io::stdout().write_all(&script)?)
 }
 
-/// Writes the manual pages.
 fn manual(dir: &Path) -> Result<(), Failure> {
     fs::create_dir_all(dir)?;
     Ok(clap_mangen::generate_to(Cli::command().disable_help_subcommand(true), dir)?)

@@ -1,5 +1,5 @@
-//! `replicator licenses`: prints the notices that `make licenses` has collected. The program has them itself, as it is
-//! often copied without its package.
+//! `replicator licenses`: prints the notices that `make licenses` has collected. They are embedded, because the binary
+//! is often copied without its package.
 
 use std::io::{self, Write as _};
 
