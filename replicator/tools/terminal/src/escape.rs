@@ -1,11 +1,11 @@
-//! Keeps other people's text from controlling a terminal, or from forging lines of a log.
+//! Escapes untrusted text, so that it can't control a terminal or forge log lines.
 //!
-//! Code that knows a text to come from a user calls [`escape`]. Everything that is printed also passes through
-//! [`escape_output`], so a forgotten text can at worst begin a line or have a colour.
+//! Callers apply [`escape`] to text that comes from users. All output also passes through [`escape_output`], so text
+//! that a caller forgot to escape can at worst add a line or a colour.
 
 use std::fmt::Write as _;
 
-/// Parameters of the escape sequences that our own output has: reset, bold, dim, italic, and six colours.
+/// The ANSI style codes that our own output uses: reset, bold, dim, italic, and six colours.
 const OWN_STYLES: [&str; 10] = ["0m", "1m", "2m", "3m", "31m", "32m", "33m", "34m", "35m", "36m"];
 
 /// Whether a character could control the terminal, end the line, or reverse the text after it. The direction marks of

@@ -1,4 +1,4 @@
-//! Files that hold secrets, such as session ids: only their owner can read them, and a crash never leaves half of one.
+//! Files that hold secrets, such as session ids. Only their owner can read them, and they are replaced atomically.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -12,7 +12,7 @@ pub fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).truncate(false).read(true).write(true).mode(0o600).open(path)
 }
 
-/// Locks a file, unless somebody else has locked it. The lock ends when the file is closed.
+/// Tries to lock `file` until it is closed. Returns false if the lock is held elsewhere, or the call was interrupted.
 pub fn try_lock(file: &File) -> io::Result<bool> {
     match file.try_lock() {
         Ok(()) => Ok(true),
@@ -22,11 +22,11 @@ pub fn try_lock(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Replaces the file at `path`: readers see the old content or the new, never a part. `scratch` is the path of a
-/// temporary file in the same folder, which no other process uses at the same time. If `durable`, the new content also
-/// survives a power cut. Returns the new file, which was locked before it was renamed to `path`.
+/// Replaces the file at `path` atomically. `scratch` is a temporary path in the same directory, which no other process
+/// may use concurrently. If `durable`, syncs the file and its directory. Returns the new file, which was locked before
+/// the rename.
 pub fn replace(path: &Path, scratch: &Path, content: &[u8], durable: bool) -> io::Result<File> {
-    remove(scratch)?; // A killed process may have left one.
+    remove(scratch)?; // A killed process may have left this file behind.
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(scratch)?;
     file.try_lock()?;
     file.write_all(content)?;

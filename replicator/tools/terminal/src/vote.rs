@@ -5,7 +5,7 @@ use replicator_client::Verdict;
 
 use crate::{escape, paint, table, table_text};
 
-/// One replica's answer to a vote, in words.
+/// One replica's response in a `--vote`, formatted for display.
 #[derive(Debug, Clone)]
 pub struct Ballot {
     /// The replica's name and address.
@@ -16,7 +16,7 @@ pub struct Ballot {
     pub is_shown: bool,
 }
 
-/// What a replica answered, and the state that the answer comes from.
+/// A replica's response as text, and the log index and digest of its state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Answer {
     pub text: String,
@@ -27,7 +27,7 @@ pub struct Answer {
 }
 
 impl Ballot {
-    /// Describes a ballot of the client library. `describe` turns the module's answer into words.
+    /// Converts a ballot of the client library. `describe` formats the module's response.
     pub fn new<T>(ballot: &replicator_client::Ballot<T>, describe: impl FnOnce(&T) -> Answer) -> Self {
         let server = match ballot.node_id.as_str() {
             "" => ballot.endpoint.clone(),
@@ -43,7 +43,7 @@ impl Ballot {
     }
 }
 
-/// Formats how far the replicas agree, and a table of their answers if `ballots` has any.
+/// Formats the verdict, followed by a table of the replicas' responses unless `ballots` is empty.
 pub fn vote_text<'a>(verdict: Verdict, ballots: impl IntoIterator<Item = &'a Ballot>) -> String {
     let style = paint(match verdict {
         Verdict::Agreed { .. } => AnsiColor::Green,
