@@ -75,7 +75,7 @@ impl ClusterLayout {
         self.replicas + self.witnesses
     }
 
-    /// How many nodes may be dead at once while the others go on.
+    /// The number of simultaneous node failures that still leaves a quorum.
     pub const fn deaths_survived(&self) -> usize {
         self.nodes().saturating_sub(1) / 2
     }

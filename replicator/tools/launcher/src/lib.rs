@@ -1,6 +1,7 @@
-//! Starts, founds and stops the local clusters of `demo`, `dev`, `bench` and `torture`.
+//! Starts, bootstraps and stops the local clusters of `demo`, `dev`, `bench` and `torture`.
 //!
-//! This needs `cli` and `node`, so it isn't part of `cluster`, which the end-to-end tests use without them.
+//! This crate depends on `cli` and `node`, so it is separate from `cluster`, which the end-to-end tests use without
+//! them.
 
 pub mod cluster_layout;
 pub mod local_cluster;

@@ -20,10 +20,11 @@ use replicator_proto::replicator::v1::{self as pb, NodeState};
 
 use crate::{cluster_layout::ClusterLayout, node_settings};
 
-/// Web pages from this machine may call the nodes, because only this machine can reach them.
+/// Node settings that allow cross-origin requests from pages on localhost. A local cluster isn't reachable from
+/// elsewhere.
 pub const PAGE_SETTINGS: &str = "allowed_origins = [\"localhost\"]\n";
 
-/// How many times to try to found a cluster.
+/// Maximum number of attempts to bootstrap a cluster.
 const FOUNDING_TRIES: usize = 3;
 
 /// Prepares nodes that run this program. `settings` are appended to their configurations.
@@ -41,26 +42,26 @@ pub fn prepare_program(program: &Path, layout: &ClusterLayout, settings: &str, d
     Ok(cluster)
 }
 
-/// Returns the path of a new folder in `within`, or else in the system's temporary folder. It is named after the
-/// command, which removes it at the end.
+/// Returns the path `replicator-COMMAND-PID` in `within`, or else in the system's temporary directory. Doesn't create
+/// it.
 pub fn temporary_dir(within: Option<&Path>, command: &str) -> PathBuf {
     let folder = format!("replicator-{command}-{}", std::process::id());
     within.map_or_else(std::env::temp_dir, Path::to_owned).join(folder)
 }
 
-/// Returns the settings for images: the amount of log between two images in bytes, at least 64 KiB, and the rate limit
-/// for sending images to peers.
+/// Returns the `[images]` settings: the log bytes between two images (at least 64 KiB), and the rate limit for sending
+/// images to peers.
 pub fn image_settings(log_bytes: u64, transfer_bytes_per_sec: Option<NonZeroU64>) -> String {
     let rate = transfer_bytes_per_sec.map(|rate| format!("transfer_bytes_per_sec = {rate}\n"));
     format!("\n[images]\nlog_bytes = {log_bytes}\n{}", rate.unwrap_or_default())
 }
 
-/// The result of work on a cluster. The nodes are stopped by now.
+/// The result of [`run_on_cluster`], after all nodes were stopped.
 pub struct ClusterRunResult<T> {
     pub result: anyhow::Result<T>,
-    /// Whether a signal from the user or the system has ended the work.
+    /// Whether SIGINT or SIGTERM has interrupted the work.
     pub is_interrupted: bool,
-    /// Names of the nodes that ended unexpectedly.
+    /// A message for each node that exited unexpectedly.
     pub unexpected_exits: Vec<String>,
 }
 
@@ -78,7 +79,7 @@ pub async fn run_on_cluster<T>(
     ClusterRunResult { result, is_interrupted, unexpected_exits }
 }
 
-/// Starts the nodes, and creates the cluster unless their folders contain one.
+/// Starts the nodes, and bootstraps the cluster unless their data directories already belong to one.
 pub async fn found_cluster(cluster: &mut Cluster, module: &Bytes) -> anyhow::Result<()> {
     found_with(cluster, module, Bytes::new(), pb::Limits::default()).await
 }
@@ -100,7 +101,7 @@ pub async fn found_running(cluster: &Cluster, module: &Bytes, config: Bytes, lim
     if first.cluster_id.is_empty() && first.state() != NodeState::Checking {
         let client = cluster.builder().endpoints(cluster.endpoints()).build()?;
         let mut tries = 1;
-        // On a busy machine the nodes may not find each other in time. Each try goes on where the last one has ended.
+        // On a busy host the nodes may not connect in time. Each attempt resumes where the previous attempt stopped.
         while let Err(error) = init::make_cluster(&client, module.clone(), config.clone(), limits, &|_| ()).await {
             if tries == FOUNDING_TRIES {
                 return Err(error);

@@ -6,8 +6,8 @@ use anyhow::Context as _;
 use replicator_cluster::Cluster;
 use replicator_node::config::{ConfigError, NodeConfig, NodeFlags};
 
-/// Combines two texts in TOML. `defaults` has one key per line, and then at most one table. A key before the tables of
-/// `given` replaces that of `defaults`.
+/// Merges two TOML texts. `defaults` has one key per line, followed by at most one table. A top-level key in `given`
+/// overrides the same key in `defaults`.
 #[must_use]
 pub fn combine(defaults: &str, given: &str) -> String {
     fn key(line: &str) -> Option<&str> {
@@ -27,11 +27,11 @@ pub fn combine(defaults: &str, given: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-/// Fails if the nodes would refuse their configurations, which contain the settings of `file`.
+/// Fails if the nodes' generated configuration, which includes the settings of `file`, is invalid.
 pub fn check(cluster: &Cluster, file: &Path) -> anyhow::Result<()> {
     let load = |file: &Path| NodeConfig::load(&NodeFlags { config: Some(file.into()), ..NodeFlags::default() }, false);
     let Err(error) = load(&cluster[0].config) else { return Ok(()) };
-    // An error in the file itself has the line numbers that its author sees. A pipe can't be read again.
+    // Prefer the error from loading `file` alone, whose line numbers match the user's file. A pipe can't be read again.
     match file.is_file().then(|| load(file)) {
         Some(Err(own @ ConfigError::File(_))) => Err(own.into()),
         _ => Err(error).with_context(|| format!("the nodes can't use the settings in {}", file.display())),
