@@ -1,5 +1,5 @@
-//! Reads the file of `--app-config`. For a service it is JSON, which may have any encoding. Any other module defines
-//! its own format, and gets the file's bytes.
+//! Reads the file of `--app-config`. A service's configuration is JSON in any encoding, and is converted to UTF-8. Any
+//! other module defines its own format, and gets the raw bytes without a UTF-8 byte order mark.
 
 use std::path::Path;
 
@@ -26,7 +26,8 @@ pub fn read(file: Option<&Path>, module: &[u8], format: Format) -> anyhow::Resul
     Ok(config.into())
 }
 
-/// `is_service` compiles the module, so it is called only where its answer matters.
+/// Converts a service's configuration to UTF-8. `is_service` compiles the module, so it is called only if the encoding
+/// isn't UTF-8 already.
 fn convert(bytes: Vec<u8>, is_service: impl FnOnce() -> bool) -> anyhow::Result<Vec<u8>> {
     match decode(&bytes) {
         // UTF-8 loses only its byte order mark.
@@ -36,7 +37,7 @@ fn convert(bytes: Vec<u8>, is_service: impl FnOnce() -> bool) -> anyhow::Result<
     }
 }
 
-/// False also for a module that can't be loaded: the command reports that when it runs the module.
+/// Whether `module` describes its methods. False if it can't be loaded, which the command reports later.
 fn is_service(module: &[u8]) -> bool {
     let linked = wasi::link(module).ok().flatten();
     matches!(Interface::of(linked.as_deref().unwrap_or(module)), Ok(Some(_)))

@@ -1,4 +1,4 @@
-//! Shows the chain in `status` and the demo.
+//! Formats the topology of chain replication for `status` and the demo.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ fn link_line(status: &StatusResponse, link: &pb::ChainLink) -> String {
     line
 }
 
-/// A link counts as stuck after this time and two measured round trips without an acknowledgement.
+/// A link is reported as stuck after `STUCK_AFTER + 2 * longest round trip` without an acknowledgement.
 const STUCK_AFTER: Duration = Duration::from_millis(300);
 
 fn answers(nodes: &[NodeSurvey]) -> impl Iterator<Item = &StatusResponse> {

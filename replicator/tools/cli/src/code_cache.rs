@@ -1,8 +1,7 @@
-//! Keeps compiled modules in a folder of this user, for all processes of `replicator`. Compiling takes seconds, and the
-//! nodes of `replicator dev`, their restarts and most commands for authors need the same modules.
+//! A per-user disk cache of compiled modules, shared by all `replicator` processes. Compiling takes seconds, and the
+//! nodes of `replicator dev`, their restarts and most developer commands need the same modules.
 //!
-//! A process runs what it finds there as native code. So the folder and its files must belong to this user, and nobody
-//! else may be able to change them.
+//! Cached files are run as native code, so only the current user may be able to change the directory and its files.
 
 use std::{
     env,
@@ -20,18 +19,18 @@ use std::{
 use replicator_machine::{CodeLock, CodeStore, Compiler};
 use rustix::fs::{AtFlags, Mode, OFlags, open, openat, renameat, unlinkat};
 
-/// Total size of the files. The least recently used ones are deleted beyond it.
+/// Capacity of the cache. Beyond it, the least recently used files are evicted.
 const BYTES_MAX: u64 = 256 << 20;
-/// How often a process looks whether another one has finished compiling.
+/// Polling interval for the lock of a module that another process is compiling.
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
-/// Makes this process use the folder. If there can't be one, it compiles each module itself. Only processes that aren't
-/// nodes compile on all cores.
+/// Enables the cache of compiled modules for this process, if its directory is usable. Compilation uses all cores
+/// unless `is_node`.
 pub fn install(is_node: bool) {
     Compiler { is_parallel: !is_node, store: Some(Box::new(UserCache)), perf_map: crate::perf_map::create() }.install();
 }
 
-/// The folder of this user, which is opened when the process needs its first module.
+/// The current user's cache directory, opened on first use.
 #[derive(Debug)]
 struct UserCache;
 
@@ -43,7 +42,7 @@ impl UserCache {
     }
 }
 
-/// Opens this program's folder in `base`, the folder for caches. An error names the path.
+/// Opens `base/replicator`, where `base` is the user's cache directory. An I/O error includes the path.
 fn open_below(base: Option<PathBuf>) -> io::Result<CodeCache> {
     let path = base.ok_or_else(|| io::Error::other("the user has no home folder"))?.join("replicator");
     CodeCache::open(&path).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
@@ -60,8 +59,8 @@ fn warn_once(error: &io::Error) {
     });
 }
 
-// SAFETY: only processes of this user can write into the folder, and `CodeCache::write` is the only function of this
-// program that does.
+// SAFETY: only this user's processes can write into the directory, and `CodeCache::write` is the only function of this
+// program that stores code there.
 unsafe impl CodeStore for UserCache {
     fn read(&self, key: &str) -> Option<Vec<u8>> {
         Self::folder()?.read(key)
@@ -73,26 +72,27 @@ unsafe impl CodeStore for UserCache {
         }
     }
 
-    fn lock(&self, key: &str, patience: Duration) -> Option<CodeLock> {
-        Some(Box::new(Self::folder()?.lock(key, patience)?))
+    fn lock(&self, key: &str, timeout: Duration) -> Option<CodeLock> {
+        Some(Box::new(Self::folder()?.lock(key, timeout)?))
     }
 }
 
-/// Returns the folder for caches: the one that systemd has created for a service, or the user's.
+/// Returns the base directory for caches: systemd's `CACHE_DIRECTORY`, else `XDG_CACHE_HOME`, else `~/.cache`.
 fn base(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let folder = |name| variable(name).map(PathBuf::from).filter(|folder| folder.is_absolute());
     folder("CACHE_DIRECTORY").or_else(|| folder("XDG_CACHE_HOME")).or_else(|| Some(folder("HOME")?.join(".cache")))
 }
 
-/// The open folder. All files are found through it, so that nobody can put another folder in its place.
+/// A handle of the cache directory. Files are opened with `openat`, so nobody can swap the directory after it was
+/// checked.
 #[derive(Debug)]
 struct CodeCache(File);
 
 impl CodeCache {
-    /// Creates the folder if necessary.
+    /// Opens the cache directory, creating it if necessary.
     ///
     /// # Errors
-    /// If it isn't private to this user.
+    /// If the directory isn't private to this user.
     fn open(path: &Path) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -126,20 +126,20 @@ impl CodeCache {
         written.and_then(|()| self.evict(BYTES_MAX))
     }
 
-    /// Locks the file `NAME.lock`. The kernel releases the lock if this process dies.
-    fn lock(&self, name: &str, patience: Duration) -> Option<LockFile<'_>> {
+    /// Locks the file `NAME.lock`. Returns None after `timeout`. The kernel releases the lock if this process dies.
+    fn lock(&self, name: &str, timeout: Duration) -> Option<LockFile<'_>> {
         let (name, began) = (format!("{name}.lock"), Instant::now());
         let file = self.open_file(&name, OFlags::WRONLY | OFlags::CREATE).ok()?;
         loop {
             match file.try_lock() {
                 Ok(()) => return Some(LockFile { cache: self, name, _file: file }),
-                Err(TryLockError::WouldBlock) if began.elapsed() < patience => thread::sleep(LOCK_POLL),
+                Err(TryLockError::WouldBlock) if began.elapsed() < timeout => thread::sleep(LOCK_POLL),
                 Err(_) => return None,
             }
         }
     }
 
-    /// Deletes the least recently used files, until the others have at most `bytes_max`.
+    /// Deletes the least recently used files until the total size is at most `bytes_max`.
     fn evict(&self, bytes_max: u64) -> io::Result<()> {
         let mut files = Vec::new();
         for entry in rustix::fs::Dir::read_from(&self.0)? {
@@ -162,7 +162,7 @@ impl CodeCache {
     }
 }
 
-/// A locked file, which is deleted when this is dropped. Processes that wait for it then find the compiled module.
+/// A held lock file, which is deleted on drop. Waiting processes then find the compiled module in the cache.
 #[derive(Debug)]
 struct LockFile<'a> {
     cache: &'a CodeCache,

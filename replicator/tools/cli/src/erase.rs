@@ -9,8 +9,8 @@ use tonic::Request;
 
 use super::{ClusterArgs, Failure};
 
-/// How long the rehearsal and the erasure may take together.
-const ERASURE_MAX: Duration = Duration::from_secs(600);
+/// Timeout of the erase RPC, which covers a trial run on a copy of the state and the erasure itself.
+const ERASE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -29,7 +29,7 @@ pub struct EraseArgs {
 pub(super) async fn run(EraseArgs { cluster }: EraseArgs) -> Result<(), Failure> {
     let erased = cluster.call_any_replica(async |mut admin| {
         let mut request = Request::new(pb::EraseRequest {});
-        request.set_timeout(ERASURE_MAX);
+        request.set_timeout(ERASE_TIMEOUT);
         admin.erase(request).await
     });
     let index = erased.await?.log_index;

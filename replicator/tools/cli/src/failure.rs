@@ -24,7 +24,7 @@ pub enum Failure {
     Failed(anyhow::Error),
     /// The arguments are wrong. Exit code 2.
     Usage(String),
-    /// Replicas disagree, or a disk is damaged. Exit code 3.
+    /// Replicas disagree, or stored data is corrupt. Exit code 3.
     Damage(anyhow::Error),
 }
 
@@ -35,7 +35,7 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
 }
 
 impl Failure {
-    /// Classifies an error: wrong usage, damage, or any other failure.
+    /// Classifies an error as wrong usage, corruption, or any other failure.
     fn of(error: anyhow::Error) -> Self {
         use OfflineError::{Beyond, SameModule, Unreachable};
         fn is<E: std::error::Error + Send + Sync + 'static>(error: &anyhow::Error, what: impl Fn(&E) -> bool) -> bool {
@@ -60,7 +60,7 @@ impl Failure {
         }
     }
 
-    /// Returns the failure's message.
+    /// Returns the message, including its causes.
     pub fn message(&self) -> String {
         match self {
             Self::Usage(message) => message.clone(),
@@ -116,8 +116,7 @@ pub(super) fn join_messages(error: &anyhow::Error) -> String {
     })
 }
 
-/// Returns the message of an error. For a gRPC status, that is only the text from the node, or its code if there is
-/// none.
+/// Returns the message of `cause`. For a gRPC status, returns only the node's text, or else describes the code.
 fn text(cause: &(dyn std::error::Error + 'static)) -> String {
     match status(cause) {
         Some(status) if !status.message().is_empty() => status.message().to_owned(),

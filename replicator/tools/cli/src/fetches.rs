@@ -1,4 +1,5 @@
-//! `replicator fetches`: lists the module's HTTP requests to other servers, gives some up, and releases held ones.
+//! `replicator fetches`: lists or aborts the module's pending outbound HTTP requests, or releases them after a restore
+//! has paused them.
 
 use std::collections::HashMap;
 
@@ -59,7 +60,7 @@ pub(super) async fn run(
     if give_up.is_empty() {
         let list = admin.list_fetches(pb::ListFetchesRequest {}).await?.into_inner();
         if !give_up_all {
-            // The list must also work without a majority, and for modules that don't show their timers.
+            // Ignore errors: listing must also work without a quorum, and for modules that don't expose their timers.
             let ids: Vec<_> = list.fetches.iter().map(|fetch| fetch.timer_id).collect();
             let calls = match not_ready(status) {
                 None => timers::find_waiting(&mut admin, &ids, client.deadline()).await.unwrap_or_default(),
@@ -88,7 +89,8 @@ pub(super) async fn run(
     })
 }
 
-/// Adds to each request the call of the timer that gets its answer.
+/// Returns `list` as JSON, and adds to each fetch the timer call that will receive its response. `calls` is keyed by
+/// timer id.
 fn list_json(list: &pb::ListFetchesResponse, calls: &HashMap<u64, String>) -> Value {
     let mut json = json!(list);
     for (index, fetch) in list.fetches.iter().enumerate() {
@@ -106,7 +108,8 @@ fn describe_unrepeatable(fetches: &[pb::Fetch]) -> String {
     format!("except for these, which the old cluster may have sent:\n{}", table(&ended, &HashMap::new()))
 }
 
-/// Says what to do about the requests that the node can't send. Empty if there are none.
+/// Returns advice about the fetches that stay paused because the node lacks their host or a secret. Empty if there are
+/// none.
 fn describe_blocked(fetches: &[pb::Fetch]) -> String {
     let mut blocked = fetches.iter().filter(|fetch| fetch.blocked);
     let Some(first) = blocked.next() else { return String::new() };

@@ -1,4 +1,4 @@
-//! `replicator init`: creates a cluster from blank nodes.
+//! `replicator init`: bootstraps a cluster from nodes with empty data directories.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ use super::{
 /// After this time, the command prints what it is waiting for.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// How long to retry a node that doesn't answer, because it may still be starting.
-const START_MAX: Duration = Duration::from_secs(5);
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum size of a module or request file.
 pub(super) const READ_BYTES_MAX: u64 = 64 << 20;
@@ -55,7 +55,7 @@ pub struct InitArgs {
     cluster: ClusterArgs,
 }
 
-/// The heading of limits in help texts.
+/// The heading under which `--help` lists the limit flags.
 pub(super) const LIMITS_HEADING: &str = "Limits, which `replicator limits` changes later";
 
 /// Limits that are stored in the log. All of them have defaults.
@@ -152,8 +152,8 @@ pub async fn run(args: InitArgs) -> Result<(), Failure> {
     args.cluster.print(json, || format!("cluster {cluster} of {}\nruns {description} ({module})", nodes.join(", ")))
 }
 
-/// Reads a module as a cluster gets it: with WASI linked in, if it imports that, or built from a service in TypeScript.
-/// Every command reads modules this way, so that all agree on their hashes.
+/// Reads a module in the form in which it is uploaded: with WASI linked in if it imports WASI, or built from a
+/// TypeScript project. All commands use this function, so that they agree on a module's hash.
 pub fn read_module(path: &Path, format: Format) -> anyhow::Result<Vec<u8>> {
     static NOTICE: Once = Once::new();
     if Project::is_at(path) {
@@ -193,7 +193,7 @@ pub(super) fn read_all(source: impl Read, name: &str) -> anyhow::Result<Vec<u8>>
     Ok(bytes)
 }
 
-/// Runs `work`. If that takes a while, reports through `tell` what the command is waiting for.
+/// Awaits `work`. If that takes longer than [`NOTICE_DELAY`], calls `tell` with `waiting for {what}`.
 async fn run_with_notice<T>(tell: &(dyn Fn(&str) + Sync), what: &str, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     if let Ok(done) = timeout(NOTICE_DELAY, &mut work).await {
@@ -204,10 +204,10 @@ async fn run_with_notice<T>(tell: &(dyn Fn(&str) + Sync), what: &str, work: impl
 }
 
 async fn status(client: &Client, endpoint: &str) -> replicator_client::Result<pb::StatusResponse> {
-    let patience = Instant::now() + START_MAX;
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
         match client.status(endpoint, false).await {
-            Err(Error::Unavailable { .. }) if Instant::now() < patience => sleep(RETRY_INTERVAL).await,
+            Err(Error::Unavailable { .. }) if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
             answer => return answer,
         }
     }
@@ -227,8 +227,7 @@ pub(super) fn new_member(status: pb::StatusResponse, address: &str) -> pb::Membe
     }
 }
 
-/// Refuses nodes with different replication modes, which can't form a cluster. `modes` has the node names for each
-/// mode.
+/// Rejects nodes with different replication modes, which can't form a cluster. `modes` maps each mode to its nodes.
 fn check_modes(modes: &BTreeMap<String, Vec<String>>) -> anyhow::Result<()> {
     if modes.len() < 2 {
         return Ok(());
@@ -241,9 +240,8 @@ fn check_modes(modes: &BTreeMap<String, Vec<String>>) -> anyhow::Result<()> {
     )
 }
 
-/// Uploads the module to all of the client's nodes, and then founds the cluster on the first replica. If that takes a
-/// while, reports through `tell` what it is waiting for. Returns the answer to the founding request and the module's
-/// description.
+/// Uploads the module to all of the client's endpoints, and then bootstraps the cluster on the first replica. Reports
+/// slow steps through `tell`. Returns the bootstrap request that was sent, and the module's description.
 pub async fn make_cluster(
     client: &Client,
     module: Bytes,
@@ -264,8 +262,8 @@ pub async fn make_cluster(
             );
         }
         if !status.cluster_id.is_empty() {
-            // An earlier `init` was interrupted after founding the replication group, and before writing the genesis
-            // entry.
+            // An earlier `init` was interrupted after it created the replication group, but before it wrote the genesis
+            // entry. Reuse its cluster id.
             founded = Some(status.cluster_id.clone());
         }
         modes.entry(status.mode.clone()).or_default().push(status.node_id.clone());

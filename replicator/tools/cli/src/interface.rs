@@ -27,8 +27,8 @@ pub async fn fetch_interface(client: &Client) -> anyhow::Result<Option<Interface
     Interface::read(&client.describe_application().await?)
 }
 
-/// How long to wait for the cluster. Without an answer, the help lists no methods.
-const ASKED_MAX: Duration = Duration::from_secs(2);
+/// Timeout for fetching the methods for `--help`. After a timeout, the help lists no methods.
+const HELP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Adds the methods of the running application to `call --help` and `query --help`. Prints nothing for other commands,
 /// or if no cluster answers.
@@ -51,8 +51,8 @@ pub async fn add_method_help(arguments: impl IntoIterator<Item = String>) {
     let endpoints = endpoints.split(',').map(str::to_owned).collect();
     let tls = given("--tls", "REPLICATOR_TLS").map(PathBuf::from);
     let cluster = ClusterArgs { endpoints, tls, output: Output { output: Format::Table } };
-    let Ok(client) = cluster.builder().deadline(ASKED_MAX).build() else { return };
-    if let Ok(Ok(Some(interface))) = tokio::time::timeout(ASKED_MAX, fetch_interface(&client)).await {
+    let Ok(client) = cluster.builder().deadline(HELP_TIMEOUT).build() else { return };
+    if let Ok(Ok(Some(interface))) = tokio::time::timeout(HELP_TIMEOUT, fetch_interface(&client)).await {
         // If standard output is closed, nobody reads the help.
         let _ = output::print_text(format_args!("\nMethods of {}", interface.help(kind)));
     }

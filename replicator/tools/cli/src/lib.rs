@@ -176,14 +176,16 @@ impl ClusterArgs {
         Ok((client, nodes))
     }
 
-    /// Returns a client, and the nodes in the order in which a command tries them. Waits for the node that is `named`.
+    /// Returns a client, and the nodes in order of preference. If a node is `named`, the search waits for its status
+    /// too.
     async fn find_nodes(&self, named: Option<&str>) -> replicator_client::Result<(Client, Vec<NodeSurvey>)> {
         let client = self.client()?;
         let nodes = status::find_nodes(&client, named).await;
         Ok((client, nodes))
     }
 
-    /// Calls one replica after the other, until one can answer. Another replica may have a primary, or a newer program.
+    /// Tries `call` on each replica in turn. Moves on after `Unavailable` or `Unimplemented`, because another replica
+    /// may reach a primary, or run a newer release.
     async fn call_any_replica<T>(
         &self,
         call: impl AsyncFn(module::nodes::Admin) -> Result<tonic::Response<T>, tonic::Status>,
@@ -201,7 +203,6 @@ impl ClusterArgs {
         Err(refused.map_or_else(|| anyhow::anyhow!("no replica answers").into(), Failure::from))
     }
 
-    /// Returns the output format.
     pub const fn format(&self) -> Format {
         self.output.output
     }
@@ -231,8 +232,8 @@ pub struct Output {
 }
 
 impl Command {
-    /// Runs the command. A node uses `environment` as its interface to the outside world. The future is boxed so that
-    /// it is compiled in this crate, and not in the one that awaits it.
+    /// Runs the command. `environment` provides a node's clock, entropy and network. The future is boxed so that it is
+    /// compiled in this crate, and not in the caller's.
     pub fn run(self, environment: Environment) -> LocalBoxFuture<'static, Result<(), Failure>> {
         Box::pin(async {
             match self {

@@ -18,8 +18,8 @@ use super::{
     status::{answers, warn_if_old},
 };
 
-/// How long a change may take. One of --request-bytes is rehearsed and applied like an activation.
-const CHANGE_MAX: Duration = Duration::from_secs(60);
+/// Timeout of the RPC that changes limits. Changing `--request-bytes` takes as long as a module swap.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -68,7 +68,7 @@ pub(super) async fn run(args: LimitsArgs) -> Result<(), Failure> {
     let mut changed = None;
     if !limits.is_empty() {
         let mut request = Request::new(pb::SetLimitsRequest { limits });
-        request.set_timeout(CHANGE_MAX);
+        request.set_timeout(CHANGE_TIMEOUT);
         changed = Some(admin.set_limits(request).await?.into_inner().log_index);
         told = admin.list_limits(pb::ListLimitsRequest {}).await?.into_inner();
     }
@@ -88,7 +88,7 @@ pub(super) async fn run(args: LimitsArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Warns if a replica's container is too small to swap a module that uses `pages` of memory.
+/// Returns a warning if the replica's container has too little memory to swap a module of `pages` wasm pages.
 fn too_little_memory(status: &pb::StatusResponse, pages: u64) -> Option<String> {
     let host = Some(status.host_memory_limit_bytes).filter(|bytes| *bytes > 0 && !status.witness)?;
     let fitting = Limits { memory_pages: u32::MAX, ..Limits::default() }.within(host).memory_pages;
@@ -102,8 +102,7 @@ fn too_little_memory(status: &pb::StatusResponse, pages: u64) -> Option<String> 
     })
 }
 
-/// Returns the flag that raises the limit which has caused `error`. Nodes leave that out, as their errors reach the
-/// application's customers too.
+/// Returns the flag that raises the limit behind `error`. Nodes omit this hint, because end users see their errors too.
 pub(super) fn flag_that_helps(error: &Error) -> Option<&'static str> {
     const TRAPS: [(&str, &str); 5] = [
         ("than one request may use", "--apply-fuel"),
@@ -134,7 +133,7 @@ impl ChangeFlags {
         Ok(given.map(|(name, value)| pb::LimitValue { name: name.to_owned(), value }).collect())
     }
 
-    /// Returns the limits that were given, converted to the machine's types and units.
+    /// Returns the limits given on the command line, in the state machine's types and units.
     pub(super) fn changes(&self) -> anyhow::Result<Vec<(Limit, u64)>> {
         let change = |limit: pb::LimitValue| {
             Limit::from_operators(&limit.name, limit.value)

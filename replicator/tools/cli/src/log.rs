@@ -1,4 +1,4 @@
-//! `replicator log`: inspects a stopped node's folder, and lists the cluster's changes and the users' requests.
+//! `replicator log`: inspects a stopped node's data directory, and lists administrative changes and user requests.
 
 mod changes;
 pub(crate) mod requests;
@@ -187,7 +187,7 @@ fn dump(args: &DumpArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether the entries of this log start with a kind byte, as those of openraft do.
+/// Whether the entries of the log named `log` start with a byte for their kind, as Raft entries do.
 fn framing(dir: &Path, log: &str) -> Result<bool, Failure> {
     let report = NodeDir::verify_meta(dir)?;
     let mode = report.mode.context("this node belongs to no cluster")?;

@@ -1,7 +1,7 @@
-//! Writes the log messages of a node, so that no module or client can forge lines or flood the log.
+//! Writes a node's log messages, so that no module or client can forge lines or flood the log.
 //!
 //! Each message becomes one escaped line. A repeated message is printed at most once per 10 seconds, with the number of
-//! repetitions. Each statement that logs has a budget of bytes, so a flood of one message leaves all others visible.
+//! repetitions. Each call site has its own rate limit, so a flood of one message leaves all others visible.
 
 use std::{
     collections::HashMap,
@@ -19,11 +19,11 @@ use crate::output;
 const FOLD_TIME: Duration = Duration::from_secs(10);
 /// Number of recent log messages whose repetitions are suppressed.
 const LINES: usize = 16;
-/// How long a byte counts against the budget of its statement: in the long run, a statement logs 1,000 bytes a second.
+/// Cost of one byte in a call site's rate limit, which makes the sustained rate 1,000 bytes per second.
 const BYTE_TIME: Duration = Duration::from_millis(1);
-/// How far a statement may be ahead of that rate: 100,000 bytes.
+/// Burst allowance of a call site's rate limit: `BURST_TIME / BYTE_TIME` = 100,000 bytes.
 const BURST_TIME: Duration = Duration::from_secs(100);
-/// The messages that say what operators have done. They have no budget, so that nobody can hide one among many.
+/// Tracing target of the audit messages. They aren't rate limited, so that a flood can't hide an operator's action.
 const AUDIT_TARGET: &str = "replicator_node::changes";
 
 /// Writes log messages to standard error.
@@ -43,28 +43,28 @@ impl<'a> MakeWriter<'a> for LogWriter {
     type Writer = MessageWriter<'a>;
 
     fn make_writer(&'a self) -> Self::Writer {
-        MessageWriter { log: self, statement: None }
+        MessageWriter { log: self, call_site: None }
     }
 
     fn make_writer_for(&'a self, message: &Metadata<'_>) -> Self::Writer {
         // An operator who asks for debug messages wants to see everything.
         let has_budget = LevelFilter::current() < LevelFilter::DEBUG && message.target() != AUDIT_TARGET;
-        MessageWriter { log: self, statement: has_budget.then(|| message.callsite()) }
+        MessageWriter { log: self, call_site: has_budget.then(|| message.callsite()) }
     }
 }
 
 /// Writes one message. The write must be the whole message, which begins with a timestamp.
 pub(super) struct MessageWriter<'a> {
     log: &'a LogWriter,
-    /// The statement whose budget the message counts against, if any.
-    statement: Option<Identifier>,
+    /// The call site whose rate limit applies. None if the message is exempt.
+    call_site: Option<Identifier>,
 }
 
 impl io::Write for MessageWriter<'_> {
     fn write(&mut self, message: &[u8]) -> io::Result<usize> {
         let line = escape_message(&String::from_utf8_lossy(message), self.log.has_colours);
         let lines = self.log.lines.lock();
-        let output = lines.unwrap_or_else(PoisonError::into_inner).fold(&line, self.statement.clone(), Instant::now());
+        let output = lines.unwrap_or_else(PoisonError::into_inner).fold(&line, self.call_site.clone(), Instant::now());
         io::stderr().write_all(output.as_bytes())?;
         Ok(message.len())
     }
@@ -74,24 +74,25 @@ impl io::Write for MessageWriter<'_> {
     }
 }
 
-/// Returns a message as one line that can't control a terminal.
+/// Escapes `message` into one line that can't control a terminal.
 fn escape_message(message: &str, has_colours: bool) -> String {
     let message = message.strip_suffix('\n').unwrap_or(message);
     let line = if has_colours { output::escape_output(message).replace('\n', "\\n") } else { output::escape(message) };
     line + "\n"
 }
 
-/// Limits the bytes that one statement logs.
+/// A leaky-bucket rate limit on the bytes that one call site logs.
 #[derive(Debug)]
 struct Budget {
-    /// When the bytes that were logged so far stop counting.
+    /// When the bucket will have drained. Each logged byte adds [`BYTE_TIME`].
     spent_until: Instant,
-    /// Number of messages that were left out since the last one that was written.
+    /// Number of messages dropped since the last written message.
     left_out: u32,
 }
 
 impl Budget {
-    /// Counts a message. Returns the number of messages that were left out before it, or None if it is left out too.
+    /// Charges a message of `bytes`. Returns None if it must be dropped, or else the number of messages dropped before
+    /// it.
     fn spend(&mut self, bytes: usize, now: Instant) -> Option<u32> {
         if self.spent_until > now + BURST_TIME {
             self.left_out = self.left_out.saturating_add(1);
@@ -118,9 +119,9 @@ struct Lines {
 }
 
 impl Lines {
-    /// Returns what to write for `line`: the line itself unless it is a suppressed repetition or exceeds the budget of
-    /// its `statement`, and earlier lines with suppressed repetitions whose [`FOLD_TIME`] is over.
-    fn fold(&mut self, line: &str, statement: Option<Identifier>, now: Instant) -> String {
+    /// Deduplicates and rate limits `line`, and returns the text to write. That includes `line` unless it is
+    /// suppressed, and the repetition counts of earlier lines whose [`FOLD_TIME`] has expired.
+    fn fold(&mut self, line: &str, call_site: Option<Identifier>, now: Instant) -> String {
         // The timestamp ends with the first Z, both in text and in JSON.
         let Some((time, text)) = line.split_once('Z') else { return line.to_owned() };
         let mut output = String::new();
@@ -139,7 +140,7 @@ impl Lines {
             again.repetitions += 1;
             return output;
         }
-        let budget = statement.map(|at| self.budgets.entry(at).or_insert(Budget { spent_until: now, left_out: 0 }));
+        let budget = call_site.map(|at| self.budgets.entry(at).or_insert(Budget { spent_until: now, left_out: 0 }));
         let Some(left_out) = budget.map_or(Some(0), |budget| budget.spend(line.len(), now)) else { return output };
         say(&with_count(text, "left_out", left_out), repetitions);
         if self.recent.len() == LINES {
@@ -153,7 +154,7 @@ impl Lines {
     }
 }
 
-/// Adds a field to a line, unless `count` is 0.
+/// Appends the field `name` with the value `count` to a text or JSON line, unless `count` is 0.
 fn with_count(text: &str, name: &str, count: u32) -> String {
     match (count, text.trim_end().strip_suffix('}')) {
         (0, _) => text.to_owned(),
@@ -213,9 +214,9 @@ mod tests {
         let flooding = &Identifier(tracing::callsite!(name: "flooding", kind: Kind::EVENT, fields:));
         let other = &Identifier(tracing::callsite!(name: "other", kind: Kind::EVENT, fields:));
         let (mut lines, began) = (Lines::default(), Instant::now());
-        let mut log = |statement: &Identifier, number: usize, second| {
+        let mut log = |call_site: &Identifier, number: usize, second| {
             let line = format!("1Z {number:0996}\n");
-            lines.fold(&line, Some(statement.clone()), began + Duration::from_secs(second))
+            lines.fold(&line, Some(call_site.clone()), began + Duration::from_secs(second))
         };
         let written = (0..1_000).filter(|number| !log(flooding, *number, 0).is_empty()).count();
         assert_eq!(written, 101);

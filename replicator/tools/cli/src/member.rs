@@ -11,7 +11,7 @@ use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
 use serde_json::json;
 use tonic::{Code, Status};
 
-use self::asking::{Asker, POLL, Setback, WAIT_MAX, participants, request, serves};
+use self::asking::{AttemptError, CHANGE_TIMEOUT, ChangeSubmitter, POLL, participants, request, serves};
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
     init::new_member,
@@ -89,7 +89,7 @@ const fn describe_work(member: &pb::Member) -> &'static str {
     if member.never_votes { "serves without a vote" } else { "votes" }
 }
 
-/// Refuses a replacement that would only add or only remove a node.
+/// Rejects a replacement that would only add or only remove a node.
 fn check_exchange(members: &[pb::Member], old: &str, new: &StatusResponse) -> Result<(), Failure> {
     if members.iter().all(|member| member.node_id != old) {
         let names: Vec<&str> = members.iter().map(|member| member.node_id.as_str()).collect();
@@ -101,7 +101,7 @@ fn check_exchange(members: &[pb::Member], old: &str, new: &StatusResponse) -> Re
             new.node_id
         )));
     }
-    // A node that returns with a new disk can only replace its own old disk.
+    // A node that returns with a new data directory can only replace its own former replica.
     let stays = |member: &&pb::Member| member.node_id == new.node_id && member.node_id != old;
     let mut joined = members.iter().filter(|member| member.voter || member.never_votes);
     match joined.find(|member| member.disk_id == new.disk_id || stays(member)) {
@@ -138,10 +138,10 @@ async fn newcomer(client: &Client, address: &str) -> anyhow::Result<StatusRespon
     client.status(address, false).await.with_context(|| format!("{address} doesn't answer"))
 }
 
-/// Adds a node. Returns it once it is ready, so that the node that it replaces may be removed.
+/// Adds a node, and waits until it is ready, so that the member that it replaces can be removed safely.
 async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<pb::Member> {
-    let (asker, began) = (Asker::new(cluster, *timeout)?, Instant::now());
-    let client = &asker.client;
+    let (submitter, began) = (ChangeSubmitter::new(cluster, *timeout)?, Instant::now());
+    let client = &submitter.client;
     let new = newcomer(client, address).await?;
     let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
     let member = new_member(new, address);
@@ -167,7 +167,7 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         }
         if known.is_none() {
             let addition = pb::AddNodeRequest { node: Some(member.clone()) };
-            asker.ask(None, async |mut admin, _| Ok(admin.add_node(request(addition.clone())).await?)).await?;
+            submitter.ask(None, async |mut admin, _| Ok(admin.add_node(request(addition.clone())).await?)).await?;
         }
         if began.elapsed() > *timeout {
             let (secs, how) = (timeout.as_secs(), if known.is_some() { "caught up" } else { "become a member" });
@@ -186,12 +186,12 @@ async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fai
         admin.promote_node(request(pb::PromoteNodeRequest { node_id: node.clone() })).await?;
         Ok(format!("{node} votes; take `votes = false` out of its configuration"))
     };
-    let told = Asker::new(&cluster, WAIT_MAX)?.ask(None, promote).await;
+    let told = ChangeSubmitter::new(&cluster, CHANGE_TIMEOUT)?.ask(None, promote).await;
     let told = told.map_err(|error| explain_refusal(error, &format!("{node} can't be promoted")))?;
     cluster.print(json!({ "promoted_node_id": node }), || told)
 }
 
-/// Turns the cluster's refusal into a sentence that begins with `what`. Other errors stay as they are.
+/// Prefixes the message of a `FailedPrecondition` status with `what`. Returns other errors unchanged.
 fn explain_refusal(error: anyhow::Error, what: &str) -> anyhow::Error {
     match error.downcast_ref::<Status>() {
         Some(status) if status.code() == Code::FailedPrecondition => anyhow::anyhow!("{what}: {}", status.message()),
@@ -199,32 +199,32 @@ fn explain_refusal(error: anyhow::Error, what: &str) -> anyhow::Error {
     }
 }
 
-/// Removes a node. Returns what it was removed from: the cluster or the chain.
+/// Removes `node`. Returns `cluster` or `chain`, depending on the replication mode, for the success message.
 async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static str> {
     let mut was_member = false;
     let remove = async |mut admin: Admin, statuses: &[&StatusResponse]| {
         let left = if statuses[0].mode == "chain" { "chain" } else { "cluster" };
         let is_member = statuses[0].members.iter().any(|member| member.node_id == node);
         if was_member && !is_member {
-            return Ok(left); // An earlier attempt, whose answer was lost, has removed the node.
+            return Ok(left); // An earlier attempt, whose response was lost, has removed the node.
         }
         was_member = is_member;
         match admin.remove_node(request(pb::RemoveNodeRequest { node_id: node.to_owned() })).await {
-            // The node doesn't know the member, unlike the best informed one. The next survey shows who is right.
-            Err(status) if status.code() == Code::InvalidArgument && is_member => Err(Setback::WrongNode(status)),
+            // The contacted node doesn't know the member, but the most up-to-date node does. Retry with fresh statuses.
+            Err(status) if status.code() == Code::InvalidArgument && is_member => Err(AttemptError::WrongNode(status)),
             Err(status) if status.message().starts_with("it is the primary;") => {
                 depose(admin, node, statuses).await?;
-                Err(Setback::WrongNode(status))
+                Err(AttemptError::WrongNode(status))
             }
             answer => Ok(answer.map(|_| left)?),
         }
     };
-    // The record of the removal would leave the cluster with the node that has it.
-    let left = Asker::new(cluster, WAIT_MAX)?.ask(Some(node), remove).await;
+    // Contact `node` itself last, because its audit record of the removal would leave the cluster with it.
+    let left = ChangeSubmitter::new(cluster, CHANGE_TIMEOUT)?.ask(Some(node), remove).await;
     left.map_err(|error| explain_refusal(error, &format!("{node} can't be removed")))
 }
 
-/// Moves the role away from a `primary` of release 0.6 or before, which doesn't do that by itself for its removal.
+/// Transfers leadership away from `primary`. Up to release 0.6, a primary doesn't do that by itself when it is removed.
 async fn depose(mut admin: Admin, primary: &str, statuses: &[&StatusResponse]) -> Result<(), Status> {
     let votes = |name: &str| statuses[0].members.iter().any(|member| member.node_id == name && member.voter);
     let Some(next) = statuses.iter().find(|it| serves(it) && it.node_id != primary && votes(&it.node_id)) else {
@@ -242,7 +242,7 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
         members.clone_from(&statuses[0].members);
         Ok(admin.transfer_primary(request(pb::TransferPrimaryRequest { node_id: node.clone() })).await?)
     };
-    if let Err(error) = Asker::new(&cluster, WAIT_MAX)?.ask(None, transfer).await {
+    if let Err(error) = ChangeSubmitter::new(&cluster, CHANGE_TIMEOUT)?.ask(None, transfer).await {
         let never_votes = members.iter().any(|member| member.node_id == node && member.never_votes);
         let invalid =
             error.downcast_ref::<Status>().filter(|status| status.code() == Code::InvalidArgument && never_votes);
@@ -250,7 +250,7 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
             .map(|status| format!("{}. `replicator member promote {node}` gives {node} a vote", status.message()));
         return Err(hint.into_iter().fold(error, anyhow::Error::context).into());
     }
-    if let Some(warning) = warn_of_return(&members, &node).filter(|_| from != node) {
+    if let Some(warning) = preferred_primary_warning(&members, &node).filter(|_| from != node) {
         output::print_remark(cluster.format(), &warning);
     }
     cluster.print(json!({ "from_node_id": from, "to_node_id": node }), || match from.as_str() {
@@ -260,8 +260,8 @@ async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fa
     })
 }
 
-/// Warns that a preferred node will take the role from the new `primary`. None if no node will.
-fn warn_of_return(members: &[pb::Member], primary: &str) -> Option<String> {
+/// Returns a warning if a node with `prefer_primary` will take leadership back from the new `primary`.
+fn preferred_primary_warning(members: &[pb::Member], primary: &str) -> Option<String> {
     let preferred = members.iter().filter(|member| member.prefer_primary);
     let preferred: Vec<&str> = preferred.map(|member| member.node_id.as_str()).collect();
     (!preferred.is_empty() && !preferred.contains(&primary))

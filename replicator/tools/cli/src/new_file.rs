@@ -26,7 +26,7 @@ use crate::{
 /// The prefix and suffix of temporary file names.
 pub(crate) const UNFINISHED: (&str, &str) = (".replicator-", ".new");
 
-/// A file that a command creates. If it is dropped before [`Self::finish`], nothing is left.
+/// An output file that is written atomically. Dropping it before [`Self::finish`] deletes the temporary file.
 pub struct NewFile {
     /// The temporary file: write to it, or replace it by another file.
     pub scratch: TempPath,
@@ -69,14 +69,15 @@ impl NewFile {
         Ok(())
     }
 
-    /// Moves the file to its destination, durably. Returns whether standard output is free for other text.
+    /// Moves the file to its destination, durably. Returns false if the content went to standard output.
     pub fn finish(self) -> Result<bool, Failure> {
         let mut written = File::open(&self.scratch).context("can't read what was written")?;
         match self.destination {
             Destination::Stream(mut stream) => {
                 let is_output = is_standard_output(&stream);
                 match io::copy(&mut written, &mut stream) {
-                    // A reader of standard output may stop early. A pipe given by name must accept everything.
+                    // A broken pipe is acceptable only on standard output. For other streams, hide the I/O error's type
+                    // so that the command fails.
                     Err(error) if !is_output => Err(anyhow!("can't write it out: {error}").into()),
                     copied => Ok(copied.map(|_| !is_output).context("can't write it out")?),
                 }

@@ -33,10 +33,10 @@ use super::{
     output::{self, Format},
 };
 
-/// The environment variable with the path of the file that changes a node's clock.
+/// Environment variable for fault injection: the path of a file with the node's clock offset in seconds.
 pub const CLOCK_AHEAD: &str = "REPLICATOR_CLOCK_AHEAD";
 
-/// The environment variable with the path of the file that slows down a node's disk.
+/// Environment variable for fault injection: the path of a file with the delay of each fsync in milliseconds.
 pub const FLUSH_DELAY: &str = "REPLICATOR_FLUSH_DELAY";
 
 #[derive(Debug, Args)]
@@ -133,8 +133,8 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
     }
     let listen = |kind| signal(kind).context("can't listen for signals");
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    // Handle these signals, because they would end the process otherwise. A closed terminal is no reason to stop, and
-    // reaching the file size limit is a write error, which the node treats like a full disk.
+    // Ignore SIGHUP and SIGXFSZ, which would kill the process. A closed terminal is no reason to stop, and the node
+    // treats the file size limit like a full disk.
     let _taken = [SignalKind::hangup(), SignalKind::from_raw(Signal::XFSZ.as_raw())].map(listen);
     let stdin = stdin_ended();
     tokio::pin!(stdin);
@@ -148,8 +148,8 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
         }
         replicator_server::start(config, environment).await
     };
-    // Handle signals during the start too. It can take as long as the node's peers are unreachable, because they must
-    // confirm that a folder can be set aside, and a damaged log is repaired from them first.
+    // Handle signals during startup too, which blocks while the peers are unreachable if they must approve `--rejoin`
+    // or repair a corrupt log.
     let node = tokio::select! {
         started = starting => started?,
         _ = interrupt.recv() => return Ok(()),
@@ -182,7 +182,7 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
     Ok(())
 }
 
-/// Warns if the node only listens on a loopback address, although its configured name looks reachable for others.
+/// Warns if a configured host name resolves to a loopback address, so that other computers can't reach the node.
 fn warn_of_loopback(config: &NodeConfig, served: &RunningServers) {
     let clients = (&config.client_address, &config.client_listen_address, &served.client_address);
     let peers = (&config.peer_address, &config.peer_listen_address, &served.peer_address);
@@ -198,8 +198,7 @@ fn warn_of_loopback(config: &NodeConfig, served: &RunningServers) {
     }
 }
 
-/// Tells systemd, if that has started this process, when the node is ready. A blank node is ready immediately, since it
-/// waits for an operator.
+/// Notifies systemd when the node is ready. A node without a cluster counts as ready, since it waits for an operator.
 async fn notify_ready(node: Arc<Node>) {
     let mut health = node.health.subscribe();
     while !node.is_ready() && node.status().condition != NodeCondition::Blank {
@@ -213,8 +212,8 @@ async fn stdin_ended() {
     while !matches!(tokio::io::stdin().read(&mut byte).await, Ok(0) | Err(_)) {}
 }
 
-/// Returns the first word that is neither a level nor part of a filter. The logging library would treat it as a
-/// module's name, and disable all other messages.
+/// Returns the first bare word of the log filter `levels`, if none of its bare words is a log level. `tracing` would
+/// treat a misspelled level as a target, and disable all other messages.
 fn misspelled_level(levels: &str) -> Option<&str> {
     let mut words = levels.split(',').map(str::trim).filter(|part| !part.contains(['=', '[']));
     let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
@@ -235,7 +234,7 @@ fn log_to_stderr(levels: &str, format: LogFormat) -> Result<(), Failure> {
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(LogWriter::new(colour))
-        // The logging library would also print its own errors to standard error, and panic if that is what has failed.
+        // `tracing` would print its own errors to standard error, and panic if standard error is what has failed.
         .log_internal_errors(false)
         .with_ansi(colour)
         .with_target(false);

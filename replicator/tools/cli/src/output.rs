@@ -1,4 +1,4 @@
-//! What a command prints: tables and progress bars for people, JSON for programs.
+//! Command output: tables and progress bars for people, JSON for programs.
 
 use std::{
     fmt::Display,
@@ -62,7 +62,7 @@ pub fn print_json_line(value: &Value) -> anyhow::Result<()> {
     Ok(io::stdout().flush()?)
 }
 
-/// Standard output for long texts, which [`print_text`] gets in portions of whole lines. Flush it at the end.
+/// A line-buffered writer to standard output that escapes control characters with [`print_text`]. Flush it at the end.
 #[derive(Debug, Default)]
 pub(crate) struct EscapingStdout(Vec<u8>);
 
@@ -95,7 +95,7 @@ pub fn print_remark(format: Format, text: &str) {
     }
 }
 
-/// Prints `label: text` on standard error. The text may quote a user.
+/// Prints `label: text` on standard error. `text` is escaped, because it may contain untrusted input.
 pub fn print_labelled(colour: AnsiColor, label: &str, text: &str) {
     let style = paint(colour);
     print_stderr(format_args!("{style}{label}:{style:#} {}", escape_lines(text)));

@@ -1,4 +1,4 @@
-//! `replicator recover`: continues a cluster from one folder, after a loss that can't be repaired otherwise.
+//! `replicator recover`: restarts a cluster from one node's data directory after a permanent loss of quorum.
 
 use std::{
     io::{self, BufRead, IsTerminal as _, Write as _},
@@ -87,7 +87,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
     })
 }
 
-/// Checks that the operator has named every other member, and asks for confirmation.
+/// Checks that `--dead` names exactly the other members, and asks for confirmation.
 fn confirm_lost_members(account: &FolderSummary, args: &RecoverArgs) -> Result<(), Failure> {
     let (strangers, missing) = account.unattested(&args.dead);
     if !strangers.is_empty() {
@@ -163,7 +163,8 @@ fn member_words(member: &Member) -> String {
     format!("{}{part} on disk {}", member.node, member.disk)
 }
 
-/// Explains the next steps after the first node was recovered: how the other replicas and the witnesses join it.
+/// Formats the next steps after a recovery or restore. `joining` says how to start
+/// `[the other replicas, the witnesses]`.
 pub(super) fn next(Recovered { node, others, least_chain, .. }: &Recovered, joining: [&str; 2]) -> String {
     let mut next = format!("- start {node} as ever\n");
     for (witnesses, how) in [false, true].into_iter().zip(joining) {

@@ -1,4 +1,4 @@
-//! Ends a command when the user or the system asks for it.
+//! Interrupts a command on SIGINT or SIGTERM.
 
 use anyhow::{Context as _, anyhow};
 use tokio::signal::unix::{SignalKind, signal};

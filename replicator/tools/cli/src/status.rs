@@ -36,10 +36,10 @@ pub(super) use self::{
 };
 use super::{ClusterArgs, Failure, backup, chain, connections, module::nodes::short, output, watch};
 
-/// How long `--verify` begins new attempts to find the replicas at the same index. It ends none of them.
-const VERIFY_MAX: Duration = Duration::from_secs(10);
-/// How long `--wait` lets a node take for its status when `--timeout` is about to end.
-const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How long `--verify` retries until all replicas report the same applied index. An attempt in progress isn't aborted.
+const VERIFY_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum timeout of a status RPC of `--wait`, even if `--timeout` is about to expire.
+const STATUS_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(
@@ -74,7 +74,7 @@ enum WaitCondition {
     Ready,
 }
 
-/// A node's status, or why there is none.
+/// A node's address, and its status or the error of the status RPC.
 pub struct NodeSurvey {
     pub endpoint: String,
     pub status: Result<StatusResponse, String>,
@@ -137,7 +137,7 @@ async fn wait_ready(client: &Client, within: Duration) -> anyhow::Result<()> {
     let (began, endpoints) = (Instant::now(), client.endpoints());
     loop {
         let left = within.saturating_sub(began.elapsed());
-        let client = client.with_deadline(left.clamp(LAST_ANSWER_MAX, survey::UNKNOWN_NODE_MAX));
+        let client = client.with_deadline(left.clamp(STATUS_TIMEOUT_MIN, survey::UNKNOWN_NODE_MAX));
         let statuses = join_all(endpoints.iter().map(|endpoint| client.status(endpoint, false))).await;
         let members = Vec::from_iter(statuses.iter().flatten().flat_map(|status| status.members.clone()));
         let mut unready = Vec::new();
@@ -159,8 +159,7 @@ async fn wait_ready(client: &Client, within: Duration) -> anyhow::Result<()> {
     }
 }
 
-/// Whether repeating a call would give the same error. A node that is restarting breaks connections, which gives other
-/// errors.
+/// Whether retrying is pointless. Connection errors aren't final, because the node may be restarting.
 fn is_final(error: &Error) -> bool {
     let never = [Code::Unimplemented, Code::Unauthenticated, Code::PermissionDenied];
     matches!(error, Error::Rpc(status) if never.contains(&status.code()))
@@ -172,12 +171,12 @@ pub(super) fn not_ready(status: &StatusResponse) -> Option<String> {
     match &status.unready {
         Some(why) if why.is_empty() => None,
         Some(why) => Some(format!("{word}: {why}")),
-        None => not_ready_before(status, word),
+        None => not_ready_in_old_release(status, word),
     }
 }
 
-/// Returns why a node of an older release isn't ready, which such a node doesn't report itself. None if it is ready.
-fn not_ready_before(status: &StatusResponse, word: String) -> Option<String> {
+/// Infers why a node of an older release, which doesn't report its readiness, isn't ready. None if it is ready.
+fn not_ready_in_old_release(status: &StatusResponse, word: String) -> Option<String> {
     use pb::NodeState::{Follower, Primary, Witness};
     if !status.witness && !status.refusal.is_empty() {
         return Some(format!("{word}, {}", status.refusal));
@@ -283,7 +282,7 @@ fn catching_up(restart: &pb::Restart) -> Option<String> {
     Some(format!("started with logical clock {}, its peers' are {}; {how}", restart.own_log_index, clocks.join(", ")))
 }
 
-/// Lists the active modules, and the nodes that run them if they differ.
+/// Lists the active modules. If the nodes disagree, adds which nodes run each module.
 fn module_lines(nodes: &[NodeSurvey]) -> Vec<String> {
     let replicas = answers(nodes).map(|(_, status)| status).filter(|status| !status.module_sha256.is_empty());
     group_nodes(replicas.map(|status| {
@@ -295,7 +294,7 @@ fn module_lines(nodes: &[NodeSurvey]) -> Vec<String> {
     }))
 }
 
-/// Lists the builds of the nodes' programs, and the nodes that run them if they differ.
+/// Lists the nodes' program builds. If they differ, adds which nodes run each build.
 fn program_lines(nodes: &[NodeSurvey]) -> Vec<String> {
     group_nodes(answers(nodes).map(|(_, status)| {
         let build = if status.build.is_empty() { &status.version } else { &status.build };
@@ -303,7 +302,7 @@ fn program_lines(nodes: &[NodeSurvey]) -> Vec<String> {
     }))
 }
 
-/// Returns each different line once. If there are several, adds the names of their nodes.
+/// Deduplicates per-node lines. If they differ, appends to each line the names of its nodes.
 fn group_nodes<'a>(lines: impl Iterator<Item = (String, &'a StatusResponse)>) -> Vec<String> {
     let mut running: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (line, status) in lines {
@@ -316,13 +315,13 @@ fn group_nodes<'a>(lines: impl Iterator<Item = (String, &'a StatusResponse)>) ->
     running.into_iter().map(told).collect()
 }
 
-/// Counts the module's requests to other servers.
+/// Returns a line with the number of the module's pending outbound HTTP requests. None if there are none.
 fn describe_fetches(nodes: &[NodeSurvey]) -> Option<String> {
     let pending = answers(nodes).map(|(_, status)| status.pending_fetches).max().filter(|pending| *pending > 0)?;
     Some(format!("{pending} requests of the module wait for answers of other servers; `replicator fetches` lists them"))
 }
 
-/// Names the nodes that hold the cluster's feature level.
+/// Returns a line that names the nodes on which `upgrade --hold` pins the feature level. None if there are none.
 fn describe_held_upgrade(nodes: &[NodeSurvey]) -> Option<String> {
     let level = answers(nodes).map(|(_, status)| status.feature_level).max()?;
     let holding = answers(nodes).filter(|(_, status)| status.upgrade_held).map(|(_, status)| status.node_id.as_str());
@@ -335,7 +334,7 @@ fn describe_held_upgrade(nodes: &[NodeSurvey]) -> Option<String> {
     })
 }
 
-/// Names the members that keep the feature level below this program's, because nobody reaches them.
+/// Returns a line that names the unreachable members that keep the cluster's feature level below this program's.
 fn describe_blocked_upgrade(nodes: &[NodeSurvey]) -> Option<String> {
     let (_, newest) = answers(nodes).max_by_key(|(_, status)| (status.feature_level, status.applied_log_index))?;
     let mut silent: BTreeSet<&str> = newest.members.iter().map(|member| member.node_id.as_str()).collect();
@@ -347,7 +346,7 @@ fn describe_blocked_upgrade(nodes: &[NodeSurvey]) -> Option<String> {
     is_blocked.then(|| format!("the feature level can't rise above {level} without an answer from {silent}"))
 }
 
-/// Names the nodes that accept everybody, because they have no certificate.
+/// Returns a warning that names the nodes without TLS, which accept any client.
 fn describe_nodes_without_tls(nodes: &[NodeSurvey]) -> Option<String> {
     let open: Vec<&str> =
         answers(nodes).filter(|(_, status)| status.open).map(|(_, status)| status.node_id.as_str()).collect();
@@ -400,7 +399,8 @@ impl std::fmt::Display for ReplicaComparison {
 
 /// Waits until all answering replicas have applied the same index, and then compares their digests and state hashes.
 pub async fn verify(client: &Client, nodes: &[NodeSurvey]) -> ReplicaComparison {
-    // A node that was removed while it was down doesn't know that when it starts.
+    // A node that was removed while it was down doesn't know that at startup, so check the newest primary's member
+    // list.
     let primaries = answers(nodes).map(|(_, status)| status).filter(|status| status.state() == pb::NodeState::Primary);
     let primary = primaries.max_by_key(|status| status.epoch);
     let is_removed = |status: &StatusResponse| {
@@ -416,7 +416,7 @@ pub async fn verify(client: &Client, nodes: &[NodeSurvey]) -> ReplicaComparison 
     let began = Instant::now();
     loop {
         let answers = join_all(endpoints.iter().map(|endpoint| client.status(endpoint, true))).await;
-        // A node learns of its removal only after some seconds.
+        // Filter again, because a node learns of its removal only after some seconds.
         let answers = answers.into_iter().filter(|answer| !answer.as_ref().is_ok_and(|status| status.excluded));
         let why = match answers.collect::<Result<Vec<StatusResponse>, _>>() {
             Ok(answers) if answers.len() < 2 => {
@@ -435,7 +435,7 @@ pub async fn verify(client: &Client, nodes: &[NodeSurvey]) -> ReplicaComparison 
             }
             Err(error) => error.to_string(),
         };
-        if began.elapsed() > VERIFY_MAX {
+        if began.elapsed() > VERIFY_RETRY_TIMEOUT {
             return ReplicaComparison::Unknown(why);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -1,5 +1,6 @@
-//! Opens a stopped node's folder for the offline tools. Tells them which log records are for the machine, and how many
-//! of them are certainly committed. The log itself doesn't say that; docs/reference/offline.md lists what proves it.
+//! Opens a stopped node's data directory for the offline tools. Determines which log records hold state machine
+//! commands, and a lower bound of the commit index, which the log doesn't store. `docs/reference/offline.md` lists the
+//! evidence used.
 
 use std::path::Path;
 
@@ -12,27 +13,27 @@ use replicator_replication::{
 use replicator_storage::{ImageListing, Meta, ReadLog, StoppedLog, StoppedNode, StorageError};
 use replicator_types::{LogIndex, Position, codec};
 
-/// Why a stopped node's folder can't be read.
+/// Why a stopped node's data directory can't be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoppedError {
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// One of the folder's logs can't be read.
+    /// The Raft log or the configuration group's log can't be read.
     #[error(transparent)]
     Ledger(#[from] GroupHistoryError),
-    /// The folder's images can't be read.
+    /// The images (state snapshots) can't be read.
     #[error(transparent)]
     Offline(#[from] OfflineError),
-    /// The membership in the folder's newest image can't be decoded.
+    /// The membership in the newest image can't be decoded.
     #[error("the folder's newest image can't be read: {0}")]
     Image(codec::CodecError),
-    /// The folder has no application state, for example because it is a witness's.
+    /// The data directory has no application state, for example because it belongs to a witness.
     #[error("{0}")]
     NoState(String),
 }
 
 impl StoppedError {
-    /// Whether the folder's content is damaged.
+    /// Whether the error means that the data directory is corrupt.
     #[must_use]
     pub(crate) fn is_damage(&self) -> bool {
         match self {
@@ -44,10 +45,10 @@ impl StoppedError {
     }
 }
 
-/// Opens a stopped node's folder read-only. No node can start in it while the result is held.
+/// Opens a stopped node's data directory read-only. No node can start in it until the result is dropped.
 ///
 /// # Errors
-/// If a node is running there, the folder is damaged, or it doesn't belong to a replica.
+/// If a node is running there, or if the directory is corrupt or doesn't belong to a replica.
 pub(crate) fn open(path: &Path) -> Result<Folder, StoppedError> {
     let node = StoppedNode::open(path)?;
     let no_state = |why: &str| {
@@ -63,7 +64,7 @@ pub(crate) fn open(path: &Path) -> Result<Folder, StoppedError> {
         false => (offline::command_of, in_majority(&node, &log)?),
     };
     let committed = committed.max(durable_at_peers(node.meta()));
-    // Entries that peers have beyond the end of this log aren't available here.
+    // Peers may have committed entries beyond the end of this log.
     let committed = committed.min(log.ends().last.map(|last| last.index));
     Ok(Folder::new(node, log, framing, committed)?)
 }
@@ -73,8 +74,8 @@ fn durable_at_peers(meta: &Meta) -> Option<LogIndex> {
     meta.peers.values().map(|peer| peer.durable).max()
 }
 
-/// Returns the last index that is certainly committed in majority mode. Only known if this disk is the only voter: then
-/// its whole log is committed.
+/// Returns a lower bound of the commit index in Raft mode: the last durable index if this replica is the only voter,
+/// and otherwise None.
 fn in_majority(node: &StoppedNode, log: &StoppedLog) -> Result<Option<LogIndex>, StoppedError> {
     let images = node.images()?.into_iter().rev();
     let newest = images.filter_map(|ImageListing { manifest, .. }| manifest.ok()).next();
@@ -85,8 +86,8 @@ fn in_majority(node: &StoppedNode, log: &StoppedLog) -> Result<Option<LogIndex>,
     Ok(log.ends().durable.filter(|_| alone).map(|durable| durable.index))
 }
 
-/// Returns the last index that is certainly committed in chain mode: the one at which the last known epoch began, or
-/// the end of the log if this disk is the only member.
+/// Returns a lower bound of the commit index in chain mode: the index at which the log's last epoch began, or the last
+/// durable index if this replica is the chain's only member.
 fn in_chain(node: &StoppedNode, log: &StoppedLog) -> Result<Option<LogIndex>, StoppedError> {
     let book = group::read(&node.log(GROUP_LOG)?)?;
     let last = log.ends().last.unwrap_or_default();

@@ -23,7 +23,7 @@ use super::{
     status::answers,
 };
 
-/// The user to whom a module shows its timers.
+/// The reserved user whose calls can list and end a module's timers.
 pub(crate) const OPERATOR: &str = "operator:timers";
 
 #[derive(Debug, Args)]
@@ -54,23 +54,24 @@ struct TimerList {
 #[derive(Debug, Serialize, Deserialize)]
 struct Timer {
     id: u64,
-    /// The beginning of the call, as JSON.
+    /// The timer's call as JSON, possibly truncated.
     call: String,
-    /// None while the timer waits for the answer to a fetch.
+    /// When the timer is due, in microseconds since 1970. None while it waits for an HTTP response.
     due_us: Option<i64>,
     every_us: Option<u64>,
     schedule: Option<String>,
-    /// How many runs in a row have failed.
+    /// Number of consecutive failed runs.
     failures: u32,
     failure: Option<String>,
 }
 
 pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) -> Result<(), Failure> {
     let (client, nodes) = cluster.find_nodes(None).await?;
-    choose(&nodes, None)?; // Says why, if no replica can be asked.
+    choose(&nodes, None)?; // Fails with advice if no replica is reachable.
     let has_timers = answers(&nodes).any(|(_, status)| word(&status.module_description, "timers") == Some("1"));
     let replicas = || Nodes::new(client.clone(), client.deadline());
-    // The list also shows that the module knows these calls. Another module could take a request for one of its own.
+    // List the timers even for `--end`, to check that the module supports these calls. Another module could mistake
+    // them for its own requests.
     let mut list = TimerList::default();
     if has_timers {
         let request: Bytes = json!({ "$timers": { "method": method, "limit": limit } }).to_string().into();
@@ -87,7 +88,8 @@ pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) 
     let mut ended = Vec::new();
     for id in end {
         let request: Bytes = json!({ "$end_timer": { "id": id } }).to_string().into();
-        // After a lost answer, a repetition would say that the timer was over already. So only refusals are repeated.
+        // Retry only `NotReady` rejections. After a lost response, a retry would wrongly report that the timer had
+        // already ended.
         let ask = async |mut admin: Admin| {
             let mut request =
                 Request::new(pb::ExecuteAsRequest { user: OPERATOR.to_owned(), request: request.clone() });
@@ -113,8 +115,8 @@ pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) 
     })
 }
 
-/// Returns the calls of the timers with these `ids` that wait for answers. A module that was built with release 0.6 or
-/// earlier ignores `ids`, so only those among its first 1,000 timers are found.
+/// Maps each timer in `ids` that waits for an HTTP response to its call. A module built with release 0.6 or earlier
+/// ignores `ids`, so only its first 1,000 timers are searched.
 pub(crate) async fn find_waiting(
     admin: &mut Admin,
     ids: &[u64],
@@ -131,7 +133,7 @@ pub(crate) async fn find_waiting(
     Ok(calls)
 }
 
-/// Describes the timers in a saved state that are due at `now_us`. Also returns whether there may be further ones.
+/// Describes the timers in `machine` that are due at `now_us`. Also returns whether the list may be incomplete.
 pub(crate) fn list_due(machine: &mut Machine, now_us: i64) -> (Vec<String>, bool) {
     let description = machine.stats().module_description;
     if word(&description, "timers") != Some("1") {
@@ -144,7 +146,8 @@ pub(crate) fn list_due(machine: &mut Machine, now_us: i64) -> (Vec<String>, bool
         _ => None,
     };
     let Some(TimerList { total, timers }) = list else { return (Vec::new(), true) };
-    // The list ends with the single timers, in the order in which they are due.
+    // One-shot timers are listed last, by due time. So if the last listed timer is such a timer and not yet due, no due
+    // timer is missing.
     let is_single = |timer: &Timer| timer.failures == 0 && timer.every_us.is_none() && timer.schedule.is_none();
     let has_all =
         timers.len() as u64 == total || timers.last().is_some_and(|last| is_single(last) && last.due_us > Some(now_us));
@@ -159,10 +162,10 @@ fn is_not_ready(status: &Status) -> bool {
     pb::Error::of(status).is_some_and(|error| error.reason() == pb::ErrorReason::NotReady)
 }
 
-/// Reads the module's answer `{"ok": …}`.
+/// Parses a module's response `{"ok": VALUE}`, and turns any other response into an error.
 pub(crate) fn read<T: DeserializeOwned>(answer: &[u8]) -> anyhow::Result<T> {
     #[derive(Deserialize)]
-    struct Answer<T> {
+    struct OkResponse<T> {
         ok: T,
     }
     let json: serde_json::Value = serde_json::from_slice(answer).unwrap_or_default();
@@ -170,7 +173,7 @@ pub(crate) fn read<T: DeserializeOwned>(answer: &[u8]) -> anyhow::Result<T> {
         bail!("{why}");
     }
     match serde_json::from_slice(answer) {
-        Ok(Answer { ok }) => Ok(ok),
+        Ok(OkResponse { ok }) => Ok(ok),
         Err(_) if json.get("invalid").is_some() => {
             bail!("the module doesn't show its timers; build it with the SDK of release 0.5 or later, and activate it")
         }
@@ -184,7 +187,7 @@ fn table(TimerList { total, timers }: &TimerList) -> String {
     }
     let mut table = output::table(&["id", "call", "due", "repeated", "failed", "last failure"]);
     for Timer { id, call, due_us, every_us, schedule, failures, failure } in timers {
-        // A timer that has failed is due at 0 after a swap.
+        // A module swap resets a failed timer's due time to 0, so that it runs at once.
         let due = |due_us| if due_us == 0 { "now".to_owned() } else { output::utc(due_us) };
         table.add_row([
             id.to_string(),

@@ -1,5 +1,5 @@
-//! `replicator upgrade`: writes an engine barrier to the log. All replicas stop there, and continue with the new
-//! engine. With `--hold`, keeps the way back to the program before open.
+//! `replicator upgrade`: appends a barrier entry at which all replicas halt until they restart with the new wasm
+//! engine. `--hold` instead pins the feature level, so that a downgrade stays possible.
 
 mod hold;
 
@@ -74,8 +74,7 @@ pub(super) async fn run(args: UpgradeArgs) -> Result<(), Failure> {
     })
 }
 
-/// Checks that this program can run the active module and the previous one, because an engine barrier in the log can't
-/// be undone.
+/// Checks that this program can run the active and the previous module, because the upgrade barrier can't be undone.
 async fn check_modules(client: &Client, endpoint: &str, nodes: &[NodeSurvey]) -> anyhow::Result<()> {
     let replicas = answers(nodes).filter(|(_, status)| !status.witness);
     let named = replicas.flat_map(|(_, status)| [&status.module_sha256, &status.previous_module_sha256]);
@@ -93,7 +92,7 @@ async fn check_modules(client: &Client, endpoint: &str, nodes: &[NodeSurvey]) ->
     Ok(())
 }
 
-/// Checks that all nodes answer. A node that is away during the upgrade would have to join again.
+/// Fails if a node is unreachable, because it would miss the upgrade barrier and have to rejoin.
 fn check_all_answer(nodes: &[NodeSurvey]) -> anyhow::Result<()> {
     let silent = nodes.iter().filter(|node| node.status.is_err()).map(|node| node.endpoint.as_str());
     let silent: Vec<&str> = silent.collect();
@@ -106,7 +105,8 @@ fn check_all_answer(nodes: &[NodeSurvey]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns a replica's address and the engine that all answering nodes use.
+/// Returns a replica's address and its wasm engine. Fails if the replicas' engines differ, or if an upgrade is in
+/// progress.
 fn current_engine(nodes: &[NodeSurvey]) -> anyhow::Result<(&str, &str)> {
     let replicas = answers(nodes).filter(|(_, status)| !status.witness);
     if let Some((_, status)) = replicas.clone().find(|(_, status)| !status.awaited_engine.is_empty()) {

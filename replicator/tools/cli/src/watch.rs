@@ -17,8 +17,8 @@ use super::{
     status::{self, ModuleNotes, NodeSurvey},
 };
 
-/// The time-out for each node, so that a dead one doesn't delay the others. The time for its distance is added.
-const NODE_MAX: Duration = Duration::from_secs(1);
+/// Status timeout for each node, so that a dead node doesn't delay the refresh. The network delay is added.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shows the nodes every `period` until it is interrupted.
 pub(super) async fn run(cluster: &ClusterArgs, period: Duration) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub(super) async fn run(cluster: &ClusterArgs, period: Duration) -> Result<(), F
 async fn watch(client: &Client, period: Duration, cluster: &ClusterArgs) -> Result<(), Failure> {
     let began = Instant::now();
     let mut asked = client.endpoints();
-    let mut surveyor = status::Surveyor::new(NODE_MAX);
+    let mut surveyor = status::Surveyor::new(STATUS_TIMEOUT);
     let mut before: Option<Sample> = None;
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -70,7 +70,7 @@ fn draw(text: &str, first: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The row of one node.
+/// One node's row in the `status --watch` table.
 struct Row {
     node: NodeSurvey,
     /// The node's name, if known.
@@ -113,13 +113,13 @@ impl Sample {
             };
             let (name, index) = (Some(status.node_id.clone()), status.applied_log_index);
             let rate = last.map(|(last, when)| {
-                // The index is lower than before if the node has returned with an empty disk.
+                // Saturate, because the index drops if the node has rejoined with an empty data directory.
                 index.saturating_sub(last) as f64 / at.duration_since(when).as_secs_f64().max(0.001)
             });
             Row { node, name, applied: Some((index, at)), rate }
         };
         let mut rows: Vec<Row> = nodes.into_iter().map(row).collect();
-        // A dead node keeps its place in the table.
+        // Sort by name, so that an unreachable node keeps its position in the table.
         rows.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
         Self { rows, write_refusal, notes: ModuleNotes::default(), since: at.duration_since(began) }
     }

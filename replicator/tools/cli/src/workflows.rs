@@ -1,6 +1,7 @@
-//! `replicator workflows`: lists the runs of a service's workflows, shows the steps of one, and cancels or ends it.
+//! `replicator workflows`: lists the runs of a service's workflows, and shows, cancels or ends a run.
 //!
-//! The module answers these calls itself. A fault undoes its call, so only the run's failing timer knows of it.
+//! The module handles these calls itself. A failed step is rolled back, so its error is recorded only in the run's
+//! timer.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +64,7 @@ struct Run {
     user: Option<String>,
     started_ms: i64,
     waits: Vec<String>,
-    /// The beginning of the result or the refusal, as JSON.
+    /// The run's result or rejection as JSON, possibly truncated.
     result: Option<String>,
     failure: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -78,7 +79,7 @@ struct Run {
 #[derive(Serialize, Deserialize)]
 struct Step {
     time_ms: i64,
-    /// What has woken the run.
+    /// The event that woke the run for this step.
     after: String,
     calls: Vec<String>,
 }
@@ -126,7 +127,7 @@ pub(super) async fn run(WorkflowsArgs { show, cancel, end, limit, cluster }: Wor
     })
 }
 
-/// Returns why runs fail, by their ids.
+/// Returns the last error of each failing workflow run, by run id.
 async fn list_failures(client: &Client) -> anyhow::Result<BTreeMap<String, String>> {
     let list: Value = query(client, timers::OPERATOR, json!({ "$timers": {} })).await?;
     let failure = |timer: &Value| {

@@ -1,4 +1,5 @@
-//! `replicator backup list` and `verify`: which times a store can restore, by its names or by a replay.
+//! `replicator backup list` and `verify`: show which times a backup store can restore. `list` goes by the object names,
+//! and `verify` replays the log.
 
 use std::path::PathBuf;
 
@@ -54,7 +55,8 @@ pub(super) async fn list(args: &ContentsArgs) -> Result<(), Failure> {
 pub(super) async fn verify(VerifyArgs { contents, endpoints, tls, name }: VerifyArgs) -> Result<(), Failure> {
     let verified = verify_histories(&contents).await;
     let passed = match &verified {
-        // A mistyped `--lineage` says nothing about the store, and one sound history nothing about the others.
+        // Don't report these results for `--lineage`: a mistyped id doesn't mean that the store is corrupt, and one
+        // intact history doesn't mean that all are.
         Err(Failure::Usage(why)) => (!contents.reading.is_partial()).then(|| Err(why.clone())),
         Ok(histories) => (!contents.reading.is_partial()).then_some(Ok(&histories[..])),
         Err(Failure::Damage(error) | Failure::Failed(error)) => Some(Err(format!("{error:#}"))),

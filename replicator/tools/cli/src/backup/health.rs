@@ -1,4 +1,4 @@
-//! Shows what the replicas know of the stores of continuous backups, for `status` and the console.
+//! Formats the health of the backup stores, as the replicas report it, for `status` and the console.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -6,12 +6,12 @@ use replicator_proto::replicator::v1::{BackupStore, StatusResponse};
 
 use crate::output::{count, escape, utc};
 
-/// Returns each store as the replica sees it that has heard of it last.
+/// Merges the replicas' reports, and returns the most recent report for each backup store.
 pub(crate) fn stores<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> Vec<BackupStore> {
     let statuses = Vec::from_iter(statuses);
     let mut all = Vec::from_iter(statuses.iter().flat_map(|status| status.backup_stores.clone()));
     if all.is_empty() {
-        // Nodes of release 0.6 know only an age.
+        // Nodes of release 0.6 report only the backup's age.
         let ages = statuses.iter().filter_map(|status| status.backup).map(|backup| backup.age_ms);
         all.extend(ages.map(|age_ms| BackupStore { age_ms, ..BackupStore::default() }));
     }
@@ -19,7 +19,7 @@ pub(crate) fn stores<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> 
     BTreeMap::from_iter(all.into_iter().map(|store| (store.name.clone(), store))).into_values().collect()
 }
 
-/// Returns a line with the age of the oldest backup, one for the span of each store, and one for each fault.
+/// Returns the lines for `status`: the age of the stalest backup, each store's restorable time range, and each fault.
 pub(crate) fn lines(stores: &[BackupStore]) -> Vec<String> {
     let Some(oldest) = stores.iter().min_by_key(|store| store.age_ms.map(Reverse)) else { return Vec::new() };
     let faults = Vec::from_iter(faults(stores).map(|fault| format!("  fault: {}", escape(&fault))));

@@ -1,4 +1,4 @@
-//! `replicator backup restore`: replays a store into a saved snapshot, and restores that like any other.
+//! `replicator backup restore`: replays a backup store into a snapshot file, and then continues as `snapshot restore`.
 
 use std::{fs::File, os::fd::AsRawFd as _, path::PathBuf};
 
@@ -43,7 +43,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let download = download(&store, &histories, args.until.map_or(Goal::Newest, Goal::Time), format).await?;
     let (source, stores) = (download.source, read_stores(&store, download.source).await?);
     output::print_remark(format, &format!("replaying {source} until {}", download.end));
-    // Returning drops the folder, which deletes the unencrypted state.
+    // Dropping the temporary directory deletes the unencrypted state, also on an early return.
     let scratch = tempfile::tempdir().map_err(OfflineError::Scratch)?;
     let file = scratch.path().join("state.snapshot");
     let replaying = tokio::task::spawn_blocking({
@@ -60,7 +60,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
             }
             other => other,
         })?;
-        // Without a name, the file is gone however this process ends.
+        // Unlink the file and keep it open, so that the kernel deletes it even if this process is killed.
         let nameless = File::open(&file).map_err(OfflineError::Scratch)?;
         drop(scratch);
         let file = PathBuf::from(format!("/dev/fd/{}", nameless.as_raw_fd()));

@@ -1,4 +1,5 @@
-//! The flags with which commands open a store, and choose one of its histories.
+//! Flags and helpers for opening a backup store and choosing a history in it. A history is the backup of one cluster
+//! lineage.
 
 use std::{
     path::{Path, PathBuf},
@@ -14,7 +15,7 @@ use crate::{
     output::{self, Format},
 };
 
-/// How often a reader says that it repeats requests.
+/// Minimum interval between two notes about retried requests to the store.
 const REMINDER_PERIOD: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
@@ -25,7 +26,7 @@ pub(super) struct NameArgs {
 }
 
 impl NameArgs {
-    /// Returns the name by which the cluster remembers the store at `location`.
+    /// Returns the name under which the cluster tracks the backup store at `location`: `--name`, or else its path.
     pub(super) fn of(&self, location: &Path) -> Result<String, BackupError> {
         let given = self.name.as_deref().map(str::trim).filter(|name| !name.is_empty());
         given.map_or_else(|| Store::name_of(location), |name| Ok(name.to_owned()))
@@ -67,8 +68,8 @@ impl ReadStoreArgs {
         self.lineage.is_some()
     }
 
-    /// Opens a store, checks the key, and returns the histories that the flags select. There is at least one. Unless the
-    /// command `needs_key`, a key that isn't given is only mentioned.
+    /// Opens a backup store, checks the encryption key, and returns the histories that the flags select, at least one.
+    /// If `needs_key` is false, a missing key causes only a note.
     pub(super) async fn open(
         &self,
         location: &Path,
@@ -100,14 +101,15 @@ impl ReadStoreArgs {
         Ok((store, histories))
     }
 
-    /// Downloads what the state at `goal` needs, with a progress bar.
+    /// Opens the backup store at `location`, and downloads the snapshot and the log needed to rebuild the state at
+    /// `goal`.
     pub(crate) async fn download(&self, location: &Path, goal: Goal, format: Format) -> Result<Download, Failure> {
         let (store, histories) = self.open(location, true, format).await?;
         download(&store, &histories, goal, format).await
     }
 }
 
-/// Downloads what the state at `goal` needs from one of `histories`, with a progress bar.
+/// Chooses one of `histories`, and downloads the snapshot and the log needed to rebuild the state at `goal`.
 pub(super) async fn download(
     store: &Store,
     histories: &[HistoryId],
@@ -137,7 +139,7 @@ pub(super) async fn download(
     Ok(download)
 }
 
-/// Chooses among several histories and says which one, or fails with the choices.
+/// Chooses the history to read for `goal`, and prints the choice. If that is ambiguous, the error lists the candidates.
 async fn choose_history(store: &Store, all: &[HistoryId], goal: Goal, format: Format) -> Result<HistoryId, Failure> {
     let mut outlines = Vec::new();
     for history in all {
@@ -155,7 +157,8 @@ async fn choose_history(store: &Store, all: &[HistoryId], goal: Goal, format: Fo
     Ok(chosen.history)
 }
 
-/// Prints some of the notes of a patient reader, whose many requests may all fail together.
+/// Returns a callback that prints retry notes, at most one per [`REMINDER_PERIOD`], because many concurrent requests
+/// may fail together.
 fn reminders(format: Format) -> Notes {
     let printed_at = Mutex::new(None::<Instant>);
     Arc::new(move |note| {

@@ -1,4 +1,5 @@
-//! Changes what the cluster expects of its stores: `replicator backup accept` and `forget`, and the result of `verify`.
+//! Updates the cluster's records of its backup stores: `replicator backup accept` and `forget`, and the result of
+//! `verify`.
 
 use std::{collections::BTreeMap, env, path::Path};
 
@@ -17,7 +18,7 @@ use crate::{
     status::{NodeSurvey, answers},
 };
 
-/// The cluster keeps this much of the reason why a verification has failed.
+/// The error message of a failed verification is truncated to this length before the cluster stores it.
 const REASON_CHARS_MAX: usize = 1_000;
 
 #[derive(Debug, Args)]
@@ -29,14 +30,14 @@ pub struct TermsArgs {
     cluster: ClusterArgs,
 }
 
-/// The nodes of a cluster, and the newest record of each store that they remember.
-struct Remembered {
+/// A cluster's nodes, and the newest record that any of them has of each backup store.
+struct ClusterRecords {
     client: Client,
     nodes: Vec<NodeSurvey>,
     records: BTreeMap<String, StoreRecord>,
 }
 
-impl Remembered {
+impl ClusterRecords {
     async fn ask(cluster: &ClusterArgs) -> anyhow::Result<Self> {
         let (client, nodes) = cluster.survey().await?;
         ensure!(answers(&nodes).next().is_some(), "none of the endpoints answers");
@@ -61,8 +62,8 @@ impl Remembered {
         })
     }
 
-    /// Returns the store that is `given`, or else that of the variables. None means all stores. The variables can't
-    /// name a store of release 0.6, so they don't count if there is no other.
+    /// Returns the store named by `given`, or else by `REPLICATOR_BACKUP_NAME` or `REPLICATOR_BACKUP_STORE`. None means
+    /// all stores. Stores of release 0.6 have no name, so the variables are ignored if no store has one.
     fn select(&self, given: Option<&String>) -> Result<Option<&StoreRecord>, Failure> {
         let variables = ["REPLICATOR_BACKUP_NAME", "REPLICATOR_BACKUP_STORE"].into_iter().flat_map(env::var);
         let default = variables.map(|name| name.trim().to_owned()).find(|name| !name.is_empty());
@@ -70,7 +71,7 @@ impl Remembered {
         name.map(|name| self.find(&name).map_err(Failure::Usage)).transpose()
     }
 
-    /// Sends `change` to the replicas that remember any store. `backup follow` tells those that don't answer now.
+    /// Sends `change` to each reachable replica that tracks a backup store. `backup follow` updates the others later.
     async fn send(&self, change: Change) -> anyhow::Result<()> {
         for (endpoint, _) in answers(&self.nodes).filter(|(_, status)| !status.backup_stores.is_empty()) {
             let request = pb::ChangeBackupStoreRequest { change: Some(change.clone()) };
@@ -81,16 +82,16 @@ impl Remembered {
 }
 
 pub(super) async fn accept(TermsArgs { store, cluster }: &TermsArgs) -> Result<(), Failure> {
-    let remembered = Remembered::ask(cluster).await?;
-    let records = match remembered.select(store.as_ref())? {
+    let known = ClusterRecords::ask(cluster).await?;
+    let records = match known.select(store.as_ref())? {
         Some(record) => vec![record.clone()],
-        None => remembered.records.values().cloned().collect(),
+        None => known.records.values().cloned().collect(),
     };
     let (mut json, mut text) = (Vec::new(), String::new());
     for mut record in records {
         let consents = record.accept();
         if !consents.is_empty() {
-            remembered.send(Change::Accepted(codec::encode(&record).into())).await?;
+            known.send(Change::Accepted(codec::encode(&record).into())).await?;
         }
         for what in consents.into_iter().map(describe) {
             text += &format!("{}: {what}\n", escape(&record.name));
@@ -114,10 +115,10 @@ fn describe(consent: Consent) -> String {
 }
 
 pub(super) async fn forget(TermsArgs { store, cluster }: &TermsArgs) -> Result<(), Failure> {
-    let remembered = Remembered::ask(cluster).await?;
-    let Remembered { client, nodes, .. } = &remembered;
-    let place = if let Some(StoreRecord { name, .. }) = remembered.select(store.as_ref())? {
-        remembered.send(Change::Forgotten(name.clone())).await?;
+    let known = ClusterRecords::ask(cluster).await?;
+    let ClusterRecords { client, nodes, .. } = &known;
+    let place = if let Some(StoreRecord { name, .. }) = known.select(store.as_ref())? {
+        known.send(Change::Forgotten(name.clone())).await?;
         format!(" in {}", if name.is_empty() { "an unnamed store".to_owned() } else { escape(name) })
     } else {
         for (endpoint, _) in answers(nodes).filter(|(_, status)| status.backup.is_some()) {
@@ -133,20 +134,20 @@ pub(super) async fn forget(TermsArgs { store, cluster }: &TermsArgs) -> Result<(
     cluster.print(json, || format!("no node expects a continuous backup{place} now"))
 }
 
-/// Tells the cluster the result of a verification of the store `name`. `passed` has the histories that were verified.
+/// Reports a verification of the backup store `name` to the cluster. `passed` is the verified histories, or the error.
 pub(super) async fn report_verification(
     cluster: &ClusterArgs,
     name: &str,
     passed: Result<&[HistoryId], String>,
 ) -> anyhow::Result<()> {
-    let remembered = Remembered::ask(cluster).await?;
-    let mut record = remembered.find(name).map_err(anyhow::Error::msg)?.clone();
+    let known = ClusterRecords::ask(cluster).await?;
+    let mut record = known.find(name).map_err(anyhow::Error::msg)?.clone();
     if let (Ok(verified), Some((own, _))) = (&passed, &record.terms.history) {
         ensure!(verified.iter().any(|history| history.to_string() == *own), "its history {own} wasn't verified");
     }
     let reason = passed.err().map(|why| why.chars().take(REASON_CHARS_MAX).collect());
     if record.terms.record_verification(reason) {
-        remembered.send(Change::Verified(codec::encode(&record).into())).await?;
+        known.send(Change::Verified(codec::encode(&record).into())).await?;
     }
     Ok(())
 }

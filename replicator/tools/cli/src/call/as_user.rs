@@ -1,4 +1,4 @@
-//! Executes requests as another user (`--user`). Each is sent once, because such a request has no session.
+//! Executes requests as another user (`--user`). They have no session to deduplicate them, so they are never retried.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesOrdered};

@@ -14,7 +14,7 @@ use super::{
 use crate::{Failure, output};
 
 /// Timeout for closing a session. A session that isn't closed expires on its own.
-const CLOSE_MAX: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request of an interrupted earlier call, and its outcome.
 struct InterruptedRequest {
@@ -34,8 +34,8 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// Opens a session, or resumes the one in the file at `path`. Requests of an interrupted earlier call have their
-    /// outcomes on return.
+    /// Opens a session, or resumes the session saved at `path`. Resends the requests of an interrupted earlier call,
+    /// and waits for their outcomes.
     pub(super) async fn open(
         client: &Client,
         path: Option<&Path>,
@@ -65,8 +65,8 @@ impl Caller {
         let count = unanswered.len();
         for (request, number) in unanswered.into_iter().zip(self.session.next_sequence().0..) {
             let sequence = Sequence(number);
-            // Use a separate session object: an outcome that resynchronizes the session must not change the number of
-            // the next request.
+            // Use a copy of the session: an error that resynchronises the sequence number must not renumber the next
+            // request.
             let session = self.session_at(sequence);
             let outcome = session.execute(request.clone()).await;
             let left = count - self.interrupted.len();
@@ -78,7 +78,7 @@ impl Caller {
                         self.new_session_hint()
                     )));
                 }
-                // The request never had an effect. The requests after it can't be executed without it, so they had none
+                // The request was never executed. Later requests can't skip its sequence number, so they weren't
                 // either.
                 Err(error) if refused_without_effect(&error) && left > 1 => {
                     return Err(anyhow::Error::new(error).context(format!(
@@ -109,9 +109,9 @@ impl Caller {
         self.file.is_some()
     }
 
-    /// Returns the outcome of the first interrupted request that equals `request`, and prints the outcomes before it.
-    /// If a call was killed between printing an outcome and saving the file, its caller has that outcome already, and
-    /// repeats only the requests after it.
+    /// If `request` repeats an interrupted request, returns that request's outcome and prints the outcomes before it. A
+    /// call may be killed between printing an outcome and saving the file, so the user may repeat only the later
+    /// requests.
     pub(super) fn take_repeat(&mut self, request: &Bytes) -> Option<(Sequence, Result<Executed, Error>)> {
         let (passed, InterruptedRequest { sequence, outcome, .. }) =
             take_first(&mut self.interrupted, |one| one.request == *request)?;
@@ -122,8 +122,8 @@ impl Caller {
         Some((sequence, outcome))
     }
 
-    /// Returns the outcome of an interrupted request, as [`Self::take_repeat`] does. If there is none, saves `request`
-    /// as the only one to be sent next.
+    /// Returns the outcome if `request` repeats an interrupted request. Otherwise records `request` as the only pending
+    /// request in the session file, and returns None.
     pub(super) fn begin(&mut self, request: &Bytes) -> anyhow::Result<Option<(Sequence, Result<Executed, Error>)>> {
         let repeat = self.take_repeat(request);
         if repeat.is_none() {
@@ -133,7 +133,7 @@ impl Caller {
         Ok(repeat)
     }
 
-    /// Returns the session in its state before request `sequence` was sent.
+    /// Returns a copy of the session whose next sequence number is `sequence`.
     pub(super) fn session_at(&self, sequence: Sequence) -> Session {
         Session::resume(self.session.client(), SavedSession { next_sequence: sequence, ..self.session.saved() })
     }
@@ -164,13 +164,12 @@ impl Caller {
         output::print_remark(self.printer.format, text);
     }
 
-    /// Replaces the requests without an outcome in the session file by `requests`, which are sent next.
+    /// Records `requests`, which are about to be sent, as the pending requests in the session file.
     pub(super) fn save_unanswered<'a>(&mut self, requests: impl IntoIterator<Item = &'a Bytes>) -> anyhow::Result<()> {
         self.save(self.session.next_sequence(), requests)
     }
 
-    /// Saves the session with all requests without an outcome. `next` is the sequence number of the first of
-    /// `unanswered`.
+    /// Saves the session and its pending requests. `next` is the sequence number of the first of `unanswered`.
     pub(super) fn save<'a>(
         &mut self,
         next: Sequence,
@@ -207,8 +206,7 @@ impl Caller {
                 Err(anyhow::Error::new(error).context(told).into())
             }
             Err(error) => {
-                // The next call completes whatever requests are in the file. So a request stays there only if its
-                // outcome is unknown.
+                // The next call resends all requests in the file, so keep this request only if its outcome is unknown.
                 if is_outcome(&error) || !error.is_outcome_unknown() {
                     self.save_unanswered([])?;
                 }
@@ -244,28 +242,28 @@ impl Caller {
     /// Closes the session unless it is saved for later calls.
     pub(super) async fn close(&self) {
         if !self.is_kept() {
-            let _ = tokio::time::timeout(CLOSE_MAX, self.session.close()).await; // If this fails, it expires by itself.
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.session.close()).await; // Otherwise the session expires.
         }
     }
 
     /// Closes a session that can't execute any more requests, because its sequence numbers have a gap, and removes its
     /// file.
     pub(super) async fn give_up(&mut self) -> anyhow::Result<()> {
-        let _ = tokio::time::timeout(CLOSE_MAX, self.session.close()).await; // If this fails, it expires by itself.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.session.close()).await; // Otherwise the session expires.
         let Some(file) = self.file.take() else { return Ok(()) };
         let path = file.path.clone();
         file.remove().with_context(|| format!("the session in {} can't continue", path.display()))
     }
 }
 
-/// Removes and returns the first matching element, and those before it. None if nothing matches.
+/// Removes the elements up to the first match. Returns the skipped elements and the match, or None if nothing matches.
 fn take_first<T>(from: &mut VecDeque<T>, wanted: impl Fn(&T) -> bool) -> Option<(Vec<T>, T)> {
     let at = from.iter().position(wanted)?;
     let passed = from.drain(..at).collect();
     Some((passed, from.pop_front()?))
 }
 
-/// Whether the error means that the request was refused without an effect, so that its sequence number is still free.
+/// Whether the request was rejected without being executed, so that its sequence number is still unused.
 pub(super) fn refused_without_effect(error: &Error) -> bool {
     matches!(error, Error::InvalidRequest { .. } | Error::RequestTooLarge { .. } | Error::WindowFull { .. })
 }

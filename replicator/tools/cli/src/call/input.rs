@@ -20,7 +20,7 @@ use crate::{
     interface::{self, Interface},
 };
 
-/// How many lines of standard input are read before their requests can be sent.
+/// Capacity of the channel from the thread that reads standard input, in lines.
 const LINES_AHEAD: usize = 64;
 
 /// The request, and how it is encoded.
@@ -54,10 +54,10 @@ pub(super) enum Input {
     Lines(mpsc::Receiver<Line>),
 }
 
-/// The number of a line, starting from 1, and its request. An error ends the input.
+/// A 1-based line number and the line's request. An error ends the input.
 pub(super) type Line = anyhow::Result<(u64, Bytes)>;
 
-/// How the request in a line is written.
+/// The encoding of the request in an input line.
 #[derive(Debug, Clone, Copy)]
 enum LineFormat {
     Bytes,
@@ -107,8 +107,8 @@ impl RequestArgs {
         }
     }
 
-    /// Reads the request. With --stdin, starts to read one request per line instead.
-    /// Also returns whether to read the answers as a service's answers.
+    /// Reads the request, or with `--stdin` spawns a thread that reads one request per line. Also returns whether the
+    /// responses are a service's: `{"ok": …}` or an error.
     pub(super) async fn open(&self, client: &Client) -> Result<(Input, bool), Failure> {
         if self.stdin {
             let is_service = interface::fetch_interface(client).await?.is_some();
@@ -139,8 +139,8 @@ impl RequestArgs {
     }
 }
 
-/// Returns the first flag of this command that follows the method name and may have been meant for the method, because
-/// it has an argument of that name. `arguments` are the last words of the command line, which belong to the method.
+/// Finds a flag that clap has consumed although it follows `method`, and `method` has an argument of the same name.
+/// `line` is the whole command line, and `arguments` is its tail that belongs to the method.
 fn find_ambiguous_flag<'a>(
     line: &'a [String],
     method: &str,
@@ -202,7 +202,7 @@ fn request(line: Vec<u8>, format: LineFormat) -> anyhow::Result<Option<Bytes>> {
     }
 }
 
-/// Decodes hexadecimal digits, in any encoding of text.
+/// Decodes hexadecimal digits, ignoring whitespace. `text` may be in any supported encoding, such as UTF-16.
 pub(crate) fn unhex(text: &[u8]) -> anyhow::Result<Vec<u8>> {
     let decoded = decode(text);
     let text = decoded.as_ref().map_or(text, |text| text.as_bytes());

@@ -23,7 +23,7 @@ struct InFlightRequest {
     outcome: Outcome,
 }
 
-/// Executes each line as a request. Traps are reported, and the next lines continue. Any other error ends the command.
+/// Executes each line as a request. A trap is reported and doesn't stop later lines. Any other error ends the command.
 pub(super) async fn execute(
     caller: &mut Caller,
     mut input: mpsc::Receiver<Line>,
@@ -35,7 +35,7 @@ pub(super) async fn execute(
     Lines { caller, pipeline, next, in_flight: VecDeque::new() }.run(first, input).await
 }
 
-/// Prints the outcomes of lines that repeat requests of an interrupted earlier call. Returns the first other line.
+/// Prints the outcomes of the leading lines that repeat requests of an interrupted call. Returns the first new line.
 async fn handle_repeats(
     caller: &mut Caller,
     input: &mut mpsc::Receiver<Line>,
@@ -56,23 +56,23 @@ async fn handle_repeats(
     Ok(other)
 }
 
-/// Requests that were sent after a refused one, starting with the first whose outcome is unknown. The session file
-/// keeps them for the next call.
+/// Requests that were pipelined behind a rejected request, from the first unknown outcome on. The session file keeps
+/// them for the next call.
 #[derive(Default)]
 struct UnknownOutcomes {
     /// Sequence number of the first of `requests`, if an error has named it. None: the session's next sequence number.
     first: Option<Sequence>,
-    /// All requests with a sequence number, including those with an outcome, because the numbers must be contiguous.
+    /// Includes later requests whose outcome is known, because the sequence numbers must be contiguous.
     requests: Vec<Bytes>,
 }
 
 impl UnknownOutcomes {
-    /// Adds a request that was sent after the refused one, if its outcome or that of an earlier request is unknown.
+    /// Records a request that followed the rejected request, if its own outcome or an earlier outcome is unknown.
     fn add(&mut self, request: Bytes, outcome: &Result<Executed, Error>) {
         match outcome {
-            // The request was not executed, and the next one gets its sequence number.
+            // The request wasn't executed, and the next request reuses its sequence number.
             Err(error) if refused_without_effect(error) || matches!(error, Error::PipelineBroken) => return,
-            // The client reports a gap only for the only request in flight, so all earlier ones have an outcome.
+            // The client reports a gap only if no other request is in flight, so all earlier outcomes are known.
             Err(Error::SequenceGap { .. }) => return *self = Self::default(),
             outcome if self.requests.is_empty() && outcome.as_ref().err().is_none_or(is_outcome) => return,
             Err(Error::OutcomeUnknown { sequence, .. }) if self.requests.is_empty() => self.first = Some(*sequence),
@@ -81,7 +81,7 @@ impl UnknownOutcomes {
         self.requests.push(request);
     }
 
-    /// Returns the requests with the sequence number `next` and later ones.
+    /// Returns the requests whose sequence number is >= `next`.
     fn requests_from(&self, next: Sequence) -> &[Bytes] {
         let known = self.first.map_or(0, |first| next.0.saturating_sub(first.0));
         self.requests.get(usize::try_from(known).unwrap_or(usize::MAX)..).unwrap_or_default()
@@ -102,7 +102,7 @@ impl Lines<'_> {
         let (mut open, mut lines) = (true, Vec::new());
         self.submit(vec![first]).await?;
         while open || !self.in_flight.is_empty() {
-            let room = self.pipeline.window() - self.in_flight.len();
+            let free_slots = self.pipeline.window() - self.in_flight.len();
             tokio::select! {
                 // Print outcomes before more lines are sent.
                 biased;
@@ -111,7 +111,7 @@ impl Lines<'_> {
                         return self.stop_after_refusal(line, error).await;
                     }
                 }
-                count = input.recv_many(&mut lines, room), if open && room > 0 => {
+                count = input.recv_many(&mut lines, free_slots), if open && free_slots > 0 => {
                     open = count > 0;
                     let mut batch = Vec::new();
                     for line in lines.drain(..) {
@@ -144,8 +144,8 @@ impl Lines<'_> {
         Ok(())
     }
 
-    /// Prints the first outcome and all that have arrived after it, and then removes their requests from the session
-    /// file. Returns the line that was refused, if there is one.
+    /// Prints `first` and the following outcomes that are ready, and removes their requests from the session file.
+    /// Stops at a rejected request, and returns its line number and error.
     fn print_outcomes(&mut self, first: Result<Executed, Error>) -> Result<Option<(u64, Error)>, Failure> {
         let mut next = Some(first);
         while let Some(outcome) = next {
@@ -169,8 +169,8 @@ impl Lines<'_> {
         Ok(None)
     }
 
-    /// Ends the command after a refused line. Prints the outcomes of the requests that were sent after it. They can
-    /// only have been executed if one of them took over the sequence number of the refused request.
+    /// Ends the command after the request in `line` was rejected. Prints the outcomes of the requests pipelined behind
+    /// it, which can only have been executed if one of them reused its sequence number.
     async fn stop_after_refusal(mut self, line: u64, error: Error) -> Result<(), Failure> {
         let failure = self.caller.printer.error_at_line(line, explain(error, self.caller.is_kept()));
         self.in_flight.pop_front();
@@ -185,7 +185,7 @@ impl Lines<'_> {
                 Err(error) => self.caller.printer.print_failure(line, &error.into())?,
             }
         }
-        // If the refused request was the last one, the session can continue. Otherwise its sequence numbers have a gap.
+        // The session can continue if the rejected request was the last. Otherwise its sequence numbers have a gap.
         match self.pipeline.close().await {
             Err(Error::PipelineBroken) => self.caller.give_up().await?,
             _ => self.caller.save_unanswered(unknown.requests_from(self.caller.session.next_sequence()))?,

@@ -128,7 +128,7 @@ async fn execute_and_print(caller: &mut Caller, request: Bytes) -> Result<(), Fa
     caller.print_outcome(outcome, false).await
 }
 
-/// Executes one request on every replica, and prints the answer of the majority.
+/// Executes one request, collects every replica's response, and prints the majority's response.
 async fn execute_by_vote(caller: &mut Caller, request: Bytes) -> Result<(), Failure> {
     let voted = match caller.begin(&request)? {
         // All replicas still store the outcome, so they can vote on it.
@@ -146,7 +146,7 @@ async fn execute_by_vote(caller: &mut Caller, request: Bytes) -> Result<(), Fail
     told
 }
 
-/// Explains why a request has no response, and what to do.
+/// Adds advice to the error of a request that has no response. `kept` is true if the session is saved in a file.
 fn explain(error: Error, kept: bool) -> anyhow::Error {
     match error {
         Error::OutcomeUnknown { .. } if kept => anyhow::Error::new(error).context(
@@ -163,8 +163,8 @@ fn explain(error: Error, kept: bool) -> anyhow::Error {
     }
 }
 
-/// Whether an error is final for the request's sequence number, as a response is: a trap, or an outcome that is no
-/// longer stored.
+/// Whether `error` means that the sequence number is used up, as after a response: the request trapped, its outcome is
+/// no longer stored, or another request had the number.
 const fn is_outcome(error: &Error) -> bool {
     matches!(error, Error::ModuleTrapped { .. } | Error::SequenceStale { .. } | Error::SequenceReused { .. })
 }

@@ -18,9 +18,9 @@ pub(super) struct Printer {
     pub(super) format: Format,
     /// Whether to print nothing but the bytes of the response.
     pub(super) raw: bool,
-    /// Whether responses come from service methods: `{"ok": …}`, or an error.
+    /// Whether the request was written as `METHOD ARGUMENTS`, so that a response `{"ok": VALUE}` is printed as `VALUE`.
     pub(super) typed: bool,
-    /// Whether the application is a service, whose answers distinguish errors from results.
+    /// Whether the module is a service, whose responses are `{"ok": …}`, `{"error": …}` or `{"invalid": …}`.
     pub(super) is_service: bool,
     /// The name of the file with the request, if there is one.
     pub(super) file: Option<String>,
@@ -28,7 +28,7 @@ pub(super) struct Printer {
     pub(super) session: Option<String>,
     pub(super) answered: usize,
     pub(super) unanswered: usize,
-    /// The first input line that the service couldn't read, and the number of such lines.
+    /// The first input line that the service rejected as invalid, and the count of such lines.
     pub(super) invalid_lines: Option<(u64, usize)>,
 }
 
@@ -77,7 +77,7 @@ impl Printer {
         Ok(std::io::stdout().flush()?)
     }
 
-    /// Reports that the request in this line of the input got no response. The requests in other lines continue.
+    /// Reports that the request in input line `line` got no response, without ending the command.
     pub(super) fn print_failure(&mut self, line: u64, error: &anyhow::Error) -> anyhow::Result<()> {
         self.unanswered += 1;
         let error = failure::error_json(error);
@@ -102,7 +102,7 @@ impl Printer {
         Failure::Failed(error.context(format!("stopped at line {line}, after {after}")))
     }
 
-    /// Returns an error if any line got no response, or the service couldn't read it.
+    /// Fails if any input line got no response, or was rejected as invalid by the service.
     pub(super) fn check_all_answered(&self) -> Result<(), Failure> {
         let Self { answered, unanswered, invalid_lines, .. } = *self;
         let unanswered = (unanswered > 0)
@@ -127,7 +127,7 @@ fn print_json(line: Option<u64>, mut json: Value) -> anyhow::Result<()> {
     output::print_json_line(&json)
 }
 
-/// Formats a JSON value for people.
+/// Formats a JSON value for display: a string without quotes, null as nothing, and anything else pretty-printed.
 fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -136,8 +136,7 @@ fn format_value(value: &Value) -> String {
     }
 }
 
-/// Formats the return value of a method for people. If a [`Value`] can't hold its numbers exactly, returns the original
-/// text.
+/// Formats a method's return value `ok`. Falls back to the text of `response` if [`Value`] may have rounded a number.
 fn format_return_value(ok: &Value, response: &[u8]) -> String {
     let text = String::from_utf8_lossy(response);
     let inner = text.strip_prefix("{\"ok\":").and_then(|text| text.strip_suffix('}'));
@@ -169,8 +168,8 @@ pub(crate) fn with_bytes(mut json: Value, name: &str, bytes: &[u8]) -> Value {
     json
 }
 
-/// Formats a response as [escaped](output::escape) text, or in hexadecimal if it is binary: if it isn't UTF-8, or a
-/// quarter of its bytes are control characters that no text has.
+/// Formats a response as [escaped](output::escape) text, or in hexadecimal if it isn't UTF-8 or at least a quarter of
+/// its bytes are control characters other than tab, CR and LF.
 pub(crate) fn readable(response: &[u8], one_line: bool) -> String {
     let controls = response.iter().filter(|byte| **byte < b' ' && !b"\t\n\r".contains(byte)).count();
     match std::str::from_utf8(response) {

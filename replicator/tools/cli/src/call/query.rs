@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{Failure, output, replay::parse_user, snapshot::online::choose, status::find_nodes};
 
-/// How often `--watch` asks with `--user`.
+/// Polling interval of `--watch` with `--user`.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
@@ -70,7 +70,7 @@ enum ConsistencyArg {
 }
 
 impl QueryArgs {
-    /// Returns the consistency that the flags stand for.
+    /// Returns the consistency level that the flags select.
     fn consistency(&self) -> Result<Consistency, Failure> {
         let has_seen = self.min_log_index.is_some() || self.session.is_some();
         match self.consistency {
@@ -138,12 +138,12 @@ pub(crate) async fn run(args: QueryArgs) -> Result<(), Failure> {
     }
 }
 
-/// Prints each answer of a live query.
+/// Prints each result of a live query, which the node pushes whenever the result changes.
 async fn print_changes(mut answers: LiveQuery, printer: &mut Printer) -> Result<(), Failure> {
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(answer) => printer.print_answer(None, &answer.response, print::answer_json(&answer))?,
-            // The next answer may come from another node, or after a change of the state.
+            // Keep watching: the query may succeed on another node, or after the state has changed.
             Err(error @ (Error::Unavailable { .. } | Error::ModuleTrapped { .. })) => {
                 output::print_remark(printer.format, &error.to_string());
             }
@@ -153,8 +153,7 @@ async fn print_changes(mut answers: LiveQuery, printer: &mut Printer) -> Result<
     Ok(())
 }
 
-/// Prints each new answer that another user gets. Asks periodically, because live queries are answered only to their own
-/// user.
+/// Polls a query as `user`, and prints the result whenever it changes. Live queries can't impersonate another user.
 async fn poll_as_user(client: &Client, user: &User, request: &Bytes, printer: &mut Printer) -> Result<(), Failure> {
     let (mut ticks, mut target, mut printed) = (tokio::time::interval(POLL_PERIOD), None, None);
     loop {
@@ -178,8 +177,8 @@ async fn poll_as_user(client: &Client, user: &User, request: &Bytes, printer: &m
     }
 }
 
-/// Resumes the `saved` session. Without one, returns None. In both cases, the client's later queries with session
-/// consistency also reflect all log entries up to `seen`.
+/// Raises the client's minimum log index for session-consistent queries to `seen`, and resumes the `saved` session if
+/// there is one.
 fn seen_up_to(client: &Client, saved: Option<SavedSession>, seen: LogIndex) -> Option<Session> {
     let asked_as = saved.is_some();
     let nobody = SavedSession {
@@ -193,7 +192,7 @@ fn seen_up_to(client: &Client, saved: Option<SavedSession>, seen: LogIndex) -> O
     };
     let mut saved = saved.unwrap_or(nobody);
     saved.log_index = saved.log_index.max(seen);
-    // Resuming a session sends nothing, but tells the client its log index.
+    // Resuming a session, even a dummy, sends nothing but raises the client's minimum log index.
     let session = Session::resume(client, saved);
     asked_as.then_some(session)
 }
@@ -213,9 +212,9 @@ async fn address(client: &Client, node: String) -> Result<String, Failure> {
     Ok(found.ok_or_else(unknown)?)
 }
 
-/// The nodes to ask.
+/// Where queries are sent.
 enum QueryTarget {
-    /// Any node that answers, with retries.
+    /// Any available node, with retries.
     Cluster { client: Client, session: Option<Session>, consistency: Consistency },
     /// Only this node, without retries.
     Node { service: ReplicatorServiceClient<Channel>, address: String, query: pb::QueryRequest, deadline: Duration },
@@ -224,7 +223,7 @@ enum QueryTarget {
 }
 
 impl QueryTarget {
-    /// Connects to a node that answers as it would answer this user: the one that is named, or any replica.
+    /// Connects to the node named `node`, or else to any replica, to send queries as `user`.
     async fn as_user(client: &Client, node: Option<&str>, user: User) -> Result<Self, Failure> {
         let nodes = find_nodes(client, node).await;
         let address = choose(&nodes, node)?.to_owned();
@@ -269,7 +268,7 @@ fn call_error(status: Status, began: Instant, address: &str) -> Error {
     }
 }
 
-/// Sends each line as a query. Refused queries are reported, and the next lines continue.
+/// Sends each line as a query. A failed query is reported and doesn't stop later lines, unless no node is available.
 async fn query_lines(
     target: &QueryTarget,
     mut input: mpsc::Receiver<Line>,

@@ -27,7 +27,7 @@ use crate::output;
 /// Version of the file format. Any new field needs a new version, because this program would drop it when it saves the
 /// file.
 const VERSION: u32 = 1;
-const POLL: Duration = Duration::from_millis(10);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The JSON content of a session file.
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ struct Content {
     /// request.
     #[serde(flatten)]
     session: SavedSession,
-    /// Requests without an outcome in hexadecimal, starting with the number `next_sequence`.
+    /// The pending requests in hexadecimal. The first has the sequence number `next_sequence`.
     unanswered: Vec<String>,
 }
 
@@ -45,7 +45,7 @@ struct Content {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SessionContent {
     pub(super) session: SavedSession,
-    /// Requests without an outcome, starting with the number `session.next_sequence`.
+    /// The pending requests. The first has the sequence number `session.next_sequence`.
     pub(super) unanswered: Vec<Bytes>,
 }
 
@@ -53,13 +53,13 @@ pub(super) struct SessionContent {
 #[derive(Debug)]
 pub(super) struct SessionFile {
     pub(super) path: PathBuf,
-    /// The open file, which holds the lock. Each save replaces the file, and locks the new one.
+    /// The open file, which holds the lock. Each save renames a new, locked file over it.
     lock: File,
 }
 
 impl SessionFile {
-    /// Opens the file, or creates an empty one. Waits while another call uses it.
-    pub(super) async fn open(path: &Path, patience: Duration) -> Result<(Self, Option<SessionContent>)> {
+    /// Opens and locks the file, creating it if necessary. Waits up to `timeout` while another process holds the lock.
+    pub(super) async fn open(path: &Path, timeout: Duration) -> Result<(Self, Option<SessionContent>)> {
         let began = Instant::now();
         let name = path.display();
         loop {
@@ -74,10 +74,10 @@ impl SessionFile {
                 let kept = read(&path)?;
                 return Ok((Self { path, lock: file }, kept));
             }
-            if began.elapsed() > patience {
+            if began.elapsed() > timeout {
                 bail!("the session in {name} is in use by another call; wait for that to end, or use another file");
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
     }
 
@@ -119,7 +119,7 @@ fn is_at(file: &File, path: &Path) -> bool {
     same().unwrap_or(false)
 }
 
-/// Refuses anything but a regular file. Saving would replace a device, and opening a pipe would block.
+/// Rejects anything but a regular or missing file. Saving would replace a device, and opening a pipe would block.
 fn check_kind(path: &Path) -> Result<()> {
     match fs::metadata(path) {
         Ok(there) if there.is_file() => Ok(()),
@@ -142,7 +142,7 @@ pub(super) fn read(path: &Path) -> Result<Option<SessionContent>> {
 }
 
 fn decode(bytes: &[u8]) -> Result<SessionContent> {
-    // Don't show serde_json's message: it quotes the file, which may be another file with a secret.
+    // Omit serde_json's message, which quotes the content: the user may have named a file that holds a secret.
     let content: Content = serde_json::from_slice(bytes)
         .map_err(|error| anyhow!("line {}, column {} has no valid session data", error.line(), error.column()))?;
     if content.version != VERSION {

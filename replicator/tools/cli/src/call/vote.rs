@@ -15,10 +15,10 @@ use crate::{
     output::{self, Format},
 };
 
-/// Returns the response of an answer, and its other fields as JSON.
+/// Splits a replica's result into its response bytes and its metadata as JSON.
 type AnswerFormatter<T> = fn(&T) -> (&Bytes, Value);
 
-/// Prints the winning answer, or the first one if there is no majority, and the verdict.
+/// Prints the majority's response, or the first response if there is no majority, and then the verdict.
 pub(super) fn print_vote<T: PartialEq>(
     printer: &mut Printer,
     vote: &Vote<T>,

@@ -1,7 +1,8 @@
-//! Converts the values of a table or a query to cells, from which `import` gets the same values again.
+//! Converts SQL values to cells of CSV or JSON lines, so that `import` reads the same values back.
 //!
-//! An import goes by a column's declared type, but SQLite can store any value in any column. So a value that the type
-//! doesn't suggest is marked: by a tag in JSON lines, and by the means of [`CsvWriter`](super::CsvWriter) in CSV.
+//! `import` goes by a column's declared type, but SQLite can store any value in any column. So a value of another type
+//! is marked: by a tag such as `{"$blob": …}` in JSON lines, and by the escapes of [`CsvWriter`](super::CsvWriter) in
+//! CSV.
 
 use serde_json::{Value, json};
 
@@ -12,16 +13,17 @@ pub(super) struct CellWriter<'a> {
     /// None for JSON lines.
     style: Option<CsvStyle>,
     reader: ColumnReader<'a>,
-    /// None for an expression. Its numbers and texts are written as in columns of their own types.
+    /// The column's declared type. None for an expression, whose numbers and texts need no type marks.
     field_type: Option<FieldType>,
-    /// The dialect that an import will find.
+    /// The CSV dialect that `import` will detect in the file.
     dialect: Dialect,
-    /// Whether an import wouldn't get one of the values so far.
+    /// True once a value was written that wouldn't survive a round trip through `import`.
     pub(super) is_inexact: bool,
 }
 
 impl<'a> CellWriter<'a> {
-    /// `width` is the number of columns. A file of one column has no separator that would suggest its decimal mark.
+    /// `width` is the number of columns. A single-column file has no separator from which `import` could infer the
+    /// decimal mark.
     pub(super) fn new(reader: ColumnReader<'a>, is_expression: bool, width: usize, writer: RowWriter) -> Self {
         let (style, separator) = (writer.csv_style(true), Some(if writer.has_semicolons { ';' } else { ',' }));
         let dialect = Dialect {
@@ -39,14 +41,15 @@ impl<'a> CellWriter<'a> {
         }
     }
 
-    /// Converts null, a number, a string, `{"blob": HEX}` or `{"real": "inf"}`.
+    /// Converts a SQL value to a cell. `value` is null, a number, a string, `{"blob": HEX}` or `{"real": "inf"}`.
     pub(super) fn cell(&mut self, value: Value) -> Value {
         use FieldType::{Blob, Integer, Numeric, Real, Text};
         let (is_plain, is_alone) = (self.style.is_some_and(|style| style.is_plain), self.dialect.separator.is_none());
         let (blob, infinity) = (value["blob"].as_str(), value["real"].as_str());
         match (&value, self.field_type, self.style) {
             (Value::Null, ..) => {
-                // An import leaves out empty lines, unless it is told that the file is plain.
+                // In a single-column plain file, null is an empty line, which `import` skips without
+                // `--format plain-csv`.
                 self.is_inexact |= is_alone && is_plain;
                 value
             }
@@ -56,7 +59,7 @@ impl<'a> CellWriter<'a> {
                 if is_alone && !is_plain && number.is_f64() =>
             {
                 let text = style.field(&value).0.into_owned();
-                // 1.2340 can't be taken for 1234.
+                // `1.234` could be read as 1234, so append a zero: `1.2340` is unambiguous.
                 let padded = text.find('e').map_or_else(|| format!("{text}0"), |_| text.replace('e', "0e"));
                 let is_ambiguous = matches!(DecimalMark::readings(&text), [Some(point), Some(comma)] if point != comma);
                 if is_ambiguous { json!({ "verbatim": padded }) } else { value }
@@ -73,7 +76,7 @@ impl<'a> CellWriter<'a> {
         }
     }
 
-    /// Returns the simplest cell that the import's own reader takes for `exact`.
+    /// Returns the simplest CSV cell that `import` reads back as `exact`. Sets `is_inexact` if there is none.
     fn csv_cell(&mut self, style: CsvStyle, exact: &Value) -> Value {
         let is_exact = |cell: &Value| {
             let (text, is_quoted) = style.field(cell);
@@ -88,7 +91,8 @@ impl<'a> CellWriter<'a> {
             Value::String(text) => json!({ "text": text }),
             _ => json!({ "formula": bare.as_str().map_or_else(|| bare.to_string(), str::to_owned) }),
         };
-        // An import takes `1,5` for a number even after an apostrophe. A quote would end the text within a formula.
+        // `import` reads `1,5` as a number even after an apostrophe, so fall back to the formula `=""&"1,5"`. That form
+        // can't hold a quote.
         if let Some(text) = exact.as_str().filter(|text| !is_exact(&marked) && !style.is_plain && !text.contains('"')) {
             marked = json!({ "verbatim": format!("=\"\"&\"{text}\"") });
         }

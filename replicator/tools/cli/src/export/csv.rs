@@ -1,4 +1,4 @@
-//! Writes CSV that spreadsheets show as it is, or plain CSV as PostgreSQL does.
+//! Writes CSV: either escaped, so that spreadsheets don't reinterpret values, or plain, like PostgreSQL.
 
 use std::{
     borrow::{Borrow, Cow},
@@ -9,9 +9,9 @@ use serde_json::Value;
 
 use crate::import::csv::needs_quotes;
 
-/// Without this mark, Excel doesn't read a file as UTF-8.
+/// Excel reads a file as UTF-8 only if it begins with a byte order mark.
 const BYTE_ORDER_MARK: &str = "\u{feff}";
-/// Excel shows a whole number with more digits as 1.23E+11, and replaces all digits after the 15th by zeros.
+/// Longest integer that Excel shows in full. It shows longer integers as 1.23E+11, and zeroes digits after the 15th.
 const DIGITS_MAX: usize = 11;
 
 /// Writes rows by RFC 4180.
@@ -27,13 +27,13 @@ pub(super) struct CsvStyle {
     pub(super) has_semicolons: bool,
     /// Whether to write for programs, without the marks that protect values from spreadsheets.
     pub(super) is_plain: bool,
-    /// Whether the rows are those of a table, which an import may read again. A cell `{"text": …}` is then marked as a
-    /// text, and `{"formula": …}` as no text. `{"verbatim": …}` gets no mark.
+    /// Whether the rows come from a SQL table, which `import` may read back. Enables tagged cells: `{"text": …}` is
+    /// escaped as text, `{"formula": …}` is written as `="…"`, and `{"verbatim": …}` is written unescaped.
     pub(super) is_table: bool,
 }
 
 impl<W: Write> CsvWriter<W> {
-    /// Begins a file for spreadsheets with the names of its columns.
+    /// Writes the byte order mark and the header row of a file for spreadsheets.
     pub fn begin(out: W, columns: &[String], has_semicolons: bool) -> io::Result<Self> {
         Self::with_style(out, columns, CsvStyle { has_semicolons, is_plain: false, is_table: false })
     }
@@ -58,7 +58,8 @@ impl<W: Write> CsvWriter<W> {
                 false => self.out.write_all(text.as_bytes())?,
             }
         }
-        // Readers skip empty rows. The formula `=""` looks empty, and an import takes it for null.
+        // CSV readers skip empty rows, so a table's blank row gets the formula `=""`. It looks empty, and `import`
+        // reads it as null.
         self.out.write_all(match self.style {
             CsvStyle { is_plain: true, .. } => b"\n",
             CsvStyle { is_table: true, .. } if is_blank => b"\"=\"\"\"\"\"\r\n",
@@ -102,8 +103,8 @@ impl CsvStyle {
     }
 }
 
-/// Whether a spreadsheet would take a text for a formula, or change it to a number or a date. A text that begins with an
-/// apostrophe counts too, so that a reader can always remove the first one.
+/// Whether a spreadsheet would evaluate `text` as a formula, or convert it to a number or date. Also true for a leading
+/// apostrophe, which is the escape character.
 pub(crate) fn would_be_interpreted(text: &str) -> bool {
     let visible = text.trim_start_matches(|c: char| c.is_whitespace() || c.is_control());
     if text.starts_with(['\'', '\t', '\r', '\n']) || visible.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠'])

@@ -1,4 +1,4 @@
-//! Writes a module's database as a SQLite file, with all its tables or with chosen ones.
+//! Writes a module's database, or a subset of its tables, as a SQLite file.
 
 use std::{fs, path::Path};
 
@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use crate::Failure;
 
-/// Writes the `chosen` tables and views into the empty `file`, or else the whole `database`.
+/// Writes the `chosen` tables and views of `database` into the empty `file`. An empty `chosen` means all.
 pub(super) fn write(database: &[u8], chosen: &[String], file: &Path) -> Result<(), Failure> {
     if chosen.is_empty() {
         fs::write(file, database).context("can't write the database")?;
@@ -36,7 +36,8 @@ pub(super) fn write(database: &[u8], chosen: &[String], file: &Path) -> Result<(
             .and_then(|mut select| select.exists([]))
             .map_err(unreadable)?;
     }
-    // Only a new file has no trace of the dropped tables. The connection's own file system is the memory.
+    // `vacuum into` leaves the dropped tables' pages behind. Name the VFS, because this connection's default is
+    // in-memory.
     let path: String = file.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
     copy.execute("vacuum into ?", [format!("file:{path}?vfs=unix")]).context("can't write the database")?;
     Ok(())

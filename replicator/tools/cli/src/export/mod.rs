@@ -39,7 +39,7 @@ use crate::{
     run_until_signal,
 };
 
-/// File systems allow names of 255 bytes. The rest is for a number and the extension.
+/// Maximum length of an exported file's stem. File names may have 255 bytes, including a suffix and the extension.
 const STEM_BYTES_MAX: usize = 200;
 /// The usual extensions of SQLite files.
 pub(crate) const SQLITE_EXTENSIONS: [&str; 4] = ["db", "db3", "sqlite", "sqlite3"];
@@ -111,7 +111,7 @@ pub(super) async fn run(args: ExportArgs) -> Result<(), Failure> {
     // Returning drops the unfinished file, which deletes it.
     match args.format() {
         FileFormat::Sqlite => match args.every {
-            // A signal is the usual end of this.
+            // `--every` runs until a signal arrives, so a signal is a success.
             Some(period) => run_until_signal(args.keep_fresh(period)).await.unwrap_or(Ok(())),
             None => run_until_signal(args.export_database(false)).await?,
         },
@@ -127,7 +127,7 @@ fn parse_mode(text: &str) -> Result<u32, &'static str> {
     mode.filter(|mode| (0o400..=0o777).contains(mode)).ok_or("expected permissions as for chmod, such as 640")
 }
 
-/// Whether a file's name ends with one of `extensions`, in any case of letters.
+/// Whether `file` has one of `extensions`, ignoring ASCII case.
 pub(crate) fn has_extension(file: &Path, extensions: &[&str]) -> bool {
     file.extension().is_some_and(|given| extensions.iter().any(|extension| given.eq_ignore_ascii_case(extension)))
 }
@@ -143,7 +143,8 @@ impl ExportArgs {
         }
     }
 
-    /// Only a failure of the first export ends this. After a later one, readers keep the last file.
+    /// Exports the database every `period`. Fails only if the first export fails: later failures keep the previous
+    /// file.
     async fn keep_fresh(&self, period: Duration) -> Result<(), Failure> {
         let mut due = tokio::time::sleep(period);
         self.export_database(false).await?;
@@ -264,9 +265,10 @@ pub(crate) fn journals_of(database: &Path) -> [PathBuf; 2] {
     })
 }
 
-/// Returns a file name without extension that stays within its folder, and that isn't `taken` in any case of letters.
+/// Turns `collection` into a file stem without path separators, and adds it to `taken`. The stem is unique ignoring
+/// case.
 fn file_stem(collection: &str, taken: &mut BTreeSet<String>) -> String {
-    // Many scripts write vowels and accents as marks, which aren't alphanumeric.
+    // Keep combining marks: many writing systems use them for vowels and accents, but they aren't alphanumeric.
     let is_mark = |c: char| matches!(c, '\u{300}'..'\u{600}' | '\u{900}'..'\u{1100}');
     let plain = collection.replace(|c: char| !c.is_alphanumeric() && !is_mark(c) && c != '.', "_");
     let plain = plain.trim_start_matches('.');
@@ -319,7 +321,7 @@ fn moment(state: &Value) -> String {
     format!("the state after entry {} of {time}", state["log_index"])
 }
 
-/// Runs `work` on a thread with a large stack, so that this thread can notice signals meanwhile.
+/// Runs blocking `work` on a thread with a large stack, so that the async runtime can still handle signals.
 pub(crate) async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {

@@ -1,4 +1,4 @@
-//! Finds what a state has to export: its tables, and the collections in its fields.
+//! Finds the exportable data in a module's state: its SQL tables, and the lists, sets and maps in its fields.
 
 use std::io::{self, Write};
 
@@ -8,7 +8,7 @@ use replicator_offline::{Collection, ModuleState};
 use super::{RowWriter, tables::SqlTable};
 use crate::{Failure, replay::state::decode_state};
 
-/// The rows of one file of an export.
+/// A SQL table or a collection of the state, which is exported as one file.
 pub(super) enum RowSet {
     Table(SqlTable),
     Collection(Collection),
@@ -36,7 +36,8 @@ impl RowSet {
         }
     }
 
-    /// Writes all rows. Returns the columns, and those of them that an import wouldn't get unchanged.
+    /// Writes all rows. Returns all column names, and the columns whose values wouldn't survive a round trip through
+    /// `import`.
     pub(super) fn write(&self, writer: RowWriter, out: impl Write, bar: &ProgressBar) -> io::Result<[Vec<String>; 2]> {
         match self {
             Self::Table(table) => Ok([table.columns.clone(), table.write(writer, out, bar)?]),

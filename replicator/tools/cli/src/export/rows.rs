@@ -15,7 +15,7 @@ use crate::{
     sql::protocol::Column,
 };
 
-/// Name of the field that says in which collection a row is.
+/// JSON key that names the collection of an exported row.
 pub(crate) const COLLECTION: &str = "$collection";
 /// How many rows are written between updates of the progress bar.
 const PROGRESS_ROWS: u64 = 1_024;
@@ -41,7 +41,7 @@ pub(crate) struct RowWriter {
 }
 
 impl RowWriter {
-    /// Fails for plain CSV with semicolons, which an import would take for the file of a spreadsheet.
+    /// Rejects plain CSV with semicolons, which `import` would mistake for a spreadsheet's file.
     pub(crate) fn new(format: RowFormat, has_semicolons: bool) -> Result<Self, Failure> {
         if has_semicolons && format == RowFormat::PlainCsv {
             return Err(Failure::Usage(
@@ -84,8 +84,8 @@ impl RowWriter {
         Ok(table.columns.clone())
     }
 
-    /// Writes the rows of a table, or the result of SQL. `types` has the declared type of each column that is no
-    /// expression. Returns the columns with values that an import of the file would change or refuse.
+    /// Writes the rows of a table or of a SQL result. `types` has each column's declared type, or None for an
+    /// expression. Returns the columns with values that `import` would change or reject.
     pub(crate) fn write_table(
         self,
         name: &str,
@@ -144,7 +144,7 @@ impl RowWriter {
     }
 }
 
-/// Returns the remark on a column that [`RowWriter::write_table`] has returned.
+/// Returns the warning about a column whose values wouldn't survive a round trip through `import`.
 pub(crate) fn inexact_remark(column: &str) -> String {
     format!("{column} has values that an import of this file would change or refuse; a SQLite file keeps all values")
 }

@@ -54,7 +54,8 @@ impl StateArgs {
         self.node.as_deref()
     }
 
-    /// Rebuilds the state, and returns what `read` makes of it, with a description of its moment and its module.
+    /// Rebuilds the selected state locally, and calls `read` on it. Returns the result, and JSON with the state's log
+    /// index, time and module.
     pub(crate) async fn rebuild<T: Send + 'static>(
         &self,
         cluster: &ClusterArgs,
@@ -85,7 +86,7 @@ impl StateArgs {
     }
 }
 
-/// Returns the index of the last entry of the previous module.
+/// Returns the log index just before the active module's activation.
 async fn before_activation(cluster: &ClusterArgs) -> Result<LogIndex, Failure> {
     let modules = Nodes::new(cluster.client()?, Duration::from_secs(15)).list().await?;
     let since = modules.iter().find(|module| module.active).and_then(|active| active.since_log_indexes.last());

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::RowWriter;
 use crate::output::hex;
 
-/// Lists the application's own tables: no views, and none that SQLite or the SDK keep for themselves.
+/// Selects the application's tables, without views and the internal tables of SQLite and the SDK.
 const OWN_TABLES: &str = "select name from pragma_table_list where schema = 'main' and type in ('table', 'virtual') \
                           and name not glob 'sqlite_*' and name not glob 'rsm_*'";
 
@@ -30,7 +30,7 @@ pub(super) struct SqlTable {
 impl SqlTable {
     /// Returns the tables in the bytes of a database file.
     pub(super) fn all_of(database: &[u8]) -> anyhow::Result<Vec<Self>> {
-        // The file is deleted on return. The connection keeps it open.
+        // The file is unlinked on return, but stays readable through the open connection.
         let mut file = tempfile::NamedTempFile::new().context("can't create a temporary file")?;
         file.write_all(database).context("can't write a temporary file")?;
         let connection = Connection::open_with_flags(file.path(), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
@@ -50,7 +50,7 @@ impl SqlTable {
         Ok(Self { name: name.to_owned(), columns, rows: rows.unsigned_abs(), connection: shared.clone() })
     }
 
-    /// Writes the rows. Returns the columns with values that an import of the file would change or refuse.
+    /// Writes the rows. Returns the columns with values that `import` would change or reject.
     pub(super) fn write(&self, writer: RowWriter, out: impl Write, bar: &ProgressBar) -> io::Result<Vec<String>> {
         let connection = lock(&self.connection);
         let mut statement = connection.prepare(&select_all(&self.name)).map_err(io::Error::other)?;
@@ -74,7 +74,7 @@ impl SqlTable {
         let rows = rows.inspect(|_| bar.inc(1)).map(|row| row.map_err(io::Error::other));
         let unmarked = writer.write_table(&self.name, &self.columns, &types, rows, out)?;
         inexact.extend(unmarked);
-        // A full-text table has no column for the rowid, by which it refers to other rows.
+        // A full-text table refers to other rows by its rowid, which `select *` omits. So report the rowid as lost.
         let is_full_text =
             "select 1 from sqlite_schema where name = ? and type = 'table' and not rootpage and sql like '%fts%'";
         let is_full_text = connection.query_row(is_full_text, [&self.name], |_| Ok(())).is_ok();

@@ -1,7 +1,8 @@
-//! Imports several files, or a dump that has only rows, as one change.
+//! Imports several files, or a dump without a schema, in one transaction.
 //!
-//! The files are staged one after the other, and one request inserts all their rows before it checks the foreign keys.
-//! So `stores.csv` and `staff.csv` may refer to each other. The module names a bad row by its line in the staged data.
+//! The files are concatenated and staged in the module. One request then inserts all rows before it checks the foreign
+//! keys, so `stores.csv` and `staff.csv` may refer to each other. The module identifies a bad row by its line in the
+//! staged data.
 
 use anyhow::{Context as _, anyhow};
 use serde_json::{Value, json};
@@ -31,7 +32,7 @@ impl<'a> StagedFiles<'a> {
         self.origins.extend(lines.into_iter().map(|line| (name, line)));
     }
 
-    /// Names the file and the line of a refused row.
+    /// Rewrites the error of a rejected row to name its source file and line.
     fn locate(&self, error: anyhow::Error) -> anyhow::Error {
         let Some(Refusal::Row { row, message }) = error.downcast_ref() else { return error };
         let Some((name, line)) = self.origins.get(row.wrapping_sub(1)) else { return error };

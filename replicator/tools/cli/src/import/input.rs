@@ -1,4 +1,5 @@
-//! Reads a file of an import, and tells its kind by its first bytes: `INSERT INTO` begins a dump, for example.
+//! Reads an input file of `import`, and detects its kind from its first bytes: `INSERT INTO` begins a dump, for
+//! example.
 
 use std::{
     borrow::Cow,
@@ -19,7 +20,7 @@ const SPREADSHEET_MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"\xd0\xcf\x11\xe0"];
 
 pub(super) struct Input<'a> {
     pub(super) file: &'a Path,
-    /// How messages name the file.
+    /// The file's name in messages: its path, or `standard input`.
     pub(super) name: String,
     /// The content of the file. None if it is a SQLite file.
     pub(super) bytes: Option<Vec<u8>>,

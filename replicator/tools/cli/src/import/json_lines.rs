@@ -19,14 +19,14 @@ use crate::{
 pub(crate) fn read(text: &str, table: &Table, skipped: &[String]) -> anyhow::Result<Rows> {
     let skipped = skipped.iter().map(String::as_str).collect();
     let mut layout = Layout { table, skipped, keys: BTreeMap::new(), columns: Vec::new(), defaulted: Vec::new() };
-    // The first line mostly shows the whole layout. If later lines add to it, all are read again.
+    // The first line usually has all keys. If later lines extend the layout, parse the file again.
     layout.read_lines(text, 1)?;
     let (size, rows) = (layout.size(), layout.read_lines(text, usize::MAX)?);
     if layout.size() == size { Ok(rows) } else { layout.read_lines(text, usize::MAX) }
 }
 
-/// The parameters of the `insert`, as far as the lines have shown them: a value for each of `columns`, then for each
-/// of `defaulted` whether its key is missing.
+/// The parameters of the `insert`, as inferred from the lines so far: a value for each of `columns`, and then an "is
+/// missing" flag for each of `defaulted`.
 struct Layout<'a> {
     table: &'a Table,
     skipped: Vec<&'a str>,
@@ -119,7 +119,7 @@ impl Layout<'_> {
     }
 }
 
-/// Returns the kind of value that a column is meant for, if SQLite can't read `text` as one.
+/// Returns `date` or `number` if the column expects that kind of value, but SQLite can't read `text` as such.
 fn unmet_kind(text: &str, field_type: FieldType) -> Option<&'static str> {
     match field_type {
         FieldType::Date if !dates::read(text, &[]).is_ok_and(|read| read == text) => Some("date"),
@@ -132,7 +132,7 @@ fn parse(raw: &RawValue) -> serde_json::Result<Value> {
     serde_json::from_str(raw.get())
 }
 
-/// Converts a value for its column. Nested JSON keeps its text, and so the order of its keys and all digits.
+/// Converts a JSON value for its column. Nested JSON is stored verbatim, which preserves key order and precision.
 fn convert(raw: &RawValue, field_type: FieldType) -> anyhow::Result<Value> {
     let value = parse(raw)?;
     let is_integer = value.is_number() && !raw.get().contains(['.', 'e', 'E']);

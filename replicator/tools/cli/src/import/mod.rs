@@ -94,7 +94,7 @@ pub(super) async fn run(args: ImportArgs) -> Result<(), Failure> {
     }
 }
 
-/// Words the failure of an import that is one request.
+/// Turns the error of a single-request import into a message that says whether anything was imported.
 fn explain_failure(error: anyhow::Error) -> anyhow::Error {
     match error.downcast() {
         Ok(Refusal::OutOfFuel) => {
@@ -110,7 +110,7 @@ impl ImportArgs {
     async fn import_database(&self, input: &Input<'_>, dump: Option<String>) -> Result<(), Failure> {
         let mut writer = TableWriter::connect(&self.cluster, None, &self.writing).await?;
         let (database, flaws) = {
-            // Returning drops the folder, which deletes the copies of the data.
+            // Dropping the temporary directory deletes the copies of the data, also on an early return.
             let scratch = tempfile::tempdir().context("can't create a temporary folder")?;
             let (file, folder, name) = (input.file.to_owned(), scratch.path().to_owned(), input.name.clone());
             let read = move || {
@@ -153,7 +153,7 @@ impl ImportArgs {
         Ok(())
     }
 
-    /// Reads the rows of a file, whose decoded `text` is given too. Returns them with the name of their table.
+    /// Parses the rows of `input`, whose decoded content is `text`. Returns the target table's name and the rows.
     async fn read_rows(
         &self,
         writer: &mut TableWriter<'_>,
@@ -178,7 +178,7 @@ impl ImportArgs {
         text: &str,
     ) -> anyhow::Result<Rows> {
         let mut options = self.csv.clone();
-        // An export has the generated columns, but they can't be inserted.
+        // Skip generated columns: an export contains them, but they can't be inserted.
         let generated = "select name from pragma_table_xinfo(?) where hidden in (2, 3)";
         options.skip_column.extend(writer.tables.texts(generated, &[&table.name]).await?);
         let is_array = text.trim_start().strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'));

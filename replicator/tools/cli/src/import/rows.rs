@@ -1,5 +1,6 @@
-//! Sends rows to a table in the way that delays other requests least: as one ordinary request if they are few, in steps
-//! if the module can hide them until the end, and otherwise as one long request, or in batches.
+//! Sends imported rows so that other requests are delayed least. Few rows go in one ordinary request. Many rows go in
+//! steps that stay invisible until the end, if the module supports that. The fallbacks are one long request, or
+//! `--batches`.
 
 use anyhow::{Context as _, anyhow, ensure};
 use replicator_offline::quoted;
@@ -16,9 +17,9 @@ use crate::{
     },
 };
 
-/// How many rows a step inserts, unless they need too much fuel.
+/// Rows per import step. Halved whenever a step runs out of fuel.
 const STEP_ROWS: u32 = 5_000;
-/// Up to this many rows are first tried as one request.
+/// An import of at most this many rows is first tried as a single request.
 const FEW_ROWS: usize = 40_000;
 
 /// The rows of a file, ready for the module.
@@ -26,14 +27,14 @@ const FEW_ROWS: usize = 40_000;
 pub(crate) struct Rows {
     /// The statement that inserts one row.
     pub(crate) insert: String,
-    /// The columns of `insert`, each with the first line in which it is null.
+    /// Each column of `insert`, with the first line of the file in which its value is null.
     pub(super) columns: Vec<(String, Option<usize>)>,
     /// The parameters of `insert`: a line with a JSON array for each row.
     pub(crate) values: Vec<u8>,
     /// For each row, the number of its first line in the file.
     pub(super) lines: Vec<usize>,
     pub(super) header_line: usize,
-    /// What the operator should know about how the file was read.
+    /// Notes for the operator about how the file was parsed.
     pub(super) remarks: Vec<String>,
 }
 
@@ -53,7 +54,7 @@ pub(super) struct RowSender<'a> {
     pub(super) rows: &'a Rows,
     pub(super) table: &'a str,
     pub(super) replaces: bool,
-    /// How many rows are in the table for good, if they are sent in batches.
+    /// With `--batches`: the number of rows committed so far. Otherwise None.
     pub(super) batched: Option<usize>,
 }
 
@@ -136,7 +137,7 @@ impl RowSender<'_> {
 }
 
 impl Rows {
-    /// Fails if the rows that refer to the table wouldn't keep their parents when it is replaced.
+    /// Fails if replacing `table` could delete rows that refer to it by a foreign key, or attach them to other parents.
     pub(super) async fn check_children(&self, writer: &mut TableWriter<'_>, table: &str) -> anyhow::Result<()> {
         let keys = r#"select object.name, "from", ifnull(parent.name, ''), on_delete, iif(pk, 'key', '')
             from sqlite_schema as object, pragma_foreign_key_list(object.name)

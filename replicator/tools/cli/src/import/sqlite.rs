@@ -18,18 +18,18 @@ use super::trial_use;
 use crate::export::journals_of;
 
 const PAGE_FORMAT: &str = "pragma page_size = 4096; pragma auto_vacuum = none;";
-/// How often a file is copied, if another program changes it meanwhile.
+/// Maximum number of attempts to copy a database that another program keeps changing.
 const COPIES_MAX: usize = 5;
 
 /// Returns the committed content of the database `file`. Writes only into the empty folder `scratch`.
 pub(super) fn normalise(file: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
     let copy = scratch.join("copy");
-    // The journals are beside the file that a link leads to.
+    // Resolve symbolic links, because SQLite keeps the journals beside the link's target.
     copy_with_journals(&file.canonicalize()?, &copy)?;
     convert(&copy, scratch)
 }
 
-/// Whether a dump uses a table before it has created any.
+/// Whether `dump` lacks a schema, which shows in a statement that uses a table before any is created.
 pub(super) fn has_only_rows(dump: &str) -> bool {
     let run_until_first_table = || -> rusqlite::Result<()> {
         let empty = Connection::open_in_memory()?;
@@ -53,10 +53,11 @@ pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u
     let source = Connection::open(&copy)?;
     source.execute_batch("pragma foreign_keys = off; pragma synchronous = off; pragma journal_mode = memory")?;
     source.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?; // The statements must open no other file.
-    // `.schema` prints a table that only SQLite may create. From the first row on, that line could be part of a text.
+    // Remove the `CREATE TABLE sqlite_sequence` that `.schema` prints, because only SQLite may create that table.
+    // Search only before the first `INSERT`, since later matches could be data.
     let (schema, rows) = dump.split_at(dump.find("\nINSERT INTO ").unwrap_or(dump.len()));
     let dump = schema.replacen("\nCREATE TABLE sqlite_sequence(name,seq);", "\n", 1) + rows + "\0";
-    // SQLite copies the rest of the text for each statement, unless the text ends with a zero byte.
+    // Without the trailing zero byte, SQLite would copy the rest of the dump for each statement.
     source.execute_batch(&dump).map_err(|error| match error {
         rusqlite::Error::SqlInputError { msg, sql, offset, .. } => {
             let before = dump.bytes().take(dump.len() - sql.len() + usize::try_from(offset).unwrap_or(0));
@@ -70,7 +71,8 @@ pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u
     convert(&copy, scratch)
 }
 
-/// Returns what the operator should know about the database that [`normalise`] has left in `scratch`.
+/// Returns warnings about the database that [`normalise`] has left in `scratch`: unusable tables, and dangling
+/// references.
 pub(super) fn find_flaws(scratch: &Path) -> anyhow::Result<Vec<String>> {
     let (database, mut flaws) = (Connection::open(scratch.join("result"))?, Vec::new());
     database.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
@@ -94,7 +96,7 @@ pub(super) fn find_flaws(scratch: &Path) -> anyhow::Result<Vec<String>> {
 
 fn convert(copy: &Path, scratch: &Path) -> anyhow::Result<Vec<u8>> {
     let (source, result) = (Connection::open(copy)?, scratch.join("result"));
-    // Another version of SQLite may have computed the expressions of an index differently.
+    // Rebuild the indexes on expressions, which another version of SQLite may have evaluated differently.
     let computed = "select name, sql from sqlite_schema as object where type = 'index'
                     and -2 in (select cid from pragma_index_xinfo(object.name))";
     text_pairs(&source, computed)?
@@ -126,8 +128,8 @@ fn check_runs(source: &Connection) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails if the database is damaged. An FTS3 or FTS4 index that differs from its content is no damage: modules neither
-/// read nor update it, so exports have such indexes.
+/// Fails if the database is corrupt. A stale FTS3 or FTS4 index is tolerated: modules neither read nor update such
+/// indexes, so exports can contain them.
 fn check_integrity(source: &Connection) -> anyhow::Result<()> {
     let is_unused_index = |fault: &str| {
         let rest = fault.strip_prefix("malformed").or_else(|| fault.strip_prefix("unable to validate the"));
@@ -143,8 +145,9 @@ fn check_integrity(source: &Connection) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails if an unfinished statement goes on by rowids that a dump or a `vacuum` may have changed since the export. The
-/// rowids of `rsm_backfills` show that. Keys of the type `integer primary key`, and those `without rowid`, are kept.
+/// Fails if an unfinished backfill would resume at a rowid that a dump or a `vacuum` may have renumbered since the
+/// export. Renumbering shows in `rsm_backfills`, where `rowid = -id` otherwise. Tables with an `integer primary key` or
+/// `without rowid` are unaffected.
 fn check_backfills(source: &Connection) -> anyhow::Result<()> {
     let renumbered = "select place, target from rsm_backfills where rowid != -id and after not null
         and exists (select 1 from pragma_table_list(target) where not wr)
@@ -161,7 +164,7 @@ fn check_backfills(source: &Connection) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Copies a database with its journals, as they were at one moment.
+/// Copies a database and its journals consistently: retries if their sizes or modification times change meanwhile.
 fn copy_with_journals(file: &Path, copy: &Path) -> anyhow::Result<()> {
     let parts = |path: &Path| -> Vec<PathBuf> { [path.to_owned()].into_iter().chain(journals_of(path)).collect() };
     let version = |path: &PathBuf| fs::metadata(path).ok().map(|meta| (meta.len(), meta.modified().ok()));
@@ -215,7 +218,7 @@ fn text_pairs(connection: &Connection, select: &str) -> rusqlite::Result<Vec<(St
 
 /// Copies the rows of a table with their rowids, to which full-text indexes refer.
 fn copy_rows(source: &Connection, target: &Connection, table: &str) -> rusqlite::Result<()> {
-    // This list has no generated columns.
+    // `pragma_table_info` omits generated columns, which can't be inserted.
     let mut listed = source.prepare("select name from pragma_table_info(?)")?;
     let mut columns: Vec<String> = listed.query_map([table], |row| row.get(0))?.collect::<Result<_, _>>()?;
     let has_rowid: bool = source.query_row("select not wr from pragma_table_list(?)", [table], |row| row.get(0))?;

@@ -1,4 +1,4 @@
-//! Stages data in a module, and has it imported.
+//! Uploads the data of an import into the module's staging buffer, and sends the request that imports it.
 
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
@@ -15,13 +15,13 @@ use crate::{
     },
 };
 
-/// Larger chunks would delay the requests of users for longer.
+/// Maximum data per staging request. Larger chunks would delay users' requests for longer.
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
-/// Room in a request for the line before the chunk.
+/// Bytes reserved in a staging request for the JSON line that precedes the chunk.
 const HEAD_BYTES: u64 = 128;
 const PAGE_BYTES: u64 = 64 << 10;
 
-/// Data on its way to a module. The module recognises each repeated request by `id`, so a failover does no harm.
+/// Data to be staged in a module. The module deduplicates requests by `id`, so retries after a failover are safe.
 pub(super) struct Upload<'a> {
     id: String,
     data: &'a [u8],
@@ -71,7 +71,8 @@ impl<'a> Upload<'a> {
         Ok(run_until_signal(writer.execute(call, effort)).await.context(OutcomeUnknown)??.1)
     }
 
-    /// Stages the data, and imports it by one request of any length. Returns the module's answer, and its log index.
+    /// Stages the data, and imports it in a single request, however long that takes. Returns the module's response and
+    /// its log index.
     pub(super) async fn import_at_once(self, writer: &mut TableWriter<'_>, call: Call) -> anyhow::Result<(Value, u64)> {
         let imported = match self.stage(writer).await {
             Ok(()) => run_until_signal(writer.execute(call, Effort::Unknown)).await.context(OutcomeUnknown).flatten(),
@@ -80,10 +81,10 @@ impl<'a> Upload<'a> {
         self.end(writer, imported).await
     }
 
-    /// Frees the staged data if the import has failed.
+    /// Returns `imported`. If the import has definitely failed, frees the staged data first.
     pub(super) async fn end<T>(self, writer: &mut TableWriter<'_>, imported: anyhow::Result<T>) -> anyhow::Result<T> {
         if imported.as_ref().is_err_and(|error| !error.is::<OutcomeUnknown>()) {
-            // If this fails, the next import or swap frees the data.
+            // Ignore errors: the next import or module swap frees the data anyway.
             let end = Call::Stage { id: self.id(), offset: 0, is_end: true };
             let _ = run_until_signal(writer.tables.execute(&end, writer.knows_steps)).await;
         }

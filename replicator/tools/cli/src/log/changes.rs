@@ -1,4 +1,4 @@
-//! `replicator log changes`: lists who has changed the cluster, and its elections.
+//! `replicator log changes`: prints the audit log of operators' changes and of elections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ impl Gap {
         Self { node_id, reason: "no_answer", before_us: None, message }
     }
 
-    /// Returns the gap that a change has left if it has removed a node. The description is then `remove NAME`.
+    /// If `change` is `remove NAME`, returns the gap left by that node, whose audit records are gone with it.
     fn of_removal(change: &Change) -> Option<Self> {
         let node_id = change.change.strip_prefix("remove ").filter(|name| !name.contains(' '))?.to_owned();
         let message = format!("its records left with it when it was removed, at {}", output::utc(change.time_us));
@@ -93,8 +93,8 @@ async fn changes_of(client: &Client, node: &NodeSurvey) -> anyhow::Result<ListCh
     Ok(client.admin(&node.endpoint).await?.list_changes(ListChangesRequest {}).await?.into_inner())
 }
 
-/// Merges the changes that the nodes have recorded, oldest first. All nodes record each election, and the first record
-/// counts. Of an import that has moved to another node, the record that has got farthest counts.
+/// Merges the nodes' audit records, oldest first. Every node records an election, so only the earliest record is kept.
+/// For an import that failed over to another node, the record with the most progress is kept.
 fn merge(mut recorded: Vec<Change>) -> Vec<Change> {
     recorded.sort_by_key(|change| change.time_us);
     let mut elections = BTreeSet::new();

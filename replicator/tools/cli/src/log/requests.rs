@@ -1,4 +1,4 @@
-//! `replicator log requests`: lists who has asked for what, when, and what the answer was.
+//! `replicator log requests`: replays the log to list each request with its user, time and response.
 
 use std::{collections::VecDeque, path::PathBuf};
 
@@ -74,7 +74,7 @@ pub(super) async fn run(args: RequestsArgs) -> Result<(), Failure> {
         Some(path) => Source::open(path, cluster.output.output)?,
         None => {
             let replica = Replica::choose(&cluster, node.as_deref()).await?;
-            // Calls of that very microsecond must be included.
+            // Start 1 µs earlier, so that calls at exactly `since` are included.
             let reach = since.map_or(Reach::Farthest, |since| Reach::Time(since.saturating_sub(1)));
             Source::Log(Box::new(replica.download(reach).await?))
         }
@@ -129,7 +129,7 @@ pub(super) async fn run(args: RequestsArgs) -> Result<(), Failure> {
     })
 }
 
-/// Returns the caller's name, or what stands for one that is missing.
+/// Returns the caller's name, or else `-`, `(timer)` or `(fetch)`.
 pub(crate) fn caller_text(call: &LoggedCall) -> String {
     output::escape(call.caller().unwrap_or(match call.kind {
         CallKind::Request => "-",
@@ -138,7 +138,7 @@ pub(crate) fn caller_text(call: &LoggedCall) -> String {
     }))
 }
 
-/// Describes what a call has asked for on one line.
+/// Formats a call's request on one line. A fetch is shown as its HTTP method and URL.
 pub(crate) fn call_text(call: &LoggedCall) -> String {
     match ServiceCall::read(&call.request).filter(|_| call.kind == CallKind::Fetch) {
         Some(ServiceCall { arguments, .. }) => {
@@ -160,52 +160,52 @@ pub(crate) fn request_text(request: &[u8]) -> String {
     }
 }
 
-/// The outcome of a call in one word, and the answer or the reason.
-fn outcome(result: Result<&RequestResult, &RequestRefusal>) -> (&'static str, Answer) {
+/// Returns a label for a call's outcome, such as `ok` or `trapped`, and the response or error message.
+fn outcome(result: Result<&RequestResult, &RequestRefusal>) -> (&'static str, ResponseBody) {
     let result = match result {
         Ok(result) => result,
-        Err(refusal) => return ("refused by the node", Answer::Value(refusal.to_string().into())),
+        Err(refusal) => return ("refused by the node", ResponseBody::Value(refusal.to_string().into())),
     };
     match client_response(result) {
-        Err(trap) => ("trapped", Answer::Value(trap.to_string().into())),
+        Err(trap) => ("trapped", ResponseBody::Value(trap.to_string().into())),
         Ok(response) => {
             let answer = serde_json::from_slice::<Value>(response).unwrap_or_default();
             let named = [("ok", "ok"), ("error", "refused"), ("invalid", "invalid")];
             let found = named.into_iter().find_map(|(name, word)| Some((word, answer.get(name)?.clone())));
             match (found, result) {
-                (Some((word, value)), _) => (word, Answer::Value(value)),
-                (None, RequestResult::Reply(_)) => ("ok", Answer::Bytes(response.to_vec())),
-                (None, RequestResult::Trap(_)) => ("refused", Answer::Bytes(response.to_vec())),
+                (Some((word, value)), _) => (word, ResponseBody::Value(value)),
+                (None, RequestResult::Reply(_)) => ("ok", ResponseBody::Bytes(response.to_vec())),
+                (None, RequestResult::Trap(_)) => ("refused", ResponseBody::Bytes(response.to_vec())),
             }
         }
     }
 }
 
-fn call_outcome(call: &LoggedCall) -> (&'static str, Answer) {
+fn call_outcome(call: &LoggedCall) -> (&'static str, ResponseBody) {
     match outcome(call.shown_result().as_ref()) {
         ("refused", answer) if call.kind == CallKind::Fetch => ("failed", answer),
         outcome => outcome,
     }
 }
 
-enum Answer {
-    /// What a service's method has returned, or a reason.
+enum ResponseBody {
+    /// A service method's return value, or an error message.
     Value(Value),
-    /// The answer of a module of bytes.
+    /// The raw response of a module that isn't a service.
     Bytes(Vec<u8>),
 }
 
-/// Describes the answer to a request on one line. Long answers are cut.
+/// Formats a request's outcome on one line, truncating a long response.
 pub(crate) fn answer_text(result: Result<&RequestResult, &RequestRefusal>) -> String {
     outcome_text(outcome(result))
 }
 
-fn outcome_text((word, answer): (&str, Answer)) -> String {
+fn outcome_text((word, answer): (&str, ResponseBody)) -> String {
     let answer = match answer {
-        Answer::Value(Value::String(text)) => preview(text.as_bytes()),
-        Answer::Value(Value::Null) => String::new(),
-        Answer::Value(value) => preview(value.to_string().as_bytes()),
-        Answer::Bytes(bytes) => preview(&bytes),
+        ResponseBody::Value(Value::String(text)) => preview(text.as_bytes()),
+        ResponseBody::Value(Value::Null) => String::new(),
+        ResponseBody::Value(value) => preview(value.to_string().as_bytes()),
+        ResponseBody::Bytes(bytes) => preview(&bytes),
     };
     match word {
         "ok" if answer.is_empty() => "ok".to_owned(),
@@ -230,9 +230,9 @@ fn call_json(call: &LoggedCall) -> Value {
         "fuel_limit": call.fuel.map(|fuel| fuel.limit),
     });
     if let Some(shown) = &call.shown {
-        // Programs may want the bytes themselves too.
+        // The module has decoded its messages for display. Include the raw bytes too, for scripts.
         json = with_bytes(json, "request", &call.request);
-        if let (_, Answer::Bytes(bytes)) = outcome(call.result.as_ref()) {
+        if let (_, ResponseBody::Bytes(bytes)) = outcome(call.result.as_ref()) {
             json["answer_hex"] = output::hex(&bytes).into();
         }
         for (event, shown) in events.iter_mut().zip(&shown.events) {
@@ -248,8 +248,8 @@ fn call_json(call: &LoggedCall) -> Value {
         None => json = with_bytes(json, "request", &call.request),
     }
     match answer {
-        Answer::Value(value) => json["answer"] = value,
-        Answer::Bytes(bytes) => json = with_bytes(json, "answer", &bytes),
+        ResponseBody::Value(value) => json["answer"] = value,
+        ResponseBody::Bytes(bytes) => json = with_bytes(json, "answer", &bytes),
     }
     json
 }

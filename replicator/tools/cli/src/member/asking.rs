@@ -1,8 +1,8 @@
-//! Takes a change of the members or of the primary to the cluster, and waits for the answer.
+//! Submits a membership change or a leadership transfer, and waits for the result.
 //!
-//! The command decides nothing. Any node passes the change on to the steward that decides about it, and returns that
-//! one's answer: done, refused, or waiting. A change that waits, for example for a member that is catching up, is asked
-//! for again. Nodes of release 0.6 and before pass nothing on, so the next node is asked in their place.
+//! Any node forwards the change to the steward, the component that decides about planned changes, and returns its
+//! result: done, rejected, or pending. A pending change, for example while a member catches up, is retried. Nodes up to
+//! release 0.6 don't forward, so the command tries the next node instead.
 
 use std::{
     cmp::Reverse,
@@ -26,13 +26,13 @@ use crate::{
     status::{NodeSurvey, answers, describe_mixed_clusters, find_nodes, not_ready},
 };
 
-/// How long a command asks again for a change that waits, unless it has a `--timeout`.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The pause before the cluster is asked again.
+/// How long a pending change is retried by commands that have no `--timeout`.
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Delay between two attempts or status checks of a membership change.
 pub(super) const POLL: Duration = Duration::from_millis(100);
 
-/// Returns the nodes that take part in the cluster, the best informed one first. A removed node, or one that is joining
-/// again, doesn't. Fails if there is none, or if the nodes belong to several clusters.
+/// Returns the active members among `nodes`, the most up-to-date first. Removed and rejoining nodes are omitted. Fails
+/// if there is no active member, or if the nodes belong to several clusters.
 pub(super) fn participants(nodes: &[NodeSurvey]) -> anyhow::Result<Vec<(&str, &StatusResponse)>> {
     use NodeState::{Candidate, Follower, Primary, Quarantined, Witness};
     if let Some(mixture) = describe_mixed_clusters(nodes) {
@@ -52,33 +52,33 @@ pub(super) fn serves(status: &StatusResponse) -> bool {
     !status.witness && not_ready(status).is_none()
 }
 
-/// Creates a request whose caller asks again while the change waits.
+/// Wraps `message` with [`WAITING_KEY`], so that the node returns at once while the change is pending.
 pub(super) fn request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(WAITING_KEY, 1.into());
     request
 }
 
-/// Asks a cluster for changes.
-pub(super) struct Asker {
+/// Submits membership changes and leadership transfers, retrying until a deadline.
+pub(super) struct ChangeSubmitter {
     pub(super) client: Client,
     format: Format,
     until: Instant,
 }
 
-impl Asker {
+impl ChangeSubmitter {
     pub(super) fn new(cluster: &ClusterArgs, timeout: Duration) -> anyhow::Result<Self> {
         Ok(Self { client: cluster.client()?, format: cluster.format(), until: Instant::now() + timeout })
     }
 
-    /// Makes `call` at one node after the other, until it has a final answer. `call` also gets all nodes' statuses, the
-    /// best informed one first. The node called `last` is asked only if no other one serves.
+    /// Tries `call` on each node in turn until the result is final or the deadline passes. `call` also gets all
+    /// members' statuses, the most up-to-date first. The node named `last` is tried after the other ready replicas.
     pub(super) async fn ask<T>(
         &self,
         last: Option<&str>,
-        mut call: impl AsyncFnMut(Admin, &[&StatusResponse]) -> Result<T, Setback>,
+        mut call: impl AsyncFnMut(Admin, &[&StatusResponse]) -> Result<T, AttemptError>,
     ) -> anyhow::Result<T> {
-        // The attempts on one connection share a record in `log changes`.
+        // Reuse connections, because retries on one connection share a single record in `log changes`.
         let (mut has_waited, mut connections) = (false, HashMap::<String, Admin>::new());
         loop {
             let nodes = find_nodes(&self.client, None).await;
@@ -93,13 +93,13 @@ impl Asker {
                 };
                 let answer = match admin {
                     Ok(admin) => call(connections.entry(endpoint.to_owned()).or_insert(admin).clone(), &statuses).await,
-                    Err(error) => Err(Setback::WrongNode(Status::from_error(error.into()))),
+                    Err(error) => Err(AttemptError::WrongNode(Status::from_error(error.into()))),
                 };
                 match answer {
                     Ok(answer) => return Ok(answer),
-                    Err(Setback::Final(status)) => return Err(status.into()),
-                    Err(Setback::WrongNode(status)) => error = status.into(),
-                    Err(Setback::Waiting(status)) => {
+                    Err(AttemptError::Final(status)) => return Err(status.into()),
+                    Err(AttemptError::WrongNode(status)) => error = status.into(),
+                    Err(AttemptError::Waiting(status)) => {
                         if Instant::now() < self.until && !std::mem::replace(&mut has_waited, true) {
                             output::print_remark(self.format, &format!("waiting: {}", status.message()));
                         }
@@ -116,19 +116,19 @@ impl Asker {
     }
 }
 
-/// Why one call hasn't made a change. The command fails with the last status if it gives up.
+/// Why an attempt to change the membership failed. After the deadline, the command fails with the last status.
 #[derive(Debug)]
-pub(super) enum Setback {
-    /// The change's obstacle is about to go, so the command asks again after a pause.
+pub(super) enum AttemptError {
+    /// The change is blocked temporarily. Retry after a delay.
     Waiting(Status),
-    /// The node that was asked can't answer for the cluster, so the command asks the next one.
+    /// The contacted node can't handle the change. Try the next node.
     WrongNode(Status),
-    /// The cluster has refused the change, or doesn't know its result.
+    /// The cluster has rejected the change, or its outcome is unknown. Don't retry.
     Final(Status),
 }
 
-impl From<Status> for Setback {
-    /// Classifies a node's answer. Releases up to 0.6 show two of the cases only in the text of their error.
+impl From<Status> for AttemptError {
+    /// Classifies a node's error. Up to release 0.6, "pending" and "not the primary" show only in the message text.
     fn from(status: Status) -> Self {
         let is_unreachable = status.source().is_some();
         let is_not_running = status.code() == Code::Unavailable && !status.details().is_empty();

@@ -27,10 +27,9 @@ use crate::{
     sql::writer::{TableWriter, WriteArgs},
 };
 
-/// Timeout of one request to switch modules. It is long, because if the switch is refused, a repeated request does all
-/// of its work again.
-const SWITCH_MAX: Duration = Duration::from_secs(60);
-/// A shorter pause is announced only with --max-pause.
+/// Timeout of one activation or rollback RPC. It is long, because retrying a rejected swap repeats all of its work.
+const SWAP_TIMEOUT: Duration = Duration::from_secs(60);
+/// A swap that pauses the service for less than this is reported only with `--max-pause`.
 const NOTABLE_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
@@ -103,12 +102,13 @@ enum Incoming<'a> {
 }
 
 impl SwitchArgs {
-    /// Returns a connection whose timeout begins now.
+    /// Returns an admin client whose `--timeout` starts now.
     fn nodes(&self) -> anyhow::Result<Nodes> {
         Ok(Nodes::new(self.cluster.client()?, self.timeout))
     }
 
-    /// Tries to replace `expected` on this computer. None if the cluster would do nothing, or answer with an error.
+    /// Simulates locally the swap from the module `expected` to `incoming`. None if the swap would be a no-op, or if
+    /// the cluster would reject it because a module is missing or `expected` isn't active.
     async fn rehearse(
         &self,
         nodes: &Nodes,
@@ -144,8 +144,8 @@ impl SwitchArgs {
         Ok(self.check_runs(&check)?)
     }
 
-    /// Names what changes in the past of waiting runs. Fails if the module can't continue them all, unless the
-    /// operator accepts that.
+    /// Warns about waiting workflow runs whose past calls differ in the new module. Fails if the module can't resume
+    /// all runs, unless `--strand-runs` is given.
     fn check_runs(&self, LossCheck { rehearsal, .. }: &LossCheck) -> anyhow::Result<()> {
         changed_past_text(&rehearsal.stranded)
             .iter()
@@ -164,7 +164,8 @@ impl SwitchArgs {
         announce_pause(self.cluster.format(), rehearsal.pause, self.max_pause)
     }
 
-    /// Passes on what the active module says about its migrations, and waits for those that run in steps.
+    /// Waits for the active module's backfills, and prints its migration warnings, except for the losses already
+    /// `named`.
     async fn finish_migrations(&self, named: &[Loss]) -> anyhow::Result<()> {
         let args = WriteArgs { yes: self.yes, max_pause: None };
         let mut writer = match TableWriter::connect(&self.cluster, None, &args).await {
@@ -180,7 +181,8 @@ impl SwitchArgs {
         if writer.knows_steps { writer.finish_migrations(is_named).await.map(drop) } else { Ok(()) }
     }
 
-    /// Shows what would be lost, and fails if the operator doesn't accept that. None if the losses are unknown.
+    /// Simulates the swap, prints the data that it would lose, and fails if the operator declines. None if there is no
+    /// result, for example with `--skip-check`.
     async fn accept_losses(
         &self,
         nodes: &Nodes,
@@ -208,7 +210,7 @@ impl SwitchArgs {
             Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::Backfill(_))) => {
                 return Err(error.into());
             }
-            // The cluster refuses the module too, and says why.
+            // The cluster will reject the module too, with its own explanation.
             Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::ModuleRefused(_))) => {
                 return Ok(None);
             }
@@ -266,16 +268,16 @@ impl SwitchArgs {
     }
 }
 
-/// Returns the hash of the module to replace: the given one, or the active one. It is determined once, so that a
-/// request that is repeated after a lost answer takes effect only once.
-async fn expected_active_module(cluster: &Nodes, said: Option<&str>) -> anyhow::Result<Bytes> {
-    match said {
+/// Resolves `--expected`, or else returns the active module's hash. It is resolved only once, so that the activation is
+/// an idempotent compare-and-swap that can be retried.
+async fn expected_active_module(cluster: &Nodes, given: Option<&str>) -> anyhow::Result<Bytes> {
+    match given {
         Some(digits) => cluster.find_hash(digits).await,
         None => cluster.active().await,
     }
 }
 
-pub async fn run(ActivateArgs { module, expected: said, common }: ActivateArgs) -> Result<(), Failure> {
+pub async fn run(ActivateArgs { module, expected: given, common }: ActivateArgs) -> Result<(), Failure> {
     let (cluster, file) = (common.nodes()?, Path::new(&module));
     let (hash, bytes) = if whole_hash(&module).is_some() || !(file.is_file() || module.contains(['/', '.'])) {
         (cluster.find_hash(&module).await?, None)
@@ -284,16 +286,16 @@ pub async fn run(ActivateArgs { module, expected: said, common }: ActivateArgs) 
         (upload::hash(&bytes), Some(bytes))
     };
     let incoming = bytes.as_ref().map_or(Incoming::Stored(&hash), Incoming::File);
-    let expected = expected_active_module(&cluster, said.as_deref()).await?;
+    let expected = expected_active_module(&cluster, given.as_deref()).await?;
     if common.dry_run {
         return common.print_dry_run(&cluster, incoming, &expected).await;
     }
     let check = common.accept_losses(&cluster, incoming, &expected).await?;
     let cluster = cluster.renew(common.timeout);
     let done = match bytes {
-        // Check --expected before the upload: activating the expected module again changes nothing, but fails if another
-        // one is active.
-        Some(bytes) if said.is_none() || activate_module(&cluster, &expected, &expected).await.is_ok() => {
+        // Check `--expected` before the upload: reactivating the expected module is a no-op, but fails if another is
+        // active.
+        Some(bytes) if given.is_none() || activate_module(&cluster, &expected, &expected).await.is_ok() => {
             upload::judge(&upload::upload_to_all(&cluster, bytes, common.timeout).await?)?;
             activate_module(&cluster, &hash, &expected).await.map_err(|error| add_upload_hint(error, &hash))?
         }
@@ -302,7 +304,7 @@ pub async fn run(ActivateArgs { module, expected: said, common }: ActivateArgs) 
     common.conclude(done, check).await
 }
 
-/// Adds to the error of a refused activation that the new module stays uploaded, and how to delete it.
+/// Extends the error of a rejected activation with a hint that the module stays uploaded, and how to delete it.
 fn add_upload_hint(error: anyhow::Error, hash: &[u8]) -> anyhow::Error {
     if error.downcast_ref::<Status>().is_none_or(is_transient) {
         return error; // The activation may have succeeded.
@@ -321,7 +323,7 @@ pub async fn activate_module(
     expected: &Bytes,
 ) -> anyhow::Result<pb::ActivateModuleResponse> {
     let order = pb::ActivateModuleRequest { sha256: module.clone(), expected_sha256: expected.clone() };
-    let switch = async |mut admin: Admin| admin.activate_module(cluster.within(SWITCH_MAX, order.clone())).await;
+    let switch = async |mut admin: Admin| admin.activate_module(cluster.within(SWAP_TIMEOUT, order.clone())).await;
     Ok(cluster.call(switch).await?.into_inner())
 }
 
@@ -333,7 +335,7 @@ pub async fn roll_back(RollbackArgs { expected, common }: RollbackArgs) -> Resul
     }
     let check = common.accept_losses(&cluster, Incoming::Previous, &expected).await?;
     let (cluster, order) = (cluster.renew(common.timeout), pb::RollbackModuleRequest { expected_sha256: expected });
-    let roll_back = async |mut admin: Admin| admin.rollback_module(cluster.within(SWITCH_MAX, order.clone())).await;
+    let roll_back = async |mut admin: Admin| admin.rollback_module(cluster.within(SWAP_TIMEOUT, order.clone())).await;
     common.conclude(cluster.call(roll_back).await?.into_inner(), check).await
 }
 

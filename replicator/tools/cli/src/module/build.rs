@@ -64,7 +64,8 @@ pub(super) async fn run(BuildArgs { source, out, output }: BuildArgs) -> Result<
     output::print(output.output, json, || format!("built {shown} ({})\n{hash}", output::bytes(module.len() as u64)))
 }
 
-/// Fails if a migration fails, or if a statement doesn't fit the tables. A service may lack its configuration here.
+/// Fails if a migration fails, or if a SQL statement doesn't match the schema. Ignores other findings, because the
+/// service runs without its configuration here.
 async fn check_tables(module: &[u8]) -> Result<(), Failure> {
     let report = trial::check(Bytes::copy_from_slice(module), 0, Bytes::new()).await?;
     let refused = report.results.into_iter().filter(|result| result.finding == Finding::Refused);
@@ -76,7 +77,7 @@ async fn check_tables(module: &[u8]) -> Result<(), Failure> {
     if faults.is_empty() { Ok(()) } else { Err(anyhow!("{}", faults.join("\n")).into()) }
 }
 
-/// Writes a module by way of a temporary file, so that it is never half written. Creates its folder if necessary.
+/// Writes `module` atomically through a temporary file. Creates the parent directory if necessary.
 pub(super) fn write_module(file: &Path, module: &[u8]) -> anyhow::Result<()> {
     let new = file.with_extension(format!("wasm.{}", std::process::id()));
     let folder = file.parent().map_or(Ok(()), fs::create_dir_all);

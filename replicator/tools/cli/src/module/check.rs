@@ -85,7 +85,7 @@ fn examples(file: &[u8]) -> Result<Vec<Example>, Failure> {
     Ok(given.map(example).collect())
 }
 
-/// Name of a field that says which user sends an example request. The module doesn't get it.
+/// JSON key that names the sender of an example request. It is removed before the module gets the request.
 const USER: &str = "$user";
 
 /// Parses a sequence of JSON objects. None if the text contains anything else.
@@ -134,7 +134,7 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
     judge(&report)
 }
 
-/// Fails if the report has found the module refused, or not deterministic.
+/// Fails if `report` finds that a cluster would reject the module, or that the module is nondeterministic.
 pub fn judge(report: &Report) -> Result<(), Failure> {
     let told = |finding: Finding| {
         let results = report.results.iter().filter(|result| result.finding == finding);
@@ -152,7 +152,7 @@ pub fn judge(report: &Report) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the word and colour for a finding, and what kind of failure it is.
+/// Returns a finding's label, its colour, and for failures the `kind` in the JSON output.
 pub const fn finding_style(finding: Finding) -> (&'static str, AnsiColor, Option<&'static str>) {
     match finding {
         Finding::Ok => ("ok", AnsiColor::Green, None),

@@ -86,7 +86,7 @@ pub(super) async fn run(args: DiffArgs) -> Result<(), Failure> {
     compare(source.history(), &args.module, from..=until, format)
 }
 
-/// Runs the new module beside the old one, and reports the differences.
+/// Replays `entries` with both the recorded module and the module file `module`, and prints the differences.
 pub(crate) fn compare(
     history: &dyn History,
     module: &Path,

@@ -33,7 +33,7 @@ pub(super) struct DifferingParts {
 }
 
 impl DifferingParts {
-    /// Compares the `results` of the active and the new module. `shown` has their translations.
+    /// Compares the `results` of the active and the new module. `shown` is the same pair, decoded for display.
     pub(super) fn new(results: [&AppliedEntry; 2], shown: [&AppliedEntry; 2]) -> Self {
         let mut listed = Vec::new();
         let outcomes = results.map(outcome_bytes);
@@ -63,7 +63,7 @@ impl DifferingParts {
     }
 }
 
-/// Formats two values by their translations, or by their bytes if the translations hide that they differ.
+/// Formats two values in their decoded form `shown`. Adds the raw bytes if only these differ.
 fn texts(values: [&[u8]; 2], shown: [&[u8]; 2]) -> [String; 2] {
     if values[0] != values[1] && shown[0] == shown[1] {
         return excerpts(values).map(|bytes| format!("{} with the bytes {bytes}", preview(shown[0])));
@@ -71,7 +71,7 @@ fn texts(values: [&[u8]; 2], shown: [&[u8]; 2]) -> [String; 2] {
     excerpts(shown)
 }
 
-/// Formats the push at `index` of both results, of which one may have no such push.
+/// Formats the push at `index` of both results, or `none` for a result that has no such push.
 fn push_texts(results: [&AppliedEntry; 2], shown: [&AppliedEntry; 2], index: usize) -> [String; 2] {
     let [payloads, shown] = [results, shown]
         .map(|both| both.map(|applied| applied.pushes.get(index).map_or(&[][..], |push| &push.payload)));

@@ -1,4 +1,4 @@
-//! Finds out before an activation what it would lose, asks the operator, and keeps the state from before it.
+//! Simulates an activation locally to find data loss, asks the operator to confirm, and saves the previous state.
 
 use std::{
     env, fs,
@@ -26,17 +26,17 @@ use crate::{
     snapshot::until::save_at,
 };
 
-/// An activation that was tried on this computer, with the data of the cluster.
+/// The result of simulating an activation locally, on a copy of the cluster's state.
 pub(super) struct LossCheck {
     pub(super) replica: Replica,
     history: DownloadedHistory,
     pub(super) rehearsal: Rehearsal,
 }
 
-/// How often a failed download is repeated.
+/// Maximum number of retries of a failed state download.
 const RETRIES_MAX: usize = 2;
 
-/// Downloads the newest state. If a replica dies or can't give its state, asks another one.
+/// Downloads the newest image and the log after it. After a failure, retries with another replica.
 async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica), Failure> {
     let mut failed: Vec<String> = Vec::new();
     loop {
@@ -49,7 +49,7 @@ async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica),
 }
 
 impl LossCheck {
-    /// Lets `module` take over the cluster's state here. The download of the state may take up to `timeout`.
+    /// Downloads the cluster's state within `timeout`, and simulates the swap to `module` on it.
     pub(super) async fn run(cluster: &ClusterArgs, module: Bytes, timeout: Duration) -> Result<Self, Failure> {
         keep_memory_once();
         let downloaded = tokio::time::timeout(timeout, download(cluster));
@@ -82,7 +82,7 @@ impl LossCheck {
         })
     }
 
-    /// Reads the entries up to `wanted`, from another replica if the one that gave the state fails.
+    /// Downloads the log entries up to `wanted`. Falls back to another replica if the current replica fails.
     async fn catch_up(&mut self, cluster: &ClusterArgs, wanted: LogIndex) -> Result<(), Failure> {
         let read = self.replica.catch_up(&mut self.history, wanted).await;
         if read.is_ok() {
@@ -134,7 +134,7 @@ fn default_folder() -> anyhow::Result<PathBuf> {
     Ok(base.ok_or_else(|| anyhow!("HOME isn't set, and --save-dir names no folder"))?.join("replicator"))
 }
 
-/// Lists losses, one on each indented line.
+/// Formats each data loss as an indented line.
 pub(super) fn losses_text(losses: &Losses) -> String {
     let lines: String = losses.list.iter().map(|loss| format!("  {}\n", output::escape(&loss.to_string()))).collect();
     let doubt = "  The schemas differ, so a conversion may have moved some of this to another place.\n";
@@ -143,13 +143,14 @@ pub(super) fn losses_text(losses: &Losses) -> String {
     if losses.migrates && losses.list.iter().any(may_have_moved) { lines + doubt } else { lines }
 }
 
-/// Names the runs that a module can't continue. None if there are none.
+/// Lists the waiting workflow runs that the new module can't resume. None if there are none.
 pub(super) fn stranded_text(StrandedRuns { count, examples, .. }: &StrandedRuns) -> Option<String> {
     let runs = output::count(*count, "waiting run");
     (*count > 0).then(|| format!("the module can't continue {runs}:\n  {}", examples.join("\n  ")))
 }
 
-/// Names the past requests and writes of waiting runs that have other values in a module. None if there are none.
+/// Lists the past calls of waiting workflow runs that the new module would make with other values. None if there are
+/// none.
 pub(super) fn changed_past_text(runs: &StrandedRuns) -> Option<String> {
     let lines = runs.changed_calls.iter().map(|(call, runs)| {
         let (count, more) =
@@ -171,12 +172,12 @@ pub(super) fn losses_json(losses: &Losses) -> Value {
     losses.list.iter().map(each).collect()
 }
 
-/// Asks whether the activation should go on. Where no person is at the terminal, it does.
+/// Asks the operator to confirm the activation. Returns true without asking if there is no terminal.
 pub fn confirm() -> io::Result<bool> {
     Ok(ask("Activate it anyway?")?.unwrap_or(true))
 }
 
-/// Says how long a change will pause the service, and fails if that is more than `max`.
+/// Prints how long a change will pause the service. Fails instead if `pause` exceeds `max`.
 pub(crate) fn announce_pause(format: Format, pause: Duration, max: Option<Duration>) -> anyhow::Result<()> {
     let text = format!("pause for about {pause:.1?}, as measured on this computer");
     anyhow::ensure!(max.is_none_or(|max| pause <= max), "the service would {text}, which is more than --max-pause");
@@ -184,13 +185,13 @@ pub(crate) fn announce_pause(format: Format, pause: Duration, max: Option<Durati
     Ok(())
 }
 
-/// Asks for a yes or a no. None if no person is at the terminal.
+/// Asks a yes/no question. None unless the process runs in the foreground of a terminal.
 pub(crate) fn ask(question: &str) -> io::Result<Option<bool>> {
     let is_in_foreground = tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
     if !is_in_foreground || !io::stdout().is_terminal() || !io::stderr().is_terminal() {
         return Ok(None);
     }
-    let _ = tcflush(io::stdin(), QueueSelector::IFlush); // What was typed before the question is no answer.
+    let _ = tcflush(io::stdin(), QueueSelector::IFlush); // Discard input typed before the prompt.
     write!(io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;

@@ -57,11 +57,11 @@ const LICENSES: [(&str, &str); 2] = [
     ("LICENSE-MIT", include_str!("../../../../../LICENSE-MIT")),
 ];
 
-/// What a new crate begins with.
+/// A project template of `module new`.
 struct Template {
     /// What the module does, for the command's output.
     about: &'static str,
-    /// The paths and texts of the files that only this template has.
+    /// The path and content of each file that is specific to this template.
     files: &'static [(&'static str, &'static str)],
     /// The interface, from which the page's client is generated. None if the module is no service.
     interface: Option<&'static str>,

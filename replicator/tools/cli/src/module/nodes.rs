@@ -1,4 +1,4 @@
-//! Sends an operator's calls about modules to any replica, and to the next one if it can't answer.
+//! Sends admin RPCs about modules to any replica, and fails over to the next replica after transient errors.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -18,13 +18,13 @@ use super::super::{
     status::{NodeSurvey, Surveyor, answers, find_nodes, warn_if_old},
 };
 
-/// The time-out of a call that lists modules, which needs a few round trips and no flush.
-const CALL_MAX: Duration = Duration::from_secs(15);
-/// The least time for such a call, even if a slow upload has used up the command's time.
-const CALL_MIN: Duration = Duration::from_secs(5);
-/// Pause between two rounds of attempts.
-const RETRY: Duration = Duration::from_millis(200);
-/// For this long after its answer, a replica gets the next call without a new survey. It ends no wait.
+/// Maximum timeout of the RPC that lists modules, which needs a few round trips and no fsync.
+const LIST_TIMEOUT_MAX: Duration = Duration::from_secs(15);
+/// Minimum timeout of the RPC that lists modules, even if a slow upload has used up the command's deadline.
+const LIST_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+/// Backoff after all replicas have been tried.
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// How long after a successful RPC the same replica is reused, without querying all nodes' status again.
 const REUSE_MAX: Duration = Duration::from_secs(1);
 /// How many hexadecimal digits of a module's hash an operator must give at least.
 const DIGITS_MIN: usize = 6;
@@ -32,34 +32,34 @@ const DIGITS_MIN: usize = 6;
 /// The gRPC client for one node's admin service.
 pub type Admin = AdminServiceClient<Channel>;
 
-/// Sends calls about modules to one replica after the other, until one of them answers.
+/// An admin client that tries each replica in turn until an RPC succeeds or a deadline passes.
 pub struct Nodes {
     pub(super) client: Client,
     /// When [`Self::call`] stops retrying.
     deadline: Instant,
-    last_answer: Mutex<Option<LastAnswer>>,
+    last_replica: Mutex<Option<LastReplica>>,
 }
 
-/// The replica that answered the last call. A survey and a new connection would take five round trips or more.
-struct LastAnswer {
+/// The replica that handled the last RPC. Reusing it saves a status query and a handshake: five round trips or more.
+struct LastReplica {
     endpoint: String,
-    /// The call's connection. None after an upload, whose connection is slow to notice a frozen node.
+    /// The open connection. None after an upload, whose connection detects a frozen node only slowly.
     admin: Option<Admin>,
     at: Instant,
 }
 
 impl Nodes {
     pub fn new(client: Client, within: Duration) -> Self {
-        Self { client, deadline: Instant::now() + within, last_answer: Mutex::default() }
+        Self { client, deadline: Instant::now() + within, last_replica: Mutex::default() }
     }
 
-    /// Returns a successor whose timeout begins now, and which takes over the connection.
+    /// Returns a client with a new deadline, `within` from now, and moves the cached connection to it.
     pub(super) fn renew(&self, within: Duration) -> Self {
-        Self { last_answer: Mutex::new(self.replace_last_answer(None)), ..Self::new(self.client.clone(), within) }
+        Self { last_replica: Mutex::new(self.replace_last_replica(None)), ..Self::new(self.client.clone(), within) }
     }
 
-    fn replace_last_answer(&self, new: Option<LastAnswer>) -> Option<LastAnswer> {
-        std::mem::replace(&mut *self.last_answer.lock().unwrap_or_else(PoisonError::into_inner), new)
+    fn replace_last_replica(&self, new: Option<LastReplica>) -> Option<LastReplica> {
+        std::mem::replace(&mut *self.last_replica.lock().unwrap_or_else(PoisonError::into_inner), new)
     }
 
     pub async fn survey(&self) -> Vec<NodeSurvey> {
@@ -72,15 +72,15 @@ impl Nodes {
         answers(&nodes).filter(|(_, status)| !status.witness).map(|(endpoint, _)| endpoint.to_owned()).collect()
     }
 
-    /// Says so if the replica that has answered the last call may have an old state.
+    /// Warns if the replica that handled the last RPC may have stale state.
     pub(super) async fn warn_if_old(&self, format: Format) {
-        let Some(LastAnswer { endpoint, .. }) = self.replace_last_answer(None) else { return };
+        let Some(LastReplica { endpoint, .. }) = self.replace_last_replica(None) else { return };
         if let Ok(status) = self.client.status(&endpoint, false).await {
             warn_if_old(&status, format);
         }
     }
 
-    /// Calls one replica after the other, until one gives a definite answer.
+    /// Tries `call` on each replica in turn until it succeeds, fails permanently, or the deadline passes.
     pub async fn call<T>(&self, call: impl AsyncFn(Admin) -> Result<T, Status>) -> anyhow::Result<T> {
         self.call_over(false, call).await
     }
@@ -93,8 +93,8 @@ impl Nodes {
     async fn call_over<T>(&self, is_upload: bool, call: impl AsyncFn(Admin) -> Result<T, Status>) -> anyhow::Result<T> {
         let mut last = None;
         loop {
-            let (endpoints, mut open) = match self.replace_last_answer(None) {
-                Some(LastAnswer { endpoint, admin, at }) if at.elapsed() < REUSE_MAX => (vec![endpoint], admin),
+            let (endpoints, mut open) = match self.replace_last_replica(None) {
+                Some(LastReplica { endpoint, admin, at }) if at.elapsed() < REUSE_MAX => (vec![endpoint], admin),
                 _ => (self.replicas().await, None),
             };
             for endpoint in endpoints {
@@ -110,12 +110,11 @@ impl Nodes {
                 };
                 match answered {
                     Ok(answer) => {
-                        self.replace_last_answer(Some(LastAnswer { endpoint, admin: reusable, at: Instant::now() }));
+                        self.replace_last_replica(Some(LastReplica { endpoint, admin: reusable, at: Instant::now() }));
                         return Ok(answer);
                     }
                     Err(status) if !is_transient(&status) => return Err(status.into()),
-                    // The client library has given up waiting, and its message doesn't say what to do. An error from a
-                    // node would have details.
+                    // A status without details is a client-side timeout, whose message gives no advice.
                     Err(status)
                         if status.details().is_empty()
                             && matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded) =>
@@ -129,15 +128,15 @@ impl Nodes {
                     break;
                 }
             }
-            if Instant::now() + RETRY >= self.deadline {
+            if Instant::now() + RETRY_BACKOFF >= self.deadline {
                 let nobody = || anyhow!("no replica answers; is the cluster running, and are these client addresses?");
                 return Err(last.unwrap_or_else(nobody));
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
-    /// Creates a request with a deadline of `max`, or earlier if the overall deadline comes first.
+    /// Wraps `message` in a request whose timeout is the time until the overall deadline, clamped to `1 s..=max`.
     pub fn within<T>(&self, max: Duration, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let left = self.deadline.saturating_duration_since(Instant::now());
@@ -149,7 +148,9 @@ impl Nodes {
     pub async fn list(&self) -> anyhow::Result<Vec<pb::Module>> {
         let ask = async |mut admin: Admin| {
             let mut request = Request::new(pb::ListModulesRequest {});
-            request.set_timeout(self.deadline.saturating_duration_since(Instant::now()).clamp(CALL_MIN, CALL_MAX));
+            request.set_timeout(
+                self.deadline.saturating_duration_since(Instant::now()).clamp(LIST_TIMEOUT_MIN, LIST_TIMEOUT_MAX),
+            );
             admin.list_modules(request).await
         };
         Ok(self.call(ask).await?.into_inner().modules)
@@ -184,8 +185,8 @@ impl Nodes {
     }
 }
 
-/// Whether to repeat a call after this error, possibly at another replica. This includes errors that leave the outcome
-/// unknown, because a repeated activation takes effect only once.
+/// Whether an RPC can be retried, possibly at another replica. Includes unknown outcomes, because activation is
+/// idempotent.
 pub(super) fn is_transient(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
 }
@@ -195,7 +196,7 @@ pub fn whole_hash(digits: &str) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(&digits.parse::<ModuleHash>().ok()?.0))
 }
 
-/// Returns the first twelve digits of a hash, for people.
+/// Abbreviates a hash to twelve hexadecimal digits.
 pub fn short(hash: &[u8]) -> String {
     output::hex(hash).chars().take(12).collect()
 }

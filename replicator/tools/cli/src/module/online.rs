@@ -1,4 +1,4 @@
-//! Downloads an image of a replica and the log entries after it, for a replay on this machine.
+//! Downloads a replica's image (state snapshot) and the log entries after it, for a local replay.
 
 use std::{
     collections::BTreeSet,
@@ -22,20 +22,20 @@ use crate::{
     status::{answers, warn_if_old},
 };
 
-/// How long a replica that is behind another one may apply nothing. It starts again with each entry.
-const CATCH_UP_MAX: Duration = Duration::from_secs(3);
-const RETRY: Duration = Duration::from_millis(20);
+/// How long to wait for a lagging replica that makes no progress. Each newly applied entry resets the timeout.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How far a downloaded history must reach back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// To the newest image, so that little has to be read.
+    /// Start at the newest image, which minimises the download.
     NewestImage,
-    /// To the state after this entry.
+    /// Start early enough to rebuild the state after this entry.
     Index(LogIndex),
-    /// To this time, in microseconds since 1970.
+    /// Start early enough to rebuild the state at this time, in microseconds since 1970.
     Time(i64),
-    /// As far as possible: to the log's first entry, or to the oldest image after which the node has the whole log.
+    /// Start at the log's first entry, or else at the oldest image after which the log is complete.
     Farthest,
 }
 
@@ -44,18 +44,18 @@ pub(crate) struct Replica {
     client: Client,
     endpoint: String,
     pub(crate) status: pb::StatusResponse,
-    /// The last entry that any node had applied when this one was chosen.
+    /// The highest applied index of any replica when this replica was chosen. Downloads try to reach it.
     applied: LogIndex,
     format: Format,
 }
 
 impl Replica {
-    /// Chooses the replica `node`, by default one that isn't the primary.
+    /// Chooses the replica named `node`, or else the preferred replica, which is usually a follower.
     pub(crate) async fn choose(cluster: &ClusterArgs, node: Option<&str>) -> Result<Self, Failure> {
         Self::choose_avoiding(cluster, node, &[]).await
     }
 
-    /// Like [`choose`](Self::choose), but takes a replica whose name is in `failed` only if no other one answers.
+    /// Like [`choose`](Self::choose), but uses the replicas named in `failed` only as a last resort.
     pub(super) async fn choose_avoiding(
         cluster: &ClusterArgs,
         node: Option<&str>,
@@ -100,7 +100,8 @@ impl Replica {
     }
 
     async fn download_from_image(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
-        // An older program doesn't know `oldest`. It must not take a new image, which would let it purge more of its log.
+        // Also set `newest` for older nodes, which ignore `oldest`. They would otherwise take a new image, and then
+        // purge more of their log.
         let request = pb::SaveSnapshotRequest {
             newest: true,
             oldest: reach != Reach::NewestImage,
@@ -118,10 +119,11 @@ impl Replica {
         }
     }
 
-    /// Appends the replica's later entries to `history`. Waits a moment if the replica hasn't applied `wanted` yet.
+    /// Appends the replica's later entries to `history`. Waits for the index `wanted` while the replica makes progress,
+    /// and otherwise only prints a note.
     pub(crate) async fn catch_up(&self, history: &mut DownloadedHistory, wanted: LogIndex) -> Result<(), Failure> {
         self.read_entries(history).await?;
-        let mut end = Instant::now() + CATCH_UP_MAX;
+        let mut end = Instant::now() + STALL_TIMEOUT;
         while history.committed() < Some(wanted) {
             if Instant::now() > end {
                 let (node, next) = (&self.status.node_id, LogIndex::after(history.last()));
@@ -131,26 +133,27 @@ impl Replica {
                 );
                 break;
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let before = history.committed();
             self.read_entries(history).await?;
             if history.committed() > before {
-                end = Instant::now() + CATCH_UP_MAX;
+                end = Instant::now() + STALL_TIMEOUT;
             }
         }
         Ok(())
     }
 
-    /// Lets the replica purge the log that it keeps for further reads. If this fails, it does so after a minute.
+    /// Lets the replica purge the log entries that it retains for this reader. If this fails, the hold expires after a
+    /// minute.
     pub(crate) async fn release_log(&self) {
         let releasing = async {
             let request = pb::ReadLogRequest { from_log_index: u64::MAX };
             self.client.admin(&self.endpoint).await.ok()?.read_log(request).await.ok()
         };
-        let _ = tokio::time::timeout(CATCH_UP_MAX, releasing).await;
+        let _ = tokio::time::timeout(STALL_TIMEOUT, releasing).await;
     }
 
-    /// Appends the entries that the replica has applied to `history`, with the modules that they name.
+    /// Appends the replica's applied entries to `history`, and downloads the modules that they refer to.
     async fn read_entries(&self, history: &mut DownloadedHistory) -> Result<(), Failure> {
         let from = LogIndex::after(history.last()).0;
         let mut admin = self.client.admin(&self.endpoint).await?;
@@ -181,8 +184,8 @@ impl Replica {
         for hash in named {
             match download_module(&mut admin, &hash.0).await {
                 Ok(module) => history.add_module(module),
-                // A refused activation may name a module that nobody has. If the module is needed after all, the replay
-                // reports that it is missing.
+                // A rejected activation may refer to a module that no node has. If the module is needed, the replay
+                // reports it.
                 Err(status) if status.code() == Code::NotFound => {}
                 Err(status) => return Err(status.into()),
             }
@@ -191,7 +194,7 @@ impl Replica {
     }
 }
 
-/// Whether the node no longer has the requested entries.
+/// Whether `error` means that the node has purged the requested log entries.
 fn is_purged(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::OutOfRange)
 }

@@ -13,10 +13,10 @@ use tonic::{Code, Status};
 use super::nodes::{self, Nodes, short};
 use crate::{ClusterArgs, Failure, new_file::NewFile, output};
 
-/// How long the cluster may take to list its modules.
-const LIST_MAX: Duration = Duration::from_secs(15);
-/// How long failed downloads are repeated. It doesn't end a download in progress.
-const DOWNLOAD_MAX: Duration = Duration::from_secs(30);
+/// Deadline for listing the cluster's modules, including retries.
+const LIST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long failed module downloads are retried. A download in progress isn't aborted.
+const DOWNLOAD_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub struct DownloadArgs {
@@ -44,7 +44,7 @@ pub struct RemoveArgs {
 }
 
 pub(super) async fn list(cluster: ClusterArgs) -> Result<(), Failure> {
-    let nodes = Nodes::new(cluster.client()?, LIST_MAX);
+    let nodes = Nodes::new(cluster.client()?, LIST_TIMEOUT);
     let modules = nodes.list().await?;
     nodes.warn_if_old(cluster.format()).await;
     cluster.print(json!({ "modules": modules }), || text(&modules))
@@ -82,7 +82,7 @@ fn text(modules: &[pb::Module]) -> String {
 
 pub(super) async fn download(DownloadArgs { module, file, cluster }: DownloadArgs) -> Result<(), Failure> {
     let new = NewFile::begin(&file, None)?;
-    let nodes = Nodes::new(cluster.client()?, DOWNLOAD_MAX);
+    let nodes = Nodes::new(cluster.client()?, DOWNLOAD_RETRY_TIMEOUT);
     let hash = nodes.find_hash(&module).await?;
     let module = fetch_from_any(&nodes, &hash).await?;
     fs::write(&new.scratch, &module).with_context(|| format!("can't write {}", file.display()))?;
@@ -104,7 +104,7 @@ pub(super) async fn fetch_from_any(nodes: &Nodes, hash: &[u8]) -> anyhow::Result
 }
 
 pub(super) async fn remove(RemoveArgs { module, cluster }: RemoveArgs) -> Result<(), Failure> {
-    let nodes = Nodes::new(cluster.client()?, LIST_MAX);
+    let nodes = Nodes::new(cluster.client()?, LIST_TIMEOUT);
     let hash = nodes.find_hash(&module).await?;
     let mut told: Vec<(String, Result<&str, String>)> = Vec::new();
     for node in nodes.survey().await {

@@ -50,7 +50,7 @@ pub fn run(args: &TestArgs) -> Result<(), Failure> {
         let shown = file.strip_prefix(".").unwrap_or(&file).display().to_string();
         let mut report = |result: TestResult| {
             if format == Format::Table {
-                let _ = output::print_text(result_text(&shown, &result)); // The last line reports a closed output.
+                let _ = output::print_text(result_text(&shown, &result)); // The summary reports write errors.
             }
             results.push(result_json(&shown, &result));
         };

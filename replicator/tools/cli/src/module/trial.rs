@@ -18,13 +18,13 @@ pub use super::check::{finding_style, judge};
 use super::online::{Reach, Replica};
 use crate::{Failure, output::Format, replay::source::on_machine_thread};
 
-/// From this size of a module's memory on, a comparison saves memory instead of time.
+/// Module memory size from which a comparison optimises for memory use instead of speed.
 const LARGE_MEMORY_BYTES: u64 = 64 << 20;
 
-/// Checks a module with so many generated requests.
+/// Checks `module` with `requests` generated requests.
 ///
 /// # Errors
-/// If this computer can't run the check. What is wrong with the module is in the report.
+/// If the check itself can't run. The module's problems are in the report instead.
 pub async fn check(module: Bytes, requests: u64, config: Bytes) -> Result<Report, Failure> {
     in_background(move || {
         let workload = Workload::Generated { requests, given: Vec::new(), config };
@@ -33,7 +33,7 @@ pub async fn check(module: Bytes, requests: u64, config: Bytes) -> Result<Report
     .await
 }
 
-/// Compares a module with the active one over the `last` entries of a replica. Returns what `module diff` prints.
+/// Compares `module` with the active module over a replica's `last` entries. Returns the output of `module diff`.
 ///
 /// # Errors
 /// If the replica's history can't be read, or if the module can't take over its state.

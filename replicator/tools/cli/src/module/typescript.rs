@@ -25,11 +25,11 @@ const TEMPLATE: [(&str, &str); 9] = [
     ("web/style.css", include_str!("template/web/style.css")),
 ];
 
-/// Builds a service with its web page. Before, it updates the generated files that the project has: the types for
-/// editors, and the page's client.
+/// Builds a service and embeds its web page. Also refreshes the project's generated files, if present: the type
+/// declarations and the page's client.
 ///
 /// # Errors
-/// If the service has a mistake, or a file can't be read or written.
+/// If the service doesn't build, or a file can't be read or written.
 pub fn build(builder: &mut Builder, project: &Project) -> anyhow::Result<Built> {
     if is_types(&project.folder().join(TYPES_FOLDER)) {
         write_types(builder, project.folder())?;
@@ -43,7 +43,8 @@ pub fn build(builder: &mut Builder, project: &Project) -> anyhow::Result<Built> 
         built.module = module;
         built.logs.extend(warnings);
     }
-    // Refuses a module that nodes would refuse. Unlike `load::check`, `precompile` has cached the engine's checked code.
+    // Reject a module that nodes would reject. `precompile` is faster than `load::check`, because it caches the
+    // TypeScript engine's code.
     match precompile(&built.module) {
         Ok(_) => Ok(built),
         Err(Halt::ModuleRefused(error)) => Err(anyhow!("{}: {error}", built.app)),

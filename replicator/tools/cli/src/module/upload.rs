@@ -16,15 +16,16 @@ use tonic::Status;
 use super::nodes::{Admin, Nodes};
 use crate::{ClusterArgs, Failure, init, output};
 
-/// How much of the module each upload message contains.
+/// Size of the module chunk in each message of the upload stream.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Longest pause between two questions for the module's state. The first pauses are shorter.
-const POLL: Duration = Duration::from_millis(150);
-/// How long to wait for replicas that don't answer. The node that is asked allows for their distance.
-const SILENT_MAX: Duration = Duration::from_secs(3);
-/// How long a node may take to accept a module, besides the time for sending it.
-const SEND_MAX: Duration = Duration::from_secs(120);
-/// Bandwidth of the slowest line over which an upload succeeds.
+/// Maximum interval between two polls of the module's state on the replicas. The first intervals are shorter.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
+/// How long to keep polling while a voter's module state is unknown. The polled node already allows for network
+/// latency.
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Base timeout of the upload RPC. The transmission time at [`SLOWEST_BYTES_PER_SEC`] is added.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
+/// The lowest bandwidth that the upload timeout allows for.
 const SLOWEST_BYTES_PER_SEC: u64 = 16_000;
 
 #[derive(Debug, Args)]
@@ -65,7 +66,7 @@ fn voters(module: &pb::Module) -> impl Iterator<Item = &pb::NodeModule> {
     module.nodes.iter().filter(|node| !node.never_votes)
 }
 
-/// Fails if a replica refuses the module, or if it isn't ready on a majority of the voters.
+/// Fails if a replica has rejected the module, or if it isn't ready on a majority of the voters.
 pub fn judge(module: &pb::Module) -> anyhow::Result<()> {
     if let Some(node) = module.nodes.iter().find(|node| node.state() == pb::ModuleState::Refused) {
         bail!("{} refuses the module: {}", node.node_id, node.detail);
@@ -100,13 +101,13 @@ pub async fn upload_to_all(cluster: &Nodes, module: Bytes, wait: Duration) -> an
         spinner.set_message(states.collect::<Vec<_>>().join(", "));
         spinner.tick();
         let waits = count(&uploaded, pb::ModuleState::Missing) + count(&uploaded, pb::ModuleState::Checking);
-        let silent =
-            voters(&uploaded).any(|node| node.state() == pb::ModuleState::Unknown) && began.elapsed() < SILENT_MAX;
+        let silent = voters(&uploaded).any(|node| node.state() == pb::ModuleState::Unknown)
+            && began.elapsed() < UNRESPONSIVE_TIMEOUT;
         if (!uploaded.nodes.is_empty() && waits == 0 && !silent) || began.elapsed() >= wait {
             spinner.finish_and_clear();
             return Ok(uploaded);
         }
-        tokio::time::sleep((began.elapsed() / 4).clamp(POLL / 10, POLL)).await;
+        tokio::time::sleep((began.elapsed() / 4).clamp(POLL_INTERVAL_MAX / 10, POLL_INTERVAL_MAX)).await;
     }
 }
 
@@ -126,7 +127,7 @@ pub async fn send(admin: &mut Admin, module: Bytes, bar: &ProgressBar) -> Result
         pb::UploadModuleRequest { chunk, sha256: if at == 0 { sha256.clone() } else { Bytes::new() } }
     });
     let mut request = tonic::Request::new(futures::stream::iter(chunks));
-    request.set_timeout(SEND_MAX + Duration::from_secs(length as u64 / SLOWEST_BYTES_PER_SEC));
+    request.set_timeout(UPLOAD_TIMEOUT + Duration::from_secs(length as u64 / SLOWEST_BYTES_PER_SEC));
     Ok(admin.upload_module(request).await?.into_inner())
 }
 

@@ -45,8 +45,8 @@ pub(super) fn run(args: WebArgs) -> Result<(), Failure> {
     warnings.iter().for_each(|warning| crate::output::print_remark(output.output, warning));
     let module = page::embed(&init::read(&file)?, &packed.bytes);
     let (files, page_bytes) = (packed.files.len(), packed.bytes.len());
-    // Check the result before writing it: the page may be too large, and the file may not be a module.
-    // The written file keeps its WASI imports. Nodes get the linked module, so that one is checked and hashed.
+    // Validate before writing: the page may be too large, and the file may not be a module. The written file keeps its
+    // WASI imports, but nodes get the linked module, so validate and hash that.
     let linked = init::link_wasi(&file, &module)?;
     let linked = linked.as_deref().unwrap_or(&module);
     replicator_machine::load::check(linked).map_err(|error| anyhow!("{}: {error}", file.display()))?;
@@ -72,7 +72,7 @@ pub(super) fn with_page(module: &[u8], folder: &Path, builder: &mut Builder) -> 
     Ok((page::embed(module, &packed.bytes), warnings))
 }
 
-/// Adds the JavaScript for a page's TypeScript. It goes into a copy of `folder`, so the author's files stay as they are.
+/// Compiles the page's TypeScript, and packs the page again with the JavaScript. Works on a copy of `folder`.
 fn with_scripts(packed: Packed, folder: &Path, builder: &mut Builder) -> anyhow::Result<(Packed, Vec<String>)> {
     let scripts = builder.compile_page(folder, &packed.files)?;
     if scripts.files.is_empty() {

@@ -1,4 +1,4 @@
-//! `replicator replay --changes`: shows which requests have changed the answer to a query.
+//! `replicator replay --changes`: shows which requests have changed a query's result.
 
 use replicator_machine::QueryOutcome;
 use replicator_offline::{CallFilter, History, OfflineError, list_calls};
@@ -16,10 +16,10 @@ use crate::{
     output,
 };
 
-/// How many changes are listed. The time of day, for example, can change an answer at each entry.
+/// Maximum number of listed changes. A result that contains the current time, for example, changes at every entry.
 const LISTED_MAX: usize = 1_000;
 
-/// A call after which a query had another answer than before.
+/// A logged call that changed the result of a query.
 struct Change {
     log_index: u64,
     time_us: i64,
@@ -53,7 +53,7 @@ pub(super) fn run(args: &ReplayArgs, history: &dyn History, until: LogIndex) -> 
                         continue;
                     }
                     *latest = Some(answer.clone());
-                    // The first answer isn't a change.
+                    // The initial result is the baseline, and not a change.
                     let Some(call) = &call else { continue };
                     changes.push(Change {
                         log_index: call.position.index.0,

@@ -1,4 +1,4 @@
-//! `replicator replay --test`: turns a wrong answer into a test of the service.
+//! `replicator replay --test`: turns a wrong response in the log into a regression test of the service.
 
 mod rust;
 mod typescript;
@@ -16,10 +16,10 @@ use self::rust::MachineType;
 use super::{ReplayArgs, parse_queries, source::on_machine_thread};
 use crate::{Failure, module::quoted, new_file::NewFile, output};
 
-/// How many entries a recording has at most, unless --from is given.
+/// Maximum number of log entries in a test's recording, unless `--from` is given.
 const ENTRIES_MAX: u64 = 10_000;
 
-/// What a test is written from.
+/// The inputs for generating a regression test.
 struct Case<'a> {
     name: &'a str,
     /// The entry after which the recording begins.
@@ -66,13 +66,13 @@ impl Language {
     }
 }
 
-/// Records the calls before the wrong answer, and writes a test that repeats them.
+/// Records the calls that led to the wrong response, and writes a test to `file` that replays them.
 pub(super) fn run(args: &ReplayArgs, history: &dyn History, until: LogIndex, file: &Path) -> Result<(), Failure> {
     let (language, name) = Language::of_test(file)?;
     if args.query.len() > 1 {
         return Err(Failure::Usage("--test takes one --query".into()));
     }
-    // A new service has no folder for tests.
+    // A new service has no `tests` directory yet.
     file.parent().map_or(Ok(()), fs::create_dir_all).context("can't make the test's folder")?;
     let recording_file = file.with_file_name(format!("{name}.run"));
     let test_file = NewFile::begin(file, Some(args.force))?;
@@ -153,7 +153,7 @@ fn is_identifier(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// Completes the result that --expect names to a service's answer.
+/// Parses `--expect`, and wraps it as `{"ok": VALUE}` unless it is already a complete response.
 fn complete_answer(expected: &str) -> Result<Value, String> {
     let value: Value = serde_json::from_str(expected).map_err(|error| format!("--expect isn't JSON: {error}"))?;
     let is_answer = ["ok", "error", "invalid"].iter().any(|name| value.get(name).is_some());

@@ -12,7 +12,7 @@ use crate::{
 
 /// How many bytes of a request, response or push are shown.
 const SHOWN_BYTES: usize = 96;
-/// How many bytes are shown on each side of the first difference of two long values, at least.
+/// Minimum number of bytes shown on each side of the first difference between two long values.
 const CONTEXT_BYTES: usize = 32;
 
 /// Formats bytes as text if that is readable, or else as hexadecimal digits. Long values are cut.
@@ -36,11 +36,10 @@ pub(crate) fn excerpts(values: [&[u8]; 2]) -> [String; 2] {
     values.map(|value| format!("{}{}", if start > 0 { "…" } else { "" }, preview(&value[start..])))
 }
 
-/// Describes a log entry on one line: when it was written, and who has asked for what. Long requests are cut. `shown` is
-/// the entry as its module shows it.
+/// Formats a log entry's time, user and truncated request on one line. `shown` is `entry` as decoded by its module.
 pub(crate) fn entry_text(entry: &Entry, shown: &Entry) -> String {
     let told = match &shown.command {
-        // A module with a protocol of its own may have logins of its own, so its caller needn't be anonymous.
+        // A module that decodes its own protocol may authenticate users itself, so don't call the caller anonymous.
         Command::Request { request, .. } if shown != entry => request_text(request),
         Command::Request { request, .. } => format!("an anonymous caller: {}", request_text(request)),
         Command::UserRequest { user, request, .. } => {

@@ -22,7 +22,7 @@ pub(super) fn run(replay: &mut Replay<'_>, until: LogIndex, file: &Path) -> Resu
     let out = File::create(file).with_context(|| format!("can't write {}", file.display()))?;
     let mut writer = begin(replay, BufWriter::new(out))?;
     let from = replay.next();
-    // Include refused activations, since a replay must refuse them for the same reason.
+    // Include the modules of rejected activations, since a replay must reject them for the same reason.
     let mut activated = BTreeSet::new();
     let took = state::run(replay, until, "exporting", |_, position, applied| {
         if let Some((Entry { command: Command::Activate { module, .. }, .. }, _)) = applied {
@@ -47,7 +47,8 @@ fn begin(replay: &mut Replay<'_>, out: BufWriter<File>) -> Result<FixtureWriter<
     Ok(FixtureWriter::begin(out, &head, &bytes)?)
 }
 
-/// Collects the modules needed from entry `from` on: the one that is active there, and those of later activations.
+/// Collects the modules that a replay from entry `from` needs: the module active at that entry, and all `activated`
+/// later.
 fn modules(replay: &mut Replay<'_>, from: LogIndex, activated: BTreeSet<ModuleHash>) -> Result<Vec<Bytes>, Failure> {
     let (source, history) = (replay.modules(), replay.history());
     let begun_with = replay.machine().modules().iter().rfind(|span| span.from.index < from.max(LogIndex(1)));

@@ -110,7 +110,7 @@ pub struct ReplayArgs {
 }
 
 impl ReplayArgs {
-    /// Returns how much of a running cluster's history is needed.
+    /// Returns how far back the log must be downloaded from a running cluster.
     fn reach(&self) -> Reach {
         match (&self.diff, self.until) {
             (Some(between), _) => Reach::Index(LogIndex(between[0])),
@@ -165,7 +165,8 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<(), Failure> {
     }
 }
 
-/// Returns the last entry to apply: the requested one, or the last one known to be committed.
+/// Returns the index of the last entry to replay: `until`, or else the last index known to be committed. Uncommitted
+/// entries require `to_end`.
 pub(super) fn last_entry_to_apply(
     history: &dyn History,
     until: Option<LogIndex>,
@@ -209,7 +210,7 @@ fn replay(args: &ReplayArgs, history: &dyn History) -> Result<(), Failure> {
     })
 }
 
-/// Parses the name of a user, which includes its source.
+/// Parses a user name of the form `SOURCE:NAME`, such as `account:ann`.
 pub(super) fn parse_user(name: &str) -> Result<User, String> {
     if !name.contains(':') {
         return Err(format!(
@@ -219,7 +220,7 @@ pub(super) fn parse_user(name: &str) -> Result<User, String> {
     User::try_from(name.to_owned()).map_err(|error| error.to_string())
 }
 
-/// Parses the values of `--query` for the module that the machine runs.
+/// Encodes each `--query` as a request for the module that is active in `machine`.
 fn parse_queries(args: &ReplayArgs, machine: &Machine, history: &dyn History) -> Result<Vec<Bytes>, Failure> {
     let module = machine.active_module().filter(|_| !args.query.is_empty());
     let module = module.and_then(|module| history.modules().module(&module));

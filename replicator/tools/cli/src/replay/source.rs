@@ -1,4 +1,4 @@
-//! Opens what is to be replayed: a stopped node's folder, a saved snapshot, or a fixture.
+//! Opens the input of a replay: a stopped node's data directory, a saved snapshot, or a fixture (a recorded run).
 
 use std::{
     fs::File,
@@ -17,7 +17,7 @@ use crate::{
     stopped,
 };
 
-/// The largest accepted fixture, since it is kept in memory as a whole.
+/// Maximum size of a fixture file, which is loaded into memory whole.
 const FIXTURE_BYTES_MAX: u64 = 4 << 30;
 
 pub(crate) enum Source {
@@ -26,7 +26,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Opens `path` without changing anything, and prints notes about damaged parts that were left out.
+    /// Opens `path` read-only, and prints notes about corrupt parts that were skipped.
     pub(crate) fn open(path: &Path, format: Format) -> Result<Self, Failure> {
         if path.is_dir() {
             let folder = stopped::open(path)?;
@@ -59,7 +59,7 @@ impl Source {
     }
 }
 
-/// Runs `work` on a thread with the large stack that a machine needs.
+/// Runs `work` on a thread with the large stack that the wasm state machine needs.
 pub(crate) fn on_machine_thread<T: Send>(work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
     with_apply_stack(work).context("can't start a thread for the state machine")?
 }

@@ -16,7 +16,8 @@ use crate::{
     output::{self, Format},
 };
 
-/// Applies the entries up to `until`, and calls `each` after every one. Returns how long that took.
+/// Applies the entries up to `until`, calling `each` after each entry. `what` labels the progress bar. Returns the
+/// elapsed time.
 pub(crate) fn run(
     replay: &mut Replay<'_>,
     until: LogIndex,
@@ -96,7 +97,7 @@ pub(super) fn print(
     Ok(())
 }
 
-/// Returns the state that a replay has reached. Frees the machine before the state is read.
+/// Exports and decodes the replayed state. Drops the state machine before decoding, to save memory.
 fn readable_state(replay: Replay<'_>, format: Format) -> Result<ReadableState, Failure> {
     let state = module_state(replay)?;
     if state.database().is_some() {
@@ -105,7 +106,7 @@ fn readable_state(replay: Replay<'_>, format: Format) -> Result<ReadableState, F
     decode_state(&state)
 }
 
-/// Lets the module write the state that a replay has reached, and frees the machine.
+/// Has the module export the replayed state, and then drops the state machine.
 pub(crate) fn module_state(mut replay: Replay<'_>) -> Result<ModuleState, Failure> {
     let bar = output::bar("reading the state", 0, "{prefix} {spinner} {bytes}");
     match replay.module_state(&mut |bytes| bar.set_position(bytes)) {
@@ -114,7 +115,7 @@ pub(crate) fn module_state(mut replay: Replay<'_>) -> Result<ModuleState, Failur
     }
 }
 
-/// Decodes a state for people, without its tables.
+/// Decodes a module's exported state for display as JSON, without its SQL tables.
 pub(crate) fn decode_state(state: &ModuleState) -> Result<ReadableState, Failure> {
     let own_form = "this module keeps its state in a form of its own, which can't be read as JSON: that is for services, \
                     and for modules that show their records";

@@ -1,4 +1,4 @@
-//! Lists, shows and verifies images in a stopped node's folder, and saved snapshots.
+//! Lists, shows and verifies saved snapshots, and the images (local snapshots) in a stopped node's data directory.
 
 use std::path::{Path, PathBuf};
 
@@ -91,7 +91,7 @@ fn describe_file(path: &Path) -> Result<Value, Failure> {
     Ok(described)
 }
 
-/// Describes an image in a stopped node's folder: the one at `index`, or the newest.
+/// Describes the image at `index`, or else the newest image, in a stopped node's data directory.
 fn describe_folder(data_dir: &Path, index: Option<u64>) -> Result<Value, Failure> {
     let mut images = images(data_dir)?;
     let there: Vec<String> = images.iter().map(|image| image.position.index.to_string()).collect();

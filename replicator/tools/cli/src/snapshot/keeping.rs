@@ -1,4 +1,4 @@
-//! Names the files in a folder of backups, and deletes old ones.
+//! Retention for `snapshot save --keep`: names snapshot files by time, and deletes the oldest.
 
 use std::{fs, io, path::Path, time::Duration};
 
@@ -15,8 +15,8 @@ pub(super) fn name_of(now: OffsetDateTime) -> String {
     format!("{begin}{date}T{hours:02}{minutes:02}{seconds:02}{end}")
 }
 
-/// Deletes the oldest files that --keep has named, so that `keep` are left. Never deletes `saved`, the file just
-/// written: after the clock was set back, its name looks older than others.
+/// Deletes the oldest snapshot files in `folder` until `keep` are left. Never deletes `saved`, the file just written,
+/// whose name may sort first if the clock was set back.
 pub(super) fn remove_oldest(folder: &Path, saved: &Path, keep: usize) -> io::Result<()> {
     let mut named = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -29,15 +29,15 @@ pub(super) fn remove_oldest(folder: &Path, saved: &Path, keep: usize) -> io::Res
     named.iter().skip(keep - 1).try_for_each(|old| fs::remove_file(folder.join(old)))
 }
 
-/// Deletes temporary files of interrupted saves, to make room. Files changed within the last day stay, because they may
-/// belong to a save in progress.
+/// Deletes the temporary files of interrupted saves. Files modified within the last day stay, because their save may
+/// still be running.
 pub(super) fn remove_unfinished(folder: &Path) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();
         let written = entry.metadata().and_then(|file| file.modified());
         let is_old = written.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > Duration::from_secs(86_400)));
         if is_old && name.starts_with(UNFINISHED.0) && name.ends_with(UNFINISHED.1) {
-            // If nothing can be deleted here, saving fails too, and reports it.
+            // Ignore errors: if the directory isn't writable, the save itself fails and reports that.
             let _ = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
         }
     }

@@ -1,4 +1,4 @@
-//! Saves a snapshot from a running cluster: from the most suitable replica that can give its state.
+//! Downloads a snapshot from a running cluster, trying the replicas in order of preference.
 
 use std::path::Path;
 
@@ -13,13 +13,13 @@ use crate::{
     status::{NodeSurvey, answers},
 };
 
-/// A node that may give its state.
+/// A node from which a snapshot may be downloaded.
 pub(super) struct Candidate<'a> {
     pub(super) endpoint: &'a str,
     pub(super) status: &'a pb::StatusResponse,
 }
 
-/// Tries the candidates one after the other, until `save` succeeds with one of them. Mentions the nodes that failed.
+/// Tries `save` on each candidate until it succeeds or fails locally. Reports the nodes that failed.
 pub(super) async fn save_from_any<T>(
     candidates: &[Candidate<'_>],
     format: Format,
@@ -44,7 +44,7 @@ fn describe((node, failure): &(&str, Failure)) -> String {
     format!("{node}: {}", failure.message())
 }
 
-/// Whether a save has failed on this machine, so that no other node would help.
+/// Whether a save has failed in local storage, so that trying another node wouldn't help.
 fn is_local(failure: &Failure) -> bool {
     let Failure::Failed(error) = failure else { return false };
     let error = error.downcast_ref::<StorageError>();
@@ -96,8 +96,7 @@ pub(crate) async fn fetch(
     Ok((writer.finish()?, first.up_to_date))
 }
 
-/// Returns the named node, or else all replicas of a cluster. `nodes` come from [`crate::status::find_nodes`], whose order
-/// is kept.
+/// Returns the node that is `named`, or else all initialised replicas, in the order of [`crate::status::find_nodes`].
 pub(super) fn candidates<'a>(nodes: &'a [NodeSurvey], named: Option<&str>) -> anyhow::Result<Vec<Candidate<'a>>> {
     let all = answers(nodes).map(|(endpoint, status)| Candidate { endpoint, status });
     if let Some(name) = named {
@@ -116,7 +115,7 @@ pub(crate) fn choose<'a>(nodes: &'a [NodeSurvey], named: Option<&str>) -> anyhow
     choose_avoiding(nodes, named, &[])
 }
 
-/// Returns the address of the first of the [`candidates`] whose name isn't in `failed`, or else of the first of all.
+/// Like [`choose`], but uses the nodes named in `failed` only as a last resort.
 pub(crate) fn choose_avoiding<'a>(
     nodes: &'a [NodeSurvey],
     named: Option<&str>,

@@ -1,4 +1,5 @@
-//! Finds what a restored cluster will do at once, although the old cluster may have done it after the backup.
+//! Finds the due timers and pending HTTP requests that a restored cluster runs at once, although the old cluster may
+//! have run them after the backup.
 
 use replicator_machine::Machine;
 use replicator_web::fetches::describe_request;
@@ -6,7 +7,7 @@ use serde::Serialize;
 
 use crate::{output, timers};
 
-/// How many timers, and how many requests, are named for people.
+/// Maximum number of timers, and of HTTP requests, that the text output lists.
 const NAMED_MAX: usize = 10;
 
 #[derive(Debug, Serialize)]
@@ -15,9 +16,9 @@ pub(super) struct OverdueWork {
     timers: Vec<String>,
     /// Whether further timers may be due, which the module hasn't listed.
     has_unlisted_timers: bool,
-    /// Method and URL of the requests to other servers that have no answer.
+    /// Method and URL of each pending outbound HTTP request.
     fetches: Vec<String>,
-    /// Whether the saved cluster held its requests, so that the new one does too.
+    /// Whether outbound HTTP requests were paused in the snapshot, so that they stay paused after the restore.
     #[serde(skip)]
     pub(super) is_held: bool,
 }
@@ -29,7 +30,7 @@ impl OverdueWork {
         Self { timers, has_unlisted_timers, fetches, is_held: machine.holds_fetches() }
     }
 
-    /// Names the work for people. None if there is none.
+    /// Lists the overdue timers and pending HTTP requests as text. None if there are none.
     pub(super) fn describe(&self) -> Option<String> {
         let mut lines = Vec::new();
         for (kind, all) in [("overdue timer", &self.timers), ("pending request", &self.fetches)] {

@@ -81,7 +81,8 @@ impl NewNodeArgs {
         NodeConfig::load(&self.flags, false).map_err(|error| Failure::Usage(error.to_string()))
     }
 
-    /// Returns the node's configuration, after all checks that need no snapshot.
+    /// Loads the node's configuration, and runs the checks that need no snapshot, such as that its data directory is
+    /// empty.
     pub(crate) fn config_of_blank_node(&self) -> Result<NodeConfig, Failure> {
         let config = self.config()?;
         self.limits.changes()?;
@@ -93,8 +94,8 @@ impl NewNodeArgs {
         }
     }
 
-    /// Creates the node's folder from the saved snapshot in `file`, and prints the next steps. If work is overdue and
-    /// nobody can be asked, `holds_unasked` decides whether a node with a `[[fetch_host]]` holds requests.
+    /// Creates the node's data directory from the snapshot `file`, and prints the next steps. `holds_unasked` is the
+    /// non-interactive default for pausing outbound HTTP requests if work is overdue.
     pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path, holds_unasked: bool) -> Result<(), Failure> {
         let (file, limits) = (file.to_owned(), self.limits.changes()?);
         let (restore, overdue) = in_background(move || {
@@ -114,7 +115,8 @@ impl NewNodeArgs {
         print(self.output.output, config, &restore, &restored, (&overdue, holds_fetches))
     }
 
-    /// Names the overdue work. Returns whether requests are to be held, and asks if a person is at the terminal.
+    /// Prints the overdue work, and returns whether to pause outbound HTTP requests. Asks the operator if there is a
+    /// terminal.
     async fn decide_hold(
         &self,
         config: &NodeConfig,
@@ -124,7 +126,8 @@ impl NewNodeArgs {
         let (format, is_held) = (self.output.output, self.hold_fetches || overdue.is_held);
         let Some(work) = overdue.describe() else { return Ok(is_held) };
         output::print_remark(format, &work);
-        // Without a hold, the requests of the overdue timers would fail for good.
+        // This node can't send HTTP requests, so the overdue timers' requests would fail permanently unless they are
+        // paused.
         if config.fetch_hosts.is_empty() {
             let remark = "the configuration has no [[fetch_host]], so this node reaches no other server. Any requests wait, as with --hold-fetches";
             output::print_remark(format, remark);
@@ -191,8 +194,7 @@ fn print(
     })
 }
 
-/// Returns a warning if configured peers are running and belong to another cluster, because clients could then write to
-/// either one.
+/// Returns a split-brain warning if configured peers are still running in another cluster.
 async fn old_cluster(config: &NodeConfig) -> Option<String> {
     let mut environment = Environment::real();
     if let Some(path) = &config.tls {

@@ -30,7 +30,7 @@ use crate::{
     stopped,
 };
 
-/// How much of an image in a stopped node's folder is read per call.
+/// Size of each read when an image is copied from a local data directory.
 const PIECE_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Args)]
@@ -84,7 +84,7 @@ pub(super) async fn run(mut args: SaveArgs) -> Result<(), Failure> {
         (Some(folder), None) => (from_folder(folder, args.index.map(LogIndex), &new.scratch)?, None),
         (Some(folder), Some(until_us)) => (from_log(folder, until_us, &new.scratch, format)?, None),
         (None, _) => {
-            // Returning drops `new`, which deletes the temporary file.
+            // After a signal, returning drops `new`, which deletes the temporary file.
             let saved = run_until_signal(from_cluster(&args, &new.scratch)).await;
             saved.map_err(|signal| anyhow!("{signal}; nothing was saved"))??
         }
@@ -125,7 +125,7 @@ fn from_folder(folder: &Path, index: Option<LogIndex>, file: &Path) -> Result<Sa
     Ok(writer.finish()?)
 }
 
-/// Copies a whole snapshot from files on this machine.
+/// Copies a whole snapshot from local files into `writer`.
 pub(super) fn copy(source: &SavedSnapshotSource, writer: &mut SavedSnapshotWriter) -> Result<(), StorageError> {
     let bar = output::bar("saving", source.bytes(), output::BYTES);
     while writer.written() < source.bytes() {
@@ -145,8 +145,8 @@ fn from_log(folder: &Path, until_us: i64, file: &Path, format: Format) -> Result
     saved.map_err(|failure| until::explain(until_us, name_node(&meta.node, failure)))
 }
 
-/// Saves the state of a running cluster, from the first node that can give it. Also returns whether the snapshot
-/// certainly includes every request acknowledged before the call.
+/// Saves a running cluster's state from the first node that succeeds. Also returns whether the snapshot certainly
+/// includes every request acknowledged before the call, or None with `--newest` or `--until`.
 async fn from_cluster(args: &SaveArgs, file: &Path) -> Result<(SavedSnapshotHead, Option<bool>), Failure> {
     let format = args.cluster.output.output;
     let (client, nodes) = args.cluster.find_nodes(args.node.as_deref()).await?;

@@ -94,7 +94,7 @@ pub(crate) fn save_at(
     })
 }
 
-/// Finds the last entry that was written by `time_us`. Returns its index and time, and the time of the next entry.
+/// Finds the last entry written at or before `time_us`. Returns its index and time, and the time of the next entry.
 fn find_last_entry(history: &dyn History, time_us: i64) -> Result<(LogIndex, i64, i64), Failure> {
     Err(Failure::Usage(match PointInTime::find(history, time_us)? {
         PointInTime::Within { last, last_us, next_us } => return Ok((last, last_us, next_us)),
@@ -106,7 +106,7 @@ fn find_last_entry(history: &dyn History, time_us: i64) -> Result<(LogIndex, i64
     }))
 }
 
-/// Says what to do if no log reaches `time_us`.
+/// Adds advice to the usage error for a `time_us` that the log doesn't cover.
 pub(super) fn explain(time_us: i64, failure: Failure) -> Failure {
     let Failure::Usage(why) = failure else { return failure };
     let wanted = output::utc(time_us);
@@ -133,7 +133,7 @@ fn write(
     // Without the previous module, the new cluster works, but can't roll back.
     let previous = previous.and_then(|previous| history.modules().module(&previous));
 
-    // A node's folder can store images, so create one beside the file for a moment.
+    // Only a data directory can store an image, so create a temporary one beside `file`.
     let mut scratch = tempfile::Builder::new();
     scratch.prefix(UNFINISHED.0).suffix(UNFINISHED.1);
     let scratch = scratch.tempdir_in(folder_of(file)).context("can't create a folder for the state")?;

@@ -1,4 +1,4 @@
-//! Sends an operator's calls to the tables of a running cluster, and moves to another node if one fails.
+//! Sends an operator's SQL calls to a running cluster, with retries and failover.
 
 use std::time::{Duration, Instant};
 
@@ -12,29 +12,30 @@ use tonic::{Code, Request, Status};
 use super::protocol::{Call, Migrations, Refusal, ResultSet, check_has_tables, read_answer};
 use crate::{ClusterArgs, Failure, module::nodes::Admin, snapshot::online::choose, status::find_nodes};
 
-/// How long one attempt may take. The module's fuel normally ends it long before.
-const CALL_MAX: Duration = Duration::from_secs(10 * 60);
-/// For how long after its first attempt a call is tried again.
-const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Timeout of one SQL RPC. The module's fuel limit normally ends the call long before.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// How long after its first attempt a SQL call may be retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Size from which a request may fill a thin line for seconds.
+/// Size from which a request may saturate a low-bandwidth link for seconds.
 const LARGE_REQUEST_BYTES: usize = 64 << 10;
 
-/// The context of an error after which a request may have been executed.
+/// Error context for a request that may or may not have been executed.
 #[derive(Debug, thiserror::Error)]
 #[error("the change may or may not have been made, as its answer was lost")]
 pub(crate) struct OutcomeUnknown;
 
-/// The tables of a running cluster. Each call returns the module's answer and its log index, or an error that may be a
-/// [`Refusal`] or [`OutcomeUnknown`].
+/// A client for the SQL tables of a running cluster. Each call returns the module's response and its log index, or an
+/// error that may be a [`Refusal`] or [`OutcomeUnknown`].
 pub(crate) struct LiveTables {
     client: Client,
     /// Name of the only node to use, if the operator has chosen one.
     node: Option<String>,
-    /// The connection that has worked last.
+    /// The cached connection. Dropped before each retry.
     admin: Option<Admin>,
-    /// Whether a connection has broken during a large request. Its pings may have waited too long behind the request.
-    is_line_thin: bool,
+    /// True once a connection broke during a large request, perhaps because keepalive pings queued behind it. Later
+    /// connections use the longer keepalive timeout of uploads.
+    has_low_bandwidth: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,7 +52,7 @@ impl LiveTables {
     pub(crate) async fn connect(cluster: &ClusterArgs, node: Option<&str>) -> Result<Self, Failure> {
         let client = cluster.client()?;
         check_has_tables(&client.describe_application().await?)?;
-        let mut tables = Self { client, node: node.map(str::to_owned), admin: None, is_line_thin: false };
+        let mut tables = Self { client, node: node.map(str::to_owned), admin: None, has_low_bandwidth: false };
         tables.admin().await?;
         Ok(tables)
     }
@@ -60,24 +61,24 @@ impl LiveTables {
         self.call(CallKind::Query, SQL_OPERATOR, request).await
     }
 
-    /// Asks for the migrations. If it `counts`, the module reads the rows that a backfill has yet to visit.
+    /// Queries the status of the migrations. If `counts` is true, the module also counts the rows left to backfill.
     pub(crate) async fn migrations(&mut self, counts: bool) -> anyhow::Result<(Migrations, u64)> {
         let (answer, log_index) = self.query(Call::Migrations { counts }.encode()).await?;
         Ok((serde_json::from_value(answer)?, log_index))
     }
 
-    /// Executes a request that the module recognises if it is repeated.
+    /// Executes a request that the module deduplicates, so that it can be retried safely.
     pub(crate) async fn execute_idempotent(&mut self, request: Bytes) -> anyhow::Result<(Value, u64)> {
         self.call(CallKind::IdempotentRequest, SQL_OPERATOR, request).await
     }
 
-    /// Executes a call, with the fuel of a long request or of an ordinary one.
+    /// Executes `call` as a replicated request. `is_long` selects the higher fuel limit for long requests.
     pub(crate) async fn execute(&mut self, call: &Call, is_long: bool) -> anyhow::Result<(Value, u64)> {
         let kind = if matches!(call, Call::Sql { .. }) { CallKind::Request } else { CallKind::IdempotentRequest };
         self.call(kind, if is_long { LONG_SQL_OPERATOR } else { SQL_OPERATOR }, call.encode()).await
     }
 
-    /// Returns the texts that a query finds.
+    /// Runs a SQL query, and returns all text values of its result, row by row.
     pub(crate) async fn texts(&mut self, sql: &str, parameters: &[&str]) -> anyhow::Result<Vec<String>> {
         let parameters = parameters.iter().map(|text| Value::from(*text)).collect();
         let call = Call::Sql { sql: sql.to_owned(), parameters, limit: None, refuse_losses: false };
@@ -91,7 +92,7 @@ impl LiveTables {
         }
         let nodes = find_nodes(&self.client, self.node.as_deref()).await;
         let endpoint = choose(&nodes, self.node.as_deref())?;
-        let admin = match self.is_line_thin {
+        let admin = match self.has_low_bandwidth {
             true => self.client.admin_for_uploads(endpoint).await?,
             false => self.client.admin(endpoint).await?,
         };
@@ -99,7 +100,7 @@ impl LiveTables {
     }
 
     async fn call(&mut self, kind: CallKind, user: &str, request: Bytes) -> anyhow::Result<(Value, u64)> {
-        let (end, mut is_unknown) = (Instant::now() + RETRY_MAX, false);
+        let (end, mut is_unknown) = (Instant::now() + RETRY_TIMEOUT, false);
         loop {
             let (error, may_retry) = match self.admin().await {
                 Err(error) => (error, true),
@@ -109,8 +110,8 @@ impl LiveTables {
                         return Err(Refusal::of_trap(status.message()).into());
                     }
                     Err(status) => {
-                        self.is_line_thin |= reason(&status).is_none() && request.len() >= LARGE_REQUEST_BYTES;
-                        is_unknown |= kind != CallKind::Query && is_answer_lost(&status);
+                        self.has_low_bandwidth |= reason(&status).is_none() && request.len() >= LARGE_REQUEST_BYTES;
+                        is_unknown |= kind != CallKind::Query && is_outcome_unknown(&status);
                         let may_retry = is_transient(&status) && !(is_unknown && kind == CallKind::Request);
                         (status.into(), may_retry)
                     }
@@ -128,7 +129,7 @@ impl LiveTables {
 async fn attempt(mut admin: Admin, kind: CallKind, user: &str, request: Bytes) -> Result<(Bytes, u64), Status> {
     fn timed<T>(message: T) -> Request<T> {
         let mut request = Request::new(message);
-        request.set_timeout(CALL_MAX);
+        request.set_timeout(CALL_TIMEOUT);
         request
     }
     let user = user.to_owned();
@@ -144,8 +145,8 @@ pub(super) fn reason(status: &Status) -> Option<ErrorReason> {
     pb::Error::of(status).map(|error| error.reason())
 }
 
-/// Whether the node may have passed a request on before the call failed.
-fn is_answer_lost(status: &Status) -> bool {
+/// Whether the request may have been proposed before the RPC failed, so that its outcome is unknown.
+fn is_outcome_unknown(status: &Status) -> bool {
     use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
     match reason(status) {
         Some(reason) => matches!(reason, ErrorReason::OutcomeUnknown | ErrorReason::NodeHalted),
@@ -155,7 +156,7 @@ fn is_answer_lost(status: &Status) -> bool {
 
 /// Whether another attempt, maybe at another node, can succeed.
 fn is_transient(status: &Status) -> bool {
-    is_answer_lost(status) || matches!(reason(status), Some(ErrorReason::NotReady | ErrorReason::Overloaded))
+    is_outcome_unknown(status) || matches!(reason(status), Some(ErrorReason::NotReady | ErrorReason::Overloaded))
 }
 
 #[cfg(test)]
@@ -174,7 +175,7 @@ mod tests {
             (of(ErrorReason::RequestTooLarge), (false, false)),
             (Status::permission_denied("for operators"), (false, false)),
         ] {
-            assert_eq!((is_answer_lost(&status), is_transient(&status)), expected, "{status}");
+            assert_eq!((is_outcome_unknown(&status), is_transient(&status)), expected, "{status}");
         }
     }
 }

@@ -132,7 +132,7 @@ impl SqlArgs {
         }
     }
 
-    /// Returns the module's answer, and the log index of the state that it is from.
+    /// Runs `call` on the live or rebuilt state. Returns the module's response, and the log index of that state.
     async fn send(&self, call: Call) -> Result<(Value, u64), Failure> {
         let request = call.encode();
         if !self.state.is_live() {
@@ -150,7 +150,7 @@ impl SqlArgs {
         Ok(LiveTables::connect(&self.cluster, self.state.node()).await?.query(request).await?)
     }
 
-    /// Like [`Self::send`], but also finds the types of the result's columns, by which a file's values are written.
+    /// Like [`Self::send`], but also finds the declared types of the result's columns, which CSV and JSON lines need.
     async fn send_for_file(&self, call: Call, sql: &str) -> Result<(ResultSet, u64), Failure> {
         let describe = Call::Tables {}.encode();
         let (schema, (answer, log_index)) = if self.state.is_live() {
@@ -191,13 +191,13 @@ impl SqlArgs {
     }
 }
 
-/// Returns the number that is written exactly as `text`. None for `007` or `1.50`, which would lose characters.
+/// Parses `text` as a number only if it round-trips exactly. None for `007` or `1.50`.
 pub(crate) fn plain_number(text: &str) -> Option<Value> {
     let number = text.parse::<i64>().ok().map(Number::from).or_else(|| Number::from_f64(text.parse().ok()?))?;
     (number.to_string() == text).then(|| number.into())
 }
 
-/// Answers a query from a rebuilt state.
+/// Runs an operator's SQL query on a locally rebuilt state.
 fn query(replay: &mut Replay<'_>, request: &Bytes) -> Result<Value, Failure> {
     let hash = replay.machine().active_module().ok_or(OfflineError::Empty)?;
     let module = replay.modules().module(&hash).ok_or(OfflineError::NoModule(hash))?;
@@ -211,7 +211,7 @@ fn query(replay: &mut Replay<'_>, request: &Bytes) -> Result<Value, Failure> {
     }
 }
 
-/// Adds what the operator can do about a failure.
+/// Appends advice for the operator to known SQL failures.
 fn add_advice(failure: Failure) -> Failure {
     let Failure::Failed(error) = failure else { return failure };
     let advice = match error.downcast_ref() {

@@ -11,7 +11,7 @@ use crate::{
     output::{self, EscapingStdout, Format},
 };
 
-/// Formats rows for people. Empty if no statement has columns.
+/// Formats a result set as a text table. Empty if it has no columns.
 pub(super) fn table(ResultSet { columns, rows, .. }: &ResultSet) -> String {
     if columns.is_empty() {
         return String::new();
@@ -59,8 +59,8 @@ pub(super) fn rows(
     Ok(())
 }
 
-/// Returns the declared types of the `columns` that `sql` has returned, with None for an expression. A module doesn't
-/// tell them, so this prepares the statements on an empty copy of its schema. Empty if that fails.
+/// Returns the declared types of the result `columns` of `sql`, with None for an expression. The module doesn't report
+/// types, so the statements are prepared on an empty local copy of `schema`. Empty if that fails.
 pub(super) fn declared_types(schema: &Schema, sql: &str, columns: &[String]) -> rusqlite::Result<Vec<Option<String>>> {
     let connection = Connection::open_in_memory()?;
     let definitions = schema.tables.iter().flat_map(|table| [&table.sql].into_iter().chain(&table.indexes));
@@ -80,7 +80,7 @@ pub(super) fn declared_types(schema: &Schema, sql: &str, columns: &[String]) -> 
     Ok(types)
 }
 
-/// Numbers repeated names, as in `id`, `id:2`. Readers would keep only one of the columns with the same name.
+/// Makes duplicate column names unique, as in `id`, `id:2`, because readers of CSV or JSON would keep only one of them.
 fn distinct(columns: Vec<String>) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for column in columns {

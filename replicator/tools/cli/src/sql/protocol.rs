@@ -1,4 +1,4 @@
-//! The calls that a module with tables answers for operators, and their answers (`docs/reference/guest-abi.md`).
+//! The JSON protocol between operators' commands and a module with SQL tables (`docs/reference/guest-abi.md`).
 
 use std::ops::Not;
 
@@ -35,7 +35,7 @@ pub(crate) enum Call {
         #[serde(skip_serializing_if = "Not::not")]
         is_end: bool,
     },
-    /// Makes the staged file the database.
+    /// Replaces the module's database by the staged SQLite file.
     #[serde(rename = "$import_file")]
     ImportFile { id: String, bytes: usize, applied: Option<Value>, replace: bool, refuse_losses: bool },
     #[serde(rename = "$import_rows")]
@@ -46,32 +46,32 @@ pub(crate) enum Call {
     ImportBatch(RowImport),
 }
 
-/// Runs `before`, and then `sql` with the values of each staged line.
+/// Arguments of a row import. The module runs `before` once, and then `sql` with the values of each staged line.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct RowImport {
     pub(crate) before: Option<String>,
     pub(crate) replace: bool,
     pub(crate) sql: String,
-    /// The parts of the staged data, instead of `sql`.
+    /// For a multi-file import: each file's statement and extent in the staged data. Replaces `sql`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) files: Vec<StagedFile>,
     pub(crate) id: String,
     pub(crate) bytes: usize,
-    /// The size of a step or batch.
+    /// Maximum number of rows in this step or batch.
     pub(crate) rows: u32,
     pub(crate) refuse_losses: bool,
 }
 
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct StagedFile {
-    /// The statement for each line. None for a dump, whose lines have statements.
+    /// The statement to run for each line. None for a dump, which contains its own statements.
     pub(crate) sql: Option<String>,
-    /// The offset after the file's last line feed.
+    /// Offset in the staged data just past the file's last line feed.
     pub(crate) end: usize,
 }
 
 impl Call {
-    /// Sets whether the module refuses the call if other tables would lose rows.
+    /// Sets whether the module rejects the call if other tables would lose rows, for example by a cascade.
     pub(super) const fn refuse_losses(&mut self, refuses: bool) {
         match self {
             Self::Sql { refuse_losses, .. }
@@ -87,7 +87,7 @@ impl Call {
     }
 }
 
-/// The answer to [`Call::Sql`].
+/// The response to [`Call::Sql`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ResultSet {
     pub(super) columns: Vec<String>,
@@ -95,14 +95,14 @@ pub(crate) struct ResultSet {
     pub(crate) rows: Vec<Vec<Value>>,
     /// Number of rows that were inserted, updated or deleted.
     pub(super) changes: u64,
-    /// Whether rows were left out.
+    /// Whether `rows` was truncated.
     pub(super) is_cut: bool,
     /// The declared type of each column, which the command adds if it prints the rows as a file.
     #[serde(skip)]
     pub(super) types: Vec<Option<String>>,
 }
 
-/// The answer to [`Call::Tables`].
+/// The response to [`Call::Tables`].
 #[derive(Debug, Deserialize)]
 pub(crate) struct Schema {
     pub(crate) tables: Vec<Table>,
@@ -110,7 +110,7 @@ pub(crate) struct Schema {
     pub(crate) migrations: Migrations,
 }
 
-/// The answer to [`Call::ImportFile`].
+/// The response to [`Call::ImportFile`]: the migrations that the imported file already had.
 #[derive(Debug, Deserialize)]
 pub(crate) struct FileHistory {
     applied: Vec<String>,
@@ -119,7 +119,7 @@ pub(crate) struct FileHistory {
 }
 
 impl FileHistory {
-    /// Returns lines for the operator, each after a line feed.
+    /// Describes the file's migrations for the operator. Each line is preceded by a line feed.
     pub(crate) fn describe(&self) -> String {
         let last = self.applied.last().map(|last| format!(", up to {last}")).unwrap_or_default();
         let source = self.listed_in.as_ref().map_or("schema".to_owned(), |table| format!("table {table}"));
@@ -140,28 +140,28 @@ impl FileHistory {
     }
 }
 
-/// The answer to [`Call::Migrations`].
+/// The response to [`Call::Migrations`].
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Migrations {
     #[serde(rename = "migrations")]
     pub(crate) applied: Vec<String>,
     pub(crate) warnings: Vec<String>,
-    /// The warnings that the last swap or import has treated as losses.
+    /// The subset of `warnings` that the last module swap or import has treated as possible data loss.
     pub(super) risks: Vec<String>,
-    /// The places of the statements that still need steps.
+    /// Source locations of the backfills (migration statements that run in steps) that haven't finished.
     pub(crate) unfinished: Vec<String>,
-    /// The places of the unfinished statements that the last swap has dropped.
+    /// Source locations of the unfinished backfills that the last module swap has discarded.
     dropped: Vec<String>,
     /// One message for each interrupted `sql --in-steps`, which says how to finish or abandon it.
     interrupted: Vec<String>,
-    /// How many rows the first unfinished statement has yet to visit, if they were counted.
+    /// Number of rows that the first unfinished backfill has yet to visit. None unless a count was requested.
     pub(super) rows_left: Option<u64>,
-    /// None if the module's SDK is too old to make the steps itself.
+    /// Progress of the module's backfill timer. None if its SDK is too old to run backfills by itself.
     pub(super) timer: Option<BackfillTimer>,
 }
 
-/// What the module's own steps have done since its last swap.
+/// Progress of the backfill steps that the module has run by itself since the last swap.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct BackfillTimer {
     pub(super) visited: u64,
@@ -171,8 +171,8 @@ pub(super) struct BackfillTimer {
 }
 
 impl Migrations {
-    /// Returns a statement that was unfinished `before`, and that a swap has taken away. A module of an earlier SDK
-    /// doesn't tell that, so all statements count if such a module has taken over.
+    /// Returns a backfill that was unfinished in `before`, and that a module swap has discarded since. Older SDKs don't
+    /// report that, so a swap to such a module counts as discarding every backfill.
     pub(super) fn find_dropped<'a>(&self, before: &'a Self) -> Option<&'a String> {
         let is_unknown = before.timer.is_some() && self.timer.is_none();
         before.unfinished.iter().find(|place| is_unknown || self.dropped.contains(place))
@@ -222,15 +222,15 @@ pub(crate) struct Column {
     pub(crate) default: Option<String>,
 }
 
-/// Why a module hasn't carried out a call. The call had no effect.
+/// Why a module has rejected or aborted a SQL call. The call had no effect.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("{0}")]
     Sql(String),
-    /// The module has refused a row of an import. `row` counts from 1.
+    /// The module has rejected a row of an import. `row` counts from 1.
     #[error("{message}")]
     Row { row: usize, message: String },
-    /// Other tables would lose rows. `is_unasked`: by another statement than a `delete` or an `update`.
+    /// Other tables would lose rows. `is_unasked` is true if the cause isn't a `delete` or an `update`.
     #[error("{message}")]
     Losses { message: String, is_unasked: bool },
     /// An import can't run in steps, for this reason.
@@ -247,7 +247,7 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    /// Classifies a trap by its message, as a node or a local machine words it.
+    /// Classifies a trap by its message, in the wording of either a node or a local replay.
     pub(super) fn of_trap(message: &str) -> Self {
         let has = |words| message.contains(words);
         if has("more computing time") || has("out of fuel") {
@@ -262,11 +262,11 @@ impl Refusal {
     }
 }
 
-/// Returns the value of the answer `{"ok": …}`.
+/// Parses a module's response: `{"ok": VALUE}` gives the value, and anything else a [`Refusal`].
 pub(super) fn read_answer(answer: &[u8]) -> Result<Value, Refusal> {
     #[derive(Deserialize)]
     #[serde(rename_all = "lowercase")]
-    enum Answer {
+    enum SqlResponse {
         Ok(Value),
         Error(Reason),
     }
@@ -279,16 +279,17 @@ pub(super) fn read_answer(answer: &[u8]) -> Result<Value, Refusal> {
         Row { row: usize, message: String },
     }
     match serde_json::from_slice(answer) {
-        Ok(Answer::Ok(value)) => Ok(value),
-        Ok(Answer::Error(Reason::Text(message))) => Err(Refusal::Sql(message)),
-        Ok(Answer::Error(Reason::Row { row, message })) => Err(Refusal::Row { row, message }),
-        Ok(Answer::Error(Reason::Losses { message, is_unasked })) => Err(Refusal::Losses { message, is_unasked }),
-        Ok(Answer::Error(Reason::Steps { needs_one_request })) => Err(Refusal::NeedsOneRequest(needs_one_request)),
+        Ok(SqlResponse::Ok(value)) => Ok(value),
+        Ok(SqlResponse::Error(Reason::Text(message))) => Err(Refusal::Sql(message)),
+        Ok(SqlResponse::Error(Reason::Row { row, message })) => Err(Refusal::Row { row, message }),
+        Ok(SqlResponse::Error(Reason::Losses { message, is_unasked })) => Err(Refusal::Losses { message, is_unasked }),
+        Ok(SqlResponse::Error(Reason::Steps { needs_one_request })) => Err(Refusal::NeedsOneRequest(needs_one_request)),
         Err(_) => Err(Refusal::Sql(format!("the module answers {:.300}", String::from_utf8_lossy(answer)))),
     }
 }
 
-/// Checks by its interface that a module knows these calls. Another module could take one for a request of its own.
+/// Fails unless the module's `interface` declares tables. Any other module could mistake SQL calls for its own
+/// requests.
 pub(super) fn check_has_tables(interface: &str) -> Result<(), Failure> {
     if serde_json::from_str::<Value>(interface).is_ok_and(|interface| interface["tables"].is_object()) {
         return Ok(());

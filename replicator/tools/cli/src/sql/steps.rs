@@ -1,7 +1,7 @@
-//! Asks a module for the steps of a large statement, one after the other, so that other requests run between them.
+//! Runs a large SQL statement in steps of limited size, so that other requests can run in between.
 //!
-//! A module makes the steps of its migrations itself, so commands only watch those. They ask for the steps if none
-//! come, as with a module of an earlier SDK, or with very rare ticks.
+//! A module runs the steps of its migrations itself, and commands only watch their progress. A command drives the steps
+//! if none happen, as with an older SDK or a very long tick interval.
 
 use std::time::{Duration, Instant};
 
@@ -19,20 +19,20 @@ use crate::{output, run_until_signal};
 
 pub(crate) const ROWS_BAR: &str = "{prefix} {wide_bar} {pos}/{len} rows";
 const WATCH_PERIOD: Duration = Duration::from_millis(200);
-/// How long a command waits for the module's next step.
+/// How long a command waits for the module's next backfill step before it drives the steps itself.
 const STEP_WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]
 struct Progress {
     changes: u64,
-    /// Where the next step begins. None after the last one.
+    /// The cursor at which the next step begins. None after the last step.
     after: Option<String>,
     total: Option<u64>,
 }
 
 impl TableWriter<'_> {
-    /// Runs `sql`, or else the first unfinished statement of the migrations. If it `resumes`, an earlier command has
-    /// begun `sql`. Returns the number of changed rows, and the last log index.
+    /// Runs `sql` in steps, or else the first unfinished backfill. `resumes` is true if an earlier command has begun
+    /// the statement. Returns the number of changed rows, and the last log index.
     pub(super) async fn run_in_steps(
         &mut self,
         sql: Option<String>,
@@ -69,7 +69,7 @@ impl TableWriter<'_> {
             Some(Refusal::Sql(_)) if changes == 0 => error,
             Some(Refusal::Sql(_)) => error.context(format!("earlier steps have changed {changes} rows, which stay so")),
             Some(_) if number == 0 && !resumes => error,
-            // A step may have been executed without an answer.
+            // A step whose response was lost may have changed more rows.
             _ => {
                 let advice = if sql.is_some() { "; the same command with --resume goes on" } else { "" };
                 error.context(format!("earlier steps have changed at least {changes} rows, which stay so{advice}"))
@@ -77,14 +77,14 @@ impl TableWriter<'_> {
         })
     }
 
-    /// Names the statements that the last change has met half done. Prints nothing if the module can't tell.
+    /// Prints a note for each stepwise statement that is still unfinished. Prints nothing if the query fails.
     pub(super) async fn print_unfinished(&mut self) {
         let (migrations, _) = self.tables.migrations(false).await.unwrap_or_default();
         migrations.unfinished_notes().for_each(|note| output::print_remark(self.cluster.format(), &note));
     }
 
-    /// Waits for the statements of migrations that run in steps, and then prints the module's warnings about its
-    /// migrations, except each risk that `is_named`. Returns the number of changed rows, and the last log index.
+    /// Waits for all backfills, and then prints the module's migration warnings, except for risks that `is_named` says
+    /// were reported already. Returns the number of changed rows, and the last log index.
     pub(crate) async fn finish_migrations(&mut self, is_named: impl Fn(&str) -> bool) -> anyhow::Result<(u64, u64)> {
         let (mut changes, mut before) = (0, Migrations::default());
         loop {
@@ -113,8 +113,8 @@ impl TableWriter<'_> {
         }
     }
 
-    /// Watches the first unfinished statement while the module makes steps. Returns the number of rows that these have
-    /// changed, and whether the statement has ended.
+    /// Polls the first unfinished backfill until it ends, fails or stalls. Returns the number of rows changed
+    /// meanwhile, and whether it has ended.
     async fn watch(&mut self, before: &Migrations, start: &BackfillTimer) -> anyhow::Result<(u64, bool)> {
         let bar = output::bar("changing", before.rows_left.unwrap_or_default(), ROWS_BAR);
         let (mut visited, mut last_step) = (start.visited, Instant::now());
@@ -134,7 +134,7 @@ impl TableWriter<'_> {
     }
 }
 
-/// Moves a bar, but not beyond its length, if that is known. The last step has fewer `rows` than it was allowed.
+/// Advances `bar` by `rows`, capped at its length if known, because the last step may visit fewer rows.
 fn advance(bar: &ProgressBar, rows: u64) {
     bar.set_position((bar.position() + rows).min(bar.length().filter(|length| *length > 0).unwrap_or(u64::MAX)));
 }

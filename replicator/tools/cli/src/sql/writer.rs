@@ -1,7 +1,7 @@
-//! Changes the tables of a running cluster, and tells the operator first what a change costs.
+//! Writes to the tables of a running cluster, and first warns the operator of data loss or a long pause.
 //!
-//! A module refuses a request that takes rows from other tables, and the host one that needs too much fuel. Neither has
-//! an effect. So the losses can be named, or the pause measured on this computer, before the request is sent again.
+//! The module rejects a request that deletes rows of other tables, and the host aborts a request that runs out of fuel.
+//! Neither has an effect, so the command can report the losses, or measure the pause locally, and then retry.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -33,16 +33,17 @@ pub(crate) struct WriteArgs {
     pub(crate) max_pause: Option<Duration>,
 }
 
-/// How much a request may compute.
+/// The expected cost of a write, which determines its fuel limit and whether it is timed locally first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effort {
     /// A single request, within the ordinary limit of fuel.
     Request,
     /// One of many requests, each within the ordinary limit of fuel.
     Step,
-    /// A request of any cost. If it exceeds the ordinary limit, its pause is announced.
+    /// A request of unknown cost. If it exceeds the ordinary fuel limit, it is timed locally and retried as a long
+    /// request.
     Unknown,
-    /// The last request after steps, which at most reads the rows again.
+    /// The request that commits a stepwise import. It gets the long fuel limit, but at most reads the rows again.
     Conclusion,
 }
 
@@ -50,14 +51,14 @@ pub(crate) struct TableWriter<'a> {
     pub(crate) cluster: &'a ClusterArgs,
     pub(crate) args: &'a WriteArgs,
     pub(crate) tables: LiveTables,
-    /// Whether the module's SDK is new enough to know steps, losses and long requests.
+    /// Whether the module's SDK supports stepwise statements, the check for data loss, and long requests.
     pub(crate) knows_steps: bool,
     /// Whether the module's SDK is new enough to take several files, and to check the migrations of a SQLite file.
     pub(crate) knows_files: bool,
-    /// Whether a statement in steps was unfinished when the command began.
+    /// Whether a stepwise statement, such as a backfill, was unfinished when the command began.
     pub(super) has_unfinished: bool,
     refuses_losses: bool,
-    /// The losses that the operator has accepted, on a line each.
+    /// The data losses that the operator has accepted, one per line.
     pub(crate) named_losses: String,
 }
 
@@ -90,13 +91,14 @@ impl<'a> TableWriter<'a> {
         Ok(writer)
     }
 
-    /// Fails if the module is too old for `what`.
+    /// Fails unless the module's SDK supports steps. `what` names the requested feature in the error.
     pub(crate) fn require(&self, what: &str) -> anyhow::Result<()> {
         ensure!(self.knows_steps, "{what} needs a module that was built with a newer SDK or program");
         Ok(())
     }
 
-    /// Executes a call. Returns the module's answer, and its log index.
+    /// Executes `call`, and retries it after confirming data loss or timing a long request. Returns the module's
+    /// response and its log index.
     pub(crate) async fn execute(&mut self, mut call: Call, effort: Effort) -> anyhow::Result<(Value, u64)> {
         let mut is_rehearsed = matches!(effort, Effort::Unknown | Effort::Conclusion) && self.args.max_pause.is_some();
         loop {
@@ -121,7 +123,7 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Executes the step that `call` makes for so many `rows`. Halves them until the step has enough fuel.
+    /// Executes the step `call(rows)`. Halves `rows` and retries while the step runs out of fuel.
     pub(crate) async fn step(&mut self, rows: &mut u32, call: impl Fn(u32) -> Call) -> anyhow::Result<(Value, u64)> {
         loop {
             match self.execute(call(*rows), Effort::Step).await {
@@ -131,13 +133,14 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Returns the operator's answer, or None with `--yes`, with `-o json`, or without a terminal.
+    /// Asks "Go on?". Returns None without asking with `--yes`, with `-o json`, or without a terminal.
     pub(crate) fn ask_to_go_on(&self) -> anyhow::Result<Option<bool>> {
         let may_ask = !self.args.yes && self.cluster.format() == Format::Table;
         Ok(may_ask.then(|| ask("Go on?")).transpose()?.flatten())
     }
 
-    /// Names losses. Where nobody can be asked, only risks and the losses of a `delete` or an `update` are accepted.
+    /// Prints `losses`, and fails unless the operator accepts them. Without a prompt, they are accepted with `--yes` or
+    /// if `is_unasked` is false.
     fn accept_losses(&mut self, call: &Call, losses: &str, is_unasked: bool) -> anyhow::Result<()> {
         losses.lines().for_each(|loss| output::print_remark(self.cluster.format(), loss));
         if !self.ask_to_go_on()?.unwrap_or(self.args.yes || !is_unasked) {
@@ -150,7 +153,7 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    /// Executes a request on a copy of the state, and announces how long that has taken.
+    /// Times `request` on a local copy of the state, and prints the expected pause. Fails if it exceeds `--max-pause`.
     async fn rehearse(&self, request: Bytes) -> anyhow::Result<()> {
         output::print_remark(self.cluster.format(), "trying the change on this computer first");
         let (begins, has_begun) = tokio::sync::oneshot::channel();
@@ -178,7 +181,7 @@ impl<'a> TableWriter<'a> {
     }
 }
 
-/// Returns an id by which a module recognises the repeated requests of one command.
+/// Returns a unique id by which the module deduplicates the retries of one command.
 pub(crate) fn new_id() -> String {
     let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     format!("{now_ns:x}-{:x}", std::process::id())

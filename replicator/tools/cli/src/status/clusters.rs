@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::{NodeSurvey, answers};
 use crate::module::nodes::short;
 
-/// Returns which nodes belong to which cluster, and what to do. None if all belong to the same one.
+/// Returns an error message if the nodes belong to several clusters or lineages.
 ///
-/// This happens when a saved snapshot is restored on one of the old machines while the others go on, or after
-/// `replicator recover`. A client that knows all of these addresses may write to either cluster.
+/// That happens if a snapshot is restored on one host while the old nodes keep running, or after `replicator recover`.
+/// A client that knows all addresses may write to either cluster.
 pub(crate) fn describe_mixed_clusters(nodes: &[NodeSurvey]) -> Option<String> {
     let mut histories: BTreeMap<(&[u8], u64), Vec<&str>> = BTreeMap::new();
     for (_, status) in answers(nodes).filter(|(_, status)| !status.cluster_id.is_empty()) {

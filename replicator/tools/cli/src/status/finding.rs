@@ -1,9 +1,9 @@
-//! Finds the nodes that a command asks, and puts them in the order in which it tries them.
+//! Discovers a cluster's nodes, and sorts them in the order in which commands try them.
 //!
-//! Replicas that are ready come first, because they are in touch with a primary. Among them, those in `--endpoints` come
-//! before those that were only named by others, voters before replicas without a vote, and followers before the primary,
-//! which has the most work. For example, if only the primary is given, the command uses it, and never a cut-off
-//! follower. A replica that isn't ready is the last resort, and [`warn_if_old`] says so.
+//! Ready replicas come first, because they are in contact with a primary. Among them, replicas in `--endpoints` precede
+//! discovered replicas, voters precede non-voters, and followers precede the primary, which is busiest. For example, if
+//! only the primary is given, the command uses it, and never a partitioned follower. A replica that isn't ready is the
+//! last resort, and [`warn_if_old`] reports it.
 
 use std::cmp::Reverse;
 
@@ -13,8 +13,8 @@ use replicator_proto::replicator::v1::{NodeState, StatusResponse};
 use super::{NodeSurvey, Surveyor, answers, not_ready};
 use crate::output::{self, Format};
 
-/// Returns the nodes in the order in which a command tries them. Doesn't wait for silent nodes once the primary has
-/// answered, and the node that is `named`, if any.
+/// Returns the nodes in order of preference. Once a ready primary and the `named` node, if any, have responded, the
+/// other nodes get only a short grace period.
 pub(crate) async fn find_nodes(client: &Client, named: Option<&str>) -> Vec<NodeSurvey> {
     let given = client.endpoints();
     let is_enough = |nodes: &[NodeSurvey]| {
@@ -22,11 +22,11 @@ pub(crate) async fn find_nodes(client: &Client, named: Option<&str>) -> Vec<Node
             && named.is_none_or(|name| answers(nodes).any(|(_, status)| status.node_id == name))
     };
     let mut nodes = Surveyor::patient().survey_until(client, &given, is_enough).await;
-    sort_in_turn(&mut nodes, &given);
+    sort_by_preference(&mut nodes, &given);
     nodes
 }
 
-fn sort_in_turn(nodes: &mut [NodeSurvey], given: &[String]) {
+fn sort_by_preference(nodes: &mut [NodeSurvey], given: &[String]) {
     nodes.sort_by_cached_key(|node| {
         let place = given.iter().position(|endpoint| *endpoint == node.endpoint);
         Reverse(node.status.as_ref().ok().filter(|status| !status.witness).map(|status| {
@@ -38,7 +38,7 @@ fn sort_in_turn(nodes: &mut [NodeSurvey], given: &[String]) {
     });
 }
 
-/// Says that the answer of the node with this `status` may be old, unless that node is ready.
+/// Warns that a node's state may be stale, unless `status` shows that the node is ready.
 pub(crate) fn warn_if_old(status: &StatusResponse, format: Format) {
     if let Some(why) = not_ready(status) {
         output::print_remark(format, &format!("{} isn't ready, so its state may be old ({why})", status.node_id));
@@ -66,7 +66,7 @@ mod tests {
             NodeSurvey { endpoint: name, status: if disk_id == 0 { Err("down".into()) } else { Ok(status) } }
         };
         let mut nodes: Vec<_> = (0..5).map(node).collect();
-        sort_in_turn(&mut nodes, &given.iter().map(|name| name.to_string()).collect::<Vec<_>>());
+        sort_by_preference(&mut nodes, &given.iter().map(|name| name.to_string()).collect::<Vec<_>>());
         nodes.iter().map(|node| node.endpoint.as_str()).collect::<Vec<_>>().join(" ")
     }
 

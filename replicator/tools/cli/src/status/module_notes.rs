@@ -1,8 +1,8 @@
-//! Finds what the nodes don't know about their module: unfinished statements in steps, journals of workflows that are
-//! filling up, and known bugs of its SDK.
+//! Collects warnings for `status` that the nodes don't report themselves: unfinished backfills, workflow journals that
+//! are filling up, and known bugs of the module's SDK.
 //!
-//! All questions go to the primary at once, and share one time limit. A question without an answer leaves no note, for
-//! example if the caller is no operator.
+//! All queries go to the primary concurrently, under one timeout. A query that fails, for example because the caller is
+//! no operator, produces no note.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 use super::{NodeSurvey, answers, not_ready, problems::problem};
 use crate::{ClusterArgs, output, sql::live::LiveTables, timers};
 
-/// How long the module may delay the status.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Timeout for all of the module queries that `status` makes.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(crate) struct ModuleNotes {
-    /// A line for each unfinished statement in steps.
+    /// A line for each unfinished SQL statement that runs in steps.
     pub(crate) backfills: Vec<String>,
-    /// The runs with the fullest journals.
+    /// The workflow runs whose journals are closest to their size limit.
     large_runs: Vec<LargeRun>,
     /// The hash of the module, and the libraries in it.
     built_with: Option<(Bytes, BuiltWith)>,
@@ -37,7 +37,7 @@ struct LargeRun {
 }
 
 impl ModuleNotes {
-    /// Asks the primary. The `earlier` notes save reading the same module again.
+    /// Queries the primary. If the module hasn't changed since the `earlier` notes, it isn't downloaded again.
     pub(crate) async fn ask(
         cluster: &ClusterArgs,
         client: &Client,
@@ -60,7 +60,7 @@ impl ModuleNotes {
                 }
             },
         );
-        let _ = tokio::time::timeout(ANSWER_MAX, Box::pin(questions)).await;
+        let _ = tokio::time::timeout(QUERY_TIMEOUT, Box::pin(questions)).await;
         notes
     }
 
@@ -95,7 +95,8 @@ struct Primary<'a> {
 }
 
 impl Primary<'_> {
-    /// Fills `lines`, at first without the numbers of rows, because counting those of a large table may take too long.
+    /// Lists the unfinished backfills in `lines`. Fills `lines` without row counts first, because counting may time
+    /// out.
     async fn list_backfills(&self, cluster: &ClusterArgs, lines: &mut Vec<String>) -> Option<()> {
         let primary = ClusterArgs { endpoints: vec![self.endpoint.to_owned()], ..cluster.clone() };
         let mut tables = LiveTables::connect(&primary, None).await.ok()?;
@@ -115,7 +116,7 @@ impl Primary<'_> {
         timers::read(&answer.into_inner().response).ok()
     }
 
-    /// Reads only as much of the module as it takes to recognise its libraries.
+    /// Identifies the libraries in the active module, downloading only as much of it as necessary.
     async fn recognise_module(&self) -> Option<BuiltWith> {
         let (description, mut file) = (&self.status.module_description, Vec::new());
         if let Some(named) = BuiltWith::recognise(description, &file) {

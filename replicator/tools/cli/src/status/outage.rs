@@ -1,4 +1,4 @@
-//! Decides from the nodes' answers whether the cluster takes writes.
+//! Infers from the nodes' statuses whether the cluster accepts writes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{NodeSurvey, answers};
 /// Returns why the cluster accepts no writes. None if it does, or if there is no cluster yet.
 pub(crate) fn why_no_writes(nodes: &[NodeSurvey]) -> Option<String> {
     let why = find_refusal(nodes)?;
-    // Only a node itself knows whether its disk is the reason for its silence.
+    // Name the nodes with a hung disk, which their peers can't tell from a network failure.
     let hangs = |status: &&StatusResponse| Duration::from_micros(status.flush_us) >= NodeStatus::DISK_HANGS_AFTER;
     let hung = answers(nodes).map(|(_, status)| status).filter(hangs).map(|status| status.node_id.as_str());
     Some(match hung.collect::<Vec<_>>().as_slice() {
@@ -30,7 +30,7 @@ fn find_refusal(nodes: &[NodeSurvey]) -> Option<String> {
     let Some(newest) = replicas.clone().map(|status| status.epoch).max() else {
         return Some("no replica answers".to_owned());
     };
-    // A replica of an earlier epoch may not know yet that the cluster takes writes again.
+    // Consider only the newest epoch: a stale replica may not know yet that the cluster accepts writes again.
     if let Some(why) = replicas.clone().filter(|status| status.epoch == newest).find_map(write_refusal) {
         return Some(why);
     }
@@ -40,7 +40,7 @@ fn find_refusal(nodes: &[NodeSurvey]) -> Option<String> {
     refused.then(|| format!("{}: {}", first.node_id, first.refusal))
 }
 
-/// Returns why the whole cluster refuses writes, as far as this node knows.
+/// Returns why the whole cluster rejects writes, as far as the node with this `status` knows.
 fn write_refusal(status: &StatusResponse) -> Option<String> {
     // Nodes of older releases report only a full disk.
     let is_full = status.state() == NodeState::Primary && status.disk_full;

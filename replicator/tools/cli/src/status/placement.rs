@@ -1,8 +1,8 @@
-//! Shows where the nodes are: their round trips, and the roles that the operator has given them.
+//! Formats the nodes' placement for `status`: round-trip times, preferred primaries and non-voting replicas.
 
 use replicator_proto::replicator::v1::{Member, RoundTrip, StatusResponse};
 
-/// Returns the lines about the placement of the nodes with these `statuses`.
+/// Returns lines for the preferred primaries, the non-voting replicas, and each node's round-trip times.
 pub(crate) fn placement_lines<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> Vec<String> {
     let statuses: Vec<&StatusResponse> = statuses.filter(|status| !status.excluded).collect();
     let newest = statuses.iter().max_by_key(|status| (status.epoch, status.committed_log_index));

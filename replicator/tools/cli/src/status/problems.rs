@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use super::{NodeSurvey, answers, describe_mixed_clusters, names, why_no_writes};
 use crate::backup::health;
 
-/// Returns a node's faults. An older release doesn't tell advice apart, so all that it reports counts.
+/// Returns a node's faults. Older releases don't separate advice from faults, so their whole `detail` counts as a
+/// fault.
 fn faults(status: &StatusResponse) -> &[String] {
     let is_older = status.faults.is_empty() && status.advice.is_empty() && !status.detail.is_empty();
     if is_older { std::slice::from_ref(&status.detail) } else { &status.faults }
@@ -17,7 +18,7 @@ pub(crate) fn problem_lines(status: &StatusResponse) -> impl Iterator<Item = Str
     faults(status).iter().cloned().chain(status.advice.iter().map(|advice| format!("advice: {advice}")))
 }
 
-/// Returns why `status` fails although nodes answer. None if it doesn't.
+/// Returns the cluster-wide fault that makes `status` fail: mixed clusters, or writes being unavailable.
 pub(super) fn find_cluster_fault(nodes: &[NodeSurvey]) -> Option<String> {
     describe_mixed_clusters(nodes).or_else(|| Some(format!("the cluster takes no writes: {}", why_no_writes(nodes)?)))
 }

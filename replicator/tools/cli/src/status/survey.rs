@@ -1,7 +1,7 @@
-//! Asks all nodes for their status, and waits for a far node longer than for a near one that hangs.
+//! Requests the status of all nodes concurrently, with timeouts that scale with network latency.
 //!
-//! A node's distance is known from the round trips that the others report, and from the time that answers take to reach
-//! this machine. A node of which neither is known may be anywhere.
+//! Latency is estimated from the round trips that the nodes report, and from the response times seen here. An unknown
+//! address is assumed to be far away.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,19 +16,20 @@ use tokio::time::{Instant, timeout_at};
 use super::{NodeSurvey, answers, not_ready};
 use crate::failure;
 
-/// Connecting with TLS and asking takes at most this many round trips.
+/// Upper bound on the round trips for a TLS connection and one status RPC.
 const ROUND_TRIPS: u32 = 5;
 /// The round trip that is assumed until there is a measurement.
 const UNKNOWN_ROUND_TRIP: Duration = Duration::from_secs(1);
-/// How long a node may take for its status. The time for its measured distance is added.
-const WORK_MAX: Duration = Duration::from_secs(2);
-/// The whole time for a node whose distance is unknown.
-pub(super) const UNKNOWN_NODE_MAX: Duration = WORK_MAX.saturating_add(UNKNOWN_ROUND_TRIP.saturating_mul(ROUND_TRIPS));
-/// How long further answers are awaited when there are enough, at least. Healthy nodes then give the same result each time.
+/// Default time that a node gets to produce its status. The estimated network delay is added.
+const BASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Total status timeout for a node whose latency is unknown.
+pub(super) const UNKNOWN_NODE_MAX: Duration =
+    BASE_TIMEOUT.saturating_add(UNKNOWN_ROUND_TRIP.saturating_mul(ROUND_TRIPS));
+/// Minimum grace period for the other nodes once enough have responded, so that healthy nodes are always included.
 const GRACE_MIN: Duration = Duration::from_millis(250);
 
-/// Requests the status of the endpoints, and of further members that they name. Each has the client's whole deadline,
-/// except for a replica without a vote that the other nodes don't reach either.
+/// Requests the status of `endpoints`, and of the other members that they list. Each node gets the client's whole
+/// deadline, except for a non-voting replica that its peers can't reach either.
 pub async fn survey(client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
     let is_enough = |nodes: &[NodeSurvey]| {
         let is_open = |address: &String| nodes.iter().all(|node| node.endpoint != *address);
@@ -38,7 +39,7 @@ pub async fn survey(client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
     Surveyor::patient().survey_until(client, endpoints, is_enough).await
 }
 
-/// Whether `address` belongs to a replica without a vote that doesn't answer a node that is ready.
+/// Whether `address` belongs to a non-voting replica that some ready node can't reach.
 fn is_lost_replica(address: &str, nodes: &[NodeSurvey]) -> bool {
     answers(nodes).filter(|(_, status)| not_ready(status).is_none()).any(|(_, status)| {
         let mut replicas = status.members.iter().filter(|it| it.never_votes && it.client_address == address);
@@ -46,36 +47,37 @@ fn is_lost_replica(address: &str, nodes: &[NodeSurvey]) -> bool {
     })
 }
 
-/// Surveys the nodes, and gives up on those whose distance doesn't explain their silence.
+/// Requests the status of all nodes, and remembers their response times to adapt later timeouts.
 pub(crate) struct Surveyor {
-    /// How long a node may take besides the time for its distance. None leaves the limit to the client.
-    work_max: Option<Duration>,
-    /// How long the last answer of each endpoint took.
+    /// Base timeout of a status RPC, without the network delay. None uses the client's deadline instead.
+    base_timeout: Option<Duration>,
+    /// The duration of each endpoint's last successful status RPC.
     took: HashMap<String, Duration>,
 }
 
 impl Default for Surveyor {
     fn default() -> Self {
-        Self::new(WORK_MAX)
+        Self::new(BASE_TIMEOUT)
     }
 }
 
 impl Surveyor {
-    pub(crate) fn new(work_max: Duration) -> Self {
-        Self { work_max: Some(work_max), took: HashMap::new() }
+    pub(crate) fn new(base_timeout: Duration) -> Self {
+        Self { base_timeout: Some(base_timeout), took: HashMap::new() }
     }
 
-    /// Creates a surveyor that leaves the time limit to the client.
+    /// Creates a surveyor whose only timeout is the client's deadline.
     pub(super) fn patient() -> Self {
-        Self { work_max: None, took: HashMap::new() }
+        Self { base_timeout: None, took: HashMap::new() }
     }
 
-    /// Requests the status of the endpoints, and of further members that they name.
+    /// Requests the status of `endpoints`, and of the other members that they list.
     pub(crate) async fn survey(&mut self, client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
         self.survey_until(client, endpoints, |_| false).await
     }
 
-    /// Like [`Self::survey`], but soon gives up on the other nodes when `is_enough` holds for those that have answered.
+    /// Like [`Self::survey`], but once `is_enough` is true for the results so far, the other nodes get only a grace
+    /// period.
     pub(super) async fn survey_until(
         &mut self,
         client: &Client,
@@ -83,7 +85,7 @@ impl Surveyor {
         is_enough: impl Fn(&[NodeSurvey]) -> bool,
     ) -> Vec<NodeSurvey> {
         let (mut nodes, mut calls) = (Vec::<NodeSurvey>::new(), FuturesUnordered::new());
-        // The addresses that haven't answered yet, and when each was asked.
+        // The start time of each status RPC in flight, by address.
         let mut awaited = BTreeMap::<String, Instant>::new();
         let (began, mut grace_end) = (Instant::now(), None);
         loop {
@@ -95,15 +97,16 @@ impl Surveyor {
                     calls.push(ask_node(client, address));
                 }
             }
-            let needless = find_second_addresses(&nodes, endpoints);
+            let needless = find_redundant_addresses(&nodes, endpoints);
             if awaited.keys().all(|address| needless.contains(address)) {
                 break;
             }
             if is_enough(&nodes) {
                 grace_end.get_or_insert_with(|| Instant::now() + began.elapsed().max(GRACE_MIN));
             }
-            let limits =
-                awaited.iter().map(|(address, at)| Some(*at + self.work_max? + self.travel_time(address, &nodes)));
+            let limits = awaited
+                .iter()
+                .map(|(address, at)| Some(*at + self.base_timeout? + self.network_delay(address, &nodes)));
             let next = match limits.max().flatten().into_iter().chain(grace_end).min() {
                 Some(end) => timeout_at(end, calls.next()).await.ok().flatten(),
                 None => calls.next().await,
@@ -120,9 +123,9 @@ impl Surveyor {
             status: Err(format!("no answer in time ({:.1} s)", asked_at.elapsed().as_secs_f64())),
         }));
         if answers(&nodes).next().is_none() {
-            self.took.clear(); // This machine's own link may have become slower.
+            self.took.clear(); // Our own link may have become slower.
         }
-        let needless = find_second_addresses(&nodes, endpoints);
+        let needless = find_redundant_addresses(&nodes, endpoints);
         nodes.retain(|node| !needless.contains(&node.endpoint));
         nodes.sort_by_key(|node| {
             node.status.as_ref().map_or_else(|_| (true, node.endpoint.clone()), |s| (false, s.node_id.clone()))
@@ -130,8 +133,9 @@ impl Surveyor {
         nodes
     }
 
-    /// Estimates how long a call to `address` may be on its way. That is no longer than by way of a node that answers.
-    fn travel_time(&self, address: &str, nodes: &[NodeSurvey]) -> Duration {
+    /// Estimates the network delay of a status RPC to `address`, which is at most that of a detour through a responsive
+    /// node: `ROUND_TRIPS * longest reported round trip + slowest response time`.
+    fn network_delay(&self, address: &str, nodes: &[NodeSurvey]) -> Duration {
         let mut members = answers(nodes).flat_map(|(_, status)| &status.members);
         let is_known = self.took.contains_key(address) || members.any(|member| member.client_address == address);
         let unknown = (!is_known).then_some(UNKNOWN_ROUND_TRIP);
@@ -152,8 +156,8 @@ fn find_missing_members(nodes: &[NodeSurvey]) -> Vec<String> {
     members.filter(|member| !has_answered(&member.node_id)).map(|member| member.client_address.clone()).collect()
 }
 
-/// Returns the addresses that weren't `given`, of members that have answered at an address that was.
-fn find_second_addresses(nodes: &[NodeSurvey], given: &[String]) -> Vec<String> {
+/// Returns redundant addresses: those not in `given`, of members that have already responded at an address in `given`.
+fn find_redundant_addresses(nodes: &[NodeSurvey], given: &[String]) -> Vec<String> {
     let is_given = |address: &str| given.iter().any(|endpoint| endpoint == address);
     let has_answered = |name: &str| answers(nodes).any(|(at, status)| status.node_id == name && is_given(at));
     let members = answers(nodes).flat_map(|(_, status)| &status.members);
@@ -181,11 +185,11 @@ mod tests {
             [NodeSurvey { endpoint: "at-n1".into(), status }]
         };
         let mut surveyor = Surveyor::default();
-        assert_eq!(surveyor.travel_time("at-n2", &[]).as_millis(), 5_000, "nothing is known yet");
-        assert_eq!(surveyor.travel_time("at-n2", &n1(200)).as_millis(), 1);
-        assert_eq!(surveyor.travel_time("at-n2", &n1(800_000)).as_millis(), 4_000);
-        assert_eq!(surveyor.travel_time("blank", &n1(200)).as_millis(), 5_000);
+        assert_eq!(surveyor.network_delay("at-n2", &[]).as_millis(), 5_000, "nothing is known yet");
+        assert_eq!(surveyor.network_delay("at-n2", &n1(200)).as_millis(), 1);
+        assert_eq!(surveyor.network_delay("at-n2", &n1(800_000)).as_millis(), 4_000);
+        assert_eq!(surveyor.network_delay("blank", &n1(200)).as_millis(), 5_000);
         surveyor.took.insert("at-n1".into(), Duration::from_secs(3));
-        assert_eq!(surveyor.travel_time("at-n2", &n1(200)).as_millis(), 3_001, "the operator is far from all");
+        assert_eq!(surveyor.network_delay("at-n2", &n1(200)).as_millis(), 3_001, "the operator is far from all");
     }
 }

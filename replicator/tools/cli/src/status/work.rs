@@ -2,7 +2,7 @@
 
 use replicator_proto::replicator::v1::{BusyMethod, StatusResponse};
 
-/// How many methods a line names. The JSON output has all.
+/// Maximum number of methods listed in a line of text. The JSON output lists all.
 const NAMED_MAX: usize = 3;
 
 /// Returns a line for a node's requests and one for its queries, if it has any.
@@ -12,7 +12,7 @@ pub(crate) fn work_lines(status: &StatusResponse) -> Vec<String> {
     requests.into_iter().chain(queries).collect()
 }
 
-/// Describes one `kind` of calls. `count` returns how many of them run and wait for a method.
+/// Formats a node's busy methods for one `kind` of call. `count` returns a method's `(running, waiting)` calls.
 fn describe_calls(status: &StatusResponse, kind: &str, count: fn(&BusyMethod) -> (u64, u64)) -> Option<String> {
     let methods = status.busy_methods.iter().filter_map(|method| {
         let (running, waiting) = count(method);

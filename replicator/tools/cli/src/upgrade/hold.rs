@@ -1,4 +1,5 @@
-//! `replicator upgrade --hold` and `--finish`: keep the cluster's feature level, so that an older program can return.
+//! `replicator upgrade --hold` and `--finish`: pin and unpin the cluster's feature level, so that a downgrade stays
+//! possible.
 
 use anyhow::anyhow;
 use replicator_client::Client;
@@ -11,10 +12,9 @@ use crate::{
     status::{NodeSurvey, answers, names},
 };
 
-/// Tells every member to hold the feature level, or to let it rise again.
+/// Tells every member to pin the feature level if `hold` is true, or else to unpin it.
 ///
-/// One member that holds it is enough. So a node that doesn't answer is no problem for `--hold`, but `--finish` needs
-/// all.
+/// A single member suffices to pin the level. So `--hold` tolerates unreachable nodes, but `--finish` needs all.
 pub(super) async fn run(cluster: &ClusterArgs, hold: bool) -> Result<(), Failure> {
     let (client, nodes) = cluster.survey().await?;
     let (mut told, mut silent) = (Vec::new(), Vec::new());
@@ -50,7 +50,7 @@ pub(super) async fn run(cluster: &ClusterArgs, hold: bool) -> Result<(), Failure
     })
 }
 
-/// Returns the node's name, or None if it is no member or runs an older program, which holds nothing.
+/// Sends `hold` to one node, and returns its name. None if it has no cluster, or runs a release without this RPC.
 async fn tell(
     client: &Client,
     NodeSurvey { endpoint, status }: &NodeSurvey,

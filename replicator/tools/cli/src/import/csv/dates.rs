@@ -1,5 +1,5 @@
-//! Reads dates and times into the forms that SQLite's functions know. These take any other text for null, and any
-//! number for some day.
+//! Converts dates and times to the formats of SQLite's date functions, which read any other text as null, and any
+//! number as a Julian day.
 
 use anyhow::{Context as _, ensure};
 use jiff::{
@@ -14,7 +14,8 @@ use crate::sql::plain_number;
 const ADVICE: &str = "write dates as 2026-12-31 or 2026-12-31 23:59:00, give a --date-format (%d.%m.%Y, %m/%d/%y), or name \
                       the column with --as-is";
 
-/// Keeps what SQLite reads rightly, and converts other ways to write a time zone to UTC. `formats` are the operator's.
+/// Parses a date field. Tries the `--date-format` patterns in `formats` first. Otherwise keeps a value that SQLite
+/// reads correctly, and converts other time zone notations to UTC.
 pub(crate) fn read(text: &str, formats: &[String]) -> anyhow::Result<Value> {
     if let Some(converted) = formats.iter().find_map(|format| by_format(text, format)) {
         return Ok(converted.into());
@@ -42,7 +43,7 @@ pub(super) fn has_foreign_zone(text: &str) -> bool {
 fn by_format(text: &str, format: &str) -> Option<String> {
     let parsed = strtime::parse(format, text).ok().filter(|parsed| parsed.year() >= Some(1_000))?; // `%Y` also takes 26.
     if parsed.offset().is_none() && parsed.iana_time_zone().is_some_and(|zone| zone != "UTC") {
-        return None; // The rules of named zones are unknown here.
+        return None; // No time zone database is available.
     }
     if parsed.hour().is_none() {
         return Some(parsed.to_date().ok()?.to_string());
@@ -64,7 +65,7 @@ fn from_iso(text: &str) -> Option<String> {
         "" | "Z" | "z" | "UTC" | "GMT" => 0,
         _ => offset_s(zone.strip_suffix(" UTC").unwrap_or(zone))?,
     };
-    // jiff takes a leap second, and SQLite doesn't.
+    // Keep the text if SQLite can read it. jiff accepts a leap second, but SQLite doesn't.
     if is_padded && clock.get(6..8) != Some("60") && (zone.len() <= 1 || fits(&zone[1..], "00:00")) {
         return Some(text.to_owned());
     }
@@ -84,7 +85,7 @@ fn in_utc(local: DateTime, offset_s: i64) -> Option<String> {
     Some(format!("{} {}", utc.date(), utc.time()))
 }
 
-/// Whether `text` is like `shape`, in which a zero stands for any digit.
+/// Whether `text` matches `shape`, in which `0` stands for any digit, as in `0000-00-00`.
 fn fits(text: &str, shape: &str) -> bool {
     text.bytes().map(|byte| if byte.is_ascii_digit() { b'0' } else { byte }).eq(shape.bytes())
 }

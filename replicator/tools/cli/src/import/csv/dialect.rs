@@ -34,7 +34,7 @@ pub(crate) enum Removal {
 pub(crate) struct Dialect {
     /// None if the file has one column.
     pub(crate) separator: Option<char>,
-    /// None while nothing suggests a decimal mark.
+    /// None until the separator or a number suggests a decimal mark.
     pub(crate) decimal: Option<DecimalMark>,
     pub(crate) removals: Vec<Removal>,
     /// Whether the file's writer quotes every text, so that `""` may be its way to write null.
@@ -42,12 +42,14 @@ pub(crate) struct Dialect {
 }
 
 impl Dialect {
-    /// Decides the dialect. Its decimal mark is the one that the separator suggests, which the numbers must confirm.
+    /// Detects the dialect from the header and the flags. The decimal mark is only a first guess, based on the
+    /// separator.
     pub(super) fn of(file: &[u8], header: &Header<'_>, options: &CsvOptions) -> Self {
         let (separator, quotes_all) = (header.rows.separator, quotes_all(header));
         let has_marks = BYTE_ORDER_MARKS.iter().any(|mark| file.starts_with(mark));
         let has_spaces = header.names.fields.iter().any(Field::has_bare_spaces);
-        // Databases write a row of nulls as `,,`. Spreadsheets pad a file with such rows, but end its lines otherwise.
+        // Databases write an all-null row as `,,`, and spreadsheets pad files with such rows. Tell them apart by the
+        // file's style: databases write plain CSV with LF line ends.
         let is_from_database = options.format.map_or(
             !has_marks
                 && !has_spaces
@@ -88,7 +90,7 @@ impl Dialect {
     }
 }
 
-/// Returns the value of `--remove`.
+/// Formats `removals` as a value of `--remove`, such as `spaces,marks`.
 pub(super) fn listed(removals: &[Removal]) -> String {
     Vec::from_iter(removals.iter().map(value_name)).join(",")
 }
@@ -97,7 +99,8 @@ pub(super) fn value_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("no value is hidden").get_name().to_owned()
 }
 
-/// Only quotes around a simple word show that every text is quoted: `sqlite3` also quotes texts with spaces or accents.
+/// Whether the file's writer quotes every text. Only a quoted plain word is evidence, because `sqlite3` quotes texts
+/// with spaces or accents anyway.
 fn quotes_all(Header { names, rows, .. }: &Header<'_>) -> bool {
     let is_word = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let has_quoted_word = |record: &Record<'_>| record.fields.iter().any(|it| it.is_quoted && is_word(&it.text));

@@ -12,7 +12,7 @@ use crate::{
 /// Words that other programs write for null. The first two hardly ever mean anything else.
 const NULL_WORDS: [&str; 8] = ["\\N", "NULL", "null", "NA", "N/A", "#N/A", "NaN", "None"];
 
-/// What the fields of a column must be.
+/// The type that a column's CSV fields are parsed as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FieldType {
     Integer,
@@ -56,7 +56,7 @@ pub(crate) struct ColumnReader<'a> {
     pub(crate) field_type: FieldType,
     options: &'a CsvOptions,
     pub(super) is_as_is: bool,
-    /// Whether any text is a value of the column. Only the dialect can then say that spaces or marks aren't data.
+    /// Whether the column accepts any text. If so, spaces and escapes count as data unless the dialect removes them.
     pub(super) is_textual: bool,
 }
 
@@ -96,7 +96,7 @@ impl<'a> ColumnReader<'a> {
         }
         let (text, is_marked) = if reads_marks { without_text_mark(written) } else { (written, false) };
         let after_apostrophe = written.strip_prefix('\'').filter(|_| has_marks);
-        // Where everything has quotes, `""` is no empty blob.
+        // If the file quotes every field, `""` in a non-text column means null, and not an empty blob.
         let heeds_quotes = self.is_textual || !dialect.quotes_all || dialect.removals.is_empty();
         let keeps_empty = !dialect.removes(Removal::EmptyTexts) || self.column.not_null && self.is_textual;
         let may_be_empty = is_quoted && heeds_quotes && keeps_empty
@@ -116,14 +116,16 @@ impl<'a> ColumnReader<'a> {
                 _ => literal(text, dialect).unwrap_or_else(|| text.into()),
             }),
             FieldType::Date if is_marked && has_marks && self.options.date_format.is_empty() => Ok(text.into()),
-            // An apostrophe marks a text in a column of another type. Other programs also put one before a minus.
+            // If parsing fails, a leading apostrophe marks a text value. Parse first, because some programs also put an
+            // apostrophe before a negative number.
             _ => self.typed(text.trim(), dialect.decimal.unwrap_or(DecimalMark::Point)).or_else(|error| {
                 after_apostrophe.filter(|_| !self.may_read_as_number(text)).map(Value::from).ok_or(error)
             }),
         }
     }
 
-    /// Reads `="…"` or `=""&"…"`, if that is how an export marks a value which the column's type doesn't suggest.
+    /// Parses `="…"` and `=""&"…"`, by which `export` marks a value that doesn't have its column's type. None
+    /// otherwise.
     fn formula(&self, text: &str) -> Option<Value> {
         let text = text.strip_prefix("=\"")?.strip_suffix('"')?;
         match (text, self.field_type) {
@@ -156,14 +158,15 @@ impl<'a> ColumnReader<'a> {
         (has_mark && self.formula(field.trimmed()).is_none()).then(|| without_text_mark(field.trimmed()).0.trim())
     }
 
-    /// Whether a field is a value of the column in some dialect.
+    /// Whether `field` is a valid value of the column in at least one dialect.
     pub(super) fn fits(&self, field: &Field<'_>) -> bool {
         let text = without_text_mark(field.trimmed()).0.trim();
         let is_null = NULL_WORDS.contains(&text) || self.options.null.as_deref() == Some(text);
         self.is_textual || is_null || self.typed(text, DecimalMark::Point).is_ok() || self.may_read_as_number(text)
     }
 
-    /// If a field stays a text but may mean something else, returns the flag that decides on that.
+    /// If `field` is imported as text but may mean something else, such as null, returns the flag that would resolve
+    /// the ambiguity.
     pub(super) fn flag_for_doubt(&self, field: &Field<'_>, dialect: &Dialect) -> Option<String> {
         let (text, CsvOptions { null, format, remove, .. }) = (&*field.text, self.options);
         let removal = match text {
@@ -198,8 +201,8 @@ fn literal(text: &str, dialect: &Dialect) -> Option<Value> {
     if text.starts_with("\\x") { blob(text).ok() } else { plain_number(&text.replace(mark, ".")) }
 }
 
-/// Removes the marks by which exports keep spreadsheets from changing a field: `'007` and `="007"`. Also returns
-/// whether there was one.
+/// Strips the escapes that keep spreadsheets from converting a field: `'007` and `="007"`. Also returns whether `text`
+/// was escaped.
 pub(super) fn without_text_mark(text: &str) -> (&str, bool) {
     let after_apostrophe = text.strip_prefix('\'').filter(|rest| would_be_interpreted(rest));
     let in_formula = || text.strip_prefix("=\"")?.strip_suffix('"').filter(|inner| !inner.contains('"'));
@@ -213,7 +216,7 @@ pub(crate) fn blob(text: &str) -> anyhow::Result<Value> {
     Ok(json!({ "blob": digits.to_ascii_lowercase() }))
 }
 
-/// Whether an import would doubt that a field without quotes is this text.
+/// Whether `export` must quote `text`, because `import` could read it unquoted as null or as a timestamp.
 pub(crate) fn needs_quotes(text: &str) -> bool {
     text.is_empty() || NULL_WORDS.contains(&text) || dates::has_foreign_zone(text)
 }

@@ -1,4 +1,4 @@
-//! Finds the header of a CSV file, and with it the separator: only the right one splits a line into names of columns.
+//! Finds the header of a CSV file, and with it the separator: only the right separator splits a line into column names.
 
 use std::cmp::Reverse;
 
@@ -13,24 +13,24 @@ use super::{
 use crate::sql::protocol::{Column, Table};
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
-/// Among how many records the header is searched.
+/// Number of leading records in which the header is searched.
 const HEADER_RECORDS_MAX: usize = 100;
 
 pub(super) struct Header<'a> {
     pub(super) names: Record<'a>,
-    /// The first line that names any column.
+    /// Number of the first line that contains any column name, which may be above the chosen header.
     pub(super) rival_line: Option<usize>,
     /// The records below the header.
     pub(super) rows: Records<'a>,
     /// The columns to fill, each with the position of its field.
     pub(super) columns: Vec<(usize, &'a Column)>,
-    /// Positions of the fields that have a name, or that the operator has left out.
+    /// Positions of the header fields that have a name, or that `--skip-column` excludes.
     pub(super) known: Vec<usize>,
 }
 
 impl<'a> Header<'a> {
-    /// Finds the first line that has several names of columns and nothing else. Without one, takes the line that comes
-    /// closest: a header of one column, or one whose unknown column the error then names.
+    /// Picks as the header the first line with several names, all of them known. Otherwise picks the line with the most
+    /// column names: a single-column header, or a header whose unknown column is then reported.
     pub(super) fn find(text: &'a str, table: &'a Table, options: &CsvOptions) -> anyhow::Result<Self> {
         let columns = Vec::from_iter(table.columns.iter().map(|column| column.name.as_str()));
         let skipped = Vec::from_iter(options.skip_column.iter().map(String::as_str));
@@ -39,7 +39,7 @@ impl<'a> Header<'a> {
         for separator in declared.map_or(SEPARATORS.to_vec(), |separator| vec![separator]) {
             let mut records = Records::new(text, Some(separator));
             for _ in 0..given.unwrap_or(HEADER_RECORDS_MAX).min(text.len()) {
-                // A title needn't be valid CSV.
+                // Skip parse errors, because a title line above the header needn't be valid CSV.
                 let Some(Ok(record)) = records.next() else { continue };
                 let names = || record.fields.iter().map(name_in).filter(|name| !name.is_empty());
                 let named = names().filter(|name| find_name(&columns, name).is_some()).count();
@@ -83,7 +83,7 @@ impl<'a> Header<'a> {
         Ok(())
     }
 
-    /// Returns the number of fields up to the last one that has a name.
+    /// Returns the number of header fields, without trailing unnamed fields.
     pub(super) fn width(&self) -> usize {
         self.known.last().map_or(0, |last| last + 1)
     }

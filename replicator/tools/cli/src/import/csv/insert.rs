@@ -7,7 +7,8 @@ use crate::{
     sql::protocol::{Column, Table},
 };
 
-/// Begins the rows for `table`. `values` has an expression with parameters for each column that they fill.
+/// Returns an empty [`Rows`] with the `insert` statement for `table`. `values` pairs each column with its SQL
+/// expression, such as `?`.
 pub(crate) fn insert_into<'a>(table: &Table, values: impl Iterator<Item = (&'a Column, String)>) -> Rows {
     let (columns, values): (Vec<_>, Vec<_>) =
         values.map(|(column, value)| ((column.name.clone(), None), value)).unzip();

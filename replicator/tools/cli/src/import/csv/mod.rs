@@ -1,7 +1,7 @@
-//! Reads CSV files as people save them, into rows for a table.
+//! Parses CSV files from spreadsheets and databases into rows for a table.
 //!
-//! The table's columns guide the reading: their names show the header and the separator, and their types say what each
-//! field must be. The file gets one [`Dialect`] for all its fields. `docs/reference/csv.md` has the rules.
+//! The table's schema guides the parser: column names identify the header and the separator, and column types determine
+//! how fields are parsed. One [`Dialect`] applies to the whole file. `docs/reference/csv.md` has the rules.
 
 pub(super) mod dates;
 mod dialect;
@@ -34,7 +34,7 @@ use self::{
 use super::rows::Rows;
 use crate::{export::RowFormat, output::count, sql::protocol::Table};
 
-/// Words with which a row of sums below the data begins.
+/// Labels that suggest that the last row holds totals instead of data.
 const TOTALS: [&str; 6] = ["total", "totals", "grand total", "sum", "summe", "gesamt"];
 /// The characters of the bytes 0x80 to 0x9f in Windows-1252. All other bytes are as in Unicode.
 const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
@@ -78,7 +78,7 @@ pub(crate) struct CsvOptions {
 }
 
 impl CsvOptions {
-    /// Whether an option is only for CSV.
+    /// Whether any option is set that applies only to CSV, and not to JSON lines.
     pub(super) const fn needs_csv(&self) -> bool {
         self.header_line.is_some()
             || self.separator.is_some()
@@ -118,7 +118,7 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
 }
 
 pub(super) fn decode_file<'a>(file: &'a [u8], options: &CsvOptions) -> anyhow::Result<Cow<'a, str>> {
-    // A zero byte in the first line is a sign of UTF-16. Later ones are in fields.
+    // A zero byte in the first line suggests UTF-16. Later zero bytes are data.
     let is_first_line_plain = |text: &&str| !text.lines().next().unwrap_or_default().contains('\0');
     if let Some(text) = str::from_utf8(file).ok().filter(is_first_line_plain) {
         return Ok(text.trim_start_matches('\u{feff}').into());
@@ -134,7 +134,8 @@ pub(super) fn decode_file<'a>(file: &'a [u8], options: &CsvOptions) -> anyhow::R
     }
 }
 
-/// Finds `wanted` among the names of tables or columns. If none is equal, `First name` also matches `first_name`.
+/// Returns the position of `wanted` in `names`, ignoring case. Without an exact match, `First name` matches
+/// `first_name`.
 pub(super) fn find_name(names: &[&str], wanted: &str) -> Option<usize> {
     let fold = |name: &str| name.trim().to_lowercase().replace(|c: char| c == '-' || c.is_whitespace(), "_");
     let folded = fold(wanted);
@@ -151,8 +152,9 @@ struct RowReader<'a> {
 }
 
 impl RowReader<'_> {
-    /// Returns the decimal mark of the first number that has only one reading, or else the separator's. The separator
-    /// vouches only for fractions, and other numbers never turn such a fraction into thousands.
+    /// Infers the decimal mark from the first unambiguous number, or else from the separator. Fails if a number such as
+    /// `1,234` stays ambiguous. The separator can only decide that it is a fraction, and other numbers can't override
+    /// that.
     fn find_decimal_mark(&self) -> anyhow::Result<DecimalMark> {
         let (usual, mut shown, mut usual_fraction, mut undecided) = (self.dialect.decimal, None, None, None);
         let mut shown_as_is = None;
@@ -186,9 +188,10 @@ impl RowReader<'_> {
         }
     }
 
-    /// Returns a remark on the lines above the header. Fails if one may be a row: it fits the types of the columns, and
-    /// fills more than one, or it begins with a number below another line that names a column. In a file of one column,
-    /// only an empty line sets a title apart.
+    /// Returns a note about the skipped lines above the header. Fails if such a line looks like data:
+    ///
+    /// - It matches the column types and has several values, or directly precedes the header of a single-column file.
+    /// - It begins with a number, and an earlier line contains a column name.
     fn check_titles(&self, text: &str) -> anyhow::Result<Option<String>> {
         let line = self.header.names.line;
         let records = Records::new(text, self.dialect.separator).skip(declared_separator(text).is_some().into());
@@ -233,7 +236,8 @@ impl RowReader<'_> {
         Ok(())
     }
 
-    /// Whether a record is data. Spaces are a value only in a column of texts.
+    /// Whether `record` is a data row, and not a blank line to skip. Unquoted spaces count as a value only in text
+    /// columns.
     fn is_row(&self, record @ Record { fields, .. }: &Record<'_>) -> bool {
         let keeps = |removal| !self.dialect.removes(removal);
         let has_empty_texts = !self.dialect.quotes_all || fields.len() == 1 || keeps(Removal::EmptyRows);

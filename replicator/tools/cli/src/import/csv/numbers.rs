@@ -6,7 +6,7 @@ use serde_json::{Number, Value, json};
 
 use super::dialect::value_name;
 
-/// Separate thousands with either decimal mark: spaces of several widths, and the Swiss apostrophe.
+/// Thousands separators that are valid with either decimal mark: spaces of several widths, and the Swiss apostrophe.
 const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -18,7 +18,8 @@ pub(crate) enum DecimalMark {
 }
 
 impl DecimalMark {
-    /// Returns the number that `text` is with a decimal point, and the one with a decimal comma.
+    /// Returns `text` normalised under both conventions: `[with a decimal point, with a decimal comma]`. None where
+    /// invalid.
     pub(crate) fn readings(text: &str) -> [Option<String>; 2] {
         [Self::Point.read(text), Self::Comma.read(text)]
     }
@@ -72,7 +73,8 @@ impl DecimalMark {
         })
     }
 
-    /// Rewrites a number as Rust reads it, such as `-1234.5e3`. None if `text` is no number with this mark.
+    /// Normalises `text` to Rust's number syntax, such as `-1234.5e3`. None if it isn't a number with this decimal
+    /// mark.
     fn read(self, text: &str) -> Option<String> {
         let (sign, unsigned) = match text.strip_prefix(['-', '−']) {
             Some(unsigned) => ("-", unsigned),

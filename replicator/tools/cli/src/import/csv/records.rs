@@ -32,7 +32,7 @@ pub(super) struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// Returns the fields that have more than bare spaces.
+    /// Returns the trimmed texts of the non-empty fields.
     pub(super) fn filled(&self) -> impl Iterator<Item = &str> {
         self.fields.iter().map(Field::trimmed).filter(|text| !text.is_empty())
     }
@@ -42,7 +42,7 @@ impl Record<'_> {
     }
 }
 
-/// The records of a text. After an error, they continue in the next line.
+/// An iterator over the CSV records in a text. After an error, it continues with the next line.
 #[derive(Debug, Clone)]
 pub(super) struct Records<'a> {
     rest: &'a str,

@@ -1,4 +1,4 @@
-//! Writes the test of a crate in Rust.
+//! Generates the Rust regression test of `replay --test`.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{Case, complete_answer};
 use crate::Failure;
 
-/// The type in an author's crate that `#[service]` or `export!` makes a module of.
+/// The state machine type in the user's crate, which is declared with `#[service]` or `export!`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MachineType {
     krate: String,
@@ -19,7 +19,7 @@ pub(super) struct MachineType {
 }
 
 impl MachineType {
-    /// Finds the type in the crate to which a new test belongs.
+    /// Finds the state machine type of the crate that contains the file `test`.
     pub(super) fn find(test: &Path) -> anyhow::Result<Self> {
         let path = std::path::absolute(test)?;
         let mut folders = path.ancestors().skip(1);
@@ -52,7 +52,7 @@ impl MachineType {
         Some((name[..end].to_owned(), is_service))
     }
 
-    /// Writes the test. Also returns the answer as the test gets it.
+    /// Returns the wrong response as the test sees it, and the test's source code.
     pub(super) fn write_test(&self, case: &Case<'_>) -> Result<(String, String), Failure> {
         let Case { name, from, until, answer, expected } = *case;
         let literal = |answer: &str| {
@@ -100,7 +100,7 @@ impl MachineType {
         json.map_or_else(|| answer.escape_ascii().to_string(), |answer| answer.to_string())
     }
 
-    /// Completes an expected result to an answer.
+    /// Converts `--expect` to the format of [`Self::text`].
     fn expected(&self, expected: &str) -> Result<String, String> {
         if !self.is_service {
             return Ok(expected.as_bytes().escape_ascii().to_string());

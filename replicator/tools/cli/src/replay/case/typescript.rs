@@ -1,4 +1,4 @@
-//! Writes the test of a service in TypeScript.
+//! Generates the TypeScript regression test of `replay --test`.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Case, complete_answer};
 use crate::Failure;
 
-/// The largest integer that a test gets as a number, and not as a bigint.
+/// JavaScript's `Number.MAX_SAFE_INTEGER`. Larger integers are written as bigints.
 const SAFE_INTEGER_MAX: u128 = (1 << 53) - 1;
 
 /// Checks that `replicator test` will find the service of the test `name` in `file`.
@@ -27,7 +27,8 @@ pub(super) fn check_place(file: &Path, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that the recording gives the cluster's answer with the cluster's module. Otherwise its test would pass at once.
+/// Checks that replaying the recording with the cluster's `module` reproduces `answer`. Otherwise the test would pass
+/// without a fix.
 pub(super) fn check_recording(file: &Path, module: &[u8], answer: &RequestResult) -> anyhow::Result<()> {
     let other = match repeat(file, module).context("the cluster's own module can't repeat the recording")? {
         repeated if repeated.as_deref() == client_response(answer).ok() => return Ok(()),
@@ -40,7 +41,7 @@ pub(super) fn check_recording(file: &Path, module: &[u8], answer: &RequestResult
     )
 }
 
-/// Returns the wrong answer for people, and the test.
+/// Returns the wrong response as text, and the test's source code.
 pub(super) fn write_test(case: &Case<'_>) -> Result<(String, String), Failure> {
     let Case { name, from, until, answer, expected } = *case;
     let (seen, mut assertion) = match client_response(answer) {
@@ -75,7 +76,8 @@ test({title}, async () => {{
     Ok((seen, test))
 }
 
-/// Writes a value as an expression. Plain JSON would round large integers, and `"__proto__":` would set a prototype.
+/// Formats `value` as a JavaScript literal. Plain JSON would round large integers, and `"__proto__":` would set a
+/// prototype.
 fn literal(value: &Value) -> String {
     let property = |(key, value): (&String, &Value)| match key.as_str() {
         "__proto__" => format!("[{}]: {}", json!(key), literal(value)),
