@@ -7,15 +7,15 @@ use std::{cell::UnsafeCell, fmt, panic, ptr};
 use crate::memory;
 use crate::{Piped, RecordReader, Shown, StateMachine, guest::Guest, message::Message, piped};
 
-/// A value that the exports share. The module has one thread and no imports, so calls can't nest.
+/// A mutable static shared by the wasm exports. The module has one thread and no imports, so export calls can't nest.
 struct Global<T>(UnsafeCell<T>);
 
-// SAFETY: a module has only one thread, because the host refuses modules with shared memory.
+// SAFETY: a module has only one thread, because the host rejects modules with shared memory.
 unsafe impl<T> Sync for Global<T> {}
 
 static MESSAGE: Global<Message> = Global(UnsafeCell::new(Message::new()));
 
-/// The text that `rsm_show` has returned last.
+/// Keeps the last result of `rsm_show` alive for the host to read.
 static SHOWN: Global<String> = Global(UnsafeCell::new(String::new()));
 
 #[inline(never)] // `refuse` must end with a call.
@@ -25,7 +25,7 @@ pub(crate) fn set_message(text: fmt::Arguments<'_>) {
     unsafe { (*MESSAGE.0.get()).set(text) }
 }
 
-/// Traps with this message, which unlike that of a panic has no place in Rust's source.
+/// Traps with `message`. Unlike a panic, adds no Rust source location to the message.
 pub fn trap(message: &str) -> ! {
     set_message(format_args!("{message}"));
     core::arch::wasm32::unreachable()
@@ -49,7 +49,7 @@ impl<M: StateMachine> Cell<M> {
         unsafe { &mut *self.0.0.get() }
     }
 
-    /// Checks the address and the length of an input from the host. Returns the guest and the length.
+    /// Asserts that `ptr` and `len` lie in the input buffer. Returns the guest, and `len` as a `usize`.
     fn input(&self, ptr: i32, len: i32) -> (&mut Guest<M>, usize) {
         let (guest, len) = (self.guest(), len as u32 as usize);
         assert!(ptr as usize == guest.input().as_ptr() as usize, "inputs go to the address that rsm_input returned");
@@ -63,7 +63,8 @@ impl<M: StateMachine> Cell<M> {
             (text, Some(at)) => set_message(format_args!("{at}: {}", text.unwrap_or("panicked"))),
             (text, None) => set_message(format_args!("{}", text.unwrap_or("panicked"))),
         }));
-        // The first HashMap draws random bytes. In a request, that would shift those that the request gets.
+        // The first `HashMap` consumes random bytes for its hasher. Do that now, so that it doesn't shift a request's
+        // random stream.
         #[cfg(target_os = "wasi")]
         let _ = std::hash::RandomState::new();
         #[cfg(feature = "allocator")]
@@ -89,7 +90,7 @@ impl<M: StateMachine> Cell<M> {
         let begun = guest.init(len);
         #[cfg(feature = "allocator")]
         memory::establish();
-        verdict(begun)
+        status_code(begun)
     }
 
     /// Implements `rsm_apply`.
@@ -124,7 +125,7 @@ impl<M: StateMachine> Cell<M> {
         if last != 0 {
             memory::establish();
         }
-        verdict(restored)
+        status_code(restored)
     }
 }
 
@@ -143,13 +144,14 @@ impl<M: Piped> Cell<M> {
         let restored = machine.and_then(|machine| machine.read_state(schema as u32, records));
         #[cfg(feature = "allocator")]
         memory::establish();
-        verdict(restored)
+        status_code(restored)
     }
 }
 
 type Pipe = extern "C" fn(*mut u8, usize) -> usize;
 
-/// Returns the function whose place in the table the host takes during a swap. Implements `rsm_pipe`.
+/// Implements `rsm_pipe`. Returns a placeholder function. During a module swap, the host overwrites its slot in the
+/// wasm table with a host function that transfers the state.
 pub fn pipe() -> Pipe {
     extern "C" fn placeholder(_: *mut u8, _: usize) -> usize {
         // The message also keeps the compiler from merging this function with another one.
@@ -160,15 +162,13 @@ pub fn pipe() -> Pipe {
     unsafe { ptr::read_volatile(&raw const PIPE) }
 }
 
-/// Returns how many bytes are allocated, not counting the output buffer, which grows with long answers and can be
-/// freed.
+/// Returns the allocated bytes, excluding the output buffer, which grows with large replies and can be freed.
 #[cfg(feature = "allocator")]
 fn machine_bytes<M>(guest: &Guest<M>) -> u64 {
     memory::allocated() - guest.output.capacity() as u64
 }
 
-/// Allocates the memory reserve again if an earlier call has used it, and if there is enough memory now. Returns the
-/// `machine_bytes` before the call.
+/// Tries to reallocate the memory reserve if an earlier call has released it. Returns the current `machine_bytes`.
 #[cfg(feature = "allocator")]
 #[inline]
 fn before_call<M>(guest: &mut Guest<M>) -> u64 {
@@ -179,8 +179,8 @@ fn before_call<M>(guest: &mut Guest<M>) -> u64 {
     machine_bytes(guest)
 }
 
-/// Traps if the call has used the memory reserve, the reserve can't be allocated again, and more than `before` bytes
-/// are allocated. The host then undoes the call.
+/// Traps if the memory reserve was released and can't be reallocated, and the call has grown `machine_bytes` beyond
+/// `before`. The host then rolls the call back.
 #[cfg(feature = "allocator")]
 #[inline]
 fn after_call<M>(guest: &Guest<M>, before: u64) {
@@ -207,7 +207,7 @@ pub fn region(bytes: &[u8]) -> i64 {
 }
 
 /// Returns 0 for success, or 1 after writing the reason to the panic buffer.
-fn verdict(result: Result<(), String>) -> i32 {
+fn status_code(result: Result<(), String>) -> i32 {
     match result {
         Ok(()) => 0,
         Err(reason) => {

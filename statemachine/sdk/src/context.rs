@@ -1,7 +1,7 @@
-//! The header that precedes the bytes of every call: the caller, the time, and random bytes.
+//! The header that the host prepends to the input of every call: caller, time and random seed.
 //!
-//! It is little-endian, without gaps: `u32 size; u32 kind; u64 index; [u8; 16] client; i64 time_us; u64 seq; [u8; 16]
-//! seed`. If the caller is a known user, `u32 len; len bytes of UTF-8` follow, and zeros up to a multiple of 8.
+//! The layout is packed and little-endian: `u32 size; u32 kind; u64 index; [u8; 16] client; i64 time_us; u64 seq; [u8;
+//! 16] seed`. If the caller is a known user, `u32 len; len bytes of UTF-8` follow, and zeros up to a multiple of 8.
 
 use std::fmt;
 
@@ -22,12 +22,12 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// The reason for a call.
+/// The kind of event that triggered a call into the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A client's request, or a query.
     Request,
-    /// A tick, which the primary proposes regularly, a timer, or the answer to a fetch.
+    /// A periodic tick, a timer, or the response to a fetch (an outgoing HTTP request).
     Tick,
     /// A session was opened.
     Connect,
@@ -35,7 +35,7 @@ pub enum Kind {
     Disconnect,
 }
 
-/// The method that the host calls, with its number in the header.
+/// The [`StateMachine`](crate::StateMachine) method to invoke. The discriminant is the header's `kind` field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub(crate) enum Call {
@@ -59,25 +59,24 @@ impl From<Call> for Kind {
     }
 }
 
-/// What the machine learns about a call: its reason, log index, client, time and random seed. Besides
-/// [`setup`](crate::setup), this is the machine's only source of time and randomness.
+/// Metadata of a call: kind, log index, session, time and random seed. Besides [`setup`](crate::setup), this is the
+/// state machine's only source of time and randomness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Context {
-    /// The reason for the call.
+    /// The kind of event that triggered the call.
     pub kind: Kind,
-    /// The log index of the entry. For a query, the index of the last entry whose effects the query sees. Each entry
-    /// has a greater index than the one before. If one entry causes several calls, because it ends several sessions or
-    /// is a tick, all of them have the same index.
+    /// The log index of the entry. For a query, the index of the last entry whose effects the query sees. Calls caused
+    /// by the same entry, such as a tick's timers and session expiries, share an index.
     pub index: u64,
     /// The client's session. All zeros for a tick or a timer, and for [callers without a
     /// session](crate::StateMachine::SESSIONLESS).
     pub session: SessionId,
-    /// The time of the entry, in microseconds since 1970, on which the cluster's clocks agree. It never decreases,
-    /// unless an operator or the cluster has corrected a wrong time. For a query, it is at most two seconds old.
+    /// The log entry's timestamp, in microseconds since 1970, agreed by the cluster's clocks. Monotonic, unless an
+    /// operator or the cluster has corrected a wrong time. For a query, at most two seconds old.
     pub time_us: i64,
-    /// The request's number in its session, from 1. For a timer, its number in the entry, from 1. 0 for all other
-    /// calls, and for requests without a session.
+    /// The request's sequence number in its session, from 1. For a timer, its ordinal within the log entry, from 1. 0
+    /// for all other calls, and for requests without a session.
     pub sequence: u64,
     /// Random bytes that are the same on every replica. All zeros for a query. Calls with the same `index` have the
     /// same bytes, so mix in `kind` and `session` if such calls must differ.
@@ -85,7 +84,7 @@ pub struct Context {
     pub(crate) user: Option<UserName>,
 }
 
-/// A user's name, stored in place, so that a [`Context`] can be copied and needs no allocation.
+/// A user's name, stored inline, so that [`Context`] is `Copy` and needs no allocation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct UserName {
     len: usize,
@@ -134,7 +133,7 @@ impl Context {
     /// Splits the input of a call into the method to call, the context and the request.
     ///
     /// # Panics
-    /// If the header isn't one of ABI 1. That is a bug of the host, and continuing could corrupt the state.
+    /// If the header doesn't conform to ABI 1. That is a host bug, and continuing could corrupt the state.
     pub(crate) fn split(input: &[u8]) -> (Call, Self, &[u8]) {
         let (header, rest) = input.split_first_chunk().expect("the host passes a header of 64 bytes");
         let size = u32::from_le_bytes(field(header, 0)) as usize;

@@ -3,15 +3,14 @@
 
 use crate::StateMachine;
 
-/// The version of this SDK. Tools learn from it which bugs a module has.
+/// The version of this SDK. Tools use it to warn about modules built with known SDK bugs.
 pub const SDK_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Size of the buffer for a description, in bytes. Enough for two names of 64 bytes and 50 schemas.
 const CAPACITY: usize = 1024;
 const NAME_BYTES_MAX: usize = 64;
 
-/// The text `app=NAME version=VERSION schema=N accepts_from=N,N`, followed by ` ticks=1` if the machine wants ticks, by
-/// ` timers=1` if it has timers, by ` users=1` if it wants the users of its calls, and by ` sessionless=1` if some of
-/// its callers may have no session. It ends with ` sdk=VERSION`.
+/// A module's description: `app=NAME version=VERSION schema=N accepts_from=N,N FLAGS sdk=VERSION`. `FLAGS` has
+/// `ticks=1`, `timers=1`, `users=1` and `sessionless=1`, each only if the matching [`StateMachine`] constant is true.
 #[derive(Debug)]
 pub struct Description {
     bytes: [u8; CAPACITY],
@@ -19,7 +18,7 @@ pub struct Description {
 }
 
 impl Description {
-    /// Returns the description.
+    /// Returns the description as ASCII text.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
@@ -59,6 +58,7 @@ pub const fn describe<M: StateMachine>() -> Description {
         .text(" schema=")
         .number(M::SCHEMA)
         .text(" accepts_from=");
+    // List `ACCEPTS_FROM`, with `SCHEMA` inserted in sorted order.
     let (mut i, mut has_own_schema) = (0, false);
     while i < M::ACCEPTS_FROM.len() {
         let other = M::ACCEPTS_FROM[i];

@@ -1,4 +1,4 @@
-//! The macro that exports a machine from a module.
+//! The `export!` macro, which generates a state machine's wasm exports.
 
 /// Exports a [`StateMachine`](crate::StateMachine) from this module, with the functions of guest ABI 1.
 ///

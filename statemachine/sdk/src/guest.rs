@@ -1,5 +1,5 @@
-//! A machine with its input and output buffers. Implements the calls of the guest ABI without raw pointers, for both
-//! the wasm exports and the native test harness.
+//! The state machine with its I/O buffers. Implements the calls of the guest ABI without raw pointers, for both the
+//! wasm exports and the native test harness.
 
 use crate::{
     Context, Output, StateMachine,
@@ -9,7 +9,7 @@ use crate::{
     stream::RestoreStream,
 };
 
-/// A machine, and the buffers for its inputs and outputs.
+/// The user's state machine, and the buffers that it shares with the host.
 pub(crate) struct Guest<M> {
     /// Buffer to which the host writes the input of each call. It never moves once it is allocated.
     input: Vec<u8>,
@@ -31,14 +31,12 @@ impl<M: StateMachine> Guest<M> {
         }
     }
 
-    /// Allocates the buffer for inputs of up to `len` bytes, plus the user's name in the header if the machine wants
-    /// it.
+    /// Allocates the input buffer: `len` bytes, plus space for the header's user field if `M::USERS` is set.
     pub(crate) fn allocate_input(&mut self, len: usize) {
         assert!(self.input.is_empty(), "rsm_input is called once");
         self.input = vec![0; len + if M::USERS { USER_FIELD_BYTES_MAX } else { 0 }];
     }
 
-    /// Returns the input buffer.
     pub(crate) fn input(&mut self) -> &mut [u8] {
         &mut self.input
     }
@@ -53,7 +51,7 @@ impl<M: StateMachine> Guest<M> {
         Ok(())
     }
 
-    /// Executes the log entry in the first `len` bytes of the input. Returns the output list.
+    /// Applies the call encoded in `input[..len]`, which comes from a log entry. Returns the encoded output records.
     #[inline]
     pub(crate) fn apply(&mut self, len: usize) -> &[u8] {
         let (call, mut context, request) = Context::split(&self.input[..len]);
@@ -70,6 +68,7 @@ impl<M: StateMachine> Guest<M> {
                 machine.timer_failed(&context, str::from_utf8(request).expect("the host passes UTF-8"), output)
             }
             Call::Answer => {
+                // For this kind of call, the header's session field holds the fetch id.
                 let fetch = std::mem::take(&mut context.session).0;
                 machine.answer(&context, fetch, request, output)
             }
@@ -78,7 +77,7 @@ impl<M: StateMachine> Guest<M> {
         output.list()
     }
 
-    /// Answers the query in the first `len` bytes of the input. Returns the output list.
+    /// Executes the query encoded in `input[..len]`. Returns the encoded output records.
     #[inline]
     pub(crate) fn query(&mut self, len: usize) -> &[u8] {
         let (call, context, request) = Context::split(&self.input[..len]);
@@ -101,7 +100,8 @@ impl<M: StateMachine> Guest<M> {
         &self.chunk
     }
 
-    /// Returns the machine, if it can restore a snapshot of `schema`.
+    /// Returns the state machine for a restore. Fails before `init`, or if the machine can't read snapshots of
+    /// `schema`.
     pub(crate) fn restoring(&mut self, schema: u32) -> Result<&mut M, String> {
         if self.slot.is_empty() {
             return Err("rsm_init comes before rsm_restore".to_owned());

@@ -1,9 +1,9 @@
 //! SDK for writing replicated state machines as wasm modules.
 //!
-//! A machine is a type that implements [`StateMachine`]. `export!` turns the type into a module that a replicator can
-//! host: it has no imports, and the exports that `docs/reference/guest-abi.md` defines. You write no `unsafe` code, see no
-//! pointers, and can set `#![forbid(unsafe_code)]`. The same crate builds natively, where [`testing::Harness`] drives
-//! the machine in unit tests.
+//! A state machine (*machine* for short) is a type that implements [`StateMachine`]. `export!` turns the type into a
+//! module that a replicator can host: it has no imports, and the exports that `docs/reference/guest-abi.md` defines.
+//! You write no `unsafe` code, see no pointers, and can set `#![forbid(unsafe_code)]`. The same crate builds natively,
+//! where [`testing::Harness`] drives the machine in unit tests.
 //!
 //! ```
 //! use statemachine::{Context, Output, StateMachine, testing::Harness};
@@ -104,28 +104,28 @@ pub use shown::Shown;
 ///
 /// The result of every method must depend only on the state and the arguments.
 pub trait StateMachine: Sized + 'static {
-    /// The application's name: 1 to 64 characters of `a-z 0-9 - _ .`. A module can only replace one with the same name.
+    /// The application's name: 1 to 64 characters of `a-z 0-9 - _ .`. A module can only replace a module with the same
+    /// name.
     const APP: &'static str;
-    /// The module's version, for people: 1 to 64 printable ASCII characters. Usually `env!("CARGO_PKG_VERSION")`.
+    /// The module's human-readable version: 1 to 64 printable ASCII characters, without spaces. Usually
+    /// `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;
-    /// Number of the format that [`snapshot`](Self::snapshot) writes. Raise it whenever the format changes.
+    /// Version of the format that [`snapshot`](Self::snapshot) writes. Increase it whenever the format changes.
     const SCHEMA: u32;
-    /// The other formats that [`restore`](Self::restore) can read, in ascending order. Include those of earlier
-    /// versions, so that this version can replace them, and those of later versions from which a cluster may roll back
-    /// to this one.
+    /// The other schema versions that [`restore`](Self::restore) can read, in ascending order. List older schemas to
+    /// allow upgrades to this module, and newer schemas to allow rollbacks to it.
     const ACCEPTS_FROM: &'static [u32] = &[];
     /// Whether the host should call [`tick`](Self::tick) regularly.
     const TICKS: bool = false;
-    /// Whether the machine has timers, each of which the host can undo alone. The host then calls
-    /// [`timer`](Self::timer) instead of [`tick`](Self::tick). But as long as any node of the cluster runs a program
-    /// that is too old for this, it ignores this constant. Set [`TICKS`](Self::TICKS) too, and run the timers in
-    /// `tick`.
+    /// Whether the host should call [`timer`](Self::timer) instead of [`tick`](Self::tick), so that each timer can be
+    /// rolled back separately. Ignored while any node runs a release without this feature, so also set
+    /// [`TICKS`](Self::TICKS), and run the timers in `tick`.
     const TIMERS: bool = false;
-    /// Whether [`Context::user`] should name the users of requests and queries. It returns None as long as any node of
-    /// the cluster runs a program that is too old for this.
+    /// Whether [`Context::user`] should return the authenticated user of requests and queries. Ignored while any node
+    /// runs a release without this feature.
     const USERS: bool = false;
-    /// Whether callers over HTTP have no session. If false, they get sessions of the node, each of which many callers
-    /// share.
+    /// Whether HTTP callers are passed to the machine without a session. If false, the node multiplexes them over
+    /// shared sessions.
     const SESSIONLESS: bool = false;
 
     /// Returns a description of the machine's methods for tools and clients, as JSON in the format of
@@ -134,8 +134,8 @@ pub trait StateMachine: Sized + 'static {
         String::new()
     }
 
-    /// Translates the machine's bytes to JSON, for the console and the commands that show requests and states to people.
-    /// Leave out secrets. With None, tools show the bytes as they are.
+    /// Renders a request, reply, event or snapshot record as JSON for the console and the CLI. Omit secrets. If this
+    /// returns `None`, tools display the raw bytes.
     fn show(shown: Shown<'_>) -> Option<String> {
         let _ = shown;
         None
@@ -143,8 +143,8 @@ pub trait StateMachine: Sized + 'static {
 
     /// Creates the machine in its initial state, from the cluster's application configuration.
     ///
-    /// It is also called before a [`restore`](Self::restore), so a snapshot needn't contain the configuration.
-    /// Both get time and randomness from [`setup`].
+    /// Also called before a [`restore`](Self::restore), so a snapshot needn't contain the configuration. Both methods
+    /// get time and randomness from [`setup`].
     ///
     /// # Errors
     /// If the configuration is invalid. Operators see the reason.
@@ -153,8 +153,8 @@ pub trait StateMachine: Sized + 'static {
     /// Executes a request of `context.session`. The bytes come from a client, and may be malicious.
     fn apply(&mut self, context: &Context, request: &[u8], output: &mut Output);
 
-    /// Answers a query, without changing the state. Each node delivers the query's pushes to its own subscribers,
-    /// without logging them.
+    /// Executes a read-only query. Events that the query pushes aren't logged: each node delivers them to its own
+    /// subscribers.
     fn query(&self, context: &Context, request: &[u8], output: &mut Output);
 
     /// Called when `context.session` was opened. It can push events, but not reply.
@@ -172,24 +172,24 @@ pub trait StateMachine: Sized + 'static {
         let _ = (context, output);
     }
 
-    /// Runs at most one timer that is due, and replies with a description of it for people. If there is no reply, no
-    /// other timer is due. Otherwise the host calls this method again.
+    /// Runs at most one due timer, and replies with a human-readable description of that timer. The host keeps calling
+    /// this method until it doesn't reply, which means that no more timers are due.
     ///
-    /// If it panics or [refuses](refuse), only this call is undone, and [`timer_failed`](Self::timer_failed) is next.
+    /// If this method panics or [refuses](refuse), the host rolls back only this call, and then calls
+    /// [`timer_failed`](Self::timer_failed).
     fn timer(&mut self, context: &Context, output: &mut Output) {
         let _ = (context, output);
     }
 
-    /// Called after a call of [`timer`](Self::timer) was undone. It must drop this timer or put it off, and replies
-    /// with its description. `reason` is the panic's message, or `refused: ` with the text that was passed to
-    /// [`refuse`].
+    /// Called after a call of [`timer`](Self::timer) was rolled back. Must drop or postpone the failed timer, and reply
+    /// with its description. `reason` is the panic message, or `refused: ` followed by the text passed to [`refuse`].
     fn timer_failed(&mut self, context: &Context, reason: &str, output: &mut Output) {
         let _ = (context, reason, output);
     }
 
-    /// Called with the answer to a [fetch](Output::fetch), in the format of `docs/reference/guest-abi.md`. If it panics, it is
-    /// called once more, with an empty answer. So only store the answer here, and use it in a timer: the host calls
-    /// [`timer`](Self::timer) next.
+    /// Called with the HTTP response to a [fetch](Output::fetch), in the format of `docs/reference/guest-abi.md`. After
+    /// a panic, the host retries once with an empty `answer`. So only store the response here, and process it in
+    /// [`timer`](Self::timer), which the host calls next.
     fn answer(&mut self, context: &Context, fetch: [u8; 16], answer: &[u8], output: &mut Output) {
         let _ = (context, fetch, answer, output);
     }
@@ -200,8 +200,8 @@ pub trait StateMachine: Sized + 'static {
     fn snapshot(&self) -> impl Iterator<Item = Vec<u8>>;
 
     /// Restores the next record of a snapshot. `schema` is its format: [`SCHEMA`](Self::SCHEMA) or one of
-    /// [`ACCEPTS_FROM`](Self::ACCEPTS_FROM). Records arrive in the order in which they were written. Before the first
-    /// one, the machine is as [`init`](Self::init) has created it.
+    /// [`ACCEPTS_FROM`](Self::ACCEPTS_FROM). Records arrive in the order in which they were written. The first record
+    /// is passed to a machine fresh from [`init`](Self::init).
     ///
     /// # Errors
     /// If this snapshot can't be restored. Operators see the reason, and the cluster keeps its current module.

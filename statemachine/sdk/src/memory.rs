@@ -1,12 +1,11 @@
-//! The module's allocator. It counts the allocated bytes, and keeps a reserve for the time when the memory limit is
-//! reached.
+//! The module's global allocator. Counts allocated bytes, and keeps an emergency reserve for out-of-memory conditions.
 //!
 //! Without a reserve, every call would fail once the memory is full, even one that would free some. So the allocator
-//! frees the reserve when the memory can't grow any more, and allocates it again at the end of the call. If that fails,
-//! and the call has left more memory allocated than before, the call traps and is undone. So queries and deletions
-//! still work when the memory is full, and only additions are refused.
+//! releases the reserve when wasm memory can't grow, and reallocates it at the end of the call. If that fails, and the
+//! call has left more memory allocated than before, the call traps and is rolled back. So queries and deletions still
+//! work at the memory limit, and only growth is rejected.
 //!
-//! The feature `allocator` enables this. Without it, a module can have another allocator.
+//! Enabled by the Cargo feature `allocator`. Without the feature, a module can install another allocator.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -14,16 +13,16 @@ use std::{
     sync::atomic::{AtomicPtr, AtomicU64, AtomicUsize, Ordering::Relaxed},
 };
 
-/// Size of the memory reserve, in bytes. If that doesn't fit when the machine is created, the size is halved until it
-/// does.
+/// Preferred size of the out-of-memory reserve. Halved until the allocation succeeds.
 const RESERVE_BYTES: usize = 256 << 10;
-/// Minimum size of the memory reserve. If not even that fits, there is no reserve.
+/// Minimum size of the out-of-memory reserve. If this allocation fails too, the module runs without a reserve.
 const RESERVE_BYTES_MIN: usize = 16 << 10;
 
-/// The allocated bytes, always including the reserve. The host reads this number (docs/reference/guest-abi.md).
+/// Allocated bytes, including the reserve even while it is released. Exported to the host
+/// (docs/reference/guest-abi.md).
 #[unsafe(export_name = "rsm_allocated")]
 static ALLOCATED: AtomicU64 = AtomicU64::new(0);
-/// Address of the memory reserve. Null while a call is using the memory, or if there is no reserve.
+/// Address of the out-of-memory reserve. Null while the reserve is released, or if there is none.
 static RESERVE: AtomicPtr<u8> = AtomicPtr::new(ptr::null_mut());
 /// Size of the memory reserve in bytes. 0 if there is none.
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
@@ -33,7 +32,7 @@ static ALLOCATOR: Counting = Counting;
 
 struct Counting;
 
-/// Returns how much memory an allocation takes, including the header of the system's allocator.
+/// Returns the heap footprint of an allocation of `bytes`, including the system allocator's header and padding.
 const fn cost(bytes: usize) -> u64 {
     let cost = (bytes + 4).next_multiple_of(8);
     if cost < 16 { 16 } else { cost as u64 }
@@ -51,7 +50,7 @@ fn reserve_layout(bytes: usize) -> Layout {
     Layout::from_size_align(bytes, 8).expect("a small size is a layout")
 }
 
-/// Calls `allocate`. If that finds no memory, frees the reserve and tries again.
+/// Calls `allocate`, and counts `bytes` on success. If out of memory, releases the reserve and retries once.
 fn with_reserve(bytes: usize, allocate: impl Fn() -> *mut u8) -> *mut u8 {
     let mut pointer = allocate();
     if pointer.is_null() && give_up_reserve() {
@@ -131,7 +130,7 @@ pub(crate) fn establish() {
     ALLOCATED.store(ALLOCATED.load(Relaxed) + reserved as u64 - before as u64, Relaxed);
 }
 
-/// Whether a call has used up the memory reserve, so that it must be allocated again.
+/// Returns true if the reserve was released and hasn't been reallocated yet.
 pub(crate) fn lacks_reserve() -> bool {
     RESERVED.load(Relaxed) > 0 && RESERVE.load(Relaxed).is_null()
 }

@@ -1,5 +1,5 @@
-//! The panic buffer, in which the host finds the reason of a trap or refusal. It has a fixed size, so that a panic
-//! needs no allocation.
+//! The panic buffer, from which the host reads the message after a trap or a returned error. It has a fixed size, so
+//! that a panic needs no allocation.
 
 use std::fmt::{self, Write};
 

@@ -1,4 +1,4 @@
-//! The output of a call: a list of records in a buffer that all calls share.
+//! The output of a call: a list of records in a buffer that is reused across calls.
 //!
 //! A record is `{u32 tag; u32 len; [u8; 16] to; len bytes; zeros up to a multiple of 8}`.
 
@@ -13,7 +13,7 @@ pub(crate) const TAG_PUSH: u32 = 1;
 pub(crate) const TAG_LOG: u32 = 2;
 pub(crate) const TAG_FETCH: u32 = 3;
 
-/// Value of a reply's field `to` if all users would get the same reply.
+/// Value of a reply record's `to` field that marks the reply as identical for all users.
 const FOR_ALL: [u8; 16] = {
     let mut to = [0; 16];
     to[0] = 1;
@@ -42,9 +42,9 @@ impl TopicId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reply {
     Open,
-    /// The reply begins at this offset of the list.
+    /// The reply record starts at this offset of `Output::list`.
     Given(usize),
-    /// There is no client to reply to, as in a tick, a connect or a disconnect.
+    /// The kind of call has no reply: a tick, a connect, a disconnect or a fetch response.
     Forbidden,
 }
 
@@ -60,7 +60,7 @@ impl Output {
         Self { list: Vec::new(), reply: Reply::Forbidden }
     }
 
-    /// Clears the output for the next call. `may_reply` says whether the call has a client to reply to.
+    /// Clears the output for the next call. `may_reply` is true for requests, queries and timers.
     pub(crate) fn begin(&mut self, may_reply: bool) {
         self.list.clear();
         self.reply = if may_reply { Reply::Open } else { Reply::Forbidden };
@@ -86,7 +86,7 @@ impl Output {
     /// Replies to the client. Without a call of this method, the client gets an empty reply.
     ///
     /// # Panics
-    /// If this call has already replied, or has no client to reply to.
+    /// If this call has already replied, or isn't a request, a query or a timer call.
     #[inline]
     pub fn reply(&mut self, bytes: &[u8]) {
         self.reply_with(|list| list.extend_from_slice(bytes));
@@ -95,14 +95,14 @@ impl Output {
     /// Replies to the client with the bytes that `write` appends to the output buffer, which saves a copy.
     ///
     /// # Panics
-    /// If this call has already replied or has no client to reply to, or if `write` removes bytes.
+    /// As [`Output::reply`], and if `write` removes bytes.
     #[inline]
     pub fn reply_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.reply_to(&[0; 16], write);
     }
 
-    /// Replies to a query like [`Output::reply`], and states that every other user would get the same answer. If many
-    /// users watch the query, a node then evaluates it only once.
+    /// Replies to a query like [`Output::reply`], and declares that the reply is the same for all users. A node then
+    /// evaluates a live query once for all subscribed users.
     ///
     /// # Panics
     /// As [`Output::reply`].
@@ -125,8 +125,8 @@ impl Output {
         self.record(TAG_PUSH, &to.0, |list| list.extend_from_slice(bytes));
     }
 
-    /// Pushes the event that `write` appends to each of these sessions, and returns their number. `write` is called
-    /// once, or not at all if there are no sessions.
+    /// Pushes the same event to all `sessions`, and returns the number of sessions. `write` appends the event's
+    /// payload. It is called once, or not at all if `sessions` is empty.
     ///
     /// # Panics
     /// If `write` removes bytes.
@@ -153,29 +153,28 @@ impl Output {
         self.record(TAG_PUSH, &to.0, |list| list.extend_from_slice(bytes));
     }
 
-    /// Writes a line to the log messages of every node.
+    /// Writes a line to the diagnostic log of each node that executes this call.
     pub fn log(&mut self, line: &str) {
         self.record(TAG_LOG, &[0; 16], |list| list.extend_from_slice(line.as_bytes()));
     }
 
-    /// Asks the cluster to make an HTTP request, whose answer [`StateMachine::answer`](crate::StateMachine::answer)
-    /// gets. `docs/reference/guest-abi.md` has the format of the request. `fetch` is any id by which the machine recognises the
-    /// answer.
+    /// Asks the cluster to send an HTTP request, encoded as in `docs/reference/guest-abi.md`. The response is passed to
+    /// [`StateMachine::answer`](crate::StateMachine::answer), with the caller-chosen id `fetch`.
     ///
-    /// The cluster accepts this only from machines with [`TIMERS`](crate::StateMachine::TIMERS), only for log entries,
-    /// and only if all nodes know fetches. Otherwise the call is undone like a panic.
+    /// Allowed only if the machine sets [`TIMERS`](crate::StateMachine::TIMERS), the call isn't a query, and all nodes
+    /// support fetches. Otherwise the call is rolled back as after a panic.
     pub fn fetch(&mut self, fetch: [u8; 16], request: &[u8]) {
         self.record(TAG_FETCH, &fetch, |list| list.extend_from_slice(request));
     }
 
-    /// States that the query would give the same reply at any other time, by the second byte of the reply's `to`.
+    /// Marks the query's reply as independent of the current time, by setting byte 1 of the reply record's `to` field.
     pub(crate) fn mark_reply_timeless(&mut self) {
         if let Reply::Given(start) = self.reply {
             self.list[start + 9] = 1;
         }
     }
 
-    /// Names a part of the state that the call has changed or read.
+    /// Records that the call has changed or read the state [part](crate::parts) whose name has this `hash`.
     pub(crate) fn name_part(&mut self, hash: u64) {
         let mut to = [0; 16];
         to[..8].copy_from_slice(&parts::PREFIX);
@@ -183,7 +182,7 @@ impl Output {
         self.record(TAG_PUSH, &to, |_| {});
     }
 
-    /// Appends a record to the output. Returns its location in the list.
+    /// Appends a record to the output. Returns its byte range in `list`.
     #[inline]
     fn record(&mut self, tag: u32, to: &[u8; 16], write: impl FnOnce(&mut Vec<u8>)) -> Range<usize> {
         let start = self.list.len();

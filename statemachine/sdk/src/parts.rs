@@ -1,24 +1,25 @@
-//! Names for parts of the state, so that a node evaluates a live query only when something that it has read changes.
+//! Dependency tracking for live queries. A *part* is a piece of the state that the application has named. A node
+//! re-evaluates a live query only when a part that the query has read changes.
 //!
-//! The names that a call mentions are collected here, and appended to its output when it ends. Each becomes a push
-//! without a payload, to a receiver that nobody can subscribe to. So nodes that don't know parts compute the same
-//! results as those that do.
+//! The parts that a call declares are appended to its output when it ends. Each is encoded as an empty push to an
+//! address that nobody can subscribe to, so older nodes without this feature compute the same results.
 
 use std::cell::RefCell;
 
 use crate::Output;
 
-/// The first half of the receiver of a push that names a part. The second half is the hash of the name.
+/// First 8 bytes of the `to` address of a push that encodes a part. The last 8 bytes are the hash of the part's name.
 pub(crate) const PREFIX: [u8; 8] = *b"rsm-part";
 
-/// What the current call has said about parts.
-struct Mentions {
+/// The reads or writes that the current call has declared.
+struct Dependencies {
     call: Option<CallKind>,
     /// Hashes of the parts that the entry has changed, or that the query has read.
     parts: Vec<u64>,
-    /// Whether the application itself has named a part. Otherwise its query may have read anything.
+    /// True if the application, not just a library, has declared a part. If false, a query is assumed to read the whole
+    /// state.
     is_declared: bool,
-    /// Whether the query has read something that any entry can change.
+    /// True if the query must be re-evaluated after every log entry, regardless of `parts`.
     reads_everything: bool,
     /// Whether the query is known not to have read the time.
     ignores_time: bool,
@@ -30,93 +31,95 @@ pub(crate) enum CallKind {
     Query,
 }
 
-impl Mentions {
+impl Dependencies {
     const fn new(call: Option<CallKind>) -> Self {
         Self { call, parts: Vec::new(), is_declared: false, reads_everything: false, ignores_time: false }
     }
 }
 
 thread_local! {
-    static MENTIONS: RefCell<Mentions> = const { RefCell::new(Mentions::new(None)) };
+    static DEPENDENCIES: RefCell<Dependencies> = const { RefCell::new(Dependencies::new(None)) };
 }
 
-/// Says that the current query reads this part of the state. A part is any name that you choose, such as `lot/7`.
+/// Declares that the current query reads `part` of the state. The name is arbitrary, such as `lot/7`.
 ///
-/// If a query names parts, it must name all that it reads: while clients watch it, a node evaluates it again only after
-/// [`changed`] was called for one of them. A query that names none is evaluated again after every log entry. That is
-/// also right for a query that reads the time.
+/// A query that declares parts must declare all that it reads: a node re-evaluates a live query only after [`changed`]
+/// was called for one of them. A query without parts is re-evaluated after every log entry, which also suits queries
+/// that read the time.
 ///
-/// The test harness panics if the answer to a query changes although none of its parts has. Outside of queries, this
+/// The test harness panics if a query's result changes although none of its parts did. Outside of queries, this
 /// function does nothing.
 pub fn depends_on(part: &str) {
-    mention(CallKind::Query, part, true);
+    declare(CallKind::Query, part, true);
 }
 
-/// Says that the current request, tick or timer changes this part of the state. See [`depends_on`].
+/// Declares that the current request, tick or timer changes `part` of the state. See [`depends_on`].
 ///
 /// Clients never see the name. Outside of calls for log entries, this function does nothing.
 pub fn changed(part: &str) {
-    mention(CallKind::Entry, part, true);
+    declare(CallKind::Entry, part, true);
 }
 
 /// Like [`depends_on`], for libraries that read their own state during the application's query. The part counts only if
 /// the application names its parts too.
 pub fn also_depends_on(part: &str) {
-    mention(CallKind::Query, part, false);
+    declare(CallKind::Query, part, false);
 }
 
-/// Makes nodes evaluate the current query again after every log entry, whatever parts it names.
+/// Makes nodes re-evaluate the current live query after every log entry, regardless of its declared parts.
 pub fn depends_on_everything() {
-    MENTIONS.with_borrow_mut(|mentions| mentions.reads_everything = mentions.call == Some(CallKind::Query));
+    DEPENDENCIES.with_borrow_mut(|declared| declared.reads_everything = declared.call == Some(CallKind::Query));
 }
 
-/// Promises that the current query calls [`depends_on_time`] if it reads the time from now on. That spares an idle node
-/// the evaluations by which it finds out whether the answer changes as time passes.
+/// Promises that the rest of the current query calls [`depends_on_time`] if it reads the time. Without this promise, an
+/// idle node re-evaluates the live query periodically in case the result is time-dependent.
 pub fn track_time() {
-    MENTIONS.with_borrow_mut(|mentions| mentions.ignores_time = mentions.call == Some(CallKind::Query));
+    DEPENDENCIES.with_borrow_mut(|declared| declared.ignores_time = declared.call == Some(CallKind::Query));
 }
 
-/// Makes nodes evaluate the current query again as time passes, whatever parts it names.
+/// Makes nodes re-evaluate the current live query as time passes, regardless of its declared parts.
 pub fn depends_on_time() {
     depends_on_everything();
-    MENTIONS.with_borrow_mut(|mentions| mentions.ignores_time = false);
+    DEPENDENCIES.with_borrow_mut(|declared| declared.ignores_time = false);
 }
 
-fn mention(call: CallKind, part: &str, is_declared: bool) {
-    MENTIONS.with_borrow_mut(|mentions| {
-        if mentions.call == Some(call) {
-            mentions.parts.push(hash(part));
-            mentions.is_declared |= is_declared;
+fn declare(call: CallKind, part: &str, is_declared: bool) {
+    DEPENDENCIES.with_borrow_mut(|declared| {
+        if declared.call == Some(call) {
+            declared.parts.push(hash(part));
+            declared.is_declared |= is_declared;
         }
     });
 }
 
-/// FNV-1a. If two names have the same hash, a query is only evaluated more often than necessary.
+/// FNV-1a. A collision only causes needless re-evaluations of a live query.
 fn hash(name: &str) -> u64 {
     name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
-/// Begins to collect the parts of a call.
+/// Resets the dependency tracking at the start of a call.
 #[inline]
 pub(crate) fn begin(call: CallKind) {
-    MENTIONS.with_borrow_mut(|mentions| *mentions = Mentions::new(Some(call)));
+    DEPENDENCIES.with_borrow_mut(|declared| *declared = Dependencies::new(Some(call)));
 }
 
 /// Whether a query or a call for a log entry is running.
 pub(crate) fn is_in_call() -> bool {
-    MENTIONS.with_borrow(|mentions| mentions.call.is_some())
+    DEPENDENCIES.with_borrow(|declared| declared.call.is_some())
 }
 
-/// Forgets a call that a panic has ended. In a cluster, the host undoes it.
+/// Resets the dependency tracking after a panic in a native test. In a cluster, the host's rollback does this.
 #[cfg(not(target_arch = "wasm32"))]
 pub(crate) fn abandon_call() {
-    MENTIONS.set(Mentions::new(None));
+    DEPENDENCIES.set(Dependencies::new(None));
 }
 
-/// Appends the parts of the call to its output, each once.
+/// Ends the call's dependency tracking, and appends the deduplicated parts to `output`. Appends no parts if the
+/// application has declared none, or the query depends on everything.
 #[inline]
 pub(crate) fn end(output: &mut Output) {
-    let Mentions { mut parts, is_declared, reads_everything, ignores_time, .. } = MENTIONS.replace(Mentions::new(None));
+    let Dependencies { mut parts, is_declared, reads_everything, ignores_time, .. } =
+        DEPENDENCIES.replace(Dependencies::new(None));
     if ignores_time {
         output.mark_reply_timeless();
     }

@@ -1,13 +1,14 @@
-//! Hands over a state in a single call, for machines that can't pause between two records.
+//! Streams a snapshot within a single wasm call, for state machines that can't suspend between records.
 //!
 //! A serialiser such as serde writes or reads a whole state in one function call. With [`StateMachine::snapshot`] and
 //! [`StateMachine::restore`], all records would then be in the module's memory at once. Here the module calls the host
-//! for each record instead, through the *pipe* of `docs/reference/guest-abi.md`. The bytes are those of
-//! [`crate::stream`], so either side of a swap may use either way.
+//! for each record instead, through the *pipe* of `docs/reference/guest-abi.md`. The format is the same as in
+//! [`crate::stream`], so the old and the new module of a swap can each use either interface.
 
 use crate::{StateMachine, stream::END};
 
-/// A machine that writes and reads its state in one call each. Export it with `export!(Machine, piped)`.
+/// A state machine that streams its whole snapshot in one call, and restores it in one call. Export it with
+/// `export!(Machine, piped)`.
 ///
 /// Clusters below feature level 5 use only the methods of [`StateMachine`].
 pub trait Piped: StateMachine {
@@ -43,13 +44,14 @@ pub struct RecordReader {
 }
 
 impl RecordReader {
-    /// Reads from `read`, which fills the beginning of a buffer and returns how many bytes that were: 0 at the end.
+    /// Creates a reader over `read`, which works like `io::Read::read`: it returns the number of bytes read, and 0 at
+    /// the end.
     #[must_use]
     pub const fn new(read: fn(&mut [u8]) -> usize) -> Self {
         Self { read, count: 0, has_ended: false }
     }
 
-    /// Replaces `record` by the next one. Returns false at the end of the state.
+    /// Reads the next record into `record`, overwriting its content. Returns false at the end of the snapshot.
     ///
     /// # Errors
     /// If the stream is incomplete.

@@ -1,14 +1,14 @@
-//! Refusals that undo the whole call.
+//! Lets a state machine reject a request and roll back the call.
 
 /// Prefix in the panic buffer that distinguishes a refusal from a panic.
 #[cfg(target_arch = "wasm32")]
 const REFUSED: &str = "refused: ";
 
-/// Refuses a request with `answer`, and undoes all its changes. In a tick, a connect or a disconnect, it only undoes
-/// the changes.
+/// Rejects the request with the response `answer`, and rolls back the call's changes. In a tick, a connect or a
+/// disconnect, only rolls back.
 ///
-/// The host copies back the pages of the memory that the call has written, which takes some microseconds. An answer
-/// longer than 4,000 bytes is truncated.
+/// The host restores the memory pages that the call has dirtied, which takes a few microseconds. An `answer` longer
+/// than 4,000 bytes may be truncated.
 #[inline(never)] // The host handles the trap fastest in a small function, right after a call.
 pub fn refuse(answer: &str) -> ! {
     #[cfg(target_arch = "wasm32")]

@@ -1,9 +1,9 @@
 //! Time and randomness for the *setup* of a machine: [`init`](crate::StateMachine::init), and the restore that follows
-//! it in a swap. These calls have no [`Context`](crate::Context), so the host leaves the time and the seed of their
-//! log entry in a variable of the module.
+//! it in a swap. These calls have no [`Context`](crate::Context), so the host writes their log entry's time and seed to
+//! the exported variable `rsm_setup`.
 //!
-//! A cluster below feature level 6 leaves nothing there. The functions here then panic, so that the cluster refuses the
-//! module instead of storing a wrong date or a secret that others can compute.
+//! A cluster below feature level 6 doesn't set the variable. [`time_us`] and [`next_seed`] then panic, so that the
+//! cluster rejects the module instead of storing a wrong date or a predictable secret.
 //!
 //! The same variable tells the old machine of a swap that its snapshot is for an [`erasure`].
 
@@ -11,8 +11,8 @@ use std::cell::Cell;
 
 use crate::parts;
 
-/// What the host writes to `rsm_setup`: 1, the time, and the two halves of the seed. All zeros if it hasn't. For an
-/// [`Erasure`]: 2, the time, and zeros.
+/// Layout of `rsm_setup`: `[1, time_us, seed_low, seed_high]` for a setup, `[2, time_us, 0, 0]` for an [`Erasure`], or
+/// zeros if the host hasn't set it.
 pub(crate) type Setup = [u64; 4];
 
 #[cfg(target_arch = "wasm32")]
@@ -22,11 +22,11 @@ static mut SETUP: Setup = [0; 4];
 thread_local! {
     #[cfg(not(target_arch = "wasm32"))]
     static SETUP: Cell<Setup> = const { Cell::new([0; 4]) };
-    /// How many seeds were drawn in this setup.
+    /// Number of `next_seed` calls so far. Mixed into each seed to make it unique.
     static DRAWN: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Returns the time of the log entry that founds the cluster or swaps the module, in microseconds since 1970.
+/// Returns the time of the log entry that initialises the cluster or swaps the module, in microseconds since 1970.
 ///
 /// # Panics
 /// Below feature level 6, and in a call that has a `Context`.
@@ -35,7 +35,7 @@ pub fn time_us() -> i64 {
 }
 
 /// Returns a new seed for a cryptographic generator such as ChaCha. Nobody can predict it, and it is the same on every
-/// replica. The seeds of one setup have bytes in common, so never use one as a token.
+/// replica. Successive seeds share most of their bytes, so never use a seed directly as a token.
 ///
 /// # Panics
 /// As [`time_us`].
@@ -45,7 +45,8 @@ pub fn next_seed() -> [u8; 32] {
     std::array::from_fn(|at| words[at / 8].to_le_bytes()[at % 8])
 }
 
-/// A swap to the same module by `replicator erase`.
+/// A run of `replicator erase`, which purges deleted data from memory by restoring a snapshot into a fresh instance of
+/// the same module.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Erasure {
@@ -53,8 +54,8 @@ pub struct Erasure {
     pub time_us: i64,
 }
 
-/// Returns the erasure for which the snapshot is being written, if any. That snapshot should leave out whatever may
-/// hold deleted data, such as caches. Dropping it in the restore is too late: it would stay in freed memory.
+/// Returns the erasure for which the snapshot is being written, if any. Such a snapshot should omit anything that may
+/// hold deleted data, such as caches. Dropping the data during the restore is too late: it would stay in freed memory.
 #[must_use]
 pub fn erasure() -> Option<Erasure> {
     let [kind, time_us, ..] = written();
@@ -79,7 +80,7 @@ fn read(what: &str) -> Setup {
     setup
 }
 
-/// Begins a setup in a native test, as the host does.
+/// Sets `SETUP` in a native test, as the host does before `init` or an erasure.
 #[cfg(not(target_arch = "wasm32"))]
 pub(crate) fn begin(setup: Setup) {
     parts::abandon_call();

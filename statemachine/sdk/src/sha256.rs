@@ -23,8 +23,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {
     let mut state = INITIAL;
     let (blocks, rest) = bytes.as_chunks::<BLOCK_BYTES>();
     blocks.iter().for_each(|block| compress(&mut state, block));
-    // Padding: a one bit, zeros, and the length in bits. If the last block has too little room for them, they take one
-    // more block.
+    // Padding: a one bit, zeros, and the length in bits. Spills into a second block if fewer than 9 bytes are free.
     let mut last = [0; 2 * BLOCK_BYTES];
     last[..rest.len()].copy_from_slice(rest);
     last[rest.len()] = 0x80;

@@ -1,14 +1,13 @@
 //! The argument of [`StateMachine::show`](crate::StateMachine::show).
 
-/// Bytes in the machine's own format, which a tool wants to show to people. Each variant names the JSON that tools
-/// expect.
+/// Application-defined bytes that a tool wants rendered as JSON. Each variant documents the expected JSON shape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Shown<'a> {
     /// A request, as `{"METHOD": {"ARGUMENT": …}}`.
     Request(&'a [u8]),
-    /// An answer, as `{"ok": …}` or `{"error": …}`. A further field `"caller": "NAME"` says who uses the request's session
-    /// from now on.
+    /// A reply, as `{"ok": …}` or `{"error": …}`. An optional field `"caller": "NAME"` attributes the session's calls
+    /// to that user from now on.
     Answer {
         /// The request that was answered.
         request: &'a [u8],
@@ -22,7 +21,8 @@ pub enum Shown<'a> {
 }
 
 impl<'a> Shown<'a> {
-    /// Decodes the arguments of `rsm_show`. None for a kind that later hosts have added.
+    /// Decodes the arguments of `rsm_show`. Returns `None` for an unknown `kind` from a newer host, or an out-of-range
+    /// `request_len`.
     pub(crate) fn decode(kind: u32, input: &'a [u8], request_len: usize) -> Option<Self> {
         let (request, answer) = input.split_at_checked(request_len)?;
         match kind {

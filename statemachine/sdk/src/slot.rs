@@ -1,4 +1,4 @@
-//! Holds the machine, and the snapshot in progress, which borrows from it.
+//! A self-referential holder for the state machine and the in-progress snapshot that borrows from it.
 
 use std::{marker::PhantomData, ptr::NonNull};
 
@@ -24,7 +24,7 @@ impl<M: StateMachine> Slot<M> {
         self.machine.is_none()
     }
 
-    /// Stores the machine after its creation.
+    /// Stores the newly created state machine. Panics if the slot is occupied.
     pub(crate) fn fill(&mut self, machine: M) {
         assert!(self.is_empty(), "rsm_init is called once");
         self.machine = NonNull::new(Box::into_raw(Box::new(machine)));
@@ -40,13 +40,13 @@ impl<M: StateMachine> Slot<M> {
         unsafe { self.pointer().as_ref() }
     }
 
-    /// Returns the machine, to change it. Aborts the snapshot in progress, if any.
+    /// Borrows the state machine mutably. Aborts the snapshot in progress, if any.
     pub(crate) fn get_mut(&mut self) -> &mut M {
         if self.snapshot.is_some() {
             self.snapshot = None;
         }
         // SAFETY: the pointer is valid until `drop`. `snapshot`, the only long-lived borrow, has ended, and no other
-        // one can begin while `self` is borrowed.
+        // borrow can begin while `self` is borrowed.
         unsafe { self.pointer().as_mut() }
     }
 
@@ -61,7 +61,6 @@ impl<M: StateMachine> Slot<M> {
         })
     }
 
-    /// Drops the snapshot in progress.
     pub(crate) fn end_snapshot(&mut self) {
         self.snapshot = None;
     }

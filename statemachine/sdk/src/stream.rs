@@ -1,7 +1,8 @@
-//! A logical snapshot as a stream of bytes. The host transfers it in chunks, whose ends may be anywhere.
+//! Encodes a snapshot's records as a byte stream. The host transfers it in chunks, whose boundaries may fall inside
+//! records.
 //!
-//! The stream consists of records `{u32 len; len bytes}`, and of an end `{u32 0xffffffff; u64 number of records}`. So a
-//! truncated stream is refused, even if it was cut between two records.
+//! The stream is a sequence of `{u32 len; len bytes}` records, followed by a trailer
+//! `{u32 0xffffffff; u64 record count}`. The trailer reveals truncation, even between two records.
 
 use std::mem;
 
@@ -12,9 +13,9 @@ const END_BYTES: usize = 12;
 /// Encodes the records of a snapshot as a stream, chunk by chunk.
 pub(crate) struct SnapshotStream<'a> {
     records: Box<dyn Iterator<Item = Vec<u8>> + 'a>,
-    /// The bytes to write before `record`: its length, or the end of the stream.
+    /// The length prefix of `record`, or the stream's trailer.
     head: [u8; END_BYTES],
-    /// The part of `head` that isn't written yet.
+    /// Range of `head` that remains to be written.
     head_left: std::ops::Range<usize>,
     record: Vec<u8>,
     /// How many bytes of `record` are written.
@@ -42,13 +43,13 @@ impl<'a> SnapshotStream<'a> {
         chunk.clear();
         chunk.reserve_exact(max);
         while chunk.len() < max {
-            let room = max - chunk.len();
+            let free = max - chunk.len();
             if !self.head_left.is_empty() {
-                let n = room.min(self.head_left.len());
+                let n = free.min(self.head_left.len());
                 chunk.extend_from_slice(&self.head[self.head_left.start..self.head_left.start + n]);
                 self.head_left.start += n;
             } else if self.record_written < self.record.len() {
-                let n = room.min(self.record.len() - self.record_written);
+                let n = free.min(self.record.len() - self.record_written);
                 chunk.extend_from_slice(&self.record[self.record_written..self.record_written + n]);
                 self.record_written += n;
             } else if self.ended {
@@ -117,6 +118,7 @@ impl RestoreStream {
                     }
                 }
             } else {
+                // Slow path: buffer the length prefix first, then the rest of the frame.
                 let wanted = frame_len(&self.partial)?.unwrap_or(LEN_BYTES);
                 let (more, rest) = chunk.split_at(chunk.len().min(wanted - self.partial.len()));
                 self.partial.extend_from_slice(more);
@@ -153,8 +155,8 @@ impl RestoreStream {
     }
 }
 
-/// Returns the length of the record, or of the stream's end, at the beginning of `bytes`. None if there are too few
-/// bytes to tell.
+/// Returns the encoded length of the frame (record or trailer) at the start of `bytes`, or `None` if its length prefix
+/// is incomplete.
 fn frame_len(bytes: &[u8]) -> Result<Option<usize>, String> {
     let Some(len) = bytes.first_chunk() else { return Ok(None) };
     match u32::from_le_bytes(*len) {

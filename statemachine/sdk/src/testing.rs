@@ -8,7 +8,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
 };
 
-use self::watched::{Answer, WatchedQuery};
+use self::watched::{ReplyAndParts, WatchedQuery};
 use crate::{
     Context, SessionId, StateMachine, TopicId,
     context::{Call, UserName},
@@ -27,20 +27,21 @@ pub const START_TIME_US: i64 = 1_700_000_000_000_000;
 /// Default size of a snapshot's chunks.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The panic payload of [`refuse`](crate::refuse) in native tests, where no host rolls the machine back.
+/// The panic payload of [`refuse`](crate::refuse) in native tests, where the harness catches it to roll the call back.
 pub(crate) struct Refused(pub(crate) String);
 
 /// Maximum number of timers that a tick runs, as on a host.
 const TIMERS_MAX: u64 = 1_000;
 
-/// A machine with its own log. Every call is a log entry, one millisecond after the previous one.
+/// Drives a state machine in unit tests. Every call except a query simulates a log entry, one millisecond after the
+/// previous entry.
 ///
-/// After a query has [named its parts](crate::depends_on), each later call panics if it changes the query's answer but
-/// none of these parts.
+/// After a query has [declared its dependencies](crate::depends_on), the harness panics if a later call changes the
+/// query's result without changing any of them.
 pub struct Harness<M> {
     guest: Guest<M>,
     initial: InitialState,
-    /// All inputs since the initial state, to rebuild the machine after a refused call.
+    /// All successful calls since the initial state. Replayed to roll back a refused call.
     applied: Vec<Vec<u8>>,
     /// Log index of the last entry.
     index: u64,
@@ -48,32 +49,32 @@ pub struct Harness<M> {
     time_us: i64,
     /// The last sequence number of each open session.
     sequences: BTreeMap<SessionId, u64>,
-    /// The users of sessions. Sessions without one are anonymous.
+    /// The user of each session. Sessions not listed are anonymous.
     users: BTreeMap<SessionId, UserName>,
     /// How many sessions were opened so far.
     opened: u64,
-    /// The fetches without an answer so far, oldest first: the machine's ids, and the HTTP requests.
+    /// HTTP requests of the state machine that await a response, oldest first.
     fetches: Vec<Fetch>,
-    /// The latest queries that have named their parts, oldest first.
+    /// The most recent queries that have declared dependencies, oldest first. Re-evaluated after every call.
     watched: Vec<WatchedQuery>,
 }
 
-/// Everything from which a machine is set up.
+/// The inputs to `init` and `restore`, kept so that the state machine can be rebuilt.
 struct InitialState {
     config: Vec<u8>,
-    /// The format of the snapshot.
+    /// Schema version of the snapshot in `chunks`.
     schema: u32,
     /// The snapshot. Empty for a new machine.
     chunks: Vec<Vec<u8>>,
     time_us: i64,
-    /// The seed of the setup, which is another one after each swap.
+    /// Random seed for `init` and `restore`. Incremented with each swap.
     seed: u64,
 }
 
-/// A fetch of the machine, whose answer is awaited.
+/// An HTTP request that the state machine has issued, and that awaits its response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
-    /// The machine's id of the fetch.
+    /// The id that the state machine has chosen for the request.
     pub id: [u8; 16],
     /// The HTTP request, in the format of `docs/reference/guest-abi.md`.
     pub request: Vec<u8>,
@@ -87,7 +88,7 @@ pub fn snapshot<R: AsRef<[u8]>>(records: impl IntoIterator<Item = R>) -> Vec<Vec
     chunks(|chunk| stream.fill(chunk, CHUNK_BYTES))
 }
 
-/// Collects the chunks that `fill` creates, up to an empty one.
+/// Calls `fill` until it produces an empty chunk, and returns the chunks before that.
 fn chunks(mut fill: impl FnMut(&mut Vec<u8>)) -> Vec<Vec<u8>> {
     let mut chunks = Vec::new();
     loop {
@@ -158,7 +159,7 @@ impl Outcome {
         self.pushes.iter().filter(move |push| push.to == session.0).map(|push| push.payload.as_slice())
     }
 
-    /// Reads the records of an output list. Fetches are added to `fetches`.
+    /// Decodes a call's output records. Appends HTTP requests to `fetches`.
     fn read(session: SessionId, list: &[u8], fetches: &mut Vec<Fetch>) -> Self {
         let mut outcome = Self { session, ..Self::default() };
         for (tag, to, payload) in output_records(list) {
@@ -180,7 +181,7 @@ impl<M: StateMachine> Harness<M> {
     /// Creates a machine in its initial state.
     ///
     /// # Errors
-    /// If the machine refuses the configuration, with its reason.
+    /// If the machine rejects the configuration, with its reason.
     pub fn new(config: &[u8]) -> Result<Self, String> {
         Self::restored(config, M::SCHEMA, &[])
     }
@@ -188,7 +189,7 @@ impl<M: StateMachine> Harness<M> {
     /// Restores a machine from the chunks of a snapshot, without open sessions. To keep them, use [`swap`](Self::swap).
     ///
     /// # Errors
-    /// If the machine refuses the configuration or the snapshot, with its reason.
+    /// If the machine rejects the configuration or the snapshot, with its reason.
     pub fn restored(config: &[u8], schema: u32, chunks: &[Vec<u8>]) -> Result<Self, String> {
         let seed = u64::from(!chunks.is_empty());
         Self::set_up(InitialState {
@@ -215,11 +216,11 @@ impl<M: StateMachine> Harness<M> {
         })
     }
 
-    /// Replaces the machine by another one or another version, as a host does. The new machine restores a snapshot of
-    /// the old one. Sessions, sequence numbers and time continue.
+    /// Simulates a module swap: snapshots the current state machine, and restores the snapshot into a new `N`.
+    /// Sessions, sequence numbers and time carry over.
     ///
     /// # Errors
-    /// If the new machine refuses the configuration or the snapshot, with its reason.
+    /// If the new machine rejects the configuration or the snapshot, with its reason.
     pub fn swap<N: StateMachine>(mut self, config: &[u8]) -> Result<Harness<N>, String> {
         let (config, chunks, time_us, seed) = (config.to_vec(), self.snapshot(), self.time_us, self.initial.seed + 1);
         let mut swapped = Harness::set_up(InitialState { config, schema: M::SCHEMA, chunks, time_us, seed })?;
@@ -234,7 +235,7 @@ impl<M: StateMachine> Harness<M> {
     /// Replaces the machine by a new instance of itself, as `replicator erase` does.
     ///
     /// # Errors
-    /// If the machine refuses its own snapshot, with its reason.
+    /// If the machine rejects its own snapshot, with its reason.
     pub fn erase(self) -> Result<Self, String> {
         let config = self.initial.config.clone();
         setup::begin([2, self.time_us as u64, 0, 0]);
@@ -246,7 +247,7 @@ impl<M: StateMachine> Harness<M> {
         self.guest.machine()
     }
 
-    /// Advances the time.
+    /// Advances the simulated clock, without running timers.
     pub fn advance(&mut self, microseconds: i64) {
         self.time_us += microseconds;
     }
@@ -294,12 +295,12 @@ impl<M: StateMachine> Harness<M> {
         self.entry(Call::Disconnect, session, 0, &[])
     }
 
-    /// Calls the machine's `tick`. If the machine has timers, runs those that are due instead. The outcome has the
-    /// effects of all of them.
+    /// Calls the state machine's `tick`, or runs all due timers if it sets `TIMERS`. The outcome combines the timers'
+    /// pushes and log lines.
     ///
     /// # Panics
-    /// If the machine sets neither `TICKS` nor `TIMERS`, as a cluster wouldn't call it either. If a timer panics: a
-    /// cluster would call the machine's `timer_failed`.
+    /// If the machine sets neither `TICKS` nor `TIMERS`, because a cluster would never tick it. Also if a timer panics,
+    /// where a cluster would call `timer_failed`.
     pub fn tick(&mut self) -> Outcome {
         if M::TIMERS {
             self.begin_entry();
@@ -309,13 +310,13 @@ impl<M: StateMachine> Harness<M> {
         self.entry(Call::Tick, SessionId::default(), 0, &[])
     }
 
-    /// Returns the fetches without an answer so far, oldest first.
+    /// Returns the state machine's HTTP requests that await a response, oldest first.
     pub fn fetches(&self) -> &[Fetch] {
         &self.fetches
     }
 
-    /// Answers a fetch, as the cluster does when it has made the HTTP request. Then runs the timers that are due. The
-    /// outcome has the effects of all these calls.
+    /// Delivers the HTTP response `answer` for the request with id `fetch`, then runs the due timers. The outcome
+    /// combines the pushes and log lines of all these calls.
     ///
     /// # Panics
     /// If there is no such fetch, or if the machine panics.
@@ -329,7 +330,7 @@ impl<M: StateMachine> Harness<M> {
         outcome
     }
 
-    /// Runs all timers that are due, each in a call of its own.
+    /// Runs all timers that are due, each in a separate call, up to `TIMERS_MAX`.
     fn run_timers(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         for number in 1..=TIMERS_MAX {
@@ -358,7 +359,7 @@ impl<M: StateMachine> Harness<M> {
         let len = self.write_input(Call::Request, &context, request);
         let mut fetches = Vec::new();
         let list = self.guest.query(len);
-        let (outcome, answer) = (Outcome::read(session, list, &mut fetches), Answer::read(list));
+        let (outcome, answer) = (Outcome::read(session, list, &mut fetches), ReplyAndParts::read(list));
         self.watch(context, request, answer);
         assert!(fetches.is_empty(), "a query can't fetch: a cluster would refuse its output");
         outcome
@@ -379,7 +380,8 @@ impl<M: StateMachine> Harness<M> {
         self.time_us += 1_000;
     }
 
-    /// Calls the machine for a new log entry.
+    /// Starts a new log entry and calls the state machine. If a request is refused, the refusal's text becomes the
+    /// reply.
     fn entry(&mut self, call: Call, session: SessionId, sequence: u64, request: &[u8]) -> Outcome {
         self.begin_entry();
         self.call(call, session, sequence, request).unwrap_or_else(|Refused(text)| {
@@ -388,7 +390,7 @@ impl<M: StateMachine> Harness<M> {
         })
     }
 
-    /// Calls the machine for the current log entry, like [`Self::apply`].
+    /// Builds the context for the current log entry, and passes it to [`Self::apply`].
     fn call(&mut self, call: Call, session: SessionId, sequence: u64, request: &[u8]) -> Result<Outcome, Refused> {
         let mut seed = [0; 16];
         seed[..8].copy_from_slice(&self.index.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
@@ -398,7 +400,7 @@ impl<M: StateMachine> Harness<M> {
         self.apply(call, &context, request)
     }
 
-    /// Calls the machine with this context. If the machine refuses, undoes the call.
+    /// Calls the state machine with `context`. If it [refuses](crate::refuse), rolls the call back.
     fn apply(&mut self, call: Call, context: &Context, request: &[u8]) -> Result<Outcome, Refused> {
         let (session, len) = (context.session, self.write_input(call, context, request));
         let input = self.guest.input()[..len].to_vec();
@@ -407,7 +409,7 @@ impl<M: StateMachine> Harness<M> {
         match applied.map_err(|panicked| panicked.downcast::<Refused>()) {
             Ok(outcome) => {
                 self.applied.push(input);
-                let changed = Answer::read(self.guest.output.list());
+                let changed = ReplyAndParts::read(self.guest.output.list());
                 self.check_watched(call, context, request, &changed);
                 Ok(outcome)
             }
@@ -423,7 +425,7 @@ impl<M: StateMachine> Harness<M> {
         self.users.get(&session).copied().filter(|_| M::USERS && call == Call::Request)
     }
 
-    /// Undoes the last call: rebuilds the machine by repeating all earlier calls.
+    /// Rolls back the last call, by rebuilding the state machine and replaying all earlier successful calls.
     fn undo_last_call(&mut self) {
         self.guest = begin(&self.initial).expect("it has begun so before");
         for input in &self.applied {

@@ -1,4 +1,4 @@
-//! Repeats a part of a cluster's log, which `replicator replay --test` has recorded.
+//! Replays a range of a cluster's log, as recorded by `replicator replay --test`.
 //!
 //! A recording is text, so that its users and requests can be read and changed. The fields of a line are separated by
 //! tabs. The first line has the state; then comes a line for each call:
@@ -14,7 +14,7 @@ use crate::{
     context::{Call, UserName},
 };
 
-/// Begins a field whose bytes are in hexadecimal digits, because they aren't printable text.
+/// Prefix of a hex-encoded field, used for bytes that aren't printable text.
 const HEX: &str = "hex:";
 
 impl<M: StateMachine> Harness<M> {
@@ -22,7 +22,7 @@ impl<M: StateMachine> Harness<M> {
     /// gets the same calls as in the cluster, at the same times. Also returns the reply to the last call.
     ///
     /// # Panics
-    /// If the text is no recording, if the machine refuses the state, or if a call panics.
+    /// If the recording is malformed, if the machine rejects the state, or if a call panics.
     pub fn recorded(recording: &str) -> (Self, Vec<u8>) {
         let mut lines = recording.lines().filter(|line| !line.starts_with('#'));
         let [_, schema, configuration, state] = fields(lines.next().expect("a recording begins with a state"));
@@ -34,7 +34,7 @@ impl<M: StateMachine> Harness<M> {
         (harness, reply)
     }
 
-    /// Makes a recorded call, and returns the reply.
+    /// Replays the call in one `line` of a recording, and returns the reply.
     fn repeat(&mut self, line: &str) -> Vec<u8> {
         let [name, user, request, header] = fields(line);
         let (user, request, header) = (bytes(user), bytes(request), unhex(header));

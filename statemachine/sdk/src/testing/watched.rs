@@ -1,5 +1,5 @@
-//! Finds forgotten dependencies. The harness watches each query that has named its parts, as a node does for a live
-//! query, and checks after each call that the node would have the right answer.
+//! Detects missing `depends_on` and `changed` calls. The harness treats each query with declared parts as a live query,
+//! and checks after each call that a node's cached result wouldn't be stale.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -11,23 +11,23 @@ use crate::{
     parts::PREFIX,
 };
 
-/// How many queries are watched: the latest ones. Each is evaluated again after every call.
+/// Number of most recent queries that the harness re-evaluates after every call.
 const WATCHED_MAX: usize = 64;
 
-/// A query that has named its parts.
+/// A query with declared dependencies, and its last result.
 pub(super) struct WatchedQuery {
     context: Context,
     request: Vec<u8>,
-    answer: Answer,
+    answer: ReplyAndParts,
 }
 
-/// The reply of a call, and the parts that the call has named.
-pub(super) struct Answer {
+/// A call's reply, and the state [parts](crate::parts) that the call has declared as read or changed.
+pub(super) struct ReplyAndParts {
     reply: Vec<u8>,
     parts: Vec<[u8; 16]>,
 }
 
-impl Answer {
+impl ReplyAndParts {
     pub(super) fn read(list: &[u8]) -> Self {
         let reply = records(list).find(|(tag, ..)| *tag == TAG_REPLY).map(|(.., reply)| reply.to_vec());
         let parts = records(list).filter(|(tag, to, _)| *tag == TAG_PUSH && to.starts_with(&PREFIX));
@@ -36,8 +36,9 @@ impl Answer {
 }
 
 impl<M: StateMachine> Harness<M> {
-    /// Watches a query from now on, if it has named parts.
-    pub(super) fn watch(&mut self, context: Context, request: &[u8], answer: Answer) {
+    /// Starts re-evaluating a query after every call, if it has declared parts. Evicts the oldest query beyond
+    /// `WATCHED_MAX`.
+    pub(super) fn watch(&mut self, context: Context, request: &[u8], answer: ReplyAndParts) {
         let caller = |context: &Context| (context.session, context.user);
         self.watched.retain(|other| other.request != request || caller(&other.context) != caller(&context));
         if !answer.parts.is_empty() {
@@ -46,18 +47,18 @@ impl<M: StateMachine> Harness<M> {
         }
     }
 
-    /// Evaluates the watched queries after a call, whose output has named the parts in `changed`.
+    /// Re-evaluates the watched queries after a call that has declared the parts in `changed` as modified.
     ///
     /// # Panics
-    /// If a query has another answer, although none of its parts has changed.
-    pub(super) fn check_watched(&mut self, call: Call, context: &Context, request: &[u8], changed: &Answer) {
+    /// If a query's result has changed although none of its parts did.
+    pub(super) fn check_watched(&mut self, call: Call, context: &Context, request: &[u8], changed: &ReplyAndParts) {
         for mut watched in std::mem::take(&mut self.watched) {
             if call == Call::Disconnect && watched.context.session == context.session {
                 continue;
             }
             (watched.context.index, watched.context.time_us) = (context.index, context.time_us);
             let len = self.write_input(Call::Request, &watched.context, &watched.request);
-            let answer = catch_unwind(AssertUnwindSafe(|| Answer::read(self.guest.query(len)))).ok();
+            let answer = catch_unwind(AssertUnwindSafe(|| ReplyAndParts::read(self.guest.query(len)))).ok();
             if watched.answer.parts.iter().any(|part| changed.parts.contains(part)) {
                 if let Some(answer) = answer {
                     self.watch(watched.context, &watched.request, answer);
