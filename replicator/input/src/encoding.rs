@@ -1,12 +1,13 @@
 //! Decodes text files in UTF-8, and in the other encodings that editors and shells on Windows and macOS use.
 //!
-//! The crate `service-macros` has a link to this file, and `module new` copies it. So it uses only the standard library.
+//! The crate `service-macros` has a symlink to this file, and `module new` copies it, so it may use only the standard
+//! library.
 
 use std::{borrow::Cow, error::Error, fmt, fs, io, path::Path};
 
-/// Letters that can be recognised in every common code page. Their bytes are the same in Latin-1 and in the Windows
-/// code pages 1252, 1250 and 1254. In the code pages of DOS, which `cmd` still uses, and of the classic Mac OS, these
-/// bytes aren't letters of a European language. `á` and `ä` are missing, because in `cmd` their bytes mean `ß` and `õ`.
+/// Non-ASCII letters that can be decoded without knowing the code page. They have the same bytes in Latin-1 and
+/// Windows-1252, -1250 and -1254. In the DOS (`cmd`) and classic Mac OS code pages, these bytes aren't letters of a
+/// European language. `á` and `ä` are excluded, because in `cmd` their bytes mean `ß` and `õ`.
 const SAME_EVERYWHERE: &str = "ÁÂÄÇÉËÍÎÓÔÖÚÜßâçéëíîóôöúü";
 
 /// Why the bytes of a file can't be read as text.
@@ -14,7 +15,7 @@ const SAME_EVERYWHERE: &str = "ÁÂÄÇÉËÍÎÓÔÖÚÜßâçéëíîóôöú�
 pub enum NotText {
     /// The file has a byte that means different letters in different code pages.
     Ambiguous { line: usize },
-    /// The rest of the file doesn't have the encoding of the byte order mark.
+    /// The content is invalid in the encoding that the byte order mark declares.
     Damaged { encoding: &'static str },
     /// The file has zero bytes, and isn't UTF-16.
     Binary,
@@ -52,8 +53,8 @@ pub fn read_text(file: &Path) -> io::Result<String> {
     Ok(decode(&fs::read(file)?)?.into_owned())
 }
 
-/// Decodes text in UTF-8, UTF-16 or UTF-32, with or without a byte order mark. Text in an older code page is decoded
-/// only if it has the same meaning in all common ones. Removes the byte order mark, and leaves line ends unchanged.
+/// Decodes UTF-8 or UTF-16 with or without a byte order mark, or UTF-32 with one. Text in a legacy code page is decoded
+/// only if it reads the same in all common code pages. Strips the byte order mark, and leaves line endings unchanged.
 ///
 /// # Errors
 /// If the bytes aren't text, or are ambiguous.
@@ -154,8 +155,8 @@ fn utf32(bytes: &[u8], unit: impl Fn([u8; 4]) -> u32) -> Option<String> {
     units.iter().copied().map(unit).map(char::from_u32).collect()
 }
 
-/// Decodes text in an older code page, if all of its non-ASCII letters are in [`SAME_EVERYWHERE`], and at most half of
-/// each word. Words with more of them are probably Greek or Cyrillic.
+/// Decodes text in a legacy code page as Latin-1. Fails unless all non-ASCII letters are in [`SAME_EVERYWHERE`] and
+/// make up at most half of each word. A higher share suggests Greek or Cyrillic.
 fn decode_code_page(bytes: &[u8]) -> Result<String, NotText> {
     let lines = bytes.split_inclusive(|byte| *byte == b'\n').zip(1..).map(|(bytes, line)| {
         let text: String = bytes.iter().copied().map(char::from).collect();

@@ -1,10 +1,9 @@
-//! Parses host names, also from web addresses.
+//! Parses host names, also from URLs.
 
 use std::net::IpAddr;
 
 /// Extracts the host name or IP address from a text like `https://n1.example.org:7101/`. Scheme, port, path and
-/// brackets are optional. Drops the interface of an address like `fe80::1%eth0`, which means something on one machine
-/// only.
+/// brackets are optional. Drops the IPv6 zone id of an address like `fe80::1%eth0`, which is only meaningful locally.
 ///
 /// # Errors
 /// If there is no valid host. The message says what is expected.

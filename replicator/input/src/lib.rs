@@ -1,6 +1,6 @@
-//! Parses input from people: text files in any encoding, lists, sizes and times.
+//! Parses user input: text files in common encodings, hosts, lists, sizes and durations.
 //!
-//! Ambiguous input is refused with a message that says what to write instead. Except for host names, errors don't
+//! Ambiguous input is rejected with a message that says what to write instead. Except for host names, errors don't
 //! contain the input, because it may be a password or a private key.
 
 mod encoding;

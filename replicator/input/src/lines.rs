@@ -7,25 +7,25 @@ use crate::encoding::WideEncoding;
 /// Length of the longest byte order mark.
 const MARK_BYTES_MAX: usize = 4;
 
-/// Reads the lines of an input, without their line ends. Never waits for more input than the line that it returns.
+/// Reads lines, without their line endings. Never blocks for input beyond the line that it returns.
 #[derive(Debug)]
 pub struct Lines<R> {
-    /// The bytes that were taken to detect the encoding, and the rest of the input.
+    /// The bytes consumed by encoding detection, chained with the rest of the input.
     input: Chain<Cursor<Vec<u8>>, R>,
-    /// Maximum length of a line in bytes.
+    /// Maximum length of a line in input bytes, including the line ending.
     bytes_max: usize,
-    /// The encoding from which lines are converted, if any. The outer value is None until it is detected.
+    /// The source encoding. `None` before detection, and `Some(None)` if bytes pass through unconverted.
     encoding: Option<Option<WideEncoding>>,
 }
 
 impl<R: BufRead> Lines<R> {
-    /// Converts UTF-16, which PowerShell writes, and UTF-32 to UTF-8. Other bytes stay unchanged, so that the caller
-    /// can [`decode`](crate::decode) each line, and go on after one that is ambiguous.
+    /// Creates a reader that converts UTF-16 (as PowerShell writes it) and UTF-32 to UTF-8. Other input passes through,
+    /// so that the caller can [`decode`](crate::decode) each line and continue after an ambiguous line.
     pub fn new(input: R, bytes_max: usize) -> Self {
         Self { input: Cursor::new(Vec::new()).chain(input), bytes_max, encoding: None }
     }
 
-    /// Converts nothing.
+    /// Creates a reader that returns raw bytes, without encoding detection.
     pub fn of_bytes(input: R, bytes_max: usize) -> Self {
         Self { encoding: Some(None), ..Self::new(input, bytes_max) }
     }
@@ -33,10 +33,10 @@ impl<R: BufRead> Lines<R> {
     /// Reads the next line. None at the end of the input.
     ///
     /// # Errors
-    /// If the input can't be read, a line is too long, or UTF-16 is damaged.
+    /// If the input can't be read, a line is too long, or UTF-16 or UTF-32 input is invalid.
     pub fn next_line(&mut self) -> io::Result<Option<Vec<u8>>> {
         if self.encoding.is_none() {
-            // A terminal reports the end of its input only once.
+            // Return at EOF without reading again: a terminal reports EOF only once, so a second read would block.
             if self.input.get_mut().1.fill_buf()?.is_empty() {
                 return Ok(None);
             }
@@ -53,7 +53,7 @@ impl<R: BufRead> Lines<R> {
         Ok(Some(line))
     }
 
-    /// Looks only at the first character, because the rest of the input may not have arrived.
+    /// Detects UTF-16 or UTF-32 from the first character alone, because the rest of the input may not have arrived.
     fn detect_encoding(&mut self) -> io::Result<Option<WideEncoding>> {
         let detect =
             |start: &[u8]| WideEncoding::from_mark(start).or_else(|| WideEncoding::from_zeros(start.get(..2)?));

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Parses a number of bytes, with or without a unit. `10 MB` is 10,000,000 bytes, and `10 MiB` is 10,485,760 bytes.
 ///
 /// # Errors
-/// If the text isn't a size. `10M` is refused too, because it means 10 MB in some programs and 10 MiB in others. The
+/// If the text isn't a size. `10M` is rejected too, because it means 10 MB in some programs and 10 MiB in others. The
 /// message says what is expected.
 pub fn size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     let expected = "expected a size, such as 1048576, 10 MB or 1.5 GiB";
@@ -97,13 +97,14 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
     time.ok_or_else(|| "expected a time, such as 500 (milliseconds), 2s or 1h30m".to_owned())
 }
 
-/// Converts seconds to a duration. None below 1 ms, and above about a century, with which `Instant` could overflow.
+/// Converts `seconds` to a `Duration`. Returns `None` below 1 ms, and from about 95 years on, so that adding it to an
+/// `Instant` can't overflow.
 fn in_range(seconds: f64) -> Option<Duration> {
     let time = Duration::try_from_secs_f64(seconds).ok()?;
     (Duration::from_millis(1)..Duration::from_secs(3_000_000_000)).contains(&time).then_some(time)
 }
 
-/// Splits a text into a number, its unit, and the rest. Commas in numbers are refused, because they separate thousands
+/// Splits a text into a number, its unit, and the rest. Commas in numbers are rejected, because they separate thousands
 /// in some countries, and decimals in others.
 fn quantity(text: &str) -> Option<(f64, &str, &str)> {
     let end = |text: &str, is_part: fn(char) -> bool| text.find(|c| !is_part(c)).unwrap_or(text.len());
