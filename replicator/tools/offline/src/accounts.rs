@@ -1,4 +1,4 @@
-//! Finds the accounts to which the users of a log had logged in.
+//! Resolves the login identities in log entries to the service's own accounts.
 
 use replicator_machine::{Machine, QueryOutcome, RequestResult};
 use replicator_types::User;
@@ -13,10 +13,11 @@ const USER_QUERY: &[u8] = br#"{"$account": {"user": {}}}"#;
 /// The method that creates accounts, and logs users in and out.
 const ACCOUNT_METHOD: &str = "$account";
 
-/// Asks a service for the accounts of its users. Nothing is cached, because any method or timer may end a login.
+/// Looks up users' accounts by querying the service. Results aren't cached, because any method or timer may end a
+/// login.
 #[derive(Default)]
 pub(crate) struct Accounts {
-    /// Whether the service has no accounts.
+    /// True once a lookup has shown that the service doesn't support accounts.
     pub(crate) are_missing: bool,
 }
 
@@ -31,18 +32,18 @@ impl Accounts {
         if self.are_missing || !user.as_str().starts_with("login:") {
             return Ok(None);
         }
-        if let Some(account) = answer(machine, user, USER_QUERY)? {
+        if let Some(account) = query_ok(machine, user, USER_QUERY)? {
             return Ok(account.as_str().map(str::to_owned));
         }
-        // Modules of earlier releases know only the name.
-        let name = answer(machine, user, ACCOUNT_QUERY)?;
+        // Modules built with earlier releases only support the query for the account's name.
+        let name = query_ok(machine, user, ACCOUNT_QUERY)?;
         self.are_missing = name.is_none();
         Ok(name.and_then(|name| Some(format!("account:{}", name.as_str()?))))
     }
 }
 
-/// Returns the service's answer to a query. None if the service doesn't know the query.
-fn answer(machine: &mut Machine, user: &User, query: &[u8]) -> Result<Option<Value>, OfflineError> {
+/// Runs `query` as `user`, and returns the reply's `ok` field. Returns `None` on any failure, such as an unknown query.
+fn query_ok(machine: &mut Machine, user: &User, query: &[u8]) -> Result<Option<Value>, OfflineError> {
     Ok(match machine.query_as(Some(user), None, query).map_err(OfflineError::Query)? {
         QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } => {
             serde_json::from_slice::<Value>(&reply).ok().and_then(|answer| answer.get("ok").cloned())

@@ -1,12 +1,12 @@
-//! What a client gets for a request.
+//! Maps a request's result to the response that the client sees.
 
 use replicator_machine::{RequestResult, Trap};
 
-/// Returns the response that the client gets for a result, or the trap. A module can trap on purpose, to undo all
-/// changes of a request that it refuses. Then the response is the module's answer.
+/// Returns the response that the client receives for `result`. A module may trap deliberately to reject a request and
+/// roll back its changes. Such a trap carries a normal response.
 ///
 /// # Errors
-/// If the module has trapped because of a fault.
+/// The trap, if it was unintended, such as a panic.
 pub fn client_response(result: &RequestResult) -> Result<&[u8], &Trap> {
     match result {
         RequestResult::Reply(reply) => Ok(reply),
@@ -14,7 +14,8 @@ pub fn client_response(result: &RequestResult) -> Result<&[u8], &Trap> {
     }
 }
 
-/// Whether the module has refused a request. A service needs no trap for that if the request has changed nothing.
+/// Returns true if the module rejected the request, either with a deliberate trap or, if there was nothing to roll
+/// back, with an `{"error": …}` reply.
 pub(crate) fn is_refusal(result: &RequestResult) -> bool {
     match result {
         RequestResult::Reply(reply) => reply.starts_with(b"{\"error\""),

@@ -1,4 +1,5 @@
-//! Lists the calls in a log: users' requests, the service's timers and its fetches, with their results.
+//! Lists the calls in a log: users' requests, the service's timers and its fetches (outgoing HTTP requests), with their
+//! results.
 
 use std::cell::RefCell;
 
@@ -13,39 +14,41 @@ use crate::{
     shown::{CallPresenter, fetch_as_call},
 };
 
-/// The kinds of calls that run a timer, and that tell the module of a failed one (`docs/reference/guest-abi.md`).
+/// Values of the call header's `kind` field for the module's `timer` and `timer_failed` methods
+/// (`docs/reference/guest-abi.md`).
 const TIMER: [u8; 4] = 4_u32.to_le_bytes();
 const TIMER_FAILED: [u8; 4] = 5_u32.to_le_bytes();
 
-/// What has caused a call.
+/// The trigger of a call into the module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallKind {
     Request,
     Timer,
-    /// The answer of a fetch.
+    /// The response to an outgoing HTTP request.
     Fetch,
 }
 
-/// A user's request, a timer, or a fetch with its answer.
+/// A call into the module (client request, timer or fetch) and its result, as reconstructed from the log.
 #[derive(Debug, Clone)]
 pub struct LoggedCall {
     pub position: Position,
     /// Log time of the call, in microseconds since 1970.
     pub time_us: i64,
-    /// The user whom the node has identified. None for anonymous callers, timers and fetches.
+    /// The user that the node has authenticated. None for anonymous callers, timers and fetches.
     pub user: Option<User>,
     /// The module's own account to which the caller had logged in, such as `account:ann`.
     pub account: Option<String>,
     pub kind: CallKind,
     /// The request. For a timer or a fetch, a description in the form of a service's request.
     pub request: Bytes,
-    /// The module's answer, or the reason why the node has refused the request.
+    /// The module's result, or the reason why the node rejected the request without calling the module.
     pub result: Result<RequestResult, RequestRefusal>,
-    /// Contents of the events that the request has sent. Empty for timers and fetches.
+    /// Payloads of the events that the request has pushed. Empty for timers and fetches.
     pub events: Vec<Bytes>,
-    /// The call as JSON, if the module is no service and can show its bytes.
+    /// The call rendered as JSON by the module's `show` hook. `None` if the module doesn't render it, as for services,
+    /// which need no hook.
     pub shown: Option<ShownCall>,
-    /// For a timer, the fuel of all calls of its entry. None for fetches, and if the module wasn't called.
+    /// Fuel consumed. For a timer, the total of its log entry. `None` for fetches, and if the module wasn't called.
     pub fuel: Option<FuelUse>,
 }
 
@@ -56,22 +59,22 @@ impl LoggedCall {
         self.account.as_deref().or_else(|| self.user.as_ref().map(User::as_str))
     }
 
-    /// Returns the request as the module shows it, or else as it was sent.
+    /// Returns the module's JSON rendering of the request if available, or else the raw request.
     #[must_use]
     pub fn shown_request(&self) -> &[u8] {
         self.shown.as_ref().map_or(&self.request, |shown| &shown.request)
     }
 
-    /// Returns the result, with the answer as the module shows it if it does.
+    /// Returns the result, with the reply replaced by the module's JSON rendering if available.
     ///
     /// # Errors
-    /// If the node has refused the request.
+    /// If the node rejected the request.
     pub fn shown_result(&self) -> Result<RequestResult, RequestRefusal> {
         let answer = self.shown.as_ref().and_then(|shown| shown.answer.clone());
         answer.map_or_else(|| self.result.clone(), |answer| Ok(RequestResult::Reply(answer)))
     }
 
-    /// Whether the request had no effect, because it was refused or because the module has trapped.
+    /// Whether the request had no effect, because the node or the module rejected it, or the module trapped.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         let Ok(result) = &self.shown_result() else { return true };
@@ -80,15 +83,15 @@ impl LoggedCall {
     }
 }
 
-/// Selects calls. The default selects all.
+/// Filter for [`list_calls`]. The default matches all calls.
 #[derive(Debug, Clone, Default)]
 pub struct CallFilter {
-    /// The caller's name, or its last part: `ann` stands for `account:ann` and `certificate:shop#ann`.
+    /// The caller's full or short name: `ann` matches `account:ann` and `certificate:shop#ann`.
     pub user: Option<String>,
     pub method: Option<String>,
     /// Selects only calls after this entry.
     pub after: Option<LogIndex>,
-    /// First and last log time, in microseconds since 1970.
+    /// Inclusive bounds on the call's timestamp, in microseconds since 1970.
     pub since_us: Option<i64>,
     pub until_us: Option<i64>,
     /// Whether to select only calls that [have failed](LoggedCall::has_failed).
@@ -114,8 +117,8 @@ impl CallFilter {
     }
 }
 
-/// Returns the part of a user's name that people know: `ann` for `certificate:shop#ann`, and for `account:ann#2`, who is
-/// the second user with this account name.
+/// Returns a user's short name: `ann` for `certificate:shop#ann`, and for `account:ann#2` (the second account with that
+/// name).
 fn subject(user: &str) -> &str {
     let (source, name) = user.split_once(':').unwrap_or(("", user));
     match name.split_once('#') {
@@ -125,11 +128,11 @@ fn subject(user: &str) -> &str {
     }
 }
 
-/// A function that gets the calls of a log.
+/// Callback of [`list_calls`].
 type EachCall<'a, E> = &'a mut dyn FnMut(&mut Machine, Option<LoggedCall>) -> Result<(), E>;
 
-/// Replays the history up to `last`, and passes the selected calls to `each`, in log order, with the machine after the
-/// call's entry. Before them, `each` gets the machine once without a call, unless the log begins with the cluster.
+/// Replays `history` up to `last`, and passes each matching call to `each`, in log order, with the state machine after
+/// the call's entry. If the replay starts after the genesis entry, `each` is first called once with `None`.
 ///
 /// # Errors
 /// As [`Replay`], and if `each` returns an error.
@@ -193,14 +196,15 @@ pub fn list_calls<E: From<OfflineError>>(
             }
         };
         let result = match &applied.outcome {
-            // This is a repetition of an earlier request.
+            // A deduplicated retry of an earlier request.
             Outcome::Executed { position: executed, .. } if *executed != position => return Ok(()),
             Outcome::Executed { result, .. } => Ok(result.clone()),
             Outcome::Refused(refusal) => Err(refusal.clone()),
             _ => return Ok(()),
         };
         let fuel = result.is_ok().then(|| FuelUse::of(machine.last_call_fuel(), machine));
-        // A login belongs to the account that it leads to, and any other request to the one that the service has seen.
+        // Attribute a login request to the account after the entry, and any other request to the account before the
+        // entry.
         let logged_in = user.filter(|_| !accounts.borrow().are_missing && may_log_in(request));
         let account = logged_in.map(|user| accounts.borrow_mut().find(machine, user)).transpose()?.flatten();
         let mut call = LoggedCall {
@@ -215,19 +219,19 @@ pub fn list_calls<E: From<OfflineError>>(
     })
 }
 
-/// What is known only before an entry is applied.
+/// Values that must be captured before an entry is applied.
 #[derive(Default)]
 struct BeforeEntry {
     /// The account of the user who has sent the request.
     account: Option<String>,
-    /// The request of the fetch that the entry answers.
+    /// If the entry is an HTTP response, the request that it belongs to.
     fetch: Option<Bytes>,
-    /// The machine's total fuel.
+    /// Total fuel that the state machine has consumed so far.
     fuel: u64,
 }
 
-/// Brings a machine to the last entry before the first call that the filter can select. Also returns the last entry to
-/// apply.
+/// Replays up to just before the first call that `filter` can match. Returns the replay, and `last` capped by
+/// `filter.until_us`.
 fn replay_to_first_call<'h>(
     history: &'h dyn History,
     last: LogIndex,
@@ -252,7 +256,7 @@ fn replay_to_first_call<'h>(
     Ok((replay, last))
 }
 
-/// Returns the timers among the calls of an entry, with their results. The result of a successful timer is empty.
+/// Extracts the timer runs from an entry's `calls`, as `(description, result)`. A successful timer has an empty reply.
 fn timers(calls: Vec<RecordedCall>) -> Vec<(Bytes, RequestResult)> {
     let (mut timers, mut failure): (_, Option<Trap>) = (Vec::new(), None);
     for RecordedCall { input, result } in calls {

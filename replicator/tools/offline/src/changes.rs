@@ -1,4 +1,4 @@
-//! Compares a history at two indexes.
+//! Diffs the replicated state between two log indexes.
 
 use std::ops::RangeInclusive;
 
@@ -7,28 +7,28 @@ use replicator_types::{LogIndex, SessionId};
 
 use crate::{History, ModuleState, OfflineError, Progress, Replay, StateDifferences, Tally};
 
-/// How many ranges of changed pages are listed. In the others, the pages are only counted.
+/// Maximum number of changed page ranges to list. Further pages are only counted.
 const RUNS_MAX: usize = 16;
 
-/// The differences between two indexes.
+/// The differences in the replicated state between two log indexes.
 #[derive(Debug)]
 pub struct Changes {
     pub before: StateHashes,
     pub after: StateHashes,
-    /// Counts the entries between the indexes.
+    /// Statistics of the entries between the two indexes.
     pub tally: Tally,
     pub memory: PagesChanged,
     pub sessions: SessionsChanged,
     /// Changes in the module's state. None if it isn't [readable](ModuleState::readable).
     pub state: Option<StateDifferences>,
-    /// Problems that didn't stop the replay, such as damaged images.
+    /// Problems that didn't stop the replay, such as corrupt images.
     pub notes: Vec<String>,
 }
 
 /// Changed pages of the module's memory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct PagesChanged {
-    /// How many pages of [`SURVEY_PAGE_BYTES`] both memories have with different content.
+    /// Number of pages ([`SURVEY_PAGE_BYTES`] each) that exist at both indexes and differ.
     pub differing: u64,
     /// By how many pages the memory has grown.
     pub grown: u64,
@@ -73,7 +73,7 @@ pub fn changes(
     Ok(Changes { tally, memory, sessions, state, before, after, notes })
 }
 
-/// Returns the module's state. None before the genesis entry, or if the module can't write it.
+/// Returns the module's state. None before the genesis entry, or if the module fails to serialise it.
 fn module_state(replay: &mut Replay<'_>) -> Result<Option<ModuleState>, OfflineError> {
     match replay.module_state(&mut |_| {}) {
         Err(OfflineError::Empty | OfflineError::ModuleRefused(_)) => Ok(None),
@@ -82,7 +82,7 @@ fn module_state(replay: &mut Replay<'_>) -> Result<Option<ModuleState>, OfflineE
 }
 
 fn pages(before: &StateHashes, after: &StateHashes) -> PagesChanged {
-    // After an activation, the memory may be smaller.
+    // After a module swap, the memory may be smaller.
     let grown = after.pages.len().saturating_sub(before.pages.len()) as u64;
     let pairs = (0..).zip(before.pages.iter().zip(&after.pages));
     let differing: Vec<u64> = pairs.filter(|(_, (before, after))| before != after).map(|(page, _)| page).collect();

@@ -8,12 +8,12 @@ use replicator_types::{LogIndex, Position};
 
 use crate::{History, HistoryEntry, InMemoryHistory, Modules, OfflineError, RecordedDigest};
 
-/// The length that marks an entry that only replication uses.
+/// Sentinel length for a replication-internal entry, which has no payload for the state machine.
 const NO_ENTRY: u32 = u32::MAX;
 
-/// The committed entries that a node has sent, after an image or from the log's beginning.
+/// Committed entries downloaded from a node, starting after an image or at the beginning of the log.
 pub struct DownloadedHistory {
-    /// The image, if there is one.
+    /// The image that precedes the entries, if any.
     start: InMemoryHistory,
     /// The entries, each as `{u64 epoch; u32 len; len bytes}`.
     file: File,
@@ -31,7 +31,7 @@ struct Batch {
 }
 
 impl DownloadedHistory {
-    /// Begins with the image of `start`, which has no entries.
+    /// Creates a history that continues after the image in `start`. `start` must have no entries.
     ///
     /// # Errors
     /// If the temporary file can't be created.
@@ -47,10 +47,10 @@ impl DownloadedHistory {
         })
     }
 
-    /// Appends entries.
+    /// Appends `entries` to the temporary file as one batch.
     ///
     /// # Errors
-    /// [`OfflineError::Missing`] if they leave a gap, or if the file can't be written.
+    /// [`OfflineError::Missing`] if `entries` leave a gap, and [`OfflineError::Scratch`] if the file can't be written.
     pub fn append(&mut self, entries: &[HistoryEntry]) -> Result<(), OfflineError> {
         let (first, mut encoded) = (LogIndex::after(self.last), Vec::new());
         for (index, HistoryEntry { position, entry }) in (first.0..).map(LogIndex).zip(entries) {
@@ -74,7 +74,7 @@ impl DownloadedHistory {
         self.digests.entry(recorded.index).or_insert_with(|| Vec::with_capacity(1)).push(recorded);
     }
 
-    /// Adds a module that an entry names.
+    /// Adds a wasm module that a log entry refers to.
     pub fn add_module(&mut self, module: Bytes) {
         let mut modules = Modules::with_fallback(self.modules());
         modules.add(module);

@@ -1,4 +1,4 @@
-//! Errors of the offline engine.
+//! Errors of offline replays.
 
 use replicator_machine::{ActivationRefusal, Halt, ImageError, ImageUnavailable, SwapError};
 use replicator_storage::StorageError;
@@ -18,30 +18,21 @@ pub enum OfflineError {
     Image {
         /// Position of the image's last entry.
         position: Position,
-        /// Reason for the failure.
         source: ImageError,
     },
     /// An entry can't be decoded.
     #[error("entry {position} can't be read: {source}")]
-    Entry {
-        /// Position of the entry that can't be decoded.
-        position: Position,
-        source: CodecError,
-    },
-    /// The machine stopped at an entry.
+    Entry { position: Position, source: CodecError },
+    /// The state machine halted while applying an entry.
     #[error("entry {position} can't be applied: {source}")]
-    Halt {
-        position: Position,
-        /// Reason why the machine stopped.
-        source: Halt,
-    },
+    Halt { position: Position, source: Halt },
     #[error("the query can't be answered: {0}")]
     Query(Halt),
     #[error("can't use a temporary file: {0}; TMPDIR names the folder for such files")]
     Scratch(std::io::Error),
     #[error("can't read the tables of the state: {0}")]
     Tables(#[from] rusqlite::Error),
-    /// The machine can't write an image.
+    /// The state machine can't produce an image (a full snapshot).
     #[error(transparent)]
     NoImage(#[from] ImageUnavailable),
     /// The history has neither entries nor an image.
@@ -70,16 +61,16 @@ pub enum OfflineError {
     /// The log lacks the entry with this index.
     #[error("entry {0} is missing in the log")]
     Missing(LogIndex),
-    /// The replay has another digest than the cluster had.
+    /// The replay has diverged: its digest after this entry differs from the cluster's.
     #[error("after entry {0}, the replay has another state than the cluster had")]
     Differs(LogIndex),
-    /// The module can't replace the active one.
+    /// The cluster would reject a swap to this module.
     #[error("the module would be refused if it were activated: {0}")]
     ModuleRefused(ActivationRefusal),
-    /// The module would be compared with itself.
+    /// The candidate module is already the active module.
     #[error("module {0} is the one that runs: there is nothing to compare")]
     SameModule(ModuleHash),
-    /// A statement of a migration would fail in a step after its swap.
+    /// A migration's backfill, which runs in batches after the module swap, would fail.
     #[error("a migration would fail after the swap: {0}")]
     Backfill(String),
     /// The module has failed to list the runs of its workflows.
@@ -97,7 +88,7 @@ fn images(first: Option<LogIndex>) -> String {
 }
 
 impl OfflineError {
-    /// Returns a function that converts errors of writing or restoring a logical state, for a machine at `position`.
+    /// Returns a converter for errors from exporting or restoring a module's snapshot at log `position`.
     pub(crate) fn at(position: Position) -> impl Fn(SwapError) -> Self {
         move |error| match error {
             SwapError::Refused(refusal) => Self::ModuleRefused(refusal),
@@ -105,7 +96,7 @@ impl OfflineError {
         }
     }
 
-    /// Whether the error means damaged files, and not a wrong request.
+    /// Returns true if the error indicates corrupt data rather than incorrect usage.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
         match self {

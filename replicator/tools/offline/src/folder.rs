@@ -1,4 +1,4 @@
-//! Reads a stopped node's folder as a [`History`], which can be replayed.
+//! Reads a stopped node's data directory as a [`History`], which can be replayed.
 
 use std::{
     io::Read,
@@ -12,10 +12,10 @@ use replicator_types::{LogIndex, ModuleHash, Position, codec::CodecError};
 
 use crate::{History, HistoryEntry, OfflineError};
 
-/// Extracts the machine's entry from a log record. None for records that only replication uses.
+/// Extracts the state machine's entry from a log record. Returns `None` for replication-internal records.
 pub type Framing = fn(&LogRecord) -> Result<Option<Bytes>, CodecError>;
 
-/// The folder of a stopped node. It is never changed.
+/// Read-only view of a stopped node's data directory.
 pub struct Folder {
     log: StoppedLog,
     framing: Framing,
@@ -28,8 +28,8 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// Combines an open folder and its log. `framing` extracts the machine's entries from the records. `committed` is
-    /// the last index that the log is known to be committed up to; images contain only committed entries.
+    /// Creates a history from an opened data directory and its log. `framing` decodes the log records. `committed` is
+    /// the known commit index. It is raised to the newest image's index, because images contain only committed entries.
     ///
     /// # Errors
     /// If the images can't be listed.
@@ -64,13 +64,13 @@ impl Folder {
         Ok(Self { log, framing, images, committed, last, modules, notes })
     }
 
-    /// Problems that don't prevent a replay, such as damaged images.
+    /// Problems that don't prevent a replay, such as corrupt images.
     #[must_use]
     pub fn notes(&self) -> &[String] {
         &self.notes
     }
 
-    /// The identity of the node that the folder belongs to.
+    /// The identity of the node that owns the data directory.
     #[must_use]
     pub fn meta(&self) -> &Meta {
         self.modules.node.meta()
@@ -84,7 +84,7 @@ impl History for Folder {
     }
 
     fn images(&self) -> Vec<Position> {
-        // An older image can't be used, because log entries after it were purged.
+        // An image older than the purge point is unusable, because the entries that follow it are gone.
         let purged = self.log.ends().purged;
         let mut images: Vec<_> = self.images.iter().map(ImageManifest::position).collect();
         images.retain(|image| Some(*image) >= purged);

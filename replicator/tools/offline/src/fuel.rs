@@ -20,7 +20,7 @@ impl FuelUse {
         Self { used, limit: machine.genesis().map_or(u64::MAX, |genesis| genesis.limits.apply_fuel) }
     }
 
-    /// Returns the used share of the limit.
+    /// Returns `100 * used / limit`.
     #[must_use]
     pub fn percent(self) -> f64 {
         self.used as f64 * 100.0 / self.limit as f64
@@ -35,7 +35,7 @@ pub struct DearestCall {
 }
 
 impl DearestCall {
-    /// Replaces `dearest` if the entry that the machine has just applied is a dearer request.
+    /// Replaces `dearest` if the entry just applied is a request that has used more fuel. Ignores deduplicated retries.
     pub(crate) fn update(
         dearest: &mut Option<Self>,
         machine: &Machine,
@@ -50,7 +50,7 @@ impl DearestCall {
         }
     }
 
-    /// Returns the method that was called. None if the request is no call of a service.
+    /// Returns the method that was called. Returns `None` if the request isn't a service method call.
     #[must_use]
     pub fn method(&self) -> Option<String> {
         ServiceCall::read(&self.request).map(|call| call.method)

@@ -1,4 +1,4 @@
-//! What a replay needs: images to start from, the log, and the modules.
+//! The input of a replay: images (state machine snapshots) to start from, the log, and the wasm modules.
 
 use std::{collections::BTreeMap, io::Read, sync::Arc};
 
@@ -12,7 +12,7 @@ use crate::OfflineError;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryEntry {
     pub position: Position,
-    /// The encoded [`Entry`]. None for entries that only replication uses, and that reach no machine.
+    /// The encoded [`Entry`]. `None` for replication-internal entries, which the state machine never sees.
     pub entry: Option<Bytes>,
 }
 
@@ -23,7 +23,7 @@ impl HistoryEntry {
     }
 }
 
-/// What a replica of the cluster had computed after a log entry.
+/// The hashes that a live replica computed after a log entry. A replay must reproduce them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedDigest {
     pub index: LogIndex,
@@ -33,13 +33,12 @@ pub struct RecordedDigest {
     pub checkpoint: Option<Digest>,
 }
 
-/// A log, and the images from which it can be replayed.
+/// A log, and the images (state machine snapshots) from which a replay can start.
 pub trait History: Send + Sync {
     /// Positions of the images, oldest first.
     fn images(&self) -> Vec<Position>;
 
-    /// Opens an image. The caller must read it to its end, because only there is the checksum of the whole file
-    /// verified.
+    /// Opens an image. The caller must read it to its end, where the file's checksum is verified.
     ///
     /// # Errors
     /// If the image can't be opened.
@@ -48,8 +47,8 @@ pub trait History: Send + Sync {
     /// The last purged entry. None if the log is complete.
     fn purged(&self) -> Option<Position>;
 
-    /// Index of the oldest image, before which no replay can begin. None if the log is complete, because then a replay
-    /// needs no image, or if there is no image.
+    /// Returns the index of the oldest image if the log has been purged, since no replay can start earlier. Returns
+    /// `None` if the log is complete or there is no image.
     #[must_use]
     fn earliest_start(&self) -> Option<LogIndex> {
         self.images().first().filter(|_| self.purged().is_some()).map(|image| image.index)
@@ -65,7 +64,7 @@ pub trait History: Send + Sync {
     /// been read.
     ///
     /// # Errors
-    /// If an entry can't be read or is damaged.
+    /// If an entry can't be read or is corrupt.
     fn entries(&self, from: LogIndex, to: LogIndex, bytes_max: usize) -> Result<Vec<HistoryEntry>, OfflineError>;
 
     fn modules(&self) -> Arc<dyn ModuleSource>;
@@ -75,13 +74,14 @@ pub trait History: Send + Sync {
         &[]
     }
 
-    /// The error for a module that [`Self::modules`] didn't return: it can't be read, or it doesn't exist.
+    /// Returns the error that explains why [`Self::modules`] didn't return the module `hash`: unreadable or missing.
     fn no_module(&self, hash: ModuleHash) -> OfflineError {
         OfflineError::NoModule(hash)
     }
 }
 
-/// Finds the first entry of `from..=until` that is for the machine. In a complete log, that is the genesis entry.
+/// Finds the first entry of `from..=until` that isn't replication-internal. In a complete log, that is the genesis
+/// entry.
 pub(crate) fn first_entry(
     history: &dyn History,
     from: LogIndex,
@@ -100,7 +100,7 @@ pub(crate) fn first_entry(
     Ok(None)
 }
 
-/// Modules in memory, and those of another source.
+/// An in-memory set of wasm modules, with an optional fallback source.
 #[derive(Default)]
 pub struct Modules {
     own: BTreeMap<ModuleHash, Bytes>,
@@ -108,7 +108,7 @@ pub struct Modules {
 }
 
 impl Modules {
-    /// Looks for added modules first, and then in `others`.
+    /// Creates an empty set that falls back to `others` for unknown hashes.
     #[must_use]
     pub fn with_fallback(others: Arc<dyn ModuleSource>) -> Self {
         Self { own: BTreeMap::new(), others: Some(others) }

@@ -9,7 +9,7 @@ use replicator_types::{LogIndex, Position};
 
 use crate::{History, HistoryEntry, Modules, OfflineError};
 
-/// A history in memory, all of it committed. The default one is empty: its entries begin with the log's first.
+/// An in-memory history of committed entries. The default value has no image, so its entries must start at index 0.
 #[derive(Default)]
 pub struct InMemoryHistory {
     image: Option<(Position, ImageBytes)>,
@@ -23,10 +23,10 @@ enum ImageBytes {
 }
 
 impl InMemoryHistory {
-    /// The image of a saved snapshot, without entries. Checks every byte of the file first.
+    /// Creates a history without entries from a saved snapshot, after verifying the whole file.
     ///
     /// # Errors
-    /// [`StorageError::DamagedSave`] if the file is damaged.
+    /// [`StorageError::DamagedSave`] if the file is corrupt.
     pub fn from_saved_snapshot(snapshot: SavedSnapshot) -> Result<Self, StorageError> {
         snapshot.verify()?;
         let mut modules = Modules::default();
@@ -37,12 +37,12 @@ impl InMemoryHistory {
         Ok(Self { image: Some(image), entries: Vec::new(), modules: Arc::new(modules) })
     }
 
-    /// The image at `position`, without entries.
+    /// Creates a history without entries from the chunks of an image taken at `position`.
     pub(crate) fn of_image(position: Position, pieces: Vec<Bytes>) -> Self {
         Self { image: Some((position, ImageBytes::Pieces(pieces))), ..Self::default() }
     }
 
-    /// Adds the entries after the image, and the modules that they name.
+    /// Sets the entries that follow the image, and adds the modules that they refer to.
     ///
     /// # Errors
     /// [`OfflineError::Missing`] if there is a gap between the entries.

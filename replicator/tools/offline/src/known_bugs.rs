@@ -1,7 +1,8 @@
-//! Knows which releases of the SDK and of the TypeScript engine give wrong results.
+//! Detects modules built with releases of the SDK or the TypeScript engine that have known correctness bugs.
 //!
-//! Both are part of a module, so only a rebuild corrects them. A module names their versions in its description, as in
-//! `sdk=0.7.0 typescript=0.7.0`. Modules from before 0.7 don't, and are recognised by their files.
+//! Both libraries are compiled into the module, so only a rebuild fixes their bugs. A module names their versions in
+//! its description, as in `sdk=0.7.0 typescript=0.7.0`. Modules from before 0.7 don't, and are recognised by their
+//! exports and data.
 
 use replicator_machine::description::word;
 use wasmparser::{Parser, Payload};
@@ -15,7 +16,7 @@ enum Library {
     TypeScript,
 }
 
-/// Each known bug, with the first version that doesn't have it. `docs/releases.md` has the details.
+/// Each known bug, with the version that fixed it. `docs/releases.md` has the details.
 const KNOWN_BUGS: [(Library, Version, &str); 8] = [
     (Library::TypeScript, [0, 7, 0], "a / -(b * c) may lose its parentheses"),
     (Library::TypeScript, [0, 7, 0], "negative bigints compare wrongly with numbers"),
@@ -27,7 +28,7 @@ const KNOWN_BUGS: [(Library, Version, &str); 8] = [
     (Library::Sdk, [0, 6, 0], "a user's text in a URL or header of a fetch may get a secret"),
 ];
 
-/// A text that the crate `service` has put into each of its modules before 0.6.
+/// A string literal that identifies modules built with the crate `service` before 0.6.
 const SERVICE_TEXT: &[u8] = b" was used for another request";
 
 /// The versions of the libraries in a module. None if the module doesn't have the library, or its version is unknown.
@@ -38,8 +39,9 @@ pub struct BuiltWith {
 }
 
 impl BuiltWith {
-    /// Reads the versions from a module's `description`, or else from `file`, which may be only the beginning of the
-    /// module. Returns None if further bytes could tell more. The exports mostly decide, and they precede the code.
+    /// Reads the library versions from a module's `description`, or else infers them from `file`, which may be a prefix
+    /// of the wasm binary. Returns `None` if more of the file is needed. The export section, which precedes the code,
+    /// usually suffices.
     #[must_use]
     pub fn recognise(description: &str, file: &[u8]) -> Option<Self> {
         if let Some(sdk) = word(description, "sdk") {
@@ -67,7 +69,8 @@ impl BuiltWith {
         Some(Self { sdk: release.filter(|_| texts.any(|text| text == SERVICE_TEXT)), typescript: None })
     }
 
-    /// Asks for a rebuild, and names the bugs that it corrects. None if no bug is known.
+    /// Returns a message that recommends a rebuild and lists the bugs that it would fix, or `None` if no known bug
+    /// applies.
     #[must_use]
     pub fn advice(self) -> Option<String> {
         let version = |library| match library {

@@ -1,16 +1,16 @@
-//! The offline engine: runs a cluster's log again, without a cluster.
+//! Replays and inspects a cluster's log offline, without a cluster.
 //!
-//! A [`History`] is a log with the images that it can start from: a stopped node's [`Folder`], a running node's
-//! [`DownloadedHistory`], or the [`InMemoryHistory`] of a saved snapshot or of a [`Fixture`], which is a recorded run for
-//! a module's tests. [`Replay`] applies a history to a machine up to an index, and [`PointInTime`] finds the index for a
-//! time. [`list_calls`] lists the requests of a history, with their answers. A [`Recording`] turns a part of it into a test
-//! of the module's crate. [`ModuleState`] reads a machine's data, and [`changes`] compares two indexes.
-//! [`module_comparison`] runs another module over the same log and compares the results, and [`rehearse`] finds what its
-//! activation would lose. [`check`] tells an author what is wrong with a module, without a cluster.
+//! A [`History`] is a log with the *images* (full state machine snapshots) that a replay can start from: a stopped
+//! node's data directory ([`Folder`]), a running node's [`DownloadedHistory`], or the [`InMemoryHistory`] of a saved
+//! snapshot or of a [`Fixture`], which is a recorded run for a module's tests. [`Replay`] applies a history to a state
+//! machine up to an index, and [`PointInTime`] finds the index for a time. [`list_calls`] lists the requests of a
+//! history, with their responses. A [`Recording`] turns a part of it into a test of the module's crate. [`ModuleState`]
+//! reads a machine's data, and [`changes`] compares two indexes. [`module_comparison`] runs another module over the
+//! same log and compares the results, and [`rehearse`] finds the data that swapping to that module would lose.
+//! [`check`] tells an author what is wrong with a module, without a cluster.
 //!
-//! This crate never changes the files that it reads: it neither repairs a folder nor cuts off a torn tail. It needs no
-//! network and no replication: whoever opens a [`Folder`] tells it which log records are for the machine, and how far
-//! they are committed.
+//! This crate never modifies its input: it neither repairs a data directory nor truncates a torn tail. It doesn't
+//! depend on networking or replication: the caller of [`Folder::new`] supplies the record decoder and the commit index.
 
 pub mod changes;
 pub mod check;

@@ -1,10 +1,11 @@
-//! Compares another module with the one that ran: over the same entries, from the same state, entry by entry.
+//! Differential testing of a candidate module against the recorded module: both apply the same entries from the same
+//! state.
 //!
-//! There are two machines. The *old* one applies the log as replicas did, with all activations. The *new* one gets the
-//! old module's logical snapshot, like at an activation, and then the same entries. The results that clients see are
-//! compared: outcomes and pushes, without the running digest. At the end, the new module restores the old machine's
-//! snapshot once more, and the result is compared with the state that the new machine has reached by itself, and with
-//! what the old module has written.
+//! The *old* state machine applies the log as the replicas did, with all module swaps (*activations*). The *new* state
+//! machine restores the old module's logical snapshot, as in a swap, and then applies the same entries. Only
+//! client-visible results are compared: outcomes and pushes. At the end, the new module also restores the old module's
+//! final snapshot. Comparing that state with the new state machine's reveals divergence, and comparing it with the old
+//! snapshot reveals data loss.
 
 use std::{
     ops::RangeInclusive,
@@ -27,7 +28,8 @@ use crate::{
     workflows::WaitingRuns,
 };
 
-/// From this size of the state on, the new module takes it over a second time only if that can show something new.
+/// From this state size on, the final restore is skipped if the first restore covered at least 95% of the final size,
+/// no workflows are waiting, and both modules end with identical snapshots.
 const LARGE_STATE_BYTES: u64 = 16 << 20;
 /// Limit on the examples of each kind of difference.
 pub const EXAMPLES_MAX: usize = 5;
@@ -39,7 +41,7 @@ pub enum DifferenceKind {
     Response,
     /// Only one module trapped, or both did with different messages.
     Trap,
-    /// With only one of the two modules, the host refused the request.
+    /// The host's own outcome differs, typically because it rejected the request with only one of the modules.
     Refusal,
     /// The replies are equal, but the pushes differ.
     Pushes,
@@ -60,7 +62,7 @@ impl DifferenceKind {
     }
 }
 
-/// An entry with different results.
+/// A log entry whose result differs between the old and the new module.
 #[derive(Debug, Clone)]
 pub struct DifferingEntry {
     pub kind: DifferenceKind,
@@ -72,7 +74,7 @@ pub struct DifferingEntry {
     pub new: AppliedEntry,
 }
 
-/// Counts the differences, and keeps the first examples.
+/// Counts differing results by kind, and keeps the first examples.
 #[derive(Debug, Clone, Default)]
 pub struct Differences {
     counts: [u64; DifferenceKind::ALL.len()],
@@ -107,7 +109,7 @@ impl Differences {
     }
 }
 
-/// How two results of an entry differ for clients, if they do.
+/// Classifies the client-visible difference between two results of the same entry, if any.
 #[inline]
 fn difference(old: &AppliedEntry, new: &AppliedEntry) -> Option<DifferenceKind> {
     let kind = match (&old.outcome, &new.outcome) {
@@ -127,67 +129,67 @@ fn difference(old: &AppliedEntry, new: &AppliedEntry) -> Option<DifferenceKind> 
 /// The result of comparing the states of both modules at the end of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateComparison {
-    /// The new module has reached the same state by applying the log as by taking over the old module's last state.
+    /// The new module reaches the same state by applying the log as by restoring the old module's final snapshot.
     Equal {
         /// Size of the logical snapshot.
         bytes: u64,
     },
     /// The two states differ.
     Differ {
-        /// Snapshot size of the state that the new module took over from the old module at the end.
+        /// Size of the new module's snapshot after restoring the old module's final state.
         old_bytes: u64,
         /// Snapshot size of the state that the new module has reached by applying the log.
         new_bytes: u64,
         /// Offset of the first differing byte.
         at: u64,
     },
-    /// The new module refuses the old module's last state.
+    /// The new module rejects the old module's final snapshot.
     Refused(ActivationRefusal),
 }
 
 /// The result of [`compare_modules`].
 #[derive(Debug)]
 pub struct ModuleComparison {
-    /// The last entry before the new module took over: that of the image, or of the last activation.
+    /// Position at which the new module restored the old module's state. The comparison starts with the next entry.
     pub from: Position,
     pub to: Position,
     /// Hash and description of the active module.
     pub old: (ModuleHash, String),
     /// Hash and description of the new module.
     pub new: (ModuleHash, String),
-    /// Size of the logical state that the new module took over.
+    /// Size of the snapshot that the new module restored at `from`.
     pub state_bytes: u64,
-    /// Counts the entries, and their results with the old module.
+    /// Statistics of the entries, and of their outcomes with the old module.
     pub tally: Tally,
-    /// How many calls trapped, with the old and the new module.
+    /// Number of traps, as `(old module, new module)`.
     pub traps: (u64, u64),
     pub differences: Differences,
-    /// Each of the [examples](Differences::examples), with its old and its new result. The new module translates both,
-    /// because two translations could differ where the bytes don't.
+    /// The [examples](Differences::examples) rendered as JSON, as `[old, new]`. The new module renders both, because
+    /// two modules could render equal bytes differently.
     pub shown_examples: Vec<[ShownEntry; 2]>,
     pub states: StateComparison,
-    /// The differences between the two states at the end, from the one that the new module has taken over. None if they
-    /// are equal, or not [readable](ModuleState::readable).
+    /// Diff from the new module's state after restoring the final snapshot to its state after applying the log. `None`
+    /// if the states are equal, or not [readable](ModuleState::readable).
     pub state_differences: Option<StateDifferences>,
-    /// What an activation at the end would lose.
+    /// The data that a swap to the new module after the last entry would lose.
     pub losses: Losses,
     /// The waiting workflow runs that the new module couldn't continue if it were activated after the last entry.
     pub stranded: StrandedRuns,
     /// The request for which the new module has used the most fuel.
     pub dearest_call: Option<DearestCall>,
-    /// How long the new module took to take over the state at the end. An activation would stop the state machine for
-    /// that long.
+    /// Time that the new module took to restore the old module's state. A real swap would pause the state machine that
+    /// long.
     pub takeover: Duration,
-    /// Problems that didn't stop the replay, such as damaged images.
+    /// Problems that didn't stop the replay, such as corrupt images.
     pub notes: Vec<String>,
 }
 
-/// Compares the results of `module` with those of the module that ran, up to the end of `entries`. The new module takes
-/// over at the latest of: the start of `entries`, the newest image, the genesis entry, and the last activation. `began`
-/// is called when the new module has taken over and the comparison begins.
+/// Compares the results of `module` with the recorded module's, up to the end of `entries`. The comparison starts after
+/// the latest of: the start of `entries`, the newest image, the genesis entry, and the last module swap. `began` is
+/// called at that point, once `module` has restored the state.
 ///
 /// # Errors
-/// If the history can't be replayed, or the cluster would refuse the module.
+/// If the history can't be replayed, or the cluster would reject the module.
 pub fn compare_modules(
     history: &dyn History,
     module: Bytes,
@@ -204,7 +206,7 @@ pub fn compare_modules(
     replay.run_to(activation.unwrap_or(from), progress)?;
     let active_since = replay.machine().modules().last().map(|span| span.from.index);
     if activation.is_some() && activation != active_since {
-        // That activation was refused, so the comparison can begin earlier.
+        // The last swap was rejected, so restart from the last successful swap to compare more entries.
         drop(replay);
         replay = begin_replay(history, until, &modules, progress)?;
         replay.run_to(from.max(active_since.unwrap_or(from)), progress)?;
@@ -216,7 +218,7 @@ pub fn compare_modules(
     new.finish(replay.machine, hash, &modules, notes)
 }
 
-/// Begins a replay that can reach `until`, with a machine that has a module.
+/// Starts a replay that can reach `until`, and applies the genesis entry if needed, so that a module is loaded.
 fn begin_replay<'h>(
     history: &'h dyn History,
     until: LogIndex,
@@ -250,7 +252,7 @@ fn last_activation_entry(
     Ok(found)
 }
 
-/// The new module's machine, and the differences found since it took over the old module's state.
+/// The state machine that runs the candidate module, and the differences found so far.
 struct NewMachine {
     machine: Machine,
     from: Position,
@@ -259,7 +261,7 @@ struct NewMachine {
     tally: Tally,
     differences: Differences,
     dearest_call: Option<DearestCall>,
-    /// Number of traps on the old machine before the new module took over.
+    /// The old state machine's trap count when the comparison started.
     traps: u64,
 }
 
@@ -292,7 +294,7 @@ impl NewMachine {
                 self.machine.skip(position);
                 self.tally.add_own();
             }
-            // The log has a refused activation, which changed nothing.
+            // Any swap in the compared range was rejected, so it changed nothing.
             Some((Entry { command: Command::Activate { .. }, .. }, _)) => self.machine.skip(position),
             Some((entry, old)) => {
                 self.tally.add(entry, old);
@@ -347,8 +349,8 @@ impl NewMachine {
 }
 
 impl ModuleComparison {
-    /// Lets the new module take over the last state of the `old` machine. Compares the result with what the old module
-    /// has written, and with the state that the new module has `reached` by applying the log.
+    /// Restores the `old` state machine's final snapshot with the new module. Compares the result with that snapshot to
+    /// find data loss, and with `reached`, the new module's state after applying the log, to find divergence.
     fn compare_states(
         &mut self,
         mut old: Machine,
@@ -368,7 +370,8 @@ impl ModuleComparison {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         };
         let differences = StateDifferences::between(&kept, reached)?;
-        // A migration before the entries puts the same rows on other pages than one after them.
+        // Equal rows can be on different SQLite pages, depending on whether a migration ran before or after the
+        // entries.
         if kept.is_equal_beside_tables(reached) && differences.as_ref().is_some_and(|found| found.total == 0) {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         }
@@ -377,7 +380,7 @@ impl ModuleComparison {
     }
 }
 
-/// Copies a machine through an image.
+/// Clones a state machine by writing an image and restoring it.
 pub(crate) fn copy(machine: &mut Machine, modules: &Arc<Modules>) -> Result<Machine, OfflineError> {
     let position = machine.applied().unwrap_or_default();
     let mut image = Spool::new();

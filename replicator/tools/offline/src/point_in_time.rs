@@ -4,7 +4,7 @@ use replicator_types::LogIndex;
 
 use crate::{History, OfflineError, replay::READ_BYTES_MAX};
 
-/// Where a point in time lies in a history. All times are log time, in microseconds since 1970.
+/// Where a point in time lies in a history. All times are entry timestamps, in microseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PointInTime {
     /// The history has entries from before and after that time.
@@ -12,15 +12,15 @@ pub enum PointInTime {
         /// The last entry that was written by then. A replay up to it gives the state of that time.
         last: LogIndex,
         last_us: i64,
-        /// Time of the first entry that is left out.
+        /// Timestamp of the first entry after the requested time.
         next_us: i64,
     },
-    /// The log begins later, because its older entries were purged or the cluster didn't exist yet.
+    /// The requested time precedes the log, because older entries were purged or the cluster didn't exist yet.
     TooEarly {
         /// Time of the first entry in the log.
         first_us: i64,
     },
-    /// The committed entries end earlier.
+    /// No committed entry is later than the requested time.
     TooLate {
         /// Time of the last committed entry. None if the log has no entries after the image.
         last_us: Option<i64>,
@@ -28,8 +28,8 @@ pub enum PointInTime {
 }
 
 impl PointInTime {
-    /// Searches the committed entries of `history`. Stops at the first one that is later than `time_us`: log time can
-    /// be set back, but an entry that came after a later one must not be included.
+    /// Scans the committed entries of `history` up to the first entry later than `time_us`. Timestamps can be set back,
+    /// so entries after that point are excluded even if their time is earlier.
     ///
     /// # Errors
     /// If an entry is missing or can't be read.

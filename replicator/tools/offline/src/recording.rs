@@ -1,4 +1,5 @@
-//! Records a part of a history for a native test of the module's crate: the state before it, and the module's calls.
+//! Records a range of a history for a native test of the module's crate: the initial state, and the calls into the
+//! module.
 //!
 //! The SDK reads the recording (`statemachine/sdk/src/testing/recorded.rs`, which defines its format).
 
@@ -12,12 +13,12 @@ use crate::{OfflineError, Progress, Replay, history::first_entry};
 
 /// Size of a header without a user (`docs/reference/guest-abi.md`).
 const HEADER_BYTES: usize = 64;
-/// The names of the kinds of calls, by their numbers.
+/// Names of the call kinds, indexed by the call header's `kind` field.
 const CALLS: [&str; 7] = ["request", "tick", "connect", "disconnect", "timer", "timer-failed", "answer"];
 
-/// The state at a position, and the module's calls after it.
+/// A module's snapshot at a log position, and the calls into the module after that position.
 pub struct Recording {
-    /// Position of the state.
+    /// Log position at which the snapshot was taken.
     pub from: Position,
     schema: String,
     configuration: Bytes,
@@ -26,8 +27,8 @@ pub struct Recording {
 }
 
 impl Recording {
-    /// Applies the entries up to `until`, and records them. If one of them activates a module, the recording begins
-    /// there, because a test has only one version of the module.
+    /// Applies the entries up to `until`, and records them. A module swap restarts the recording, because a test has
+    /// only one version of the module.
     ///
     /// # Errors
     /// As [`Replay`]. [`OfflineError::ModuleRefused`] if the module can't write its state.
@@ -65,8 +66,8 @@ impl Recording {
         (input[4..8] == [0; 4] && input[8..16] == at.0.to_le_bytes()).then_some(result)
     }
 
-    /// Drops the requests before the last call that the module has refused, also by a reply. Only for services in
-    /// TypeScript: other modules may reply so after a change.
+    /// Drops all requests that the module rejected, by a trap or an error reply, except for the last call. Only valid
+    /// for TypeScript services: other modules may change state and still reply with an error.
     pub fn drop_refusals(&mut self) {
         let last = self.calls.pop();
         self.calls.retain(|call| !(call.input[4..8] == [0; 4] && crate::answer::is_refusal(&call.result)));
@@ -84,8 +85,8 @@ impl Recording {
         self.calls.is_empty()
     }
 
-    /// Writes the recording as text, without calls that were undone. The last call is the one to test: a query to the
-    /// machine in its present state, or otherwise the last recorded one.
+    /// Serialises the recording. The last line is the call under test: `query` against the current state of `machine`
+    /// if given, or else the last recorded call. Other calls are omitted if they were rolled back.
     #[must_use]
     pub fn to_text(&self, machine: &Machine, query: Option<(Option<&User>, &[u8])>) -> String {
         let mut text = format!("state\t{}\t{}\t{HEX}{}\n", self.schema, field(&self.configuration), hex(&self.state));
@@ -118,7 +119,7 @@ fn user_name(field: &[u8]) -> &[u8] {
     name.unwrap_or_default()
 }
 
-/// Begins a field whose bytes are written in hexadecimal digits.
+/// Prefix of a hex-encoded field.
 const HEX: &str = "hex:";
 
 fn field(bytes: &[u8]) -> String {

@@ -1,4 +1,4 @@
-//! Tries an activation on this computer, to find what it would lose.
+//! Dry-runs a module swap locally, to find the data that it would lose.
 
 use std::{
     sync::Arc,
@@ -16,7 +16,7 @@ use crate::{
 /// The result of [`rehearse`].
 #[derive(Debug)]
 pub struct Rehearsal {
-    /// The last entry before the new module took over.
+    /// The last entry applied before the simulated swap.
     pub position: Position,
     /// Hash and description of the active module.
     pub old: (ModuleHash, String),
@@ -24,14 +24,14 @@ pub struct Rehearsal {
     pub new: (ModuleHash, String),
     pub losses: Losses,
     pub stranded: StrandedRuns,
-    /// How long the swap has taken on this computer.
+    /// Duration of the simulated swap.
     pub pause: Duration,
 }
 
-/// Lets `module` take over the state that the history has at `until`.
+/// Replays `history` up to `until`, and simulates a swap to `module` there.
 ///
 /// # Errors
-/// If the history can't be replayed, or the cluster would refuse the module.
+/// If the history can't be replayed, or the cluster would reject the module.
 pub fn rehearse(
     history: &dyn History,
     module: Bytes,
@@ -52,7 +52,7 @@ pub fn rehearse(
     }
     let written = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let waiting = WaitingRuns::list(&mut machine)?;
-    // Migrations run at the time of the activation, however long ago the last entry was.
+    // Advance the clock: in a real swap, migrations see the current time, not the last entry's.
     machine.skip_time(UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as i64));
     let began = Instant::now();
     machine.replace_module(hash).map_err(OfflineError::at(position))?;
@@ -65,8 +65,8 @@ pub fn rehearse(
     Ok(Rehearsal { position, old, new, pause, stranded, losses })
 }
 
-/// Finds what a swap loses, risks and strands. `written` and `waiting` come from the old module, and `kept` from the
-/// new one, which `machine` runs now.
+/// Finds the data that a swap loses or endangers, and the workflow runs that can't resume. `written` and `waiting` come
+/// from the old module. `kept` is the snapshot of the new module, which `machine` now runs.
 pub(crate) fn assess_takeover(
     mut machine: Machine,
     written: &ModuleState,
@@ -81,7 +81,7 @@ pub(crate) fn assess_takeover(
     Ok((losses, stranded))
 }
 
-/// Replaces the machine's module. Returns the state that the new module writes, and how long the replacement took.
+/// Swaps `machine` to `module`. Returns the new module's snapshot, and the duration of the swap.
 pub(crate) fn take_over(
     machine: &mut Machine,
     module: ModuleHash,

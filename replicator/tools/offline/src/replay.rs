@@ -1,4 +1,4 @@
-//! Brings a machine to a log index, from the genesis entry or from an image.
+//! Replays a log on a state machine up to an index, starting from the genesis entry or from an image.
 
 use std::sync::Arc;
 
@@ -7,19 +7,18 @@ use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{History, ModuleState, OfflineError, Tally};
 
-/// About how much of the log is read at a time.
+/// Approximate limit on the log bytes read per batch.
 pub(crate) const READ_BYTES_MAX: usize = 4 << 20;
 
 /// Reports the progress of a replay. It is called after each batch of entries, with the index of the next entry.
 pub type Progress<'a> = &'a mut dyn FnMut(LogIndex);
 
-/// A machine, and the history that is applied to it.
+/// A replay in progress: a state machine, and the history whose entries are applied to it.
 pub struct Replay<'h> {
     history: &'h dyn History,
     modules: Arc<dyn ModuleSource>,
     pub(crate) machine: Machine,
-    /// The module that runs instead of the recorded one, and whether later activations are applied. None: the recorded
-    /// module runs.
+    /// A module to substitute for the recorded module, and whether to apply the log's later module swaps.
     instead: Option<(ModuleHash, bool)>,
     /// The image that the machine was restored from.
     image: Option<Position>,
@@ -29,19 +28,19 @@ pub struct Replay<'h> {
 }
 
 impl<'h> Replay<'h> {
-    /// An empty machine before the log's first entry.
+    /// Creates a replay with an empty state machine, positioned before the log's first entry.
     pub(crate) fn new(history: &'h dyn History, modules: Arc<dyn ModuleSource>) -> Self {
         let (machine, tally, notes) = (Machine::new(Arc::clone(&modules)), Tally::default(), Vec::new());
         Self { history, modules, machine, instead: None, image: None, next: LogIndex(0), tally, notes }
     }
 
-    /// Restores a machine from the newest undamaged image at or below `until`, or starts at the log's beginning.
-    /// Damaged images are skipped, and mentioned in [`Self::notes`].
+    /// Restores a state machine from the newest intact image at or below `until`, or starts at the log's beginning.
+    /// Corrupt images are skipped, and listed in [`Self::notes`].
     ///
     /// # Errors
     /// [`OfflineError::Unreachable`] if there is no such image and the log begins later; [`OfflineError::Beyond`] if
-    /// the history ends before `until`; [`OfflineError::Empty`] if it has nothing; [`OfflineError::NoModule`],
-    /// [`OfflineError::Image`] or [`OfflineError::Storage`] if an undamaged image can't be used.
+    /// the history ends before `until`; [`OfflineError::Empty`] if it is empty; [`OfflineError::NoModule`],
+    /// [`OfflineError::Image`] or [`OfflineError::Storage`] if an intact image can't be used.
     pub fn begin(
         history: &'h dyn History,
         until: LogIndex,
@@ -73,8 +72,8 @@ impl<'h> Replay<'h> {
         }
     }
 
-    /// Replays with `module` instead of the one that the genesis entry names. Without `swaps`, activations are skipped,
-    /// and `module` runs to the end.
+    /// Substitutes `module` for the genesis entry's module. If `swaps` is false, the log's module swaps are skipped, so
+    /// `module` runs to the end.
     pub(crate) fn with_module(self, module: ModuleHash, swaps: bool) -> Self {
         Self { instead: Some((module, swaps)), ..self }
     }
@@ -86,7 +85,7 @@ impl<'h> Replay<'h> {
             ImageError::Refused(Halt::ModuleMissing(hash)) => self.history.no_module(hash),
             source => unusable(source),
         })?;
-        // Read the image to its end, because only there is the checksum verified.
+        // Read to EOF, which verifies the image's checksum.
         match std::io::copy(&mut image, &mut std::io::sink()) {
             Ok(0) => Ok(machine),
             Ok(more) => {
@@ -97,7 +96,7 @@ impl<'h> Replay<'h> {
         }
     }
 
-    /// The image that the machine was restored from. None if it started with the log.
+    /// The image that the machine was restored from. `None` if the replay started at the log's beginning.
     #[must_use]
     pub const fn image(&self) -> Option<Position> {
         self.image
@@ -112,7 +111,7 @@ impl<'h> Replay<'h> {
         &mut self.machine
     }
 
-    /// Lets the module write its state. `progress` gets the number of bytes written so far.
+    /// Exports the module's logical snapshot. `progress` gets the number of bytes written so far.
     ///
     /// # Errors
     /// [`OfflineError::ModuleRefused`] if the module fails, and [`OfflineError::Empty`] before the genesis entry.
@@ -120,13 +119,13 @@ impl<'h> Replay<'h> {
         ModuleState::of(&mut self.machine, &*self.modules, progress)
     }
 
-    /// Counts the entries that were applied so far.
+    /// Statistics of the entries applied so far.
     #[must_use]
     pub const fn tally(&self) -> &Tally {
         &self.tally
     }
 
-    /// Problems that didn't stop the replay, such as damaged images.
+    /// Problems that didn't stop the replay, such as corrupt images.
     #[must_use]
     pub fn notes(&self) -> &[String] {
         &self.notes
@@ -142,8 +141,8 @@ impl<'h> Replay<'h> {
         Arc::clone(&self.modules)
     }
 
-    /// Applies all entries up to `until`, and calls `each` after every one with the machine and the entry's result.
-    /// There is no result for entries that only replication uses.
+    /// Applies all entries up to and including `until`. After every entry, calls `each` with the state machine and the
+    /// entry's result, which is `None` for replication-internal entries.
     ///
     /// # Errors
     /// If an entry is missing or can't be read or applied, or if `each` returns an error.
@@ -161,8 +160,8 @@ impl<'h> Replay<'h> {
         )
     }
 
-    /// Like [`run`](Self::run), but also calls `before` with each entry that is about to be applied. `each` gets what
-    /// `before` has returned.
+    /// Like [`run`](Self::run), but also calls `before` with each entry that is about to be applied. The return value
+    /// of `before` is passed to `each`.
     pub(crate) fn run_around<T, E: From<OfflineError>>(
         &mut self,
         until: LogIndex,
@@ -208,7 +207,7 @@ impl<'h> Replay<'h> {
         Ok(())
     }
 
-    /// Adapts an entry for the module that runs instead of the recorded one. None if the entry must be skipped.
+    /// Rewrites `entry` for the substituted module, if there is one. Returns `None` if the entry must be skipped.
     fn adapt_entry(&self, mut entry: Entry) -> Option<Entry> {
         let Some((module, swaps)) = self.instead else { return Some(entry) };
         match &mut entry.command {

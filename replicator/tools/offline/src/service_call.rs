@@ -10,7 +10,7 @@ use serde_json::Value;
 
 /// Name of an optional first field of a request: the idempotency key.
 const ONCE: &str = "$once";
-/// The first byte of a request in MessagePack is at least this. JSON begins with a lower one.
+/// A request whose first byte is at least this value is MessagePack. Otherwise it is JSON.
 const MESSAGE_PACK: u8 = 0x80;
 /// Services skip these bytes at the beginning of a request.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -25,8 +25,8 @@ pub struct ServiceCall {
 }
 
 impl ServiceCall {
-    /// Reads a request in JSON or MessagePack. None if it isn't a call of a method. Finds the method in every request
-    /// that a service accepts, so that no caller can hide from a search for it.
+    /// Reads a request in JSON or MessagePack. None if it isn't a call of a method. Must find the method in every
+    /// request that a service accepts, so that no encoding evades a search of the log by method.
     #[must_use]
     pub fn read(request: &[u8]) -> Option<Self> {
         let request = request.strip_prefix(BYTE_ORDER_MARK).unwrap_or(request);
@@ -43,7 +43,8 @@ impl ServiceCall {
     }
 }
 
-/// Stores the method as soon as it is read, because a service may accept arguments that a [`Value`] can't hold.
+/// Serde visitor that stores the method name before parsing the arguments, because a service may accept arguments that
+/// a [`Value`] can't represent.
 struct CallReader<'a>(&'a mut Option<ServiceCall>);
 
 impl<'de> Visitor<'de> for CallReader<'_> {

@@ -1,4 +1,5 @@
-//! Translates calls into the JSON of services: those of modules that can show their bytes, and the answers of fetches.
+//! Renders calls in the JSON format of services, for display: binary calls through the module's `show` hook, and
+//! outgoing HTTP requests.
 
 use std::collections::HashMap;
 
@@ -11,17 +12,17 @@ use serde_json::{Value, json};
 
 use crate::{LoggedCall, OfflineError, client_response, state::active_module};
 
-/// A call as JSON, in the forms that a service has.
+/// A call's request, response and events, rendered as JSON by the module.
 #[derive(Debug, Clone)]
 pub struct ShownCall {
     pub request: Bytes,
-    /// None if the call has no answer, or the module doesn't show it.
+    /// `None` if the call has no response, or the module doesn't render it.
     pub answer: Option<Bytes>,
     pub events: Vec<Bytes>,
 }
 
-/// A log entry and its result, for people. The request, the answer and the pushes are JSON wherever the module can show
-/// its bytes, and unchanged elsewhere.
+/// A log entry and its result, for display. The request, response and pushes are JSON where the module can render them,
+/// and raw bytes otherwise.
 #[derive(Debug, Clone)]
 pub struct ShownEntry {
     pub entry: Entry,
@@ -29,7 +30,7 @@ pub struct ShownEntry {
 }
 
 impl ShownEntry {
-    /// Lets the module of `presenter` translate `entry` and its result `applied`.
+    /// Renders `entry` and its result `applied` with the module in `presenter`.
     pub(crate) fn new(presenter: &mut Presenter, entry: &Entry, applied: &AppliedEntry) -> Result<Self, OfflineError> {
         let mut shown = Self { entry: entry.clone(), applied: applied.clone() };
         if let Command::Request { request, .. } | Command::UserRequest { request, .. } = &mut shown.entry.command {
@@ -52,12 +53,12 @@ impl ShownEntry {
     }
 }
 
-/// Returns the module's JSON for `bytes`, or None if the module can't show them.
+/// Returns the module's JSON for `bytes`, or None if the module can't render them.
 fn show(presenter: &mut Presenter, bytes: Shown<'_>) -> Result<Option<Bytes>, OfflineError> {
     Ok(presenter.show(bytes).map_err(OfflineError::Query)?.map(Bytes::from))
 }
 
-/// Asks the active module to show its calls, and remembers to whom its sessions belong.
+/// Renders calls as JSON through the active module, and tracks which caller each session belongs to.
 #[derive(Default)]
 pub(crate) struct CallPresenter {
     /// None until the active module is first needed.
@@ -66,7 +67,8 @@ pub(crate) struct CallPresenter {
 }
 
 impl CallPresenter {
-    /// Adds to `call` how the module shows it, and the caller if the module has named one for `session`.
+    /// Sets `call.shown` to the module's JSON rendering. If `call.account` is unset, fills in the caller that the
+    /// module has reported for `session`.
     pub(crate) fn show(
         &mut self,
         call: &mut LoggedCall,
@@ -94,7 +96,8 @@ impl CallPresenter {
     }
 }
 
-/// Describes a fetch as a call of the method `$fetch`. Leaves out the headers, which may contain credentials.
+/// Renders an outgoing HTTP request and its response as a call of the pseudo-method `$fetch`. Omits the headers, which
+/// may contain credentials.
 pub(crate) fn fetch_as_call(request: &[u8], answer: &[u8]) -> (Bytes, RequestResult) {
     let ((asked, sent), (answered, received)) = (split_message(request), split_message(answer));
     let method = header(&asked, ":method").unwrap_or("GET");
@@ -107,7 +110,7 @@ pub(crate) fn fetch_as_call(request: &[u8], answer: &[u8]) -> (Bytes, RequestRes
     (request.to_string().into(), RequestResult::Reply(answer.to_string().into()))
 }
 
-/// Splits the request or the answer of a fetch into its headers and its body (`docs/reference/guest-abi.md`).
+/// Splits an encoded HTTP request or response into its headers and its body (`docs/reference/guest-abi.md`).
 fn split_message(message: &[u8]) -> (String, String) {
     let text = String::from_utf8_lossy(message);
     let (headers, body) = text.split_once("\n\n").unwrap_or((&text, ""));

@@ -1,4 +1,4 @@
-//! Collects bytes that may be too many for the memory.
+//! A write buffer that spills to a temporary file.
 
 use std::{
     fs::File,
@@ -8,10 +8,10 @@ use std::{
 use bytes::Bytes;
 use memmap2::Mmap;
 
-/// A spool moves to a file at this size.
+/// Size above which a spool spills from memory to a temporary file.
 const MEMORY_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes in memory while they are few, and then in a temporary file without a name.
+/// A write buffer that starts in memory, and spills to an anonymous temporary file above `MEMORY_BYTES_MAX`.
 pub(crate) enum Spool {
     Memory(Vec<u8>),
     File(BufWriter<File>),
@@ -22,7 +22,7 @@ impl Spool {
         Self::Memory(Vec::new())
     }
 
-    /// Returns what was written. A file is mapped, so the system may evict its pages.
+    /// Returns the written bytes. A spilled file is memory-mapped, so the OS may evict its pages.
     pub(crate) fn finish(self) -> io::Result<Bytes> {
         match self {
             Self::Memory(bytes) => Ok(bytes.into()),

@@ -2,15 +2,15 @@
 
 use replicator_machine::{AppliedEntry, Command, Entry, Outcome, RequestResult};
 
-/// A name, and how often it was counted.
+/// A label and its count.
 type Count = (&'static str, u64);
 
 /// The index of requests in [`Tally::kinds`].
 const REQUEST: usize = 4;
-/// The index of the replication strategy's own entries in [`Tally::kinds`].
-const OWN: usize = 14;
+/// The index of replication-internal entries in [`Tally::kinds`].
+const REPLICATION_INTERNAL: usize = 14;
 
-/// The numbers of entries, outcomes and pushes.
+/// Replay statistics: counts of log entries by kind and by outcome, and of pushed events.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
     kinds: [Count; 19],
@@ -35,12 +35,12 @@ impl Tally {
         self.push_bytes += applied.pushes.iter().map(|push| push.payload.len() as u64).sum::<u64>();
     }
 
-    /// Counts an entry that only the replication strategy uses.
+    /// Counts a replication-internal entry, which the state machine doesn't apply.
     pub const fn add_own(&mut self) {
-        count(&mut self.kinds, (OWN, "strategy's own"));
+        count(&mut self.kinds, (REPLICATION_INTERNAL, "strategy's own"));
     }
 
-    /// The numbers counted since `earlier`, a former copy of this tally.
+    /// Returns the counts added since `earlier`, a previous clone of this tally.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let mut since = self.clone();

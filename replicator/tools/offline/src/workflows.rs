@@ -1,5 +1,5 @@
-//! Finds the waiting runs of workflows that a module can't continue. The module itself replays their journals, in
-//! queries of an operator (`docs/reference/guest-abi.md`).
+//! Finds the suspended workflow runs that a new module can't resume. The module itself replays their journals, in
+//! privileged queries (`docs/reference/guest-abi.md`).
 
 use std::collections::BTreeMap;
 
@@ -10,33 +10,34 @@ use serde_json::{Value, json};
 
 use crate::{FuelUse, OfflineError};
 
-/// The user to whom a module shows its runs.
+/// The privileged user that may query a module's workflow runs.
 pub const WORKFLOWS_USER: &str = "operator:workflows";
 const EXAMPLES_MAX: usize = 10;
-/// How many runs one query replays, if its fuel suffices.
+/// Maximum number of workflow runs replayed per query. Batches shrink if they exceed the fuel limit.
 const BATCH_RUNS: usize = 128;
 
-/// Whether the module with this description answers [`WORKFLOWS_USER`].
+/// Returns true if the module with this `description` has workflows, and so supports queries by [`WORKFLOWS_USER`].
 #[must_use]
 pub fn has_workflows(description: &str) -> bool {
     word(description, "workflows") == Some("1")
 }
 
-/// The runs that a module can't continue, or only with another past.
+/// Suspended workflow runs that a new module can't resume, or whose past calls it would have made differently.
 #[derive(Debug, Default, Serialize)]
 pub struct StrandedRuns {
     pub count: usize,
-    /// Run, step, line and reason of the first few.
+    /// Descriptions (run, step, line and reason) of the first `EXAMPLES_MAX` runs that can't resume.
     pub examples: Vec<String>,
-    /// The past requests and writes of the other runs that would have other values, as `WORKFLOW: FILE:LINE: CALL`.
+    /// Past requests and writes of resumable runs that the new module would make with different values, keyed by
+    /// `WORKFLOW: FILE:LINE: CALL`.
     pub changed_calls: BTreeMap<String, ChangedRuns>,
 }
 
-/// The runs that have made a call with other values than the module would.
+/// The workflow runs whose journaled call has different values than the new module produces on replay.
 #[derive(Debug, Default, Serialize)]
 pub struct ChangedRuns {
     pub count: usize,
-    /// The ids of the first few.
+    /// Ids of the first `EXAMPLES_MAX` runs.
     pub examples: Vec<String>,
 }
 
@@ -49,14 +50,14 @@ struct Change {
 
 #[derive(Deserialize)]
 struct Batch {
-    /// The id of the last run. None if there was none.
+    /// Id of the batch's last run, the cursor for the next batch. `None` if the batch is empty.
     last: Option<String>,
     faults: Vec<String>,
     /// None from a module that was built with release 0.6.
     changes: Option<Vec<Change>>,
 }
 
-/// The runs of the module that is about to be replaced.
+/// The suspended workflow runs, listed before a module swap.
 pub(crate) struct WaitingRuns {
     pub(crate) all: StrandedRuns,
     unbegun: StrandedRuns,
@@ -81,7 +82,7 @@ impl WaitingRuns {
         })
     }
 
-    /// Checks the runs with the module that the machine has now.
+    /// After the swap, returns the runs that the new module on `machine` can't resume.
     pub(crate) fn check(self, machine: &mut Machine) -> Result<StrandedRuns, OfflineError> {
         if !has_workflows(&machine.stats().module_description) {
             return Ok(self.all);
@@ -91,14 +92,15 @@ impl WaitingRuns {
     }
 }
 
-/// Whether the machine's module can have runs that await their first step. One that was built with release 0.6 can't.
+/// Returns true if the module supports workflow runs that haven't executed their first step. Modules built with release
+/// 0.6 don't.
 fn knows_unbegun_runs(machine: &mut Machine) -> Result<bool, OfflineError> {
     let batch: Batch = ask(machine, &json!({ "$check_runs": { "after": "", "limit": 0, "replays": false } }))?;
     Ok(batch.changes.is_some())
 }
 
 impl StrandedRuns {
-    /// Returns all waiting runs of the machine's module, as a module without workflows would strand them.
+    /// Returns all suspended runs as stranded, which is the outcome of a swap to a module without workflows.
     fn all_waiting(machine: &mut Machine) -> Result<Self, OfflineError> {
         if !has_workflows(&machine.stats().module_description) {
             return Ok(Self::default());
@@ -128,7 +130,8 @@ impl StrandedRuns {
             let query =
                 |replays: bool| json!({ "$check_runs": { "after": after, "limit": limit, "replays": replays } });
             let Batch { last, faults, changes } = match replay(machine, &query(true)) {
-                // A trap, as for lack of fuel, ends the whole query. Smaller batches show whether one run is the cause.
+                // A trap, such as running out of fuel, aborts the whole query. Shrink the batch to isolate the
+                // responsible run.
                 Err(OfflineError::Runs(_)) if limit > 1 => {
                     limit = limit.div_ceil(4);
                     continue;
@@ -145,13 +148,15 @@ impl StrandedRuns {
             changes.iter().flatten().for_each(|change| stranded.add_change(change));
             let Some(last) = last else { return Ok(stranded) };
             let FuelUse { used, limit: fuel } = FuelUse::of(machine.last_call_fuel(), machine);
-            let has_room = used + used / limit as u64 <= fuel;
-            (after, limit) = (last, BATCH_RUNS.min(limit + usize::from(has_room)));
+            // Grow the batch by one run if another average run would fit in the fuel limit.
+            let has_spare_fuel = used + used / limit as u64 <= fuel;
+            (after, limit) = (last, BATCH_RUNS.min(limit + usize::from(has_spare_fuel)));
         }
     }
 }
 
-/// Replays a batch of runs. Fails if that exceeds `apply_fuel`, a real step's limit, as operators' queries get more.
+/// Replays a batch of workflow runs. Fails if the query uses more than `apply_fuel`: privileged queries get more fuel,
+/// but a real workflow step wouldn't.
 fn replay(machine: &mut Machine, query: &Value) -> Result<Batch, OfflineError> {
     let batch = ask(machine, query)?;
     let fuel = FuelUse::of(machine.last_call_fuel(), machine);

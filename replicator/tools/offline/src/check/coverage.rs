@@ -1,4 +1,4 @@
-//! Tells how much of a module the requests of a run have reached.
+//! Estimates how well the requests of a check run have exercised a module.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,27 +9,27 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Finding, Report, Workload, generated_log::INVALID, join_some};
 use crate::{DearestCall, Replay, client_response, service_call::ServiceCall};
 
-/// How many methods are named that have never succeeded.
+/// Maximum number of never-successful methods that the report lists.
 const METHODS_SHOWN: usize = 8;
-/// How many made-up requests it takes to show that a module always traps. Fewer may all trap by chance, as when a
-/// random number makes a sound method run out of fuel.
+/// Minimum number of generated requests for concluding that a module always traps. Fewer may all trap by chance, for
+/// example if random arguments make a correct method run out of fuel.
 const CONCLUSIVE_REQUESTS_MIN: u64 = 20;
 
-/// What the requests of a run have reached on the first machine.
+/// Statistics of the responses and traps on the reference state machine.
 #[derive(Default)]
 pub(super) struct Coverage {
-    /// The hashes of all answers, except for those to invalid requests.
+    /// Hashes of the distinct responses, excluding rejections and invalid requests.
     answers: BTreeSet<u64>,
-    /// How many requests the service has refused.
+    /// Number of requests that the module rejected or couldn't parse.
     refused: u64,
-    /// The methods that the module describes, and whether a call has succeeded.
+    /// For each method in the module's interface, whether any call has succeeded.
     methods: BTreeMap<String, bool>,
     /// How often the module has trapped, by message, including traps in ticks and session events.
     traps: BTreeMap<String, u64>,
     /// Message of the latest trap in a timer. None if no timer has trapped.
     pub(super) timer_trap: Option<String>,
     pub(super) dearest_call: Option<DearestCall>,
-    /// The first machine's number of traps before its last entry.
+    /// The state machine's trap count as of the previous `add_traps` call.
     traps_before: u64,
 }
 
@@ -41,7 +41,7 @@ impl Coverage {
         Self { methods: names.map(|name| (name.to_owned(), false)).collect(), ..Self::default() }
     }
 
-    /// Counts the trap, if any, that `machine` had while it applied `entry`, its latest entry.
+    /// Records the last trap, if `machine` trapped while applying `entry`. Call after each entry.
     pub(super) fn add_traps(&mut self, machine: &Machine, entry: &Entry) {
         if machine.traps() > self.traps_before
             && let Some(trap) = machine.last_trap()

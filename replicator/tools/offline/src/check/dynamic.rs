@@ -1,4 +1,5 @@
-//! Runs the same entries on several machines in lockstep, and compares the results.
+//! Detects nondeterminism: applies the same entries to several state machines in lockstep, and compares each with the
+//! reference, `first`.
 //!
 //! ```text
 //!            entries ──▶ ...... middle ...................................... end
@@ -9,8 +10,7 @@
 //! restored                     └─ snapshot, restored, snapshot ─────────────▶ all results must be equal
 //! ```
 //!
-//! The machine *elsewhere* has an input buffer of another size, so that the module's later allocations have other
-//! addresses.
+//! *elsewhere* has an input buffer of a different size, which shifts the addresses of the module's later allocations.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -28,9 +28,9 @@ use crate::{
     rehearsal::take_over,
 };
 
-/// How many of the latest requests are also sent as queries, in the middle of the log and at its end.
+/// Number of recent requests that are re-sent as queries, in the middle of the log and at its end.
 const QUERIES_MAX: usize = 256;
-/// Change of the input buffer's size: no multiple of a page, nor of the sizes that allocators round to.
+/// Amount by which the input buffer is resized to shift heap addresses. Deliberately not a multiple of the page size.
 const SHIFT_BYTES: u32 = (64 << 10) + 48;
 
 pub(super) fn check(
@@ -86,14 +86,15 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Starts a replay with the module at the beginning of the history.
+/// Starts a replay at the earliest available point of `history`, with the module `hash` in place of the recorded
+/// module.
 fn start_replay<'h>(
     history: &'h dyn History,
     hash: ModuleHash,
     modules: &Arc<Modules>,
 ) -> Result<Replay<'h>, OfflineError> {
     let mut replay = match history.purged() {
-        // Begin with the log, because images contain the state of the module that ran.
+        // Start from the genesis entry, because images contain the memory of the recorded module.
         None => Replay::new(history, modules.clone()),
         Some(_) => {
             let first = history.images().first().map_or(LogIndex(0), |image| image.index);
@@ -108,14 +109,14 @@ fn start_replay<'h>(
     Ok(replay.with_module(hash, false))
 }
 
-/// A machine that is compared with the first one.
+/// A state machine whose results are compared with the reference state machine's.
 pub(super) struct OtherMachine {
     machine: Machine,
     pub(super) differences: Differences,
     pub(super) query: Option<DifferingQuery>,
 }
 
-/// The first query with different answers.
+/// A query whose result differs between the reference state machine (`first`) and another.
 pub(super) struct DifferingQuery {
     pub(super) query: Query,
     pub(super) first: QueryOutcome,
@@ -143,7 +144,7 @@ impl OtherMachine {
     fn apply(&mut self, position: Position, entry: &Entry, first: &AppliedEntry) -> Result<(), OfflineError> {
         let applied = self.machine.apply(position, entry).map(AppliedEntry::without_parts);
         let applied = applied.map_err(|source| OfflineError::Halt { position, source })?;
-        // Ignore requests that are too large, because the limit differs on the machine with another input buffer.
+        // Skip oversized requests, because the size limit differs on the state machine with the resized input buffer.
         if !matches!(first.outcome, Outcome::Refused(RequestRefusal::TooLarge { .. })) {
             self.differences.compare(position, entry, first, applied);
         }
@@ -159,8 +160,8 @@ impl OtherMachine {
     }
 }
 
-/// The module's restored logical state: its size, and where the snapshot of the restored state differs first. Or the
-/// reason why the module refused the state.
+/// Result of a snapshot round trip: the snapshot's size and the location of the first difference after restoring, or
+/// the reason why the module rejected the snapshot.
 type RestoreOutcome = Result<(u64, Option<String>), ActivationRefusal>;
 
 /// Describes the first difference between two logical states, if there is one.
@@ -175,20 +176,21 @@ struct Comparison {
     hash: ModuleHash,
     modules: Arc<Modules>,
     again: OtherMachine,
-    /// The machine with another memory layout. None if the run starts with an image, or if the module's memory can't
-    /// have another layout.
+    /// The state machine with shifted heap addresses. `None` if the run starts from an image, or the input buffer can't
+    /// be resized.
     elsewhere: Option<OtherMachine>,
     image: Option<OtherMachine>,
     restored: Option<OtherMachine>,
     /// The results of restoring a snapshot in the middle of the log and at its end.
     snapshots: Vec<RestoreOutcome>,
     coverage: Coverage,
-    /// The latest requests.
+    /// The last `QUERIES_MAX` requests, to be re-sent as queries.
     queries: VecDeque<Query>,
 }
 
 impl Comparison {
-    /// Runs the module on the first machine through the whole history, and the other machines along with it.
+    /// Replays all of `history` with `module` on the reference state machine, and on the other state machines in
+    /// lockstep.
     fn run<'h>(
         history: &'h dyn History,
         module: &Bytes,
@@ -278,7 +280,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// Creates the machines that start in the middle of the log, from an image and a snapshot of the first machine.
+    /// Forks two state machines from `first` in the middle of the log: one via an image, one via a logical snapshot.
     fn fork(&mut self, first: &mut Machine) -> Result<(), OfflineError> {
         self.ask(first)?;
         self.image = Some(OtherMachine::new(copy(first, &self.modules)?));
@@ -286,8 +288,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Takes a snapshot of the first machine, restores it, and compares it with a snapshot of the restored machine.
-    /// Returns the restored machine. None if the module refuses the state, or before the genesis entry.
+    /// Snapshots `first`, restores the snapshot into a copy, and records whether the copy's snapshot is identical.
+    /// Returns the copy, or `None` if the module rejects the snapshot or the genesis entry hasn't been applied.
     fn snapshot(&mut self, first: &mut Machine) -> Result<Option<Machine>, OfflineError> {
         if first.genesis().is_none() {
             return Ok(None);
@@ -391,7 +393,7 @@ impl Comparison {
     }
 }
 
-/// The same limits with another size of the input buffer. None if no other size is valid.
+/// Returns `limits` with `request_bytes` changed by `SHIFT_BYTES`, or `None` if neither direction is valid.
 fn with_other_input_size(limits: &Limits) -> Option<Limits> {
     let bytes = limits.request_bytes;
     let sizes = [bytes.saturating_add(SHIFT_BYTES), bytes.saturating_sub(SHIFT_BYTES)];

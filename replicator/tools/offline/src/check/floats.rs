@@ -1,10 +1,10 @@
-//! Finds the functions of a module that calculate with floats.
+//! Finds a module's functions that use floating-point arithmetic.
 
 use std::{collections::BTreeMap, fmt};
 
 use wasmparser::{ExternalKind, FunctionBody, KnownCustom, Name, NameSectionReader, Parser, Payload};
 
-/// A function that calculates with floats.
+/// A wasm function that uses floating-point arithmetic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FloatFunction {
     /// The function's index in the module.
@@ -13,7 +13,7 @@ pub struct FloatFunction {
     pub name: Option<String>,
     /// Offset of the first float operation in the module.
     pub offset: u64,
-    /// How many float operations there are.
+    /// Number of floating-point instructions in the function.
     pub operations: usize,
 }
 
@@ -27,8 +27,8 @@ impl fmt::Display for FloatFunction {
     }
 }
 
-/// Finds the functions that calculate with floats, in order of their indexes. Comparisons, loads and stores don't
-/// count.
+/// Returns the functions that use floating-point arithmetic, in order of their indexes. Comparisons, loads and stores
+/// don't count.
 pub(super) fn functions(module: &[u8]) -> Vec<FloatFunction> {
     let (mut found, mut names, mut exports, mut index) = (Vec::new(), BTreeMap::new(), BTreeMap::new(), 0);
     for payload in Parser::new(0).parse_all(module).map_while(Result::ok) {
@@ -70,7 +70,7 @@ fn of_body(module: &[u8], body: &FunctionBody<'_>) -> Option<(u64, usize)> {
     let (mut first, mut operations) = (None, 0);
     let mut reader = body.get_operators_reader().ok()?;
     while let Ok((_, offset)) = reader.read_with_offset() {
-        if calculates(module[offset]) {
+        if is_float_arithmetic(module[offset]) {
             first = first.or(Some(offset as u64));
             operations += 1;
         }
@@ -78,8 +78,9 @@ fn of_body(module: &[u8], body: &FunctionBody<'_>) -> Option<(u64, usize)> {
     first.map(|first| (first, operations))
 }
 
-/// Whether a wasm instruction calculates with floats. `opcode` is its first byte.
-const fn calculates(opcode: u8) -> bool {
+/// Returns true if the wasm instruction whose first byte is `opcode` is floating-point arithmetic or a conversion to a
+/// float.
+const fn is_float_arithmetic(opcode: u8) -> bool {
     matches!(
         opcode,
         0x8d..=0x97 // f32: ceil, floor, trunc, nearest, sqrt, add, sub, mul, div, min, max

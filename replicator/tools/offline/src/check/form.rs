@@ -1,4 +1,4 @@
-//! Static checks: what can be found out without sending the module a request.
+//! Static checks of a module, which need no requests: imports, exports, limits and compilation.
 
 use std::time::Instant;
 
@@ -13,10 +13,11 @@ use wasmparser::{Parser, Payload};
 use super::{Finding, Report, floats, join_some};
 use crate::BuiltWith;
 
-/// How many names of a list are printed.
+/// Maximum number of names that a report message lists.
 const SHOWN: usize = 8;
 
-/// Returns the compiled module, unless it is refused.
+/// Adds the results of the static checks to `report`. Returns the compiled module, or `None` if a cluster would reject
+/// it.
 pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) -> Option<SharedModule> {
     let found = ModuleNames::of(module);
     if let Some(found) = &found {
@@ -41,7 +42,7 @@ pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) -> 
     }
     match &compiled {
         Err(Halt::ModuleRefused(error)) => report.add("compile", Finding::Refused, sentence(&error.to_string())),
-        // The compiler failed for another reason than the module.
+        // Compilation failed, but not through the module's fault.
         Err(halt) => report.add("compile", Finding::Refused, format!("could not be tried: {halt}")),
         Ok(compiled) => {
             let info = compiled.info().clone();
@@ -61,7 +62,7 @@ pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) -> 
     compiled.ok().filter(|_| !report.has(Finding::Refused))
 }
 
-/// Names in the module's import and export sections.
+/// Summary of a module's import and export sections.
 #[derive(Default)]
 struct ModuleNames {
     imports: Vec<String>,
@@ -70,7 +71,7 @@ struct ModuleNames {
 }
 
 impl ModuleNames {
-    /// Reads the names of a module's imports and exports. None if the file can't be parsed, and so is no module.
+    /// Reads the names of a module's imports and exports. Returns `None` if `module` isn't parsable wasm.
     fn of(module: &Bytes) -> Option<Self> {
         let mut found = Self::default();
         let mut names = Vec::new();
@@ -101,7 +102,8 @@ fn imports(module: &[u8], found: &ModuleNames, report: &mut Report) {
     }
 }
 
-/// Names the crates that are known to import JavaScript glue, and says how to remove it.
+/// If `imports` include wasm-bindgen glue, returns advice on which crate likely pulls it in and how to remove it.
+/// Otherwise returns an empty string.
 fn javascript_advice(imports: &[String]) -> String {
     if !imports.iter().any(|import| import.contains("__wbindgen") || import.contains("__wbg_")) {
         return String::new();

@@ -1,4 +1,4 @@
-//! Generates a log for a module.
+//! Generates a pseudo-random log with which to test a module.
 
 use std::{collections::BTreeMap, iter, sync::Arc};
 
@@ -20,26 +20,26 @@ use crate::{
 
 /// How many sessions send generated requests.
 const SESSIONS: usize = 6;
-/// A method that has used this much fuel for each wanted request gets no more generated calls. Otherwise made-up sizes
-/// let one method take minutes.
+/// Each method has a fuel budget of `METHOD_FUEL_PER_REQUEST * max(requests, 400)`, after which it gets no more
+/// generated calls. Otherwise random size arguments could make one method take minutes.
 const METHOD_FUEL_PER_REQUEST: u64 = 500_000;
-/// How many requests are generated to find one whose method has fuel left.
+/// Maximum attempts to generate a request whose method still has fuel budget.
 const DRAWS_MAX: usize = 32;
 /// Limit on the time between two entries, in microseconds.
 const STEP_US: u64 = 20_000;
-/// Additional time before some ticks, in microseconds: a second, a minute, an hour or a day. So timers become due.
+/// Clock jumps inserted before ticks so that timers fire, in microseconds: a second, a minute, an hour or a day.
 const PAUSES_US: [i64; 4] = [1_000_000, 60_000_000, 3_600_000_000, 86_400_000_000];
 /// Time of the first entry: 2023-11-14T22:13:20Z.
 const START_US: i64 = 1_700_000_000_000_000;
-/// Answers to the module's fetches: a success, a failure, and no answer.
+/// Simulated responses to the module's HTTP requests: success, server error, and no response.
 const FETCH_ANSWERS: [&[u8]; 3] = [b":status: 200\n\n{}", b":status: 500\n\n", b":error: no answer\n\n"];
 
-/// The beginning of a service's answer to an invalid request.
+/// Prefix of a service's response to a request that it can't parse.
 pub(super) const INVALID: &[u8] = b"{\"invalid\"";
 
-/// Generates a log of `requests` requests for `module`, from several users. A machine applies the entries at the same
-/// time, because only it knows which sessions are open. Also returns the examples that the service can't read, by line,
-/// and why.
+/// Generates a log of up to `requests` requests from several users, but at least the `given` examples. The entries are
+/// applied as they are generated, because later entries depend on the results, such as session ids. Also returns
+/// `(line, reason)` for each example that the service can't parse.
 pub(super) fn log(
     module: &Bytes,
     interface: &str,
@@ -64,7 +64,7 @@ pub(super) fn log(
         let Some(request) = drawn.find(|request| example.is_some() || has_fuel(request)) else { break };
         let user = match example {
             Some(example) => example.user.clone().or_else(|| callers.first().map(|caller| caller.user.clone())),
-            // The index after the last caller stands for an anonymous one.
+            // The out-of-range index `callers.len()` selects an anonymous caller.
             None => callers.get(generator.random.below(callers.len() + 1)).map(|caller| caller.user.clone()),
         };
         let answer = generator.send(user, request.clone())?;
@@ -85,7 +85,7 @@ struct LogGenerator {
     entries: Vec<HistoryEntry>,
     time_us: i64,
     random: ModuleRandom,
-    /// The open sessions, each with the number of its last request.
+    /// The open sessions, each with its last sequence number.
     sessions: Vec<(SessionId, u64)>,
 }
 
@@ -115,7 +115,8 @@ impl LogGenerator {
         Ok(generator)
     }
 
-    /// Returns the users who send requests, after they have signed up. Empty if the module doesn't ask for users.
+    /// Creates the test users, and signs them up if the service has accounts. Returns no users if the module doesn't
+    /// use them.
     fn begin_users(&mut self, requests: &mut Requests) -> Result<Vec<Caller>, OfflineError> {
         if !self.machine.wants_users() {
             return Ok(Vec::new());
@@ -137,7 +138,7 @@ impl LogGenerator {
         Ok(callers)
     }
 
-    /// Sometimes writes what happens between requests: sessions end, time passes, and fetches are answered.
+    /// Randomly appends a background entry: a session close, a tick after a clock jump, or an HTTP response.
     fn write_between_requests(&mut self) -> Result<(), OfflineError> {
         match self.random.below(200) {
             0 => {
@@ -159,7 +160,7 @@ impl LogGenerator {
         self.open_sessions()
     }
 
-    /// Sends a request in one of the sessions. Returns what the client gets, which is nothing if the module has trapped.
+    /// Appends a request in a random session. Returns the client's response, which is empty after an unintended trap.
     fn send(&mut self, user: Option<User>, request: Bytes) -> Result<Bytes, OfflineError> {
         let place = self.random.below(SESSIONS);
         let (session, last) = &mut self.sessions[place];
@@ -187,8 +188,8 @@ impl LogGenerator {
         Ok(applied.outcome)
     }
 
-    /// Opens sessions until there are [`SESSIONS`]. Some are shared by callers without a session, if the module permits
-    /// that.
+    /// Opens sessions until there are [`SESSIONS`]. If the module supports sessionless callers, about half are shared
+    /// sessions.
     fn open_sessions(&mut self) -> Result<(), OfflineError> {
         while self.sessions.len() < SESSIONS {
             let is_shared = self.machine.hides_shared_sessions() && self.random.below(2) == 0;

@@ -1,4 +1,4 @@
-//! Describes how the results of two machines differ, and names the usual causes.
+//! Describes how the results of two state machines differ, and names the usual causes.
 
 use replicator_machine::{AppliedEntry, Command, Entry, Outcome, QueryOutcome, RequestResult};
 use replicator_types::User;
@@ -6,7 +6,7 @@ use replicator_types::User;
 use super::dynamic::{DifferingQuery, OtherMachine};
 use crate::{client_response, module_comparison::DifferingEntry};
 
-/// How many bytes of a request or an answer are printed.
+/// Maximum number of bytes of a request or response to print.
 const SHOWN_BYTES: usize = 64;
 
 /// Report text if results differ on a machine with another memory layout.
@@ -17,11 +17,11 @@ pub(super) const ADDRESSES: &str = "results change with the memory layout, so th
 pub(super) const RESTORED: &str = "after snapshot and restore, results change, so an activation would change answers. Something that decides \
     them is missing in the snapshot, or is restored wrongly. In TypeScript, look for a variable that requests change, and keep its value in a \
     table. In Rust, look for a field with #[serde(skip)], or for results that depend on addresses, like the order of a HashMap.";
-/// Report text if a restored machine writes another snapshot than the one that it was restored from.
+/// Report text if a snapshot changes in a round trip (snapshot, restore, snapshot).
 pub(super) const SNAPSHOT: &str = "a snapshot that was restored gives another snapshot: something is lost or added on the way, or it is \
     written in an order that depends on addresses, like that of a HashMap in Rust: sort it.";
 
-/// Describes the first entry or query that the `other` machine answered differently. None if there is none.
+/// Describes the first entry or query for which `other` diverged from the reference state machine, if any.
 pub(super) fn describe_first_difference(other: &OtherMachine) -> Option<String> {
     if let Some(DifferingEntry { position, entry, old, new, .. }) = other.differences.examples().first() {
         return Some(format!(
@@ -36,7 +36,7 @@ pub(super) fn describe_first_difference(other: &OtherMachine) -> Option<String> 
     Some(format!("query {query}: {}, and otherwise {}", answer(first), answer(other)))
 }
 
-/// Describes a difference between machines that must be equal in everything.
+/// Describes a divergence between state machines that must be bit-identical, which the module can't have caused.
 pub(super) fn unequal(other: &OtherMachine) -> String {
     let first = describe_first_difference(other)
         .unwrap_or_else(|| "all that comes out is equal, and the states aren't".to_owned());
@@ -83,7 +83,7 @@ fn result(result: &RequestResult) -> String {
     }
 }
 
-/// Prints bytes on one line.
+/// Formats `bytes` as an escaped, quoted string, truncated to `SHOWN_BYTES`.
 fn format_bytes(bytes: &[u8]) -> String {
     let cut = &bytes[..bytes.len().min(SHOWN_BYTES)];
     let more = if cut.len() < bytes.len() { "…" } else { "" };

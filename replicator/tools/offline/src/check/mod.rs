@@ -2,12 +2,13 @@
 //! can't enforce it.
 //!
 //! The host enforces a lot: there are no imports, NaNs are canonical, and images contain all memory and globals. The
-//! module itself must guarantee that its *logical* state is complete, and that no result depends on memory addresses.
-//! An activation restores the logical state in a fresh memory, so anything missing in it is lost, and anything that
-//! depends on addresses changes, such as the order of a `HashMap`.
+//! module itself must guarantee that its *logical* state (the snapshot that it exports) is complete, and that no result
+//! depends on memory addresses. A module swap restores the logical state into fresh memory, so anything missing in it
+//! is lost, and anything that depends on addresses changes, such as the order of a `HashMap`.
 //!
-//! Therefore the same entries run on several machines with different memory layouts, and their results are compared.
-//! The entries come from a log, or are generated ([`requests`]). Generated ones test only the code that they reach.
+//! Therefore the same entries run on several state machines with different memory layouts, and their results are
+//! compared. The entries come from a log, or are generated ([`requests`]). Generated entries test only the code that
+//! they reach.
 
 mod coverage;
 mod dynamic;
@@ -36,14 +37,14 @@ pub use self::{
     tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS},
 };
 
-/// The result of a check.
+/// The verdict of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finding {
     /// No problem was found.
     Ok,
     /// No error, but the author should know.
     Warn,
-    /// A cluster would refuse the module, or couldn't replace it later.
+    /// A cluster would reject the module, or couldn't replace it later.
     Refused,
     /// Results depend on more than the log and the logical state.
     Nondeterministic,
@@ -92,7 +93,7 @@ pub struct Example {
     /// Line number of the request in the author's file, starting from 1.
     pub line: usize,
     pub request: Bytes,
-    /// The user who sends the request. None: the first of the generated users.
+    /// The user who sends the request. Defaults to the first generated user.
     pub user: Option<User>,
 }
 
@@ -101,7 +102,7 @@ pub enum Workload<'a> {
     /// Generated requests, after a genesis entry with this application configuration.
     Generated {
         requests: u64,
-        /// Example requests from the module's author, which run before the generated ones.
+        /// Example requests from the module's author, which run before the generated requests.
         given: Vec<Example>,
         config: Bytes,
     },
@@ -131,11 +132,11 @@ fn run_checks(
     progress: Progress<'_>,
 ) -> Result<Report, OfflineError> {
     let mut report = Report::default();
-    // If the module can't be linked, the check of its imports says why.
+    // Ignore link errors here: the imports check reports them.
     let linked = crate::wasi::link(module).ok().flatten().map(Bytes::from);
     let module = linked.as_ref().unwrap_or(module);
     let Some(compiled) = form::check(module, lists_floats, &mut report) else { return Ok(report) };
-    // If the module fails to describe its interface, it is treated as one without a description.
+    // If the module fails to describe its interface, treat the interface as empty.
     let interface = &compiled.interface().unwrap_or_default();
     if let Workload::Log(history) = workload {
         tables::check_migrations(module, interface, *history, progress, &mut report)?;
@@ -150,7 +151,7 @@ fn run_checks(
     Ok(report)
 }
 
-/// Lists the first `shown` items, such as `a, b and 3 more`.
+/// Joins the first `shown` items and counts the rest, as in `a, b and 3 more`.
 pub(crate) fn join_some<T: std::fmt::Display>(items: &[T], shown: usize) -> String {
     let names: Vec<String> = items.iter().take(shown).map(ToString::to_string).collect();
     let names = names.join(", ");

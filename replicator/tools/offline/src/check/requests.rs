@@ -1,9 +1,9 @@
-//! Generates requests for an unknown module.
+//! A simple fuzzer that generates requests for an arbitrary module.
 //!
-//! If the module describes its methods, nearly all requests are calls of them ([`super::typed`]). For other modules,
-//! there are three kinds: text from a list of common words and from the module's own data; random bytes; and changed
-//! earlier requests. Requests whose answer was new are kept, and repeated or changed, because they lead further into the
-//! module. The same module always gets the same requests.
+//! If the module describes its methods, nearly all requests are calls of them ([`super::typed`]). Otherwise a request
+//! is text built from common words and the module's data segments, random bytes, or a mutation of an earlier request.
+//! Requests with a novel response join the corpus for later mutation. The generator is seeded by the module's hash, so
+//! runs are reproducible.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,14 +19,14 @@ const VERBS: [&str; 24] = [
     "add", "get", "set", "put", "del", "delete", "remove", "list", "inc", "dec", "incr", "push", "pop", "append",
     "insert", "update", "create", "read", "write", "clear", "count", "sum", "show", "echo",
 ];
-/// Names in generated requests. There are only a few, so that requests refer to the same things.
+/// Names in generated requests. The set is small, so that requests often refer to the same objects.
 const NAMES: [&str; 6] = ["a", "b", "c", "alice", "bob", "x"];
-/// Limits on the words that are taken from the module's data: their number and length.
+/// Limits on the number and length of the words harvested from the module's data segments.
 const WORDS_MAX: usize = 256;
 const WORD_BYTES: std::ops::RangeInclusive<usize> = 2..=16;
-/// How many earlier requests are kept for variations.
-const KEPT: usize = 64;
-/// How many different answers are remembered, to tell whether an answer is new.
+/// Capacity of the corpus of earlier requests that are repeated or mutated.
+const CORPUS_MAX: usize = 64;
+/// Maximum number of response hashes kept for detecting novel responses.
 const ANSWERS_MAX: usize = 100_000;
 
 /// A splitmix64 generator, seeded by the module's hash.
@@ -52,7 +52,7 @@ impl ModuleRandom {
         &of[self.below(of.len())]
     }
 
-    /// Adds an item, or replaces a random one if there are `max` already.
+    /// Pushes `new` to `kept`, or overwrites a random item if `kept` already has `max` items.
     pub(super) fn keep<T>(&mut self, kept: &mut Vec<T>, new: T, max: usize) {
         if kept.len() < max {
             kept.push(new);
@@ -73,8 +73,8 @@ pub(super) struct Requests {
     /// Example requests from the module's author, which are sent first, in this order.
     given: VecDeque<Bytes>,
     words: Vec<String>,
-    /// Earlier requests whose answer was new. Variations of them are sent later.
-    kept: Vec<Bytes>,
+    /// The fuzzing corpus: earlier requests that produced a novel response.
+    corpus: Vec<Bytes>,
     answers: BTreeSet<u64>,
 }
 
@@ -84,7 +84,7 @@ impl Requests {
             methods: Methods::read(interface),
             given: given.iter().map(|example| example.request.clone()).collect(),
             words: words(module),
-            kept: Vec::new(),
+            corpus: Vec::new(),
             answers: BTreeSet::new(),
         }
     }
@@ -96,19 +96,18 @@ impl Requests {
         if let Some(methods) = &self.methods {
             match random.below(32) {
                 0 => {} // Also try a request that may be invalid.
-                1..=4 if !self.kept.is_empty() => return random.one(&self.kept).clone(),
+                1..=4 if !self.corpus.is_empty() => return random.one(&self.corpus).clone(),
                 _ => return methods.call(random),
             }
         }
         match random.below(10) {
             0 => (0..random.below(64)).map(|_| random.next() as u8).collect(),
-            1..=5 if !self.kept.is_empty() => self.mutate_earlier_request(random),
+            1..=5 if !self.corpus.is_empty() => self.mutate_earlier_request(random),
             _ => self.text(random).into(),
         }
     }
 
-    /// Keeps a request for later variations if its answer is new, and collects values for the arguments of method
-    /// calls.
+    /// Adds `request` to the corpus if its response is novel, and harvests argument values for later method calls.
     pub(super) fn learn(&mut self, request: &Bytes, answer: &[u8], random: &mut ModuleRandom) {
         if let Some(methods) = &mut self.methods {
             methods.learn(request, answer, random);
@@ -117,7 +116,7 @@ impl Requests {
             }
         }
         if self.answers.len() < ANSWERS_MAX && self.answers.insert(xxh3_64(answer)) {
-            random.keep(&mut self.kept, request.clone(), KEPT);
+            random.keep(&mut self.corpus, request.clone(), CORPUS_MAX);
         }
     }
 
@@ -134,7 +133,7 @@ impl Requests {
     }
 
     fn mutate_earlier_request(&self, random: &mut ModuleRandom) -> Bytes {
-        let mut request = random.one(&self.kept).to_vec();
+        let mut request = random.one(&self.corpus).to_vec();
         match (std::str::from_utf8(&request), random.below(8)) {
             (_, 0) => request.truncate(random.below(request.len() + 1)),
             (_, 1) if !request.is_empty() => {
@@ -162,7 +161,7 @@ impl Requests {
     }
 }
 
-/// Finds words in the module's data that requests may contain.
+/// Harvests words from the module's data segments, as a fuzzing dictionary.
 fn words(module: &[u8]) -> Vec<String> {
     let mut words = Vec::new();
     for payload in Parser::new(0).parse_all(module).map_while(Result::ok) {

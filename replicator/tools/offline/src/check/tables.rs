@@ -1,4 +1,4 @@
-//! Checks a service with tables: its statements against its schema, and its migrations against real data.
+//! Checks a service with SQL tables: its statements against its schema, and its migrations against real data.
 
 use bytes::Bytes;
 use replicator_machine::{Machine, QueryOutcome, RequestResult, TrapKind};
@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 use super::{Finding, Report};
 use crate::{History, Loss, LossKind, ModuleState, OfflineError, Progress, client_response, rehearse};
 
-/// The user for whom a service describes its tables, and runs any SQL.
+/// The privileged user that may inspect a service's tables and run arbitrary SQL.
 pub const SQL_OPERATOR: &str = "operator:sql";
-/// The same for requests whose fuel grows with the state.
+/// Like [`SQL_OPERATOR`], but with a fuel limit that grows with the size of the state.
 pub const LONG_SQL_OPERATOR: &str = "operator:long:sql";
-/// How many rows a step of a statement visits. The number is halved while a step runs out of fuel.
+/// Initial number of rows per step of a batched SQL statement. Halved whenever a step runs out of fuel.
 pub const STEP_ROWS: u32 = 2_000;
 const TABLES_QUERY: &[u8] = br#"{"$tables": {}}"#;
 
-/// The answer to [`TABLES_QUERY`].
+/// The response to [`TABLES_QUERY`].
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Answer {
@@ -42,13 +42,13 @@ struct Fault {
     error: String,
 }
 
-/// A statement that reads whole tables.
+/// A SQL statement whose query plan has full table scans.
 #[derive(Deserialize)]
 struct Scan {
     sql: String,
     at: String,
     tables: Vec<String>,
-    /// Whether it wants only some of their rows.
+    /// True if the statement needs only some rows of the scanned tables.
     is_selective: bool,
 }
 
@@ -56,7 +56,7 @@ fn has_tables(interface: &str) -> bool {
     serde_json::from_str::<Value>(interface).is_ok_and(|interface| interface["tables"].is_object())
 }
 
-/// Lets the module take over the last state of the history, and reports what its migrations drop.
+/// Simulates a swap to `module` at the end of `history`, and reports the data that its migrations would drop.
 pub(super) fn check_migrations(
     module: &Bytes,
     interface: &str,
@@ -76,15 +76,15 @@ pub(super) fn check_migrations(
         }
         Err(error @ OfflineError::Backfill(_)) => report.add("migrations", Finding::Refused, error.to_string()),
         Err(OfflineError::ModuleRefused(why)) => report.add("migrations", Finding::Refused, why.to_string()),
-        // A fixture may lack the module that ran.
+        // Nothing to check: `module` is already active, or the history (a fixture, say) lacks the recorded module.
         Err(OfflineError::SameModule(_) | OfflineError::NoModule(_)) => {}
         Err(error) => return Err(error),
     }
     Ok(())
 }
 
-/// Runs the statements that the migrations of the active module have left for later steps. The steps are those of the
-/// cluster, because their size decides on their fuel, and on whether foreign keys hold after each.
+/// Runs the active module's pending backfills: migration statements that run in batches after a swap. Uses the
+/// cluster's batch sizes, because they determine the fuel per batch and whether foreign keys hold between batches.
 pub(crate) fn finish_backfills(interface: &str, machine: &mut Machine) -> Result<(), OfflineError> {
     if !has_tables(interface) {
         return Ok(());
@@ -96,7 +96,7 @@ pub(crate) fn finish_backfills(interface: &str, machine: &mut Machine) -> Result
         Ok::<_, OfflineError>(answer.map_err(Clone::clone))
     };
     let mut number = 0;
-    // A module with an older SDK doesn't know the call.
+    // Modules built with an older SDK don't support `$migrations`, so the loop is skipped.
     while send(json!({ "$migrations": {} }))?.is_ok_and(|answer| answer["ok"]["unfinished"][0].is_string()) {
         let mut rows = STEP_ROWS;
         loop {
@@ -115,7 +115,7 @@ pub(crate) fn finish_backfills(interface: &str, machine: &mut Machine) -> Result
     Ok(())
 }
 
-/// Lets the module that runs on `machine` prepare all of its statements, and reports each that fails.
+/// Has the module on `machine` prepare all its SQL statements, and reports failures and full table scans.
 pub(super) fn check_statements(
     interface: &str,
     machine: &mut Machine,
@@ -128,7 +128,8 @@ pub(super) fn check_statements(
     Ok(())
 }
 
-/// Asks a module that has just taken over a `state` which statements of its migrations may have harmed data.
+/// After a swap, asks the new module which of its migration statements may have destroyed data. Empty if `state` has no
+/// database.
 pub(crate) fn find_risks(state: &ModuleState, machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
     let answer = state.database().map(|_| describe(machine)).transpose()?;
     let Some(Answer::Ok { risks, .. }) = answer else { return Ok(Vec::new()) };

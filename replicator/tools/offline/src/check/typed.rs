@@ -8,7 +8,7 @@ use super::{
     values::{DEPTH, Values, described, words},
 };
 
-/// The methods that a module describes, and what is known for their arguments.
+/// The methods in a module's interface description, and a generator for their arguments.
 pub(super) struct Methods {
     methods: Vec<Value>,
     pub(super) values: Values,
@@ -23,7 +23,7 @@ impl Methods {
         (!methods.is_empty()).then_some(Self { methods, values })
     }
 
-    /// Generates a call of any method. Calls that change the state are more frequent.
+    /// Generates a call of a random method, biased against read-only queries.
     pub(super) fn call(&self, random: &mut ModuleRandom) -> Bytes {
         let method = match random.one(&self.methods) {
             query if query["kind"] == "query" && random.below(2) == 0 => random.one(&self.methods),
@@ -42,7 +42,7 @@ impl Methods {
         json!({ name: arguments }).to_string().into()
     }
 
-    /// Collects the values in a successful request and its answer, which later calls use as arguments.
+    /// Harvests the values in a successful request and its response, for use as arguments of later calls.
     pub(super) fn learn(&mut self, request: &[u8], answer: &[u8], random: &mut ModuleRandom) {
         let Some(answer) = serde_json::from_slice::<Value>(answer).ok().and_then(|answer| answer.get("ok").cloned())
         else {

@@ -3,23 +3,22 @@
 use replicator_types::User;
 use serde_json::json;
 
-/// The names of the users.
 const NAMES: [&str; 3] = ["alice", "bob", "carol"];
 /// The public key of the users' passwords: any valid key will do, because nobody logs in again.
 const PASSWORD_KEY: &str = "5866666666666666666666666666666666666666666666666666666666666666";
 
 /// A user who sends requests.
 pub(super) struct Caller {
-    /// The user whom the node has identified, as in the log.
+    /// The authenticated identity that appears in log entries.
     pub(super) user: User,
-    /// The user's name as the service knows it. It differs if the service has accounts.
+    /// The user's name as the service knows it. Differs from `user` if the service has accounts.
     pub(super) name: String,
     /// The request that creates the user's account.
     pub(super) sign_up: Option<String>,
 }
 
-/// Returns several users. They come from all sources that identify users, since a service may treat them differently.
-/// If the service has accounts of its own, each user signs up for one.
+/// Returns three test users. If the service has its own accounts, each user signs up for an account. Otherwise they
+/// cover all authentication methods, which a service may treat differently.
 pub(super) fn callers(has_accounts: bool) -> Vec<Caller> {
     let login = |number| User::of_login(&[number; 32]);
     if has_accounts {

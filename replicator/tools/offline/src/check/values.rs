@@ -1,5 +1,5 @@
-//! Generates values for JSON schemas. They make sense for the types, and often also for the service's state: a value
-//! that an answer has contained under the name `lot` or `lot_id` is used again for an argument with such a name.
+//! Generates random values that match JSON schemas. To hit existing objects, values are reused by name: a value seen in
+//! a response as `lot` or `lot_id` is a candidate for arguments with a similar name.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -7,31 +7,31 @@ use serde_json::{Map, Value, json};
 
 use super::requests::ModuleRandom;
 
-/// Strings for arguments. There are only a few, so that calls refer to the same things.
+/// Strings for arguments. The set is small, so that calls often refer to the same objects.
 const STRINGS: [&str; 6] = ["a", "b", "c", "alice", "bob", ""];
-/// Limit on the known values for each word.
+/// Maximum number of harvested values kept per word.
 const KNOWN_MAX: usize = 64;
 /// Nesting limit for recursive types.
 pub(super) const DEPTH: u32 = 6;
-/// Names that say nothing about which thing a value identifies.
-const GENERAL: [&str; 8] = ["id", "number", "key", "code", "name", "by", "to", "of"];
-/// Words in the names of points in time.
-const TIMES: [&str; 9] = ["ms", "at", "time", "until", "date", "start", "end", "from", "when"];
-/// Points in time are multiples of this, so that some are equal: a quarter of an hour.
+/// Generic field names, which don't reveal what kind of object a value refers to.
+const GENERIC_WORDS: [&str; 8] = ["id", "number", "key", "code", "name", "by", "to", "of"];
+/// Words that suggest that a field or argument is a timestamp.
+const TIME_WORDS: [&str; 9] = ["ms", "at", "time", "until", "date", "start", "end", "from", "when"];
+/// Granularity of generated timestamps: 15 minutes, so that some coincide.
 const TIME_STEP_MS: i64 = 900_000;
 
-/// The types of a service, and the values that its answers have contained.
+/// Generator of argument values: a service's type definitions, and values harvested from earlier calls.
 pub(super) struct Values {
     types: Value,
-    /// The known values by the words in the names under which they appeared.
+    /// Harvested values, indexed by each word of the field name under which they appeared.
     known: BTreeMap<String, Vec<Value>>,
-    /// Known values of any name.
+    /// A sample of harvested values, regardless of name.
     any: Vec<Value>,
     /// Current log time, in milliseconds since 1970.
     pub(super) now_ms: i64,
 }
 
-/// Returns the words in the name of a method, an argument or a field, without a plural's `s`.
+/// Splits a method, argument or field name into lowercase words, and strips a plural `s`.
 pub(super) fn words(name: &str) -> Vec<String> {
     let singular = |word: &str| match word.strip_suffix('s') {
         Some(one) if one.len() > 1 => one.to_ascii_lowercase(),
@@ -40,11 +40,11 @@ pub(super) fn words(name: &str) -> Vec<String> {
     name.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).map(singular).collect()
 }
 
-/// Returns the words that describe something called `name` which belongs to a thing that `owner` describes. For the
-/// field `id` of a lot, that is `lot`.
+/// Returns the words of `name`, plus the `owner`'s words if `name` is generic. For example, the field `id` of a `lot`
+/// yields `["id", "lot"]`.
 pub(super) fn described(name: &str, owner: &[String]) -> Vec<String> {
     let mut own = words(name);
-    if own.iter().all(|word| GENERAL.contains(&word.as_str())) {
+    if own.iter().all(|word| GENERIC_WORDS.contains(&word.as_str())) {
         own.extend_from_slice(owner);
     }
     own
@@ -55,7 +55,7 @@ impl Values {
         Self { types, known: BTreeMap::new(), any: Vec::new(), now_ms: 0 }
     }
 
-    /// Collects the strings and numbers in a value that has appeared under a name with these words.
+    /// Harvests the strings and numbers in `value`, and indexes them by `words`, which come from its field name.
     pub(super) fn learn(&mut self, value: &Value, words: &[String], random: &mut ModuleRandom) {
         match value {
             Value::Null | Value::Bool(_) => {}
@@ -66,7 +66,7 @@ impl Values {
                         self.learn(value, &described(name, words), random);
                         continue;
                     }
-                    // This isn't a field's name, so it is the key of a map, such as the number of a lot.
+                    // `name` doesn't look like an identifier, so treat it as a map key, such as a numeric id.
                     self.remember(json!(name), words, random);
                     if let Ok(number) = name.parse::<i64>() {
                         self.remember(json!(number), words, random);
@@ -88,10 +88,11 @@ impl Values {
         random.keep(&mut self.any, value, KNOWN_MAX);
     }
 
-    /// Returns a known value that `fits`, usually one that has appeared under a similar name.
+    /// Returns a harvested value that satisfies `fits`, preferably from a field whose name shares one of `words`.
     fn recall(&self, words: &[String], random: &mut ModuleRandom, fits: impl Fn(&Value) -> bool) -> Option<Value> {
-        // The number of a room is found by the word `room` rather than by `number`.
-        let (general, special): (Vec<_>, Vec<_>) = words.iter().partition(|word| GENERAL.contains(&word.as_str()));
+        // Prefer specific words: for `room_number`, look up `room` rather than `number`.
+        let (general, special): (Vec<_>, Vec<_>) =
+            words.iter().partition(|word| GENERIC_WORDS.contains(&word.as_str()));
         let known = |words: Vec<&String>| words.into_iter().filter_map(|word| self.known.get(word)).collect::<Vec<_>>();
         let similar = Some(known(special)).filter(|known| !known.is_empty()).unwrap_or_else(|| known(general));
         let values = if similar.is_empty() || random.below(8) == 0 { &self.any } else { *random.one(&similar) };
@@ -99,7 +100,8 @@ impl Values {
         (!fitting.is_empty()).then(|| (*random.one(&fitting)).clone())
     }
 
-    /// Generates a value for a JSON schema, as far as the schema is supported. `words` are those of the value's name.
+    /// Generates a value for a JSON schema, as far as the schema is supported. `words` come from the value's field
+    /// name.
     pub(super) fn generate(&self, schema: &Value, words: &[String], random: &mut ModuleRandom, depth: u32) -> Value {
         if let Some(name) = schema["$ref"].as_str().and_then(|name| name.strip_prefix("#/$defs/")) {
             return match depth {
@@ -148,7 +150,7 @@ impl Values {
             return known;
         }
         let is_time =
-            range.contains(&i128::from(self.now_ms)) && words.iter().any(|word| TIMES.contains(&word.as_str()));
+            range.contains(&i128::from(self.now_ms)) && words.iter().any(|word| TIME_WORDS.contains(&word.as_str()));
         let number = match random.below(16) {
             0..=11 if is_time => {
                 // From a day ago to four days ahead.
@@ -183,7 +185,7 @@ impl Values {
             return known;
         }
         let text = match random.below(8) {
-            // A place with a number, such as a seat.
+            // A coordinate such as `3-7` (row and seat).
             0 => format!("{}-{}", 1 + random.below(9), 1 + random.below(9)),
             1 => format!("A{}", 1 + random.below(9)),
             _ => (*random.one(&STRINGS)).to_owned(),
@@ -233,7 +235,7 @@ fn integer(value: &Value) -> Option<i128> {
     value.as_i64().map(i128::from).or_else(|| value.as_u64().map(i128::from))
 }
 
-/// Returns the integers that a schema allows. The module has 32 bits for a `usize`.
+/// Returns the integer range that `schema` allows. `uint` and `int` (`usize`, `isize`) have 32 bits in wasm.
 fn range(schema: &Value) -> RangeInclusive<i128> {
     let (least, most) = match schema["format"].as_str().unwrap_or_default() {
         "uint8" => (0, u8::MAX.into()),

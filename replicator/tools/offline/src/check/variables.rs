@@ -1,7 +1,7 @@
-//! Warns of the variables that requests change in a service in TypeScript.
+//! Warns if requests mutate the variables of a TypeScript service, which don't survive a module swap.
 //!
-//! At the first request `$variables`, the engine remembers all its objects. At each later one, it answers which have
-//! changed. Those requests change the module's memory, so they get a replay of their own.
+//! The first `$variables` request makes the TypeScript engine record all its objects, and each later request returns
+//! the changed objects. These requests modify the module's memory, so they run in a separate replay.
 
 use std::collections::BTreeSet;
 
@@ -14,32 +14,34 @@ use serde_json::Value;
 use super::{Finding, Report, join_some};
 use crate::{OfflineError, Replay, client_response};
 
-/// The only user whom the engine tells about the script's variables. Its fuel grows with the module's memory.
+/// The only user that may send `$variables` requests. Its fuel limit grows with the module's memory.
 const OPERATOR: &str = "operator:long:variables";
-/// The feature level from which [`OPERATOR`] has that fuel.
+/// First feature level at which [`OPERATOR`] gets a fuel limit that grows with the module's memory.
 const LONG_WORK_LEVEL: u8 = 6;
-/// The user whose query older engines answer, with the top-level variables that have changed since the start.
+/// The user for the `$variables` query of older TypeScript engines, which returns the top-level variables changed since
+/// startup.
 const OLD_OPERATOR: &str = "operator:variables";
 const VARIABLES_CALL: &[u8] = br#"{"$variables": {}}"#;
 const NAMES_SHOWN: usize = 8;
 
 #[derive(Deserialize)]
-struct Answer<T> {
+struct OkResponse<T> {
     ok: T,
 }
 
 #[derive(Default, Deserialize)]
 struct Changes {
-    /// `FILE: NAME` of the author's variables.
+    /// Changed variables in the service's own code, as `FILE: NAME`.
     variables: BTreeSet<String>,
-    /// The packages that have changed values of their own.
+    /// Dependencies whose internal state has changed.
     packages: BTreeSet<String>,
-    /// Why the module has failed to answer.
+    /// The error, if a `$variables` request has failed.
     #[serde(skip)]
     failure: Option<String>,
 }
 
-/// Checks the module that has run the requests on `machine`. Reports nothing for modules in other languages.
+/// Reports the variables that requests have changed, if `machine` runs a TypeScript service. Reports nothing for other
+/// languages.
 pub(super) fn check<'h>(
     interface: &str,
     machine: &mut Machine,
@@ -51,7 +53,7 @@ pub(super) fn check<'h>(
         None if is_typescript(interface) => (watch(start_replay()?, machine.level())?, "variable"),
         None => return Ok(()),
     };
-    // The functions with floats are the engine's, and tell the script's author nothing.
+    // Drop the float warning: it lists functions of the TypeScript engine, not of the author's script.
     report.results.retain(|result| result.name != "floats");
     report.floats.clear();
     let [variables, packages] =
@@ -82,11 +84,11 @@ fn user(name: &str) -> User {
 fn ask_old_engine(machine: &mut Machine) -> Option<BTreeSet<String>> {
     let outcome = machine.query_as(Some(&user(OLD_OPERATOR)), None, VARIABLES_CALL);
     let Ok(QueryOutcome::Answered { result: RequestResult::Reply(reply), .. }) = outcome else { return None };
-    serde_json::from_slice(&reply).ok().map(|Answer { ok }| ok)
+    serde_json::from_slice(&reply).ok().map(|OkResponse { ok }| ok)
 }
 
-/// Runs the history, which ends at the feature level `last_level`. Asks at growing intervals, because a variable may
-/// have its first value again at the end.
+/// Replays the history, whose final feature level is `last_level`, and collects the changed variables. Samples at
+/// exponentially growing intervals, because a variable may be back at its initial value by the end.
 fn watch(mut replay: Replay<'_>, last_level: Option<u8>) -> Result<Changes, OfflineError> {
     let until = replay.history().committed().ok_or(OfflineError::Empty)?;
     let mut changes = Changes::default();
@@ -105,15 +107,15 @@ fn watch(mut replay: Replay<'_>, last_level: Option<u8>) -> Result<Changes, Offl
 }
 
 impl Changes {
-    /// Adds the changes that the module has found since it was last asked.
+    /// Sends a `$variables` request, and merges the reported changes into `self`.
     fn ask(&mut self, machine: &mut Machine) -> Result<(), OfflineError> {
         let result =
             machine.try_request(&user(OPERATOR), &Bytes::from_static(VARIABLES_CALL)).map_err(OfflineError::Query)?;
         let read = |reply: &[u8]| {
-            serde_json::from_slice::<Answer<Self>>(reply).map_err(|_| String::from_utf8_lossy(reply).into_owned())
+            serde_json::from_slice::<OkResponse<Self>>(reply).map_err(|_| String::from_utf8_lossy(reply).into_owned())
         };
         match client_response(&result).map_err(ToString::to_string).and_then(read) {
-            Ok(Answer { ok }) => {
+            Ok(OkResponse { ok }) => {
                 self.variables.extend(ok.variables);
                 self.packages.extend(ok.packages);
             }

@@ -1,4 +1,4 @@
-//! Finds the collections in a state, and reads them as tables.
+//! Finds the lists, sets and maps in a module's state, and presents them as tables.
 
 use bytes::Bytes;
 
@@ -8,20 +8,20 @@ use super::{
     records::{put_map, put_text},
 };
 
-/// Name of the collection of all values that are in no other one.
+/// Name of the pseudo-collection of all scalar fields outside any collection.
 const FIELDS: &str = "_fields";
-/// Name of the collection if the state is no struct.
+/// Name given to the root value if it isn't a struct.
 const STATE: &str = "state";
-/// Names of the columns for the key of a map, and for an item that is no struct.
+/// Column names for a map's key, and for an item that isn't a struct.
 const KEY: &str = "$key";
 const VALUE: &str = "$value";
 
-/// A list, a set or a map of a state.
+/// A list, set or map within a module's state.
 #[derive(Debug, Clone)]
 pub struct Collection {
-    /// The names of the fields that lead to the collection, such as `accounts.logins`.
+    /// Dotted field path of the collection, such as `accounts.logins`.
     pub name: String,
-    /// One valid array or map.
+    /// The collection as a valid MessagePack array or map.
     encoded: Bytes,
 }
 
@@ -51,7 +51,7 @@ impl ReadableState {
         collections
     }
 
-    /// Returns one of the [collections](Self::collections), or any other array or map by the keys that lead to it.
+    /// Returns the array or map at the dotted path `name`, or else the [collection](Self::collections) with that name.
     #[must_use]
     pub fn collection(&self, name: &str) -> Option<Collection> {
         let found = name.split('.').try_fold(self.value(), |map, wanted| {
@@ -64,7 +64,7 @@ impl ReadableState {
     }
 }
 
-/// Returns the fields of a struct with their full names, the last one first.
+/// Returns a struct's fields, with `prefix` prepended to their names, in reverse order for use as a stack.
 fn named_fields<'a>(prefix: &str, value: Packed<'a>) -> Vec<(String, Packed<'a>)> {
     let mut fields: Vec<_> = value.fields().map(|(key, value)| (format!("{prefix}{}", key.to_text()), value)).collect();
     fields.reverse();
@@ -77,7 +77,7 @@ impl Collection {
         Packed::of_valid(&self.encoded).count().unwrap_or_default() as u64
     }
 
-    /// Finds the columns, for which it reads the whole collection.
+    /// Returns a tabular view of the collection. Scans all items to determine the columns.
     #[must_use]
     pub fn table(&self) -> Table<'_> {
         let items = Packed::of_valid(&self.encoded);
@@ -91,7 +91,8 @@ impl Collection {
     }
 }
 
-/// Returns the fields of all items, and whether some items have no fields. None if the items are maps, and no structs.
+/// Returns the union of the items' field names, and whether any item isn't a map. Returns `None` if the keys are too
+/// many or don't look like field names.
 fn find_fields(items: Packed<'_>) -> Option<(Vec<Packed<'_>>, bool)> {
     let (mut fields, mut has_other_items) = (Vec::new(), false);
     for item in items.values() {
@@ -106,15 +107,16 @@ fn find_fields(items: Packed<'_>) -> Option<(Vec<Packed<'_>>, bool)> {
     Some((fields, has_other_items))
 }
 
-/// Finds `key` among `fields`. It usually has the same `place` there as in its item.
+/// Returns the index of `key` in `fields`. Tries `place`, the key's index in its own item, first.
 fn column_of(fields: &[Packed<'_>], key: Packed<'_>, place: usize) -> Option<usize> {
     if fields.get(place) == Some(&key) { Some(place) } else { fields.iter().position(|field| *field == key) }
 }
 
-/// A collection with a row for each item.
+/// Tabular view of a [`Collection`], with one row per item.
 #[derive(Debug)]
 pub struct Table<'a> {
-    /// `$key` in a map, then the fields of the items, and `$value` if some items have no fields.
+    /// Column names: `$key` if the collection is a map, then the items' fields, then `$value` if some items aren't
+    /// structs.
     pub columns: Vec<String>,
     items: Packed<'a>,
     has_keys: bool,

@@ -1,4 +1,4 @@
-//! Finds the values in which two states differ.
+//! Computes a structural diff of two module states.
 
 use std::collections::HashMap;
 
@@ -10,26 +10,26 @@ use super::{
 };
 use crate::OfflineError;
 
-/// How many differences are kept. The others are only counted.
+/// Maximum number of differences to report. Further differences are only counted.
 const DIFFERENCES_MAX: usize = 50;
-/// A collection of more bytes than this is shown by the number of its entries.
+/// Collections larger than this are displayed as their entry count only.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// A difference between two states.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateDifference {
-    /// The fields and keys that lead to the value, such as `lots[3].price`.
+    /// Path of the value, such as `lots[3].price`.
     pub path: String,
-    /// The value in the first state. None if only the second one has it.
+    /// The old value. `None` if the value was added.
     pub before: Option<Value>,
-    /// The value in the second state. None if only the first one has it.
+    /// The new value. `None` if the value was removed.
     pub after: Option<Value>,
 }
 
 /// The differences between two states.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StateDifferences {
-    /// The first differences of each collection.
+    /// Up to `DIFFERENCES_MAX` differences, drawn evenly from the state's fields and tables.
     pub first: Vec<StateDifference>,
     /// The number of all differences.
     pub total: usize,
@@ -38,7 +38,7 @@ pub struct StateDifferences {
 }
 
 impl StateDifferences {
-    /// Compares two states. None if one of them isn't [readable](ModuleState::readable).
+    /// Compares two states. Returns `None` if either isn't [readable](ModuleState::readable).
     pub(crate) fn between(before: &ModuleState, after: &ModuleState) -> Result<Option<Self>, OfflineError> {
         let Some((old, new)) = before.readable()?.zip(after.readable()?) else { return Ok(None) };
         let mut search = Search::new();
@@ -49,7 +49,7 @@ impl StateDifferences {
 }
 
 pub(super) struct Search {
-    /// The first differences of each field and each table of the state.
+    /// The first differences found, grouped by struct field or SQL table.
     groups: Vec<Vec<StateDifference>>,
     pub(super) total: usize,
 }
@@ -77,7 +77,8 @@ impl Search {
     }
 
     pub(super) fn finish(self) -> StateDifferences {
-        // Take equally many of each group, so that a large index doesn't hide the change that caused it.
+        // Sample the groups evenly, so that many changes in a secondary index don't crowd out the change that caused
+        // them.
         let mut ranked: Vec<_> = self.groups.into_iter().flat_map(|group| (0..).zip(group)).enumerate().collect();
         ranked.sort_by_key(|(_, (rank, _))| *rank);
         ranked.truncate(DIFFERENCES_MAX);
@@ -86,7 +87,8 @@ impl Search {
         StateDifferences { first, total: self.total, tables: Vec::new() }
     }
 
-    /// `is_field` says that the values are in no collection.
+    /// Recursively diffs two values at `path`. `is_field` is true if `path` consists only of struct fields, outside any
+    /// collection.
     fn compare(&mut self, path: &str, before: Packed<'_>, after: Packed<'_>, is_field: bool) {
         match (before.token(), after.token()) {
             _ if before == after => {}
@@ -118,6 +120,7 @@ impl Search {
         let at = |index: usize| format!("{path}[{index}]");
         let (mut before, mut after): (Vec<Item<'_>>, Vec<Item<'_>>) =
             (before.values().enumerate().collect(), after.values().enumerate().collect());
+        // Trim the common prefix and suffix.
         let equal = before.iter().zip(&after).take_while(|(before, after)| before == after).count();
         before.drain(..equal);
         after.drain(..equal);
@@ -125,13 +128,16 @@ impl Search {
             before.pop();
             after.pop();
         }
+        // Compare by position if the items were only reordered, or if that yields no more differences than matching by
+        // value.
         let (removed, added) = (without(&before, &after), without(&after, &before));
         let in_place = before.iter().zip(&after).filter(|(before, after)| before != after);
         let is_reordered = removed.is_empty() && added.is_empty();
         if before.len() == after.len() && (is_reordered || in_place.clone().count() <= removed.len() + added.len()) {
             return in_place.for_each(|(before, after)| self.compare(&at(after.0), before.1, after.1, false));
         }
-        // A struct with the same first field, which is usually its id, is the same item with changes.
+        // Pair a removed struct with an added struct if their first fields, usually ids, are equal. Diff such a pair as
+        // one modified item.
         let mut by_id = HashMap::new();
         for item in &added {
             by_id.extend(item.1.fields().next().map(|id| (id, *item)));
@@ -156,7 +162,7 @@ impl Search {
     }
 }
 
-/// Returns the `items` whose values aren't among `others`. Equal values count as often as they occur.
+/// Returns the multiset difference `items - others`, comparing by value.
 fn without<'a>(items: &[Item<'a>], others: &[Item<'a>]) -> Vec<Item<'a>> {
     let mut counts: HashMap<Packed<'a>, usize> = HashMap::new();
     others.iter().for_each(|(_, value)| *counts.entry(*value).or_default() += 1);

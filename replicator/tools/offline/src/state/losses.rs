@@ -1,4 +1,5 @@
-//! Finds the data that one version of a module has written, and that the next version doesn't keep.
+//! Detects data loss in a module swap, by comparing the old module's snapshot with the new module's snapshot after the
+//! restore.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -11,12 +12,12 @@ use super::{
 };
 use crate::OfflineError;
 
-/// How many losses are named. The others are counted together.
+/// Maximum number of paths for which losses are listed. Further losses are summed under `OTHERS`.
 const NAMED_MAX: usize = 100;
 const OTHERS: &str = "(others)";
 const EMPTY_MAP: &[u8] = &[0x80];
 
-/// What a [`Loss`] counts.
+/// The unit of [`Loss::count`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LossKind {
     /// Values of a field that the new version doesn't have.
@@ -25,9 +26,9 @@ pub enum LossKind {
     Entries,
     /// Values that the new version has replaced.
     Values,
-    /// Records of a module that is no service.
+    /// Snapshot records of a module that isn't a service.
     Records,
-    /// Bytes by which a state without records has shrunk.
+    /// Bytes by which a snapshot of unknown format has shrunk.
     Bytes,
     /// Rows of a table that a migration drops.
     Table,
@@ -35,7 +36,8 @@ pub enum LossKind {
     Column,
     /// Rows that a migration deletes.
     Rows,
-    /// Statements of migrations that may harm data, as the module says. [`Loss::what`] has its words.
+    /// A migration statement that the module reports as potentially destructive. [`Loss::what`] holds the module's
+    /// message.
     Risk,
 }
 
@@ -56,14 +58,15 @@ impl LossKind {
     }
 }
 
-/// Data of one kind that the new version doesn't keep.
+/// Data at one path that a swap to the new module version would lose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
     /// A path such as `orders[].note`, a table, a column such as `orders.note`, or a kind of records.
     pub what: String,
     pub kind: LossKind,
     pub count: u64,
-    /// For the entries of a collection: a table that has gained as many rows, and so may have them now.
+    /// For lost collection entries: a SQL table that has gained the same number of rows, so the entries may have moved
+    /// there.
     pub moved_to: Option<String>,
 }
 
@@ -88,13 +91,14 @@ impl fmt::Display for Loss {
 /// All data that a swap of modules loses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Losses {
-    /// Whether the schemas differ. Then values may change on purpose, and a conversion may have moved the listed ones.
+    /// True if the modules' schema versions differ. Values may then change on purpose, and a migration may have moved
+    /// the data in `list` elsewhere.
     pub migrates: bool,
     pub list: Vec<Loss>,
 }
 
 impl Losses {
-    /// Compares the state that the old version has `written` with what the new version has `kept` of it.
+    /// Compares the old module's snapshot (`written`) with the new module's snapshot right after restoring it (`kept`).
     pub(crate) fn between(written: &ModuleState, kept: &ModuleState) -> Result<Self, OfflineError> {
         let mut search = Search::new(written.schema() != kept.schema());
         let (old, new) = (&written.stream, &kept.stream);
@@ -102,7 +106,8 @@ impl Losses {
             return Ok(search.finish());
         }
         if let Some((old, new)) = old.service_state().zip(new.service_state()) {
-            // A unit struct, whose data is all in tables, isn't encoded as a map.
+            // If all data has moved to SQL tables, the new state is a unit struct, which isn't encoded as a map. Treat
+            // it as an empty map.
             search.compare(
                 old,
                 if old.has_names() && new.is_blank() { Packed::of_valid(EMPTY_MAP) } else { new },
@@ -126,8 +131,8 @@ impl Losses {
 }
 
 impl Loss {
-    /// Looks among the tables that have `grown` for the one to which a collection has moved. It still counts as lost,
-    /// because equal numbers don't prove that every field has moved.
+    /// Sets `moved_to` to a table in `grown` that has gained exactly `count` rows, preferring the collection's name.
+    /// The entries still count as lost, because equal counts don't prove that every field has moved.
     fn find_table(&mut self, grown: &[(String, u64)]) {
         let fitting = grown.iter().filter(|(_, rows)| self.kind == LossKind::Entries && *rows == self.count);
         self.moved_to = fitting.min_by_key(|(table, _)| *table != self.what).map(|(table, _)| table.clone());
@@ -146,11 +151,12 @@ impl Search {
         Self { migrates, path: String::new(), found: BTreeMap::new() }
     }
 
-    /// Without `is_same_item`, the values may belong to different items of a collection, so only missing fields count.
+    /// Recursively records the data in `old` that `new` lacks. If `is_same_item` is false, the values may belong to
+    /// different items of a collection, so only missing fields count.
     fn compare(&mut self, old: Packed<'_>, new: Packed<'_>, is_same_item: bool) {
         match (old.token(), new.token()) {
             _ if old == new || old.is_blank() => {}
-            // A map with one entry may be another variant of an enum.
+            // Single-entry maps may be different variants of an enum.
             (Token::Map(1), Token::Map(1)) if !is_same_item => {}
             (Token::Map(_), Token::Map(_)) => self.compare_maps(old, new, is_same_item),
             (Token::Array(_) | Token::Map(_), Token::Array(_) | Token::Map(_)) => {
@@ -169,20 +175,21 @@ impl Search {
             let step = key.name().filter(|_| is_struct).unwrap_or("[]");
             self.within(step, |search| search.compare(old, new, is_same_item));
         });
-        // A struct whose fields all have one type looks like a map. An empty struct is rare, and an emptied map isn't.
+        // A struct whose fields all have one type looks like a map. If `new` is empty, assume an emptied map, because
+        // empty structs are rare.
         let may_be_struct = is_struct || old.has_names() && !new.is_blank();
         if may_be_struct {
             for (key, value) in missing.into_iter().filter(|(_, value)| !value.is_blank()) {
                 self.within(&key.to_text(), |search| search.follow_field(value, &added, is_same_item));
             }
         } else if is_same_item {
-            // A conversion may have changed the keys.
+            // A migration may have changed the keys, so added keys offset missing keys.
             self.add(LossKind::Entries, missing.len().saturating_sub(if self.migrates { added.len() } else { 0 }));
         }
     }
 
-    /// Looks for the value of a missing field among the `added` fields, to which an alias or a conversion may have moved
-    /// it. Otherwise the value is lost.
+    /// Looks for a removed field's `value` among the `added` fields, in case the field was renamed or moved. Records a
+    /// loss if there is no match.
     fn follow_field(&mut self, value: Packed<'_>, added: &[Field<'_>], is_same_item: bool) {
         let mut candidates = added.iter().take(FIELDS_MAX).map(|(_, value)| *value);
         if candidates.clone().any(|other| other == value || other.is_struct() && other.values().any(|of| of == value)) {
@@ -200,7 +207,7 @@ impl Search {
 
     /// Compares two arrays, or an array and a map, item by item.
     fn compare_items(&mut self, old: Packed<'_>, new: Packed<'_>, is_same_item: bool) {
-        // A set may have another order in the new version.
+        // Compare order-independent hashes, because the new version may order a set differently.
         let sum = |items: Packed<'_>| items.values().map(|item| xxh3_64(item.encoded())).fold(0, u64::wrapping_add);
         if sum(old) == sum(new) {
             return;
@@ -212,7 +219,7 @@ impl Search {
         self.within("[]", |search| old.values().zip(new.values()).for_each(|(a, b)| search.compare(a, b, are_aligned)));
     }
 
-    /// Runs `work` with a path that is one `step` longer.
+    /// Runs `work` with `step` temporarily appended to `self.path`.
     fn within(&mut self, step: &str, work: impl FnOnce(&mut Self)) {
         let length = self.path.len();
         if length > 0 && step != "[]" {
@@ -240,7 +247,7 @@ impl Search {
     }
 }
 
-/// Whether a number has only become a wider type.
+/// Returns true if `new` is the same number as `old`, in a wider type.
 fn is_same_number(old: Token<'_>, new: Token<'_>) -> bool {
     match (old, new) {
         (Token::Integer(old), Token::Single(new)) => old == new as i128,

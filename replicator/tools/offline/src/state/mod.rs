@@ -1,8 +1,8 @@
-//! Reads the state that a module writes for its next version: for exports, and to find changes and losses.
+//! Reads a module's logical snapshot (the state that it exports in a swap), for data exports, diffs and loss detection.
 //!
 //! A service writes its state as MessagePack with the names of its fields (`statemachine/service/src/saved.rs`), after
-//! the SQLite file of its tables if it has any. Other modules write records, which they may be able to show as JSON. A
-//! large state is kept in a temporary file, and read in place, so time and memory grow no faster than the state.
+//! the SQLite file of its tables if it has any. Other modules write records, which they may be able to render as JSON.
+//! A large state is kept in a temporary file, and read in place, so time and memory grow no faster than the state.
 
 mod collections;
 mod differences;
@@ -25,23 +25,24 @@ pub use self::{
 };
 use crate::{OfflineError, spool::Spool};
 
-/// The first bytes of a service's state: the header of a MessagePack array with two items, the timers and the stored
-/// answers.
+/// The first bytes of a service's state: the header of a MessagePack array with two items, the timers and the cached
+/// responses.
 const BEGIN: [u8; 3] = [0xdc, 0, 2];
 /// The first bytes of a state that begins with a database. The size of its file follows as a `u64`, and then the file.
 const DATABASE: &[u8] = b"rsm-sql1";
-/// The length that ends the records of a snapshot (`docs/reference/guest-abi.md`). Their number follows.
+/// Sentinel length that marks the end of a snapshot's records (`docs/reference/guest-abi.md`). The record count
+/// follows.
 const END: [u8; 4] = [0xff; 4];
 const END_BYTES: usize = 12;
 
-/// The state that a module has written.
+/// A module's logical snapshot: the serialised state that it exports for its successor in a swap.
 pub struct ModuleState {
     stream: Stream,
     module: SharedModule,
 }
 
 impl ModuleState {
-    /// Lets the machine's active module write its state. `progress` gets the number of bytes written so far.
+    /// Exports the snapshot of the active module of `machine`. `progress` gets the number of bytes written so far.
     pub(crate) fn of(
         machine: &mut Machine,
         modules: &dyn ModuleSource,
@@ -55,7 +56,7 @@ impl ModuleState {
         Ok(Self { stream, module })
     }
 
-    /// Returns the size of the state.
+    /// Returns the snapshot's size in bytes, including its framing.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.stream.bytes()
@@ -72,18 +73,20 @@ impl ModuleState {
         self.stream.first_difference(&other.stream)
     }
 
-    /// Whether two states have the same bytes after their databases.
+    /// Returns true if both snapshots have a SQLite database, and are identical apart from it.
     pub(crate) fn is_equal_beside_tables(&self, other: &Self) -> bool {
         let ((file, rest), (other_file, other_rest)) = (self.stream.split_database(), other.stream.split_database());
         file.is_some() && other_file.is_some() && rest == other_rest
     }
 
-    /// Opens the database of this state together with that of a `later` one. None if they are equal.
+    /// Opens the SQLite databases of this snapshot and of `later` in one connection. Returns `None` if the files are
+    /// identical.
     fn open_databases<'a>(&'a self, later: &'a Self) -> rusqlite::Result<Option<tables::Databases<'a>>> {
         tables::Databases::open(self.stream.split_database().0, later.stream.split_database().0)
     }
 
-    /// Decodes the state for people, without its tables. None if the module is no service, and doesn't show its records.
+    /// Decodes the snapshot for display, without its SQL tables. Returns `None` if the module isn't a service and
+    /// doesn't render its records as JSON.
     ///
     /// # Errors
     /// If the module can't be run, or a temporary file can't be written.
@@ -106,7 +109,7 @@ pub(crate) fn active_module(machine: &Machine, modules: &dyn ModuleSource) -> Re
     prepare(hash, &modules.module(&hash).ok_or(OfflineError::NoModule(hash))?).map_err(OfflineError::Query)
 }
 
-/// A state as one valid MessagePack value.
+/// A module's state, encoded as one valid MessagePack value.
 #[derive(Debug, Clone)]
 pub struct ReadableState(Bytes);
 
@@ -118,10 +121,11 @@ impl ReadableState {
     }
 }
 
-/// Any bytes, split as if they were records `{u32 len; len bytes}`. The SDK writes such records.
+/// A snapshot, parsed leniently as the SDK's `{u32 len; len bytes}` records. Parsing is lossless even for other
+/// formats.
 #[derive(Debug, PartialEq, Eq)]
 struct Stream {
-    /// The records, joined without their lengths. The last one may be incomplete.
+    /// The concatenated record payloads. The last record may be truncated.
     content: Bytes,
     lengths: Vec<u32>,
     /// The bytes after the last record.
@@ -148,7 +152,7 @@ impl Stream {
         (self.content.len() + 4 * self.lengths.len() + self.tail.len()) as u64
     }
 
-    /// Whether the bytes really are records.
+    /// Returns true if the snapshot ends with the SDK's trailer, and so really consists of records.
     fn has_records(&self) -> bool {
         self.tail.len() == END_BYTES && self.tail.starts_with(&END)
     }
@@ -171,7 +175,7 @@ impl Stream {
         split().map_or((None, &self.content[..]), |(file, rest)| (Some(file), rest))
     }
 
-    /// Returns a service's own state, without its tables, timers and stored answers. None for other modules.
+    /// Returns a service's own state, without its tables, timers and cached responses. None for other modules.
     fn service_state(&self) -> Option<Packed<'_>> {
         let mut rest =
             Some(self.split_database().1).filter(|content| self.has_records() && content.starts_with(&BEGIN))?;

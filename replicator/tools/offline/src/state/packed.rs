@@ -10,17 +10,18 @@ use serde_json::Value;
 
 /// Maximum depth of nested values, as in the decoder of services.
 const DEPTH_MAX: usize = 1_024;
-/// A map with more entries than this is taken for a collection, and not for a struct.
+/// A map with more entries than this is assumed to be a collection, not a struct.
 pub(super) const FIELDS_MAX: usize = 128;
 
-/// One valid MessagePack value. It is serialised as people want to read it: bytes in hexadecimal, and all keys as text.
+/// A borrowed, valid MessagePack value. Serialises in human-readable form: binary data as hex, and all map keys as
+/// strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Packed<'a>(&'a [u8]);
 
 /// A key of a map, and its value.
 pub(super) type Field<'a> = (Packed<'a>, Packed<'a>);
 
-/// A value, or the beginning of an array or a map with the number of its items.
+/// A MessagePack scalar, or the header of an array or map with its length.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Token<'a> {
     Null,
@@ -35,7 +36,7 @@ pub(super) enum Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// Reads the first token of `rest`. None if it is incomplete, or an extension.
+    /// Consumes the first token of `rest`. Returns `None` if the token is truncated, reserved or an extension type.
     #[inline]
     fn read(rest: &mut &'a [u8]) -> Option<Self> {
         let number = |rest: &mut &[u8], bytes: usize| {
@@ -69,7 +70,7 @@ impl<'a> Token<'a> {
         })
     }
 
-    /// Returns how many of the following values belong to this one.
+    /// Returns the number of directly nested values that follow this token. A map entry counts as two.
     const fn children(self) -> usize {
         match self {
             Self::Array(items) => items,
@@ -82,6 +83,7 @@ impl<'a> Token<'a> {
 impl<'a> Packed<'a> {
     /// Reads the first value of `rest`. None if it is invalid, or nested too deeply.
     pub(super) fn validate(rest: &mut &'a [u8]) -> Option<Self> {
+        // `left` counts the unread values of the current container, and `outer` stacks the counts of its ancestors.
         let (whole, mut left, mut outer) = (*rest, 1, Vec::new());
         while left > 0 {
             left -= 1;
@@ -117,7 +119,7 @@ impl<'a> Packed<'a> {
         if let Token::Array(count) | Token::Map(count) = self.token() { Some(count) } else { None }
     }
 
-    /// Whether the value holds no data.
+    /// Returns true for nil, and for an empty string, binary, array or map.
     pub(super) fn is_blank(self) -> bool {
         matches!(self.token(), Token::Null | Token::Text([]) | Token::Bytes([]) | Token::Array(0) | Token::Map(0))
     }
@@ -154,20 +156,20 @@ impl<'a> Packed<'a> {
         self.items().map_while(|(key, value)| Some((key?, value)))
     }
 
-    /// Returns the text of a key that could be the name of a field.
+    /// Returns the value as a string if it looks like a struct field name.
     pub(super) fn name(self) -> Option<&'a str> {
         let Token::Text(text @ [first, ..]) = self.token() else { return None };
         let name = str::from_utf8(text).ok().filter(|name| name.len() <= 64 && !first.is_ascii_digit())?;
         name.chars().all(|c| c.is_alphanumeric() || c == '_' || c == '-').then_some(name)
     }
 
-    /// Whether the value is a map whose keys could all be the names of fields.
+    /// Returns true if the value is a map of 1 to `FIELDS_MAX` entries whose keys all look like field names.
     pub(super) fn has_names(self) -> bool {
         matches!(self.token(), Token::Map(1..=FIELDS_MAX)) && self.fields().all(|(key, _)| key.name().is_some())
     }
 
-    /// Guesses whether the value is a struct, which is encoded like a map. The values of a map have one type, and its
-    /// keys are usually sorted.
+    /// Guesses whether a MessagePack map encodes a struct rather than a map collection. A collection's values have one
+    /// type, and its keys are usually sorted.
     pub(super) fn is_struct(self) -> bool {
         if !self.has_names() {
             return false;
@@ -181,7 +183,7 @@ impl<'a> Packed<'a> {
         !((are_variants || have_one_type) && (is_sorted || values.len() > 1 && are_equal_structs()))
     }
 
-    /// Returns a text as it is, and any other value as JSON.
+    /// Returns a string unquoted, binary data as hex, and any other value as JSON.
     #[must_use]
     pub fn to_text(self) -> Cow<'a, str> {
         match self.token() {
@@ -196,21 +198,22 @@ impl<'a> Packed<'a> {
         serde_json::to_value(self).expect("all keys are text")
     }
 
-    /// Like [`Self::to_json`], but an array or a map becomes a text in JSON.
+    /// Like [`Self::to_json`], but returns an array or map as a string containing its JSON, for a table cell.
     #[must_use]
     pub fn to_cell(self) -> Value {
         if self.count().is_some() { self.to_text().into() } else { self.to_json() }
     }
 }
 
-/// Calls `both` with each key that the maps `old` and `new` have, and its two values. Returns the entries that only `old`
-/// has, and those that only `new` has.
+/// Joins the maps `old` and `new` by key, and calls `both(key, old_value, new_value)` for each common key. Returns the
+/// unmatched entries, as `(only in old, only in new)`.
 pub(super) fn join_by_key<'a>(
     old: Packed<'a>,
     new: Packed<'a>,
     mut both: impl FnMut(Packed<'a>, Packed<'a>, Packed<'a>),
 ) -> (Vec<Field<'a>>, Vec<Field<'a>>) {
     let (mut old, mut new) = (old.fields().peekable(), new.fields().peekable());
+    // Fast path: walk the common prefix of keys without hashing.
     while let Some((&(key, before), &(other_key, after))) = old.peek().zip(new.peek())
         && key == other_key
     {

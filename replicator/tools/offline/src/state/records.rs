@@ -1,4 +1,4 @@
-//! Reads the states of modules that are no services, record by record.
+//! Reads the snapshots of plain SDK modules (not services), record by record.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -18,11 +18,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{ModuleState, Packed};
 use crate::{OfflineError, spool::Spool};
 
-/// Name of the collection of the records that a module doesn't show, although it shows others.
+/// Name of the collection for records that the module doesn't render as JSON.
 const UNKNOWN: &str = "_unknown";
 
-/// Converts the records to a MessagePack map with an array of rows for each collection. None if the module shows none
-/// of its records.
+/// Converts the records to a MessagePack map with an array of rows for each collection. None if the module renders none
+/// of its records as JSON.
 pub(super) fn readable(state: &ModuleState) -> Result<Option<Bytes>, OfflineError> {
     let mut presenter = Presenter::new(state.module.clone());
     let mut collections: BTreeMap<String, (u32, Spool)> = BTreeMap::new();
@@ -66,7 +66,7 @@ fn join(collections: BTreeMap<String, (u32, Spool)>) -> io::Result<Bytes> {
     joined.finish()
 }
 
-/// Appends the beginning of a MessagePack map.
+/// Appends the header of a MessagePack map with `entries` entries.
 pub(super) fn put_map(encoded: &mut Vec<u8>, entries: usize) {
     encoded.push(0xdf);
     encoded.extend((entries as u32).to_be_bytes());
@@ -83,20 +83,22 @@ enum Kind {
     Unnamed(Option<u8>),
 }
 
-/// Counts for each kind of records by how many `kept` has fewer than `written`.
+/// Returns, for each kind of record, how many fewer records `kept` has than `written`. `migrates` is true if their
+/// schema versions differ.
 pub(super) fn count_lost(
     written: &ModuleState,
     kept: &ModuleState,
     migrates: bool,
 ) -> Result<Vec<(String, usize)>, OfflineError> {
-    // Most records are kept unchanged, and need no name.
+    // Cancel out identical records by hash first, so that only changed records need to be rendered to find their kind.
     let mut surplus: HashMap<u64, i64> = HashMap::new();
     for (state, step) in [(written, 1), (kept, -1)] {
         state.stream.records().for_each(|record| *surplus.entry(xxh3_64(record)).or_default() += step);
     }
     let mut lost: BTreeMap<Kind, i64> = BTreeMap::new();
     for (state, other, step) in [(written, kept, 1), (kept, written, -1)] {
-        // If only one version shows records, it names those of both, so that the names match.
+        // Fall back to the other module version for rendering, so that kinds match even if only one version renders
+        // records.
         let mut presenters = [state, other].map(|state| Presenter::new(state.module.clone()));
         for record in state.stream.records() {
             let Some(left) = surplus.get_mut(&xxh3_64(record)).filter(|left| left.signum() == step) else { continue };
@@ -106,7 +108,8 @@ pub(super) fn count_lost(
             *lost.entry(kind).or_default() += step;
         }
     }
-    // Another schema may begin its records with other bytes, so there only their total number tells of a loss.
+    // A new schema may use different first bytes, so in a migration unnamed records count as lost only if their total
+    // has dropped.
     let unnamed: i64 = lost.iter().filter(|(kind, _)| matches!(kind, Kind::Unnamed(_))).map(|(_, count)| count).sum();
     let named = lost.into_iter().filter(|(_, count)| *count > 0).filter_map(|(kind, count)| match kind {
         Kind::Named(name) => Some((name, count as usize)),
@@ -117,7 +120,8 @@ pub(super) fn count_lost(
     Ok(named.collect())
 }
 
-/// Returns the collection of a record, and its row. None if the module doesn't show the record in that form.
+/// Has the module render `record` as `{"COLLECTION": {…}}`, and returns the collection's name and the row. Returns
+/// `None` for any other rendering.
 fn show(presenter: &mut Presenter, record: &[u8]) -> Result<Option<(String, Row)>, OfflineError> {
     let shown = presenter.show(Shown::Record(record)).map_err(OfflineError::Query)?;
     let shown = shown.and_then(|shown| serde_json::from_str::<BTreeMap<String, Row>>(&shown).ok());

@@ -1,4 +1,5 @@
-//! Merges data segments. Go begins a new one after every few zeros, which makes many more than the host accepts.
+//! Merges wasm data segments. Go starts a new segment after every short run of zeros, which exceeds the host's limit on
+//! segments.
 
 use replicator_machine::load::MODULE_BYTES_MAX;
 use wasm_encoder::{ConstExpr, DataSection};
@@ -7,8 +8,8 @@ use wasmparser::{Data, DataKind, DataSectionReader, Operator};
 /// Segments are merged if at most this many zeros lie between them.
 const GAP_BYTES_MAX: usize = 256;
 
-/// Returns the merged segments. None if merging could change their effect, because one has no fixed address or two
-/// overlap, or if it would make the module too large.
+/// Returns the merged segments. None if merging could change their effect, because a segment has no fixed address or
+/// two overlap, or if it would make the module too large.
 pub(super) fn merge(segments: DataSectionReader<'_>) -> Option<DataSection> {
     let placed =
         segments.into_iter().map(|segment| segment.ok().and_then(|segment| Some((address(&segment)?, segment.data))));

@@ -1,4 +1,5 @@
-//! Appends the shim to a guest. All indexes of the guest stay, and so its tables and names remain right.
+//! Statically links the WASI shim into a guest module. The guest's indexes are preserved, so its tables and name
+//! section stay valid.
 //!
 //! ```text
 //! functions:  guest's imports │ guest's functions │ shim's imports │ shim's functions
@@ -23,9 +24,10 @@ use super::{LinkError, MARK, data, outline::Outline};
 
 /// The most pages that a 32-bit memory can have.
 const PAGES_MAX: u64 = 1 << 16;
-/// The function that the shim exports if the guest doesn't.
+/// Export that locates the panic message. The shim provides it if the guest doesn't.
 const PANIC_BUFFER: &str = "rsm_panic_buf";
-/// The global that the shim exports if the guest doesn't (`shim/setup.wat`).
+/// Exported global with the address at which the host writes the time and seed for initialisation. The shim provides it
+/// if the guest doesn't (`shim/setup.wat`).
 const SETUP: &str = "rsm_setup";
 
 /// The ids of all but custom sections, in the order that they have in a module.
@@ -48,7 +50,7 @@ struct Linker<'a> {
     served: &'a [u32],
 }
 
-/// Translates the shim's indexes to those in the linked module.
+/// Maps the shim's indexes to indexes in the linked module.
 impl Reencode for Linker<'_> {
     type Error = Infallible;
 
@@ -116,7 +118,7 @@ impl Linker<'_> {
         Ok(section)
     }
 
-    /// Adds the page that the shim hides from the guest (`shim/memory.wat`).
+    /// Builds the memory section, with one extra page that the shim hides from the guest (`shim/memory.wat`).
     fn memories(&self) -> Result<MemorySection, Error> {
         let mut section = MemorySection::new();
         for memory in &self.guest.memories {
@@ -143,7 +145,8 @@ impl Linker<'_> {
         Ok(section)
     }
 
-    /// Returns the address at which the guest takes its setup, or else that of the hidden page.
+    /// Returns the initialiser of the `rsm_setup` global: the guest's own if it exports one, or else the address of the
+    /// shim's hidden page.
     fn setup_address(&self) -> Result<ConstExpr, Error> {
         let own = self.guest.exported_global(SETUP).and_then(|index| self.guest.globals.get(index as usize));
         match own.filter(|global| global.ty.content_type == ValType::I32) {
@@ -152,7 +155,8 @@ impl Linker<'_> {
         }
     }
 
-    /// Returns the guest's export `name`, if the shim wraps it. One of a wrong type stays, for the load checks to name.
+    /// Returns the index of the guest's exported function `name`, if the shim wraps it. An export with the wrong
+    /// signature stays unwrapped, so that module validation reports it.
     fn wrapped(&self, name: &str) -> Option<u32> {
         let wrapper = self.shim.exported_function(name).filter(|_| name.starts_with("rsm_"))?;
         self.guest.exported_function(name).filter(|index| self.guest.type_of(*index) == self.shim.type_of(wrapper))
@@ -222,7 +226,7 @@ fn forwarder(signature: &FuncType, target: Option<u32>) -> Function {
     function
 }
 
-/// Copies a body, with calls of the functions `size` and `grow` in place of `memory.size` and `memory.grow`.
+/// Copies a function body, replacing `memory.size` and `memory.grow` with calls of the functions `size` and `grow`.
 fn with_memory_calls(body: &FunctionBody<'_>, size: u32, grow: u32) -> Result<Vec<u8>, Error> {
     let (bytes, start) = (body.as_bytes(), body.range().start);
     let (mut copy, mut copied) = (Vec::with_capacity(bytes.len()), 0);

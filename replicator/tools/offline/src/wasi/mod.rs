@@ -2,7 +2,7 @@
 //!
 //! The implementation of WASI, the *shim*, is written in wasm's text format in the folder `shim`, and committed as
 //! `generated/shim.wasm`. A test compares the two, and says how to update the file. Any change of the shim or of the
-//! linker changes the hashes of linked modules, but no module that a cluster has already.
+//! linker changes the hashes of linked modules, but doesn't affect modules that are already deployed.
 
 mod data;
 mod link;
@@ -19,7 +19,7 @@ const SHIM: &[u8] = include_bytes!("generated/shim.wasm");
 const PREVIEW_1: &str = "wasi_snapshot_preview1";
 /// Name of the empty custom section that marks a linked module.
 const MARK: &str = "rsm_wasi";
-/// How many imports an error names.
+/// Maximum number of imports that an error message lists.
 const SHOWN: usize = 8;
 
 /// Why a module with imports can't be linked, and what its author can do.
@@ -42,8 +42,8 @@ impl From<BinaryReaderError> for LinkError {
     }
 }
 
-/// Returns the module with WASI linked in: always the same bytes for the same module. Returns None if there is nothing
-/// to link, because the bytes import nothing, or aren't a core module, which the load checks report.
+/// Returns `module` with WASI linked in. The output is deterministic. Returns `None` if `module` has no imports, or
+/// isn't a core wasm module, which later validation reports.
 ///
 /// # Errors
 /// If the module has imports, and can't be linked.
@@ -69,7 +69,7 @@ pub(crate) fn is_linked(module: &[u8]) -> bool {
     payloads.any(|payload| matches!(payload, Payload::CustomSection(section) if section.name() == MARK))
 }
 
-/// Adds the usual cause in WASI modules to the message of each failed check of determinism.
+/// Appends a hint about the usual cause in WASI modules, an in-memory random generator, to failed determinism checks.
 pub(crate) fn explain_differences(report: &mut Report) {
     const CAUSE: &str = "Under WASI the usual cause is a random generator in memory, which a swap resets although all \
         replicas stay equal. It orders Go's maps and Rust's HashMap and HashSet: sort the keys, or use BTreeMap. It is \

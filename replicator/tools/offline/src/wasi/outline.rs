@@ -1,4 +1,4 @@
-//! Reads what the linker needs to know of a module.
+//! Parses the sections of a wasm module that the linker needs.
 
 use std::ops::Range;
 
@@ -14,11 +14,11 @@ pub(super) fn has_imports(module: &[u8]) -> bool {
         && payloads.any(|payload| matches!(payload, Payload::ImportSection(imports) if imports.count() > 0))
 }
 
-/// The parsed sections of a module. It isn't validated: the load checks do that after linking.
+/// The parsed sections of a module. It isn't validated: validation follows linking.
 #[derive(Default)]
 pub(super) struct Outline<'a> {
     pub(super) bytes: &'a [u8],
-    /// The id and the place of each section, except for debug information, whose offsets linking would make wrong.
+    /// The id and byte range of each section, except DWARF sections, whose offsets linking would invalidate.
     pub(super) sections: Vec<(u8, Range<usize>)>,
     pub(super) types: Vec<FuncType>,
     pub(super) imports: Vec<Import<'a>>,

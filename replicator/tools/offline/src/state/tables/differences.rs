@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{Databases, NEW, OLD, SqlTable, quoted};
 use crate::{StateDifference, state::differences::Search};
 
-/// The name of a row's number that a column is least likely to hide.
+/// The alias of SQLite's rowid that is least likely to be shadowed by a column.
 const ROWID: &str = "_rowid_";
 
 impl Databases<'_> {
@@ -84,6 +84,7 @@ impl Databases<'_> {
                 }
             }
         }
+        // Skip the search for inserted rows if the row counts show that there are none.
         if self.count_rows(new)? + removed == self.count_rows(old)? {
             return Ok(());
         }
@@ -101,7 +102,8 @@ impl Databases<'_> {
     }
 }
 
-/// Writes `pattern` for each of the `columns`, with the column's name in place of `#`.
+/// Expands `pattern` for each of `columns`, replacing `#` with the quoted column name, and joins the results with
+/// `separator`.
 fn list(columns: &[String], pattern: &str, separator: &str) -> String {
     columns.iter().map(|column| pattern.replace('#', &quoted(column))).collect::<Vec<_>>().join(separator)
 }
@@ -111,7 +113,7 @@ fn join_filled(parts: &[String], separator: &str) -> String {
     parts.iter().filter(|part| !part.is_empty()).cloned().collect::<Vec<_>>().join(separator)
 }
 
-/// Converts a value as the fields of a state are shown: bytes become hexadecimal text.
+/// Converts a SQLite value to JSON. Blobs become hex strings, as elsewhere in a state diff.
 fn json(value: ValueRef<'_>) -> Value {
     match value {
         ValueRef::Null => Value::Null,

@@ -6,11 +6,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{Databases, NEW, OLD, SqlTable, quoted};
 use crate::{Loss, LossKind};
 
-/// What a swap does to the rows of a database.
+/// The data that a module swap drops from a database, and the rows that it adds.
 #[derive(Debug, Default)]
 pub(in crate::state) struct TableLosses {
     pub(in crate::state) list: Vec<Loss>,
-    /// The tables that have more rows than before, each with the number of these.
+    /// The number of rows that each new or modified table has gained, possibly 0.
     pub(in crate::state) grown: Vec<(String, u64)>,
 }
 
@@ -23,7 +23,7 @@ impl TableLosses {
 }
 
 impl Databases<'_> {
-    /// Finds what the later database lacks. Renamed tables and columns are no loss.
+    /// Finds the tables, columns and rows that the new database lacks. Renamed tables and columns don't count as lost.
     pub(in crate::state) fn losses(&self) -> Result<TableLosses> {
         let (old_tables, new_tables, mut losses) = (self.tables(OLD)?, self.tables(NEW)?, TableLosses::default());
         let mut created: Vec<_> = new_tables.iter().filter(|new| new.find_in(&old_tables).is_none()).collect();
@@ -40,7 +40,7 @@ impl Databases<'_> {
         }
         let indexes = self.contentless_indexes(NEW)?;
         for index in self.contentless_indexes(OLD)?.into_iter().filter(|index| !indexes.contains(index)) {
-            // With `columnsize=0`, an index doesn't know its rows.
+            // A full-text index with `columnsize=0` can't count its rows, so report 0 on error.
             let count =
                 self.connection
                     .query_row(&format!("select count(*) from {OLD}.{}", quoted(&index)), [], |row| row.get(0));
@@ -52,8 +52,8 @@ impl Databases<'_> {
         Ok(losses)
     }
 
-    /// Returns the place among the `created` tables of the one that has the same values as `old` in most columns, if
-    /// that is more than half of them.
+    /// Detects a rename of table `old`. Returns the index of the best match in `created`: a table with the same row
+    /// count, and the same values in more than half of the columns. Empty tables are matched by column names.
     fn find_renamed(&self, old: &SqlTable, created: &[&SqlTable]) -> Result<Option<usize>> {
         let (rows, mut best) = (self.count_rows(old)?, (old.columns.len() / 2, None));
         for (place, new) in created.iter().enumerate() {

@@ -1,34 +1,34 @@
 //! Opens the databases of two states of a service, to compare their tables.
 //!
-//! This program's own SQLite reads the files in place. A module could answer the same questions, but only within the
-//! fuel of a query, which large tables exceed.
+//! The host's SQLite reads the files in place. Querying the module instead would exceed the fuel limit on large tables.
 
 mod differences;
 mod losses;
 
 use rusqlite::{Connection, Result};
 
-/// The names under which SQLite knows the earlier database and the later one.
+/// SQLite schema names of the old and the new database.
 const OLD: &str = "main";
 const NEW: &str = "new";
 /// Size of a page of a service's database.
 const PAGE_BYTES: usize = 4_096;
 
-/// The condition for the rows of `sqlite_schema` that are full-text indexes without any content.
+/// SQL condition that selects the contentless full-text indexes (`content=''`) in `sqlite_schema`.
 pub const IS_CONTENTLESS: &str =
     r#"type = 'table' and not rootpage and replace(replace(sql, ' ', ''), '"', '''') like '%content=''''%'"#;
 
-/// Two databases in one connection. A service without tables has an empty one.
+/// A service's old and new database, attached to one SQLite connection. A service without tables counts as an empty
+/// database.
 pub(super) struct Databases<'a> {
     connection: Connection,
     old_file: &'a [u8],
     new_file: &'a [u8],
 }
 
-/// A table with data of its own.
+/// A SQL table that stores its own content, unlike a view or an external-content full-text index.
 struct SqlTable {
     name: String,
-    /// The quoted name, with that of its database.
+    /// The schema-qualified, quoted name, such as `main."orders"`.
     source: String,
     /// The stored columns.
     columns: Vec<String>,
@@ -62,8 +62,8 @@ impl<'a> Databases<'a> {
         self.connection.deserialize_bytes(database, file)
     }
 
-    /// Lists the tables of a database by their names. Leaves out those of SQLite and of the SDK, and full-text indexes
-    /// whose content is in another table.
+    /// Lists the tables of `database`, sorted by name. Omits internal tables of SQLite and the SDK, and
+    /// external-content and contentless full-text indexes.
     fn tables(&self, database: &str) -> Result<Vec<SqlTable>> {
         let mut list = self.connection.prepare(&format!(
             "select name, not wr, rootpage from pragma_table_list list join {database}.sqlite_schema using (name)
@@ -90,7 +90,7 @@ impl<'a> Databases<'a> {
         tables?.collect()
     }
 
-    /// Lists the full-text indexes of a database that are the only copies of their words.
+    /// Lists the contentless full-text indexes of `database`, which can't be rebuilt from another table.
     fn contentless_indexes(&self, database: &str) -> Result<Vec<String>> {
         let mut list =
             self.connection.prepare(&format!("select name from {database}.sqlite_schema where {IS_CONTENTLESS}"))?;
@@ -102,8 +102,7 @@ impl<'a> Databases<'a> {
         self.connection.query_row(&count, [], |row| row.get(0)).map(i64::cast_unsigned)
     }
 
-    /// Whether a table has the same columns and the same pages in both files. That is much faster to find out than
-    /// whether it has the same rows.
+    /// Whether a table has the same columns and the same pages in both files. Much faster than comparing rows.
     fn is_untouched(&self, old: &SqlTable, new: &SqlTable) -> Result<bool> {
         // A virtual table has no pages, and 0 as its root.
         if old.root_page == 0 || (old.root_page, &old.columns) != (new.root_page, &new.columns) {
@@ -125,7 +124,7 @@ impl SqlTable {
         self.columns.iter().any(|column| column.eq_ignore_ascii_case(name))
     }
 
-    /// Finds the table with this one's name.
+    /// Finds the table in `tables` with the same name as `self`, ignoring case.
     fn find_in<'t>(&self, tables: &'t [Self]) -> Option<&'t Self> {
         tables.iter().find(|table| table.name.eq_ignore_ascii_case(&self.name))
     }
