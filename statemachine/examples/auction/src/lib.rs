@@ -26,7 +26,7 @@ pub struct Config {
     mail_url: String,
 }
 
-/// What the server for e-mails gets.
+/// JSON body of a request to the mail server.
 #[derive(Serialize)]
 struct Mail<'a> {
     to: &'a str,
@@ -128,7 +128,8 @@ impl Auction {
 impl Auction {
     fn mail(&self, cx: &mut Context, user: &User, text: &str) -> Result<(), String> {
         let to = self.addresses.get(user).ok_or("this account has no e-mail address")?;
-        // The operator has written this URL, so its placeholders count. Never do this with a user's.
+        // Enable the URL's `{secret:…}` placeholders. That is safe only because the operator, not a user, has supplied
+        // the URL.
         let url = &self.config.mail_url;
         let mail = url.matches("{secret:").fold(Request::post(url), |mail, _| mail.secrets_in(":url"));
         cx.fetch(mail.json(&Mail { to, text }), Timer::Mailed {});

@@ -1,6 +1,6 @@
 //! Named counters: an example of a module, to be read from top to bottom.
 //!
-//! A request is a line of text, and so is the answer:
+//! A request is a line of text, and so is the response:
 //!
 //! | request | answer | pushed to the topic `counters` |
 //! |---|---|---|
@@ -26,7 +26,7 @@ pub struct Counters {
     values: BTreeMap<String, i64>,
     /// Limit on the number of counters: `max_counters=N` in the cluster's application configuration.
     counters_max: usize,
-    /// Topic for events about changes. Stored, because computing the id takes a hash.
+    /// Topic for events about changes. Cached, because computing the id requires a SHA-256.
     topic: TopicId,
 }
 
@@ -37,7 +37,7 @@ impl StateMachine for Counters {
     const APP: &'static str = "counter";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     // Version of the record format that `snapshot` writes. Raise it when the format changes, and keep reading the old
-    // one.
+    // format.
     const SCHEMA: u32 = 1;
 
     // Runs when the cluster is created, and whenever another version of the module takes over.

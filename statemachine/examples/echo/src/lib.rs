@@ -1,4 +1,4 @@
-//! The smallest module: answers each request with itself.
+//! The smallest module: replies to each request with the same bytes.
 #![forbid(unsafe_code)]
 
 use statemachine::{Context, Output, StateMachine, export};

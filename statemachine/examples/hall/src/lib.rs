@@ -64,7 +64,7 @@ pub enum Refusal {
     NotHeld,
 }
 
-/// What the ticket server gets.
+/// JSON body of a request to the ticket server.
 #[derive(Serialize)]
 struct Ticket<'a> {
     seat: &'a str,
@@ -115,7 +115,8 @@ impl Hall {
         }
         if let Some(url) = &self.ticket_url {
             let ticket = Request::post(url).json(&Ticket { seat: &seat, name: &booking.name });
-            // The operator has written this URL, so its placeholders count. Never do this with a user's.
+            // Enable the URL's `{secret:…}` placeholders. That is safe only because the operator, not a user, has
+            // supplied the URL.
             let ticket = url.matches("{secret:").fold(ticket, |ticket, _| ticket.secrets_in(":url"));
             cx.fetch(ticket, Timer::Sent { seat });
         }
@@ -172,7 +173,7 @@ impl Hall {
     }
 }
 
-/// Returns the numbers of a seat's row and place.
+/// Parses a seat name such as `3-7` into `(row, place)`.
 fn parts(seat: &str) -> Option<(u32, u32)> {
     let (row, place) = seat.split_once('-')?;
     Some((row.parse().ok()?, place.parse().ok()?))

@@ -1,4 +1,4 @@
-//! Moves the state of the shop with collections into tables.
+//! Migrates the state of `examples/shop` from in-memory collections to SQL tables.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The web shop of `examples/shop`, with its customers and orders in tables. It has the same methods and answers, and
+//! The web shop of `examples/shop`, with its customers and orders in tables. It has the same methods and responses, and
 //! also a report and a search. [`collections`] takes over the state of the other shop.
 #![forbid(unsafe_code)]
 
@@ -157,7 +157,7 @@ impl Shop {
 
     /// The ids and names of up to 20 customers whose names have these words, with any accents and capitals.
     fn search(&self, words: String) -> sql::Result<Vec<(u32, String)>> {
-        // In quotes, no character is an operator of the search.
+        // Quote the input as a phrase, so that full-text search operators in it have no effect.
         let phrase = format!("\"{}\"", words.replace('"', "\"\""));
         sql!("select rowid, name from customer_names where name match ? order by rowid limit 20", phrase).fetch_all()
     }
@@ -246,7 +246,7 @@ impl Shop {
     }
 }
 
-/// Describes the order whose id somebody has typed. The text has nothing that was typed, so it needs no escaping.
+/// Describes the order whose id a user has typed. The result contains none of the input, so it needs no escaping.
 fn describe_order(typed: Option<String>) -> sql::Result<String> {
     let id = typed.and_then(|typed| typed.trim().parse().ok());
     Ok(match id.map_or(Ok(None), find_order)? {

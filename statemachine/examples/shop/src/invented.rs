@@ -1,4 +1,4 @@
-//! Invented customers and orders. Each depends only on its id, so shops of the same size are equal.
+//! Synthetic customers and orders. Each depends only on its id, so shops of the same size are equal.
 
 use crate::{Customer, Line, Order, Status};
 

@@ -1,4 +1,4 @@
-//! A web shop: customers, orders with their lines, and two indexes. [`Shop::fill`] adds any number of invented orders,
+//! A web shop: customers, orders with their lines, and two indexes. [`Shop::fill`] adds any number of synthetic orders,
 //! so tests and benchmarks use this module for large states. `fill.sh` fills a cluster.
 //!
 //! The shop also shows how to work with other services: it takes payments by Stripe, mails receipts by SendGrid, and
@@ -218,7 +218,7 @@ impl Shop {
 }
 
 impl Shop {
-    /// Describes the order whose id somebody has typed. The text has nothing that was typed, so it needs no escaping.
+    /// Describes the order whose id a user has typed. The result contains none of the input, so it needs no escaping.
     fn describe_order(&self, typed: Option<String>) -> String {
         match typed.and_then(|typed| self.orders.get(&typed.trim().parse().ok()?)) {
             Some(Order { id, status, total_cents, .. }) => format!("Order {id}, {}: {status:?}", price(*total_cents)),
@@ -246,7 +246,7 @@ impl Shop {
         self.by_customer.range((customer, 0)..=(customer, u64::MAX)).map(|(_, id)| *id)
     }
 
-    /// Changes the status of an order that has the status `from`.
+    /// Moves an order from status `from` to `to`. Fails if the order is unknown or has a different status.
     fn advance(&mut self, order: u64, from: Status, to: Status) -> Result<&mut Order, Refusal> {
         let order = self.orders.get_mut(&order).ok_or(Refusal::UnknownOrder)?;
         if order.status != from {

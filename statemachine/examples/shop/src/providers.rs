@@ -31,7 +31,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Asks Stripe for a page on which an order can be paid. Stripe recognises repeated requests.
+    /// Builds the request that creates a Stripe Checkout page for `order`. Stripe deduplicates retries.
     pub(crate) fn checkout_request(&self, order: &Order) -> Request {
         let (id, cents) = (order.id.to_string(), order.total_cents.to_string());
         let request = Request::post(&format!("{}/v1/checkout/sessions", self.stripe_url));
@@ -46,7 +46,8 @@ impl Settings {
         ])
     }
 
-    /// Mails a receipt. SendGrid would send each copy of the request.
+    /// Builds the SendGrid request that mails a receipt. Sent at most once, because SendGrid doesn't deduplicate
+    /// retries.
     pub(crate) fn receipt_request(&self, order: &Order, customer: &Customer) -> Request {
         let text = format!("Dear {}, we have received {}.", customer.name, price(order.total_cents));
         let mail = json!({
@@ -64,7 +65,7 @@ pub(crate) fn price(cents: u64) -> String {
     format!("{}.{:02} €", cents / 100, cents % 100)
 }
 
-/// Stripe's answer to [`Settings::checkout_request`].
+/// Stripe's response to [`Settings::checkout_request`].
 #[derive(Deserialize)]
 pub(crate) struct CheckoutPage {
     pub(crate) url: String,
@@ -82,7 +83,7 @@ struct EventData {
     object: Session,
 }
 
-/// The fields of a checkout session. The objects of other events lack them.
+/// Fields of a Stripe Checkout session. All are optional, because other event types carry different objects.
 #[derive(Deserialize)]
 struct Session {
     client_reference_id: Option<String>,
