@@ -1,4 +1,4 @@
-//! A cluster of node processes on this machine.
+//! A local cluster of node processes.
 
 use std::{
     fs, io,
@@ -23,12 +23,10 @@ use crate::{
     wait_until_within,
 };
 
-/// How long a node may take to shut down.
-const END_MAX: Duration = Duration::from_secs(3);
-/// How long a node may take to answer a status request.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// How long a node may take to send the whole state, which may be large.
-const STATE_MAX: Duration = Duration::from_secs(120);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a node to receive a full state transfer, which may be large.
+const STATE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
 
 /// Node processes, by index from 0: replicas `n1`, `n2`, …, then witnesses `w1`, ….
@@ -36,7 +34,7 @@ const POLL: Duration = Duration::from_millis(20);
 pub struct Cluster {
     nodes: Vec<NodeProcess>,
     dir: PathBuf,
-    /// The last lines of each node's configuration file.
+    /// TOML that is appended to each node's configuration file.
     settings: String,
     /// Path of the operator's certificate, if the cluster uses TLS.
     tls: Option<PathBuf>,
@@ -58,15 +56,15 @@ impl DerefMut for Cluster {
 }
 
 impl Cluster {
-    /// Writes the configurations of nodes that run `program`, without starting them. Their files are in `dir`, and
-    /// `settings` are the last lines of each configuration. Addresses are free ports, or those of the earlier
-    /// configuration, because members know each other by address. Fails if the folder holds another cluster, or a
-    /// running one.
+    /// Writes the configuration files of a cluster to `dir`, without starting any node. The nodes run `program`, and
+    /// `settings` is appended to each file. If `dir` already holds the cluster, its addresses are reused, because
+    /// members know each other by address; otherwise free ports are picked. Fails if `dir` holds a cluster with other
+    /// nodes, or if that cluster's ports are in use.
     pub fn prepare(program: &Path, dir: &Path, replicas: usize, witnesses: usize, settings: &str) -> Result<Self> {
         Self::prepare_at(program, dir, [replicas, witnesses], settings, free_addresses)
     }
 
-    /// Like [`Cluster::prepare`], but with the same addresses in each new folder, as long as those ports are free.
+    /// Like [`Cluster::prepare`], but a new cluster gets fixed ports (7101, 7102, …) if they are free.
     pub fn prepare_stable(program: &Path, dir: &Path, replicas: usize, settings: &str) -> Result<Self> {
         Self::prepare_at(program, dir, [replicas, 0], settings, stable_addresses)
     }
@@ -92,7 +90,7 @@ impl Cluster {
         let new = |(name, addresses): (&String, _)| NodeProcess::new(program, &dir, name, addresses);
         let nodes: Vec<NodeProcess> = names.iter().zip(addresses).map(new).collect();
         let addresses = nodes.iter().map(|node| node.client_address.clone());
-        let observer = Client::builder().endpoints(addresses).deadline(ANSWER_MAX).build()?;
+        let observer = Client::builder().endpoints(addresses).deadline(STATUS_TIMEOUT).build()?;
         let cluster = Self { nodes, dir, settings: settings.to_owned(), tls: None, observer };
         cluster.configure(|_| true)?;
         Ok(cluster)
@@ -114,12 +112,12 @@ impl Cluster {
         }
         self.tls = Some(certificate(&self.dir, "operator", Role::Operator)?);
         self.configure(|_| true)?;
-        self.observer = self.builder().endpoints(self.endpoints()).deadline(ANSWER_MAX).build()?;
+        self.observer = self.builder().endpoints(self.endpoints()).deadline(STATUS_TIMEOUT).build()?;
         Ok(())
     }
 
-    /// Adds a node without starting it. Its configuration doesn't list the other nodes, and theirs don't list it. With
-    /// `join`, it asks the first node to let it join the cluster. Returns the new node's index.
+    /// Adds a node without starting it, and returns its index. The new node and the existing nodes don't list each
+    /// other as peers. With `join`, the new node is configured to join through the first node.
     pub fn add_node(&mut self, name: &str, join: bool) -> Result<usize> {
         let mut node = NodeProcess::new(&self[0].program, &self.dir, name, free_addresses(1)?.remove(0));
         if self.tls.is_some() {
@@ -154,7 +152,7 @@ impl Cluster {
         self.builder().endpoints([&self[index].client_address])
     }
 
-    /// The folder with the nodes' data folders, configurations and logs.
+    /// The directory with the nodes' data directories, configuration files and logs.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -181,7 +179,8 @@ impl Cluster {
         self.iter().filter_map(NodeProcess::pid).collect()
     }
 
-    /// Mounts a small disk of `bytes` for a node's data. The node's data folder must not exist yet.
+    /// Mounts a tmpfs of size `bytes`, and symlinks the node's data directory into it. The data directory must not
+    /// exist yet.
     pub fn mount_small_disk(&self, index: usize, bytes: u64) -> io::Result<SmallDisk> {
         let node = &self[index];
         let disk = SmallDisk::mount(self.dir.join(format!("disk-of-{}", node.name)), bytes)?;
@@ -191,7 +190,7 @@ impl Cluster {
         Ok(disk)
     }
 
-    /// Starts all nodes, and waits until each answers status requests. Fails at once if one ends instead.
+    /// Starts all nodes, and waits until each responds to status requests. Fails immediately if a node exits.
     pub async fn start_all(&mut self) -> Result<()> {
         for node in &mut self.nodes {
             node.start(&[])?;
@@ -207,7 +206,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node, and waits until it answers status requests.
+    /// Starts a node, and waits until it responds to status requests.
     pub async fn start(&mut self, index: usize) -> Result<StatusResponse> {
         self[index].start(&[])?;
         self.wait_answers(index).await
@@ -230,18 +229,18 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes the data of a node that doesn't run, so that it starts as on a new disk.
+    /// Empties the data directory of a stopped node, to simulate a disk replacement.
     pub fn wipe(&self, index: usize) -> Result<()> {
         let node = &self[index];
         ensure!(node.pid().is_none(), "{} runs on the folder that shall be deleted", node.name);
-        // Resolves the path first, because it may be a link to another disk.
+        // Resolve the path first, because it may be a symlink into a tmpfs.
         let dir = node.data_dir.canonicalize()?;
         let emptied = fs::remove_dir_all(&dir).and_then(|()| fs::create_dir(&dir));
         emptied.with_context(|| format!("can't empty {}", dir.display()))
     }
 
-    /// From now on the nodes reach each other through proxies ([`NodeProcess::link`]), which can delay their messages and
-    /// cut their links. No node may run yet.
+    /// Routes all peer traffic through proxies ([`NodeProcess::link`]), which can inject delays and partitions. Fails
+    /// if a node is already running.
     pub async fn link_by_proxies(&mut self) -> Result<()> {
         let links = Arc::new(Links::new(self.len()));
         for (index, node) in self.nodes.iter_mut().enumerate() {
@@ -264,8 +263,8 @@ impl Cluster {
         Ok(index)
     }
 
-    /// Gives a stopped node another peer address, and writes it to the node's own configuration. With `told`, also
-    /// writes it to the configurations of the other nodes, which read them at their next start.
+    /// Assigns a new peer address to a stopped node, and rewrites its configuration file. If `told` is true, also
+    /// updates the other nodes' files, which take effect at their next start.
     pub async fn move_node(&mut self, index: usize, told: bool) -> Result<()> {
         let node = &mut self[index];
         ensure!(node.pid().is_none(), "{} runs at the address that it shall leave", node.name);
@@ -280,17 +279,17 @@ impl Cluster {
         self.configure(|node| told || node.name == self[index].name)
     }
 
-    /// Shuts all nodes down, and kills those that take longer than [`END_MAX`].
+    /// Stops all nodes with SIGTERM, and kills any node that takes longer than [`SHUTDOWN_TIMEOUT`].
     pub async fn stop(&mut self) {
         for node in &mut self.nodes {
             if !node.has_ended() {
-                let _ = tokio::time::timeout(END_MAX, node.shut_down()).await;
+                let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shut_down()).await;
             }
             node.reap();
         }
     }
 
-    /// Names and exit statuses of the nodes that have ended by themselves.
+    /// Returns a message with the name and exit status of each node that has exited unexpectedly.
     pub fn describe_unexpected_exits(&mut self) -> Vec<String> {
         let fallen = |node: &mut NodeProcess| {
             let how = node.exit_status()?;
@@ -299,7 +298,7 @@ impl Cluster {
         self.nodes.iter_mut().filter_map(fallen).collect()
     }
 
-    /// Fails with the node's last words if one has ended by itself.
+    /// Fails if a node has exited unexpectedly. The error quotes the last line of that node's log.
     pub fn check_none_ended(&mut self) -> Result<()> {
         match self.nodes.iter_mut().position(|node| node.exit_status().is_some()) {
             Some(index) => bail!("a node has ended: {}", self.describe_log_end(index)),
@@ -312,7 +311,7 @@ impl Cluster {
         format!("{}'s log ends with: {}", self[index].name, log.lines().next_back().unwrap_or_default())
     }
 
-    /// Waits until a node ends by itself. Returns its index and exit status.
+    /// Waits until any node exits. Returns its index and exit status.
     pub async fn wait_for_death(&mut self) -> (usize, ExitStatus) {
         loop {
             let ended = self.nodes.iter_mut().enumerate().find_map(|(index, node)| Some((index, node.exit_status()?)));
@@ -342,7 +341,7 @@ impl Cluster {
         self.wait_status_within(PATIENCE, index, what, wanted).await
     }
 
-    /// [`Cluster::wait_status`] with another time limit.
+    /// Like [`Cluster::wait_status`], with the timeout `limit`.
     pub async fn wait_status_within(
         &self,
         limit: Duration,
@@ -359,16 +358,17 @@ impl Cluster {
         reached.await.with_context(|| self.describe_log_end(index))
     }
 
-    /// Waits until a node has received the whole state from a peer, and its state machine continues from there.
+    /// Waits until a node has received a full state transfer from a peer, and has installed it in its state machine.
     pub async fn wait_whole_state(&self, index: usize) -> Result<WholeState> {
         let entered = |status: &StatusResponse| status.restart.as_ref()?.whole_state.clone().filter(|w| w.entered);
         let goes_on = |status: &StatusResponse| entered(status).is_some();
-        let status = self.wait_status_within(STATE_MAX, index, "goes on from the whole state", goes_on).await?;
+        let status =
+            self.wait_status_within(STATE_TRANSFER_TIMEOUT, index, "goes on from the whole state", goes_on).await?;
         entered(&status).context("no whole state")
     }
 
-    /// Waits until a node takes part as a voter, knows the primary, and has applied all entries that it knows to be
-    /// committed.
+    /// Waits until a node knows the primary, and is either a witness, or a primary or follower that has applied its log
+    /// up to its commit index.
     pub async fn wait_serves(&self, index: usize) -> Result<StatusResponse> {
         self.wait_status(index, "serves", serves).await
     }
@@ -386,12 +386,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until one of these nodes is the primary, and confirms that by a linearizable read.
+    /// Waits until a node in `indexes` is the primary, as confirmed by a linearizable read. Returns its index.
     pub async fn wait_primary_among(&self, indexes: &[usize]) -> Result<usize> {
         wait_until("a primary is there", async || {
             let index = self.claimed_primary(indexes).await?;
             let client = self.builder_of(index).build()?;
-            // Only the read itself matters, not the module's answer.
+            // The read only confirms leadership, so the module's response is ignored.
             client.query("get nothing", Consistency::Linearizable, None).await?;
             ensure!(self.status(index).await?.state() == NodeState::Primary, "it was deposed during the read");
             Ok(index)
@@ -415,8 +415,8 @@ impl Cluster {
     }
 }
 
-/// Returns client and peer addresses for this number of nodes. Their ports ascend, because a new cluster's chain of
-/// replicas is sorted by client port.
+/// Returns a `[client, peer]` address pair for each node. The ports ascend, because a new cluster orders its chain by
+/// client port.
 fn free_addresses(nodes: usize) -> Result<Vec<[String; 2]>> {
     let mut ports = free_ports(2 * nodes)?;
     ports.sort_unstable();
@@ -428,7 +428,7 @@ fn stable_addresses(nodes: usize) -> Result<Vec<[String; 2]>> {
     Ok(ports.into_iter().map(|pair| pair.map(|port| format!("127.0.0.1:{port}"))).collect())
 }
 
-/// Issues a certificate from the authority of the cluster in `dir`.
+/// Issues a certificate from the cluster's CA in `dir/certificates`, creating the CA if needed.
 fn certificate(dir: &Path, name: &str, role: Role) -> Result<PathBuf> {
     let dir = dir.join("certificates");
     let authority = if Authority::is_in(&dir) { Authority::open(&dir)? } else { Authority::make(&dir, "demo")? };
@@ -446,7 +446,7 @@ fn serves(status: &StatusResponse) -> bool {
     takes_part && !status.primary_node_id.is_empty()
 }
 
-/// Returns the names of the nodes that have a configuration in `dir`, with their client and peer addresses.
+/// Returns the name and the `[client, peer]` addresses of each node configured in `dir`. Fails if an address is in use.
 fn used_addresses(dir: &Path) -> Result<Vec<(String, [String; 2])>> {
     let mut used = Vec::new();
     for kind in ["n", "w"] {

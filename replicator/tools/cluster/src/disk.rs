@@ -16,14 +16,14 @@ use rustix::{
 const FILLER: &str = "filler";
 const FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
-/// A mounted disk. Dropping it unmounts it with everything on it, even if it is in use.
+/// A mounted tmpfs. Dropping it unmounts it and discards its contents, even if files are still open.
 #[derive(Debug)]
 pub struct SmallDisk {
     path: PathBuf,
 }
 
 impl SmallDisk {
-    /// Creates the folder `path`, and mounts a disk of this size there.
+    /// Creates the directory `path`, and mounts a tmpfs of size `bytes` on it.
     pub fn mount(path: PathBuf, bytes: u64) -> io::Result<Self> {
         fs::create_dir(&path)?;
         let options = CString::new(format!("size={bytes},mode=0700"))?;
@@ -48,7 +48,7 @@ impl SmallDisk {
         Ok(told.f_bavail.saturating_mul(told.f_frsize))
     }
 
-    /// Fills the disk until only `but` bytes are free. Space that is freed later isn't filled.
+    /// Grows a filler file until only `but` bytes are free. Space that is freed after this call stays free.
     pub fn fill(&self, but: u64) -> io::Result<()> {
         let filler = fs::OpenOptions::new().create(true).append(true).open(self.path.join(FILLER))?;
         loop {
@@ -57,23 +57,22 @@ impl SmallDisk {
                 return Ok(());
             }
             match fallocate(&filler, FallocateFlags::empty(), filler.metadata()?.len(), more) {
-                Ok(()) | Err(Errno::NOSPC) => {} // Some space was used meanwhile; tries again with the rest.
+                Ok(()) | Err(Errno::NOSPC) => {} // On ENOSPC another writer took space: measure again.
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Frees the space that [`SmallDisk::fill`] uses.
+    /// Deletes the filler file that [`SmallDisk::fill`] created.
     pub fn free(&self) -> io::Result<()> {
         fs::remove_file(self.path.join(FILLER))
     }
 
-    /// Unmounts the disk, and leaves a copy of its content in the folder where it was mounted, so that a failure can be
-    /// investigated. No process may write to the disk any more. The disk is unmounted even if some files can't be
-    /// copied.
+    /// Unmounts the tmpfs, and leaves a copy of its contents at the mount point for debugging. All writers must have
+    /// stopped. The tmpfs is unmounted even if the copy fails.
     pub fn keep(self) -> io::Result<()> {
         let (path, kept) = (self.path.clone(), self.path.with_extension("kept"));
-        let _ = self.free(); // The disk may not be full.
+        let _ = self.free(); // The filler file may not exist.
         copy_folder(&path, &kept)?;
         drop(self);
         fs::remove_dir(&path)?;
@@ -89,7 +88,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Copies a folder that nobody writes to. `to` must not exist.
+/// Recursively copies a directory, which must not change meanwhile. `to` must not exist.
 pub fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {

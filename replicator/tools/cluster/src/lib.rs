@@ -1,8 +1,8 @@
-//! A cluster of real node processes on this machine, and a load that checks their answers. `demo`, `bench`, `torture`
-//! and the end-to-end tests use it.
+//! A local cluster of real node processes, and a workload that verifies their responses. Used by `demo`, `bench`,
+//! `torture` and the end-to-end tests.
 //!
-//! The nodes listen on free ports of 127.0.0.1, and end with this process, even if it crashes. This crate knows them
-//! only as a program with gRPC services, so its users don't have to compile a node.
+//! The nodes listen on free ports of 127.0.0.1, and exit with this process, even if it crashes. This crate only spawns
+//! the node binary and calls its gRPC services, so dependents don't have to compile the node.
 
 mod cluster;
 mod disk;
@@ -24,7 +24,7 @@ pub use self::{
     wait::{PATIENCE, wait_until, wait_until_within},
 };
 
-/// Removes the variables that configure our programs from the environment of `command`. The one for profiles stays, so
+/// Removes the `REPLICATOR_*` and `CHAT_*` variables from the environment of `command`. Keeps `REPLICATOR_PERF_MAP`, so
 /// that the nodes of `dev` and `bench` can be profiled.
 pub fn clear_environment(command: &mut std::process::Command) {
     for (key, _) in std::env::vars_os().filter(|(key, _)| key != "REPLICATOR_PERF_MAP") {

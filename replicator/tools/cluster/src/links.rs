@@ -1,8 +1,8 @@
 //! Injects faults into the links between the nodes of a cluster. Each node is reached through a proxy of its own.
 //!
-//! A proxy knows which node it forwards to. To find out which node has opened a connection, it looks for the process that
-//! owns the other end of the connection. The kernel needs milliseconds to list its sockets, and nodes without contact
-//! open many connections. So one search serves all connections, and searches take at most a tenth of a core.
+//! A proxy knows its destination node. To identify a connection's source node, it searches /proc for the process that
+//! owns the other socket. A search takes milliseconds, and partitioned nodes open many connections. So all connections
+//! share one search result, and searches are throttled to about 10% of a core.
 
 use std::{
     collections::HashMap,
@@ -17,31 +17,31 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// How many times as long as a search has taken the pause after it is.
+/// After a search that took `t`, the next search waits `PAUSE_FACTOR * t`, which limits searches to 10% of a core.
 const PAUSE_FACTOR: u32 = 9;
-/// The longest such pause. A search may also take long because other processes use the cores.
+/// Cap on the pause between searches. A search may be slow merely because the CPU is contended.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// What is wrong with the links between a node and all others.
+/// A network fault injected between one node and all its peers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkFault {
-    /// Whether nothing arrives. Connections stay open, and go on when this ends, as with an unplugged cable.
+    /// If true, no data is delivered. Connections stay open and resume when the fault ends, as with an unplugged cable.
     pub is_cut: bool,
-    /// How much later everything arrives, in both directions.
+    /// Added one-way latency, in each direction.
     pub delay: Duration,
 }
 
-/// The process and the link fault of each node of a cluster, by the node's index. All proxies of the cluster share them.
+/// Each node's process id and injected link fault, by node index. Shared by all proxies of a cluster.
 #[derive(Debug)]
 pub(crate) struct Links {
     nodes: Mutex<Vec<LinkedNode>>,
-    /// Wakes the connections that wait for a cut link.
+    /// Notified when a fault changes, to wake connections that are blocked on a cut link.
     changed: Notify,
-    /// The lock is held during a search, and during the pause before it.
+    /// The latest socket search. Its lock is held during a search and the preceding pause, so searches never overlap.
     last_search: sync::Mutex<Option<Search>>,
 }
 
-/// The connections that the nodes had at one time.
+/// A snapshot, from /proc, of which node owns which TCP socket.
 #[derive(Debug)]
 struct Search {
     began: Instant,
@@ -90,8 +90,8 @@ impl Links {
         self.nodes().iter().any(|node| node.fault != LinkFault::default())
     }
 
-    /// Returns the node that has opened a connection between these ports of 127.0.0.1, not later than at `opened`. None
-    /// if it was another process.
+    /// Returns the index of the node that owns the socket with these `[local, remote]` ports, or `None` for any other
+    /// process. Reuses the last search if it began after `opened`, the connection's creation time.
     pub(crate) async fn caller(&self, ports: [u16; 2], opened: Instant) -> Option<usize> {
         let mut last = self.last_search.lock().await;
         if last.as_ref().is_none_or(|search| search.began <= opened) {
@@ -107,7 +107,7 @@ impl Links {
         last.as_ref()?.owners.get(&ports).copied()
     }
 
-    /// Waits until `is_cut` returns false. It is called again after each change of a fault.
+    /// Waits until `is_cut` returns false, re-evaluating it whenever a fault changes.
     pub(crate) async fn wait_while(&self, is_cut: impl Fn() -> bool) {
         loop {
             let changed = self.changed.notified();
@@ -118,7 +118,8 @@ impl Links {
         }
     }
 
-    /// Returns what is wrong with the link between two nodes.
+    /// Returns the combined fault of two nodes' links: cut if either is cut, with the sum of the delays. `other` is
+    /// `None` for an unidentified caller.
     pub(crate) fn between(&self, one: usize, other: Option<usize>) -> LinkFault {
         let nodes = self.nodes();
         let [one, other] = [Some(one), other].map(|node| node.map(|index| nodes[index].fault).unwrap_or_default());
@@ -126,7 +127,7 @@ impl Links {
     }
 }
 
-/// Lists the TCP connections of these processes: the index of the process, by the local and the remote port.
+/// Maps the `[local, remote]` ports of each TCP socket of these processes to the owner's index in `pids`.
 fn find_owners(pids: &[Option<u32>]) -> HashMap<[u16; 2], usize> {
     let sockets = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
     let mut inodes = HashMap::new();
@@ -139,7 +140,7 @@ fn find_owners(pids: &[Option<u32>]) -> HashMap<[u16; 2], usize> {
     sockets.lines().filter_map(parse_socket).filter_map(|(ports, inode)| Some((ports, *inodes.get(&inode)?))).collect()
 }
 
-/// Returns the local and the remote port, and the inode, from a line of the kernel's table of TCP sockets.
+/// Parses a line of `/proc/net/tcp` into the `[local, remote]` ports and the socket's inode.
 fn parse_socket(line: &str) -> Option<([u16; 2], u64)> {
     let mut columns = line.split_whitespace().skip(1);
     let mut port = || u16::from_str_radix(columns.next()?.rsplit_once(':')?.1, 16).ok();

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::{Proxy, clear_environment, wait_until};
 
-/// A node with its files, and its process if it runs. Dropping it kills the process.
+/// A node's configuration and file paths, and its child process while running. Dropping it kills the process.
 #[derive(Debug)]
 pub struct NodeProcess {
     pub name: String,
@@ -23,16 +23,16 @@ pub struct NodeProcess {
     pub data_dir: PathBuf,
     /// Path of the configuration file.
     pub config: PathBuf,
-    /// Path of the file with the node's standard error, over all its starts.
+    /// Path of the file to which the node's stderr is appended, across restarts.
     pub log: PathBuf,
     /// Path of the node's certificate, if it has one.
     pub tls: Option<PathBuf>,
-    /// Peer address of a cluster member that the node asks to let it join.
+    /// Peer address of an existing member through which this node joins the cluster.
     pub join: Option<String>,
     pub witness: bool,
-    /// The program that the node runs. A change takes effect at its next start.
+    /// Path of the node's executable. A change takes effect at the next start.
     pub program: PathBuf,
-    /// Environment variables for the program, besides those of this process.
+    /// Extra environment variables for the node's process.
     pub environment: Vec<(String, String)>,
     /// The group id of the process, if it differs from this process's. Setting it needs root.
     pub group: Option<u32>,
@@ -61,7 +61,7 @@ impl NodeProcess {
         }
     }
 
-    /// The file with the number of seconds by which the node's clock is ahead. Without the file, the clock is right.
+    /// Path of the file that injects clock skew: it holds the node's clock offset in seconds. No file means no skew.
     pub fn clock_file(&self) -> PathBuf {
         self.config.with_extension("clock")
     }
@@ -93,8 +93,7 @@ impl NodeProcess {
         let mut command = Command::new(&self.program);
         clear_environment(&mut command);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
-        // The node ends when its standard input is closed, so it never outlives this process, even if this process
-        // crashes.
+        // The node exits when its stdin closes, so it never outlives this process, even after a crash.
         command
             .args([if self.witness { "witness" } else { "node" }, "--exit-with-stdin", "--config"])
             .arg(&self.config)
@@ -122,19 +121,19 @@ impl NodeProcess {
         kill_process(Pid::from_child(child), signal).with_context(|| format!("can't signal {}", self.name))
     }
 
-    /// Sends SIGKILL, without waiting for the end of the process.
+    /// Sends SIGKILL, without waiting for the process to exit.
     pub fn send_kill(&self) -> Result<()> {
         self.signal(Signal::KILL)
     }
 
-    /// Kills the process with SIGKILL, and waits for its end.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&mut self) -> Result<()> {
         self.send_kill()?;
         self.reap();
         Ok(())
     }
 
-    /// Kills the process if it still runs, and waits for its end.
+    /// Kills the process if it is still running, and reaps it.
     pub(crate) fn reap(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -142,9 +141,9 @@ impl NodeProcess {
         }
     }
 
-    /// Suspends the process with SIGSTOP; its sockets stay open. Waits until all of its threads have stopped, because
-    /// the signal is handled asynchronously. If this process dies, the kernel resumes the node, as the node has
-    /// requested. The node then sees that its standard input is closed, and ends.
+    /// Suspends the process with SIGSTOP, leaving its sockets open, and waits until all its threads have stopped. If
+    /// this process dies meanwhile, the node's parent-death signal resumes the node, which then exits on its closed
+    /// stdin.
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)?;
         waitid(WaitId::Pid(Pid::from_child(self.child.as_ref().context("it runs")?)), WaitIdOptions::STOPPED)
@@ -156,7 +155,7 @@ impl NodeProcess {
         self.signal(Signal::CONT)
     }
 
-    /// Ends the process with SIGTERM, and checks its exit code.
+    /// Sends SIGTERM, waits for the process to exit, and fails unless the exit code is 0.
     pub async fn shut_down(&mut self) -> Result<()> {
         self.signal(Signal::TERM)?;
         let status = self.wait_for_exit().await?;
@@ -164,7 +163,7 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits for the process to exit, without signalling it.
     pub async fn wait_for_exit(&mut self) -> Result<ExitStatus> {
         let Self { child, name, .. } = self;
         let Some(running) = child else { bail!("{name} doesn't run") };
@@ -173,13 +172,13 @@ impl NodeProcess {
         Ok(status)
     }
 
-    /// The exit status, if the process has ended by itself. None if it runs, or if the node was never started, or was
-    /// killed.
+    /// Returns the exit status if the process has exited. `None` if it is running, was never started, or was already
+    /// cleaned up, as by [`Self::kill`].
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.as_mut()?.try_wait().ok()?
     }
 
-    /// Whether the node has no running process. A process that has ended by itself is forgotten.
+    /// Returns true if the node has no running process. Discards the exit status of a process that has exited.
     pub fn has_ended(&mut self) -> bool {
         if self.exit_status().is_some() {
             self.child = None;
@@ -187,8 +186,8 @@ impl NodeProcess {
         self.child.is_none()
     }
 
-    /// Waits until the process ends with exit code `code`. Checks that it has written all of `words` to its log after
-    /// byte `since`.
+    /// Waits for the process to exit, and checks that its exit code is `code` and that its log after byte offset
+    /// `since` contains all `words`. Returns that part of the log.
     pub async fn wait_for_exit_code(&mut self, code: i32, since: usize, words: &[&str]) -> Result<String> {
         let status = self.wait_for_exit().await?;
         let told = self.log_since(since)?;

@@ -10,7 +10,8 @@ use std::{
 use anyhow::{Context as _, Result};
 use tokio::net::TcpSocket;
 
-/// Ports outside the kernel's range for outgoing connections, so that a stopped node's port stays free for its restart.
+/// A range below the kernel's ephemeral ports, so that no outgoing connection takes a stopped node's port before it
+/// restarts.
 const PORTS: Range<u16> = 10_240..32_000;
 
 /// How many ports a process reserves at once.
@@ -18,16 +19,16 @@ const BLOCK_PORTS: u16 = 64;
 
 static RESERVED: Mutex<ReservedPorts> = Mutex::new(ReservedPorts { locks: Vec::new(), unused: 0..0 });
 
-/// The blocks of ports that only this process gives out. It gives out each port once, because a stopped node needs its
-/// port after its restart.
+/// Blocks of ports that this process has reserved. Each port is allocated only once, because a stopped node needs its
+/// port again on restart.
 struct ReservedPorts {
-    /// A UDP socket on the first port of each block, which tells other processes that the block is reserved.
+    /// A UDP socket bound to the first port of each block, which acts as a cross-process lock on the block.
     locks: Vec<UdpSocket>,
-    /// The rest of the newest block.
+    /// The unallocated ports of the newest block.
     unused: Range<u16>,
 }
 
-/// Finds `count` ports that nobody listens on now, and that no running process has got from this function.
+/// Allocates `count` ports that have no listener, and that this function hasn't returned in any live process.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     let mut ports = Vec::new();
@@ -41,7 +42,7 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>> {
 }
 
 impl ReservedPorts {
-    /// Reserves another block. The search begins at a random one.
+    /// Reserves another block of ports, searching from a random block.
     fn add_block(&mut self) -> Result<()> {
         let blocks = (PORTS.end - PORTS.start) / BLOCK_PORTS;
         let random = u16::try_from(RandomState::new().hash_one(std::process::id()) % u64::from(blocks))?;
@@ -49,22 +50,22 @@ impl ReservedPorts {
         let found = starts.find_map(|start| Some((start, UdpSocket::bind((Ipv4Addr::LOCALHOST, start)).ok()?)));
         let (start, lock) = found.context("too many ports of 127.0.0.1 are taken")?;
         self.locks.push(lock);
-        // A server with HTTP/3 also needs its port for UDP, so nobody gets the port of the lock.
+        // Skip the lock's own port, because an HTTP/3 server also binds its port for UDP.
         self.unused = start + 1..start + BLOCK_PORTS;
         Ok(())
     }
 }
 
-/// Whether nobody listens on a port of 127.0.0.1 now. The probe itself doesn't listen: a child that another thread is
-/// starting has a copy of the socket until its `exec`, and would block the port.
+/// Returns true if `port` has no listener on 127.0.0.1. Binds without listening: a child that another thread is
+/// spawning inherits the socket until its `exec`, and a listening copy would block the port.
 fn is_free(port: u16) -> bool {
     TcpSocket::new_v4().is_ok_and(|socket| {
         socket.set_reuseaddr(true).is_ok() && socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
     })
 }
 
-/// The client and peer port of each node: 7101, 7102, … and 7201, 7202, …, so that the addresses are the same at each
-/// start. If one of them is taken, uses 8101, … and 8201, …, and so on.
+/// Returns fixed `[client, peer]` ports for each node: `[7101, 7201]`, `[7102, 7202]`, …. If any is taken, tries
+/// `[8101, 8201]`, …, and so on.
 pub(crate) fn stable_ports(nodes: u16) -> Result<Vec<[u16; 2]>> {
     let mut all =
         (7..32).map(|thousand| (1..=nodes).map(move |n| [thousand * 1_000 + 100 + n, thousand * 1_000 + 200 + n]));

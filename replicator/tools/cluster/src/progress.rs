@@ -1,52 +1,52 @@
-//! Says when a cluster must make progress. Torture and the simulation both ask here, so that neither can come to expect
-//! less than users do.
+//! The liveness condition: under which faults a cluster must make progress. `torture` and the simulation share it, so
+//! that neither can weaken it unnoticed.
 //!
-//! Speed is no input: a cluster with far nodes, thin links or slow disks gets slower, and goes on.
+//! Speed is not an input: high latency, low bandwidth or slow disks may slow a cluster down, but must not stop it.
 
 /// How a cluster replicates its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replication {
     Majority,
     Chain {
-        /// The least number of replicas with which the chain takes writes.
+        /// Minimum number of replicas that the chain needs to accept writes.
         least_length: usize,
     },
 }
 
-/// The condition of one member of a cluster.
+/// A member's health and role, as input to [`must_make_progress`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberCondition {
-    /// False if the process is dead or stopped. A member that has lost its disk counts as dead until its new disk votes.
+    /// False if the process is dead or suspended. A member that has lost its data counts as dead until it votes again.
     pub is_running: bool,
     /// False if the disk is full or hangs.
     pub can_write: bool,
     pub is_voter: bool,
     /// Whether the member only votes in a chain's configuration group, and holds no data.
     pub is_witness: bool,
-    /// Whether the newest configuration of the chain names the member, which then holds every acknowledged entry.
-    /// Ignored in majority mode.
+    /// True if the member is in the latest chain configuration, and so holds every acknowledged entry. Ignored in
+    /// majority mode.
     pub is_in_chain: bool,
 }
 
 impl MemberCondition {
-    /// A replica that votes, and has no fault.
+    /// A voting replica with no fault.
     pub const HEALTHY: Self =
         Self { is_running: true, can_write: true, is_voter: true, is_witness: false, is_in_chain: true };
 }
 
-/// Whether the cluster must take writes and answer linearizable reads for as long as these conditions last.
-/// `can_reach(from, to)` says whether messages from one of the `members` arrive at another one, however late.
+/// Returns true if the cluster must serve writes and linearizable reads under these conditions. `can_reach(from, to)`
+/// is true if messages between these indexes of `members` are eventually delivered.
 ///
-/// It must if a majority of the voters run, can write to their disks, and can all talk to each other. A chain also needs
-/// `least_length` replicas among these, one of them in the chain. A chain whose members all work needs no majority, but
-/// that isn't demanded: a coordinator may have sealed it just before the majority was lost.
+/// Progress requires a fully connected quorum of running voters with writable disks. For a chain, that quorum must also
+/// include `least_length` replicas, at least one of them in the chain. An intact chain can work without a quorum, but
+/// isn't required to: a coordinator may have sealed it just before the quorum was lost.
 pub fn must_make_progress(
     replication: Replication,
     members: &[MemberCondition],
     can_reach: impl Fn(usize, usize) -> bool,
 ) -> bool {
     let voters: Vec<usize> = (0..members.len()).filter(|&index| members[index].is_voter).collect();
-    // All sets of working voters that can talk to each other. Clusters are small enough to list them.
+    // Enumerate all fully connected sets of healthy voters. This is exponential, but clusters are small.
     let mut groups = vec![Vec::new()];
     for &voter in voters.iter().filter(|&&index| members[index].is_running && members[index].can_write) {
         let can_talk = |&other: &usize| can_reach(voter, other) && can_reach(other, voter);

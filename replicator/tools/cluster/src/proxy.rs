@@ -1,5 +1,5 @@
-//! A proxy to nodes, whose connections are slow, delay what they forward, break after a given number of bytes, or die
-//! without a sign.
+//! A fault-injecting TCP proxy in front of nodes. It can limit bandwidth, add latency, close a connection after a given
+//! number of bytes, or silently blackhole it.
 
 use std::{
     collections::VecDeque,
@@ -26,42 +26,42 @@ use crate::{
     links::{LinkFault, Links},
 };
 
-/// How many bytes are copied at once.
-const CARRIED_BYTES: usize = 64 << 10;
-/// How many such pieces a connection holds back. The caller waits when there are more.
+/// Maximum number of bytes forwarded per read.
+const CHUNK_BYTES: usize = 64 << 10;
+/// Maximum number of chunks queued per connection and direction. A full queue applies backpressure to the sender.
 const QUEUED_MAX: usize = 1_024;
-/// How many bytes are copied at once on a line with a limited speed, so that its connections take turns.
-const SLOW_PIECE_BYTES: usize = 2 << 10;
-/// Size of the receive buffer of a connection with a limited speed. Callers take data for sent as soon as it is in this
-/// buffer, so a large one would hide the limit from them.
+/// Chunk size under a bandwidth limit: small, so that connections share the bandwidth fairly.
+const THROTTLED_CHUNK_BYTES: usize = 2 << 10;
+/// Socket receive buffer size under a bandwidth limit. Data in this buffer looks delivered to the sender, so a large
+/// buffer would hide the limit.
 const SLOW_BUFFER_BYTES: u32 = 16 << 10;
-/// By how much a late timer may shorten the next transmission, so that the average speed is right.
+/// How far a transmission may be backdated to compensate for a late timer, which keeps the average rate accurate.
 const TIMER_LATENESS_MAX: Duration = Duration::from_millis(20);
 /// The speed to which [`Proxy::slow_down`] limits the connections.
 const SLOW_BYTES_PER_SEC: u64 = 2 << 20;
-/// How long a new connection waits for a cut link. Nodes keep their attempts open for up to a minute, and thousands of
-/// them would use up this process's files.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// How long a new connection may wait on a cut link before it is closed. Nodes keep connection attempts open for up to
+/// a minute, and thousands of attempts would exhaust this process's file descriptors.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after a connection couldn't be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// For each of the next connections, how many bytes from the node are forwarded before it breaks. Further
-    /// connections don't break.
+    /// For each upcoming connection, the number of bytes from the node after which the proxy closes it. Connections
+    /// beyond the end of this queue have no limit.
     limits: Mutex<VecDeque<u64>>,
     carried: AtomicU64,
     cuts: AtomicU64,
     delay_us: AtomicU64,
-    /// How long it takes to open a connection.
+    /// Simulated connection setup time.
     handshake_us: AtomicU64,
     to_nodes: Line,
     from_nodes: Line,
     /// How many connections were opened so far.
     opened: AtomicU64,
-    /// Connections with a lower number are dead.
+    /// Connections with `number < first_alive` are blackholed.
     first_alive: AtomicU64,
-    /// The links between the nodes, and the index of the node to which this proxy leads.
+    /// The cluster's link faults, and the index of this proxy's destination node.
     links: Option<(Arc<Links>, usize)>,
 }
 
@@ -72,11 +72,12 @@ impl Shared {
         }
     }
 
-    /// Returns what is wrong with the link to the node that has opened a connection.
+    /// Returns the fault on the link between the connection's source node and this proxy's node.
     fn link_fault(&self, connection: &Connection) -> LinkFault {
         match &self.links {
             Some((links, node)) if links.has_fault() => {
-                // Don't wait for the search, because that would delay data. Until it ends, only this proxy's node counts.
+                // Don't await the source lookup, which would delay data. Until it completes, only the destination's
+                // fault applies.
                 drop(connection.search_caller(links));
                 links.between(*node, connection.caller.get().copied().flatten())
             }
@@ -96,17 +97,17 @@ impl Shared {
 #[derive(Debug)]
 struct Connection {
     number: u64,
-    /// The ports of the caller and of the proxy.
+    /// The source port and the proxy's port.
     ports: [u16; 2],
     opened: Instant,
-    /// Whether the search for the caller has begun. It waits until a link has a fault.
+    /// True once the lookup of the source node has started. The lookup is deferred until some link has a fault.
     is_searched: AtomicBool,
-    /// Index of the node that has opened the connection, once it is known.
+    /// Index of the source node, set when the lookup completes. `None` if the source is not a node.
     caller: Arc<OnceLock<Option<usize>>>,
 }
 
 impl Connection {
-    /// Begins to search for the caller in another task. None if that has happened before.
+    /// Spawns the lookup of the connection's source node. Returns `None` if it was already started.
     fn search_caller(&self, links: &Arc<Links>) -> Option<JoinHandle<()>> {
         if self.is_searched.swap(true, Ordering::AcqRel) {
             return None;
@@ -118,29 +119,29 @@ impl Connection {
     }
 }
 
-/// One direction of the proxy, which all connections share.
+/// A bandwidth limiter for one direction of the proxy, shared by all connections.
 #[derive(Debug, Default)]
 struct Line {
-    /// 0 means that there is no limit.
+    /// Bandwidth limit; 0 means unlimited.
     bytes_per_sec: AtomicU64,
-    /// The end of the last reservation. Each connection reserves transmission time and then sleeps on its own timer,
-    /// so that late timers don't add up on a busy machine.
+    /// End of the last reserved transmission slot. Each connection reserves a slot and sleeps on its own timer, so
+    /// timer lateness doesn't accumulate under CPU load.
     free_at: Mutex<Option<Instant>>,
 }
 
 impl Line {
-    fn piece_bytes(&self) -> usize {
-        if self.bytes_per_sec.load(Ordering::Acquire) == 0 { CARRIED_BYTES } else { SLOW_PIECE_BYTES }
+    fn chunk_bytes(&self) -> usize {
+        if self.bytes_per_sec.load(Ordering::Acquire) == 0 { CHUNK_BYTES } else { THROTTLED_CHUNK_BYTES }
     }
 
-    /// Waits as long as the line needs to transmit this many bytes.
+    /// Sleeps until `bytes` bytes would have been transmitted under the bandwidth limit.
     async fn transmit(&self, bytes: usize) {
         let speed = self.bytes_per_sec.load(Ordering::Acquire);
         let Some(duration_us) = (bytes as u64 * 1_000_000).checked_div(speed) else { return };
         wait_until_due(self.reserve(Duration::from_micros(duration_us))).await;
     }
 
-    /// Reserves the next free time of the line, and returns its end.
+    /// Reserves the next free transmission slot of length `duration`, and returns its end.
     fn reserve(&self, duration: Duration) -> Instant {
         let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
         let earliest = Instant::now().checked_sub(TIMER_LATENESS_MAX);
@@ -149,12 +150,12 @@ impl Line {
     }
 }
 
-/// Forwards connections from a port of its own to nodes.
+/// A fault-injecting TCP proxy that forwards connections from its own port to nodes.
 #[derive(Debug)]
 pub struct Proxy {
     /// The port at which the proxy listens.
     pub port: u16,
-    /// The address of the first node.
+    /// Address of the first destination node.
     pub(crate) target: String,
     shared: Arc<Shared>,
     listening: JoinHandle<()>,
@@ -166,25 +167,25 @@ impl Proxy {
         Self::to_any(Ipv4Addr::LOCALHOST.into(), vec![target.to_owned()], None).await
     }
 
-    /// Starts a proxy to a node of a cluster, which has the faults of the node's links.
+    /// Starts a proxy to cluster node `index` at `target`, subject to the faults in `links`.
     pub(crate) async fn to_node(target: &str, links: Arc<Links>, index: usize) -> Result<Self> {
         let shared = Shared { links: Some((links, index)), ..Shared::default() };
         Self::listen(Ipv4Addr::LOCALHOST.into(), vec![target.to_owned()], None, Arc::new(shared)).await
     }
 
-    /// Starts a proxy at another port, with the same node and the same faults.
+    /// Starts a proxy on a new port, with the same destination and shared fault state.
     pub(crate) async fn at_new_port(&self) -> Result<Self> {
         Self::listen(Ipv4Addr::LOCALHOST.into(), vec![self.target.clone()], None, self.shared.clone()).await
     }
 
-    /// Starts a proxy to a node that joins the cluster of this proxy's node.
+    /// Starts a proxy to a new node at `target`, and adds that node to this proxy's cluster.
     pub(crate) async fn to_added_node(&self, target: &str) -> Result<Self> {
         let (links, _) = self.shared.links.as_ref().context("the proxy belongs to no cluster")?;
         Self::to_node(target, links.clone(), links.add_node()).await
     }
 
-    /// Starts a proxy that listens at the address `ip`. Each connection leads to the first of the nodes that accepts it.
-    /// All connections together forward at most `bytes_per_sec` in each direction.
+    /// Starts a proxy on `ip` that forwards each connection to the first of `targets` that accepts it. `bytes_per_sec`
+    /// limits the total bandwidth in each direction.
     pub async fn to_any(ip: IpAddr, targets: Vec<String>, bytes_per_sec: Option<u64>) -> Result<Self> {
         Self::listen(ip, targets, bytes_per_sec, Arc::default()).await
     }
@@ -211,7 +212,7 @@ impl Proxy {
                 tokio::spawn(async move {
                     for target in targets {
                         if let Ok(node) = TcpStream::connect(target).await {
-                            return carry(caller, [address.port(), port], node, carrying).await;
+                            return forward(caller, [address.port(), port], node, carrying).await;
                         }
                     }
                 });
@@ -220,33 +221,32 @@ impl Proxy {
         Ok(Self { port, target, shared, listening })
     }
 
-    /// Makes all connections slow in the direction to the node.
+    /// Limits the total bandwidth towards the node to 2 MiB/s.
     pub fn slow_down(&self) {
         self.shared.to_nodes.bytes_per_sec.store(SLOW_BYTES_PER_SEC, Ordering::Release);
     }
 
-    /// From now on all open connections forward nothing, and stay open: as if each packet were lost. New connections
-    /// work. This happens to a phone that changes from Wi-Fi to another network.
+    /// Blackholes all open connections: they stay open but forward nothing, as when a phone switches networks. New
+    /// connections work.
     pub fn lose_connections(&self) {
         self.shared.first_alive.store(self.shared.opened.load(Ordering::Acquire), Ordering::Release);
     }
 
-    /// Sets what is wrong with the links between this proxy's node and the others. Has no effect if the proxy doesn't
-    /// know them.
+    /// Injects `fault` between this proxy's node and its peers. No-op unless this is a cluster's peer proxy.
     pub fn set_link_fault(&self, fault: LinkFault) {
         if let Some((links, node)) = &self.shared.links {
             links.set_fault(*node, fault);
         }
     }
 
-    /// Sets the process of this proxy's node, by which other proxies recognise its connections.
+    /// Records the process id of this proxy's node, so that other proxies can identify its outgoing connections.
     pub(crate) fn set_pid(&self, pid: u32) {
         if let Some((links, node)) = &self.shared.links {
             links.set_pid(*node, pid);
         }
     }
 
-    /// Forwards everything in both directions later by this time, on open connections too.
+    /// Sets the added one-way latency for both directions, including on open connections.
     pub fn set_delay(&self, delay: Duration) {
         self.shared.delay_us.store(delay.as_micros() as u64, Ordering::Release);
     }
@@ -257,12 +257,13 @@ impl Proxy {
         self.shared.handshake_us.store(round_trip.as_micros() as u64, Ordering::Release);
     }
 
-    /// Limits each direction to a speed that all connections share evenly, open ones too. None ends the limit.
+    /// Sets each direction's bandwidth limit, which all new and open connections share evenly. `None` removes the
+    /// limit.
     pub fn set_bandwidth(&self, bytes_per_sec: Option<u64>) {
         self.shared.set_bandwidth(bytes_per_sec);
     }
 
-    /// Sets after how many bytes from the node each of the next connections breaks.
+    /// Makes each upcoming connection close after forwarding the next of `limits` bytes from the node.
     pub fn cut_after(&self, limits: impl IntoIterator<Item = u64>) {
         self.shared.limits.lock().unwrap_or_else(PoisonError::into_inner).extend(limits);
     }
@@ -272,7 +273,7 @@ impl Proxy {
         self.shared.opened.load(Ordering::Acquire)
     }
 
-    /// How many connections were broken so far.
+    /// Number of connections closed so far by [`Self::cut_after`].
     pub fn cuts(&self) -> u64 {
         self.shared.cuts.load(Ordering::Acquire)
     }
@@ -289,7 +290,7 @@ impl Drop for Proxy {
     }
 }
 
-async fn carry(caller: TcpStream, ports: [u16; 2], node: TcpStream, shared: Arc<Shared>) {
+async fn forward(caller: TcpStream, ports: [u16; 2], node: TcpStream, shared: Arc<Shared>) {
     let _ = (caller.set_nodelay(true), node.set_nodelay(true));
     let limit = shared.limits.lock().unwrap_or_else(PoisonError::into_inner).pop_front().unwrap_or(u64::MAX);
     let number = shared.opened.fetch_add(1, Ordering::AcqRel);
@@ -300,14 +301,14 @@ async fn carry(caller: TcpStream, ports: [u16; 2], node: TcpStream, shared: Arc<
         is_searched: AtomicBool::new(false),
         caller: Arc::default(),
     };
-    // If a link has a fault, find out which node has called before anything is forwarded. Otherwise the first bytes of a
-    // new connection would pass a cut link.
+    // If any link has a fault, identify the source node before forwarding. Otherwise a new connection's first bytes
+    // could cross a cut link.
     if let Some((links, _)) = shared.links.as_ref().filter(|(links, _)| links.has_fault())
         && let Some(search) = connection.search_caller(links)
     {
         let _ = search.await; // The search doesn't panic.
     }
-    if timeout(CONNECT_MAX, shared.wait_for_link(&connection)).await.is_err() {
+    if timeout(CONNECT_TIMEOUT, shared.wait_for_link(&connection)).await.is_err() {
         return;
     }
     let handshake = Duration::from_micros(shared.handshake_us.load(Ordering::Acquire));
@@ -324,16 +325,17 @@ async fn carry(caller: TcpStream, ports: [u16; 2], node: TcpStream, shared: Arc<
     }
 }
 
-/// Unlike [`sleep_until`], doesn't wait for the timer's next millisecond if `due` has just passed.
+/// Sleeps until `due`. Unlike [`sleep_until`], returns immediately if `due` has just passed, rather than at the next 1
+/// ms timer tick.
 async fn wait_until_due(due: Instant) {
     if due > Instant::now() {
         sleep_until(due).await;
     }
 }
 
-/// Copies bytes of a connection, each of them `delay_us` after it was transmitted, and adds them to `count`.
-/// The end of the connection is delayed too, so that no node learns of a peer's death sooner than a message could say.
-/// Returns false if the limit was reached. Never returns if the connection is dead.
+/// Forwards one direction of a connection with the injected bandwidth limit and latency, and adds the bytes to `count`.
+/// EOF is delayed too, so a node can't detect a peer's death faster than a message travels. Returns false after `limit`
+/// bytes, and true if either end closed. Hangs once the connection is blackholed.
 async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -349,26 +351,26 @@ async fn copy(
         let delay = Duration::from_micros(shared.delay_us.load(Ordering::Acquire));
         Instant::now() + delay + shared.link_fault(connection).delay
     };
-    // Its receiver learns when the sender of the bytes has closed the connection.
+    // `has_ended` wakes when `reading` finishes and drops `is_reading`.
     let (is_reading, mut has_ended) = watch::channel(());
     let reading = async move {
         let _is_reading = is_reading;
-        let (mut rest, mut buffer) = (limit, vec![0; CARRIED_BYTES]);
+        let (mut rest, mut buffer) = (limit, vec![0; CHUNK_BYTES]);
         while rest > 0 {
-            let piece = line.piece_bytes();
+            let piece = line.chunk_bytes();
             let wanted = usize::try_from(rest).map_or(piece, |rest| rest.min(piece));
             let read = from.read(&mut buffer[..wanted]).await;
             if is_dead() {
                 pending::<()>().await;
             }
             let Ok(read @ 1..) = read else {
-                // An empty piece stands for the end. A full queue delays the end by itself.
+                // An empty chunk delays EOF. If the queue is full, the queued chunks already delay it.
                 let _ = queue.try_send((arrival_time(), Vec::new()));
                 return Ok::<_, ()>(true);
             };
             rest -= read as u64;
-            // The line may have become slow during the read.
-            for chunk in buffer[..read].chunks(line.piece_bytes()) {
+            // Split again, because a bandwidth limit may have been set during the read.
+            for chunk in buffer[..read].chunks(line.chunk_bytes()) {
                 line.transmit(chunk.len()).await;
                 queue.send((arrival_time(), chunk.to_vec())).await.map_err(drop)?;
             }
@@ -381,14 +383,14 @@ async fn copy(
             tokio::select! {
                 biased;
                 () = shared.wait_for_link(connection) => {}
-                // The sender has given up. Otherwise each of its attempts would keep two sockets until the cut ends.
+                // The sender closed during the cut. Close now, or each retry would hold two sockets until the cut ends.
                 _ = has_ended.changed() => return Err(()),
             }
             if is_dead() {
                 pending::<()>().await;
             }
             if to.write_all(&chunk).await.is_err() {
-                // Meanwhile the other direction delivers what the receiver has sent before its end.
+                // Wait one delay, so the opposite direction can deliver what the receiver sent before closing.
                 wait_until_due(arrival_time()).await;
                 return Err(());
             }

@@ -1,10 +1,10 @@
-//! Repeats a check until it succeeds or its time limit has passed.
+//! Polls a condition until it holds or a timeout expires.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// The time limit for any operation, such as a start, an election or catching up, on a busy machine.
+/// Default timeout for operations such as a start, an election or a catch-up. Generous, to tolerate a loaded host.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
@@ -13,7 +13,7 @@ pub async fn wait_until<T>(what: &str, probe: impl AsyncFnMut() -> Result<T>) ->
     wait_until_within(PATIENCE, what, probe).await
 }
 
-/// [`wait_until`] with another time limit.
+/// Like [`wait_until`], with the timeout `limit`.
 pub async fn wait_until_within<T>(limit: Duration, what: &str, mut probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let began = Instant::now();
     loop {

@@ -1,26 +1,25 @@
-//! The example modules that can execute the requests of a load whose answers are checked.
+//! The test modules that the verifying workload can run against, and their request and response formats.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::journal::{self, Runs};
 
-/// The example module that executes a load's requests. Each module remembers how many requests of each writer it has
-/// executed.
+/// The wasm module that executes a workload's requests. Each module tracks how many requests it has executed per
+/// writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Application {
-    /// `tests/modules/journal` stores the number of each request, and counts repetitions.
+    /// `tests/modules/journal` stores each request's number, and counts duplicate executions.
     Journal,
-    /// `tests/modules/journal/tables` does the same as a service with tables.
+    /// `tests/modules/journal/tables`: the journal, implemented as a service with SQL tables.
     JournalTables,
-    /// `statemachine/examples/counter`: each request adds 1 to the writer's counter, which was at `start` before the
-    /// first one.
+    /// `statemachine/examples/counter`: each request increments the writer's counter, whose initial value is `start`.
     Counter { start: u64 },
 }
 
 impl Application {
     pub fn request(self, writer: &str, number: u64) -> String {
-        // Requests differ in length, so that batches do too.
+        // Vary the request length, so that batch sizes vary too.
         self.request_of_length(writer, number, 48 + usize::try_from(number % 5).unwrap_or(0) * 40)
     }
 
@@ -35,8 +34,8 @@ impl Application {
         }
     }
 
-    /// Checks the answer to a request. Returns how many requests the module had executed up to this one, if it counts
-    /// them.
+    /// Validates the response to request `number`. Returns the module's execution count at that request, or `None` for
+    /// the counter module, which has no such count.
     pub fn check_answer(self, number: u64, response: &[u8]) -> Result<Option<u64>> {
         let text = String::from_utf8_lossy(response);
         match self {
@@ -48,8 +47,7 @@ impl Application {
                 let execution = parse(response)["ok"].as_u64();
                 Ok(Some(execution.with_context(|| format!("an append was answered with {text:?}"))?))
             }
-            // A lost request would make later answers too small, and a request that is executed twice would make them
-            // too large.
+            // A lost request would make later values too small, and a duplicate execution would make them too large.
             Self::Counter { start } => {
                 let expected = start + number + 1;
                 ensure!(text == expected.to_string(), "request {number} was answered with {text:?}, not {expected}");
@@ -58,7 +56,7 @@ impl Application {
         }
     }
 
-    /// Returns the query for the writer's requests that the module has executed. [`Self::executed`] parses the answer.
+    /// Returns a query that lists the writer's executed requests. [`Self::executed`] parses the response.
     pub fn query(self, writer: &str) -> String {
         match self {
             Self::Journal => Runs::query(writer),
@@ -67,7 +65,7 @@ impl Application {
         }
     }
 
-    /// Returns the numbers of a writer's requests that the module has executed, from its answer to [`Self::query`].
+    /// Parses the response to [`Self::query`] into the numbers of the writer's executed requests.
     pub fn executed(self, response: &[u8]) -> Result<Runs> {
         match self {
             Self::Journal => Runs::parse(response),
@@ -80,7 +78,7 @@ impl Application {
         }
     }
 
-    /// Returns the number of the request that has caused an event of the writer's topic. None for other events.
+    /// Returns the number of the request that emitted `event` on the writer's topic, or `None` for any other event.
     pub fn pushed_number(self, writer: &str, event: &[u8]) -> Option<u64> {
         match self {
             Self::Journal => str::from_utf8(event).ok()?.strip_prefix(writer)?.trim_start().parse().ok(),
@@ -90,7 +88,7 @@ impl Application {
     }
 }
 
-/// Parses what a service has sent. Null if it isn't JSON.
+/// Parses a service's response or event as JSON. Returns `Value::Null` if it is malformed.
 fn parse(sent: &[u8]) -> Value {
     serde_json::from_slice(sent).unwrap_or_default()
 }

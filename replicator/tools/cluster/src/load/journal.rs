@@ -1,8 +1,9 @@
-//! Requests to the journal module, `tests/modules/journal`, and its answers.
+//! Request and response formats of the journal test module, `tests/modules/journal`.
 
 use anyhow::Context as _;
 
-/// Returns an `append` request of `len` bytes. It is longer if `len` is too small for the shortest one.
+/// Returns `append WRITER NUMBER PAYLOAD CHECKSUM`, padded to `len` bytes. The payload has at least one byte, so the
+/// request may exceed a small `len`.
 pub fn append_request(writer: &str, number: u64, len: usize) -> String {
     // The payload is followed by 17 bytes: a space, and the checksum in 16 digits.
     let head = format!("append {writer} {number} ");
@@ -11,12 +12,12 @@ pub fn append_request(writer: &str, number: u64, len: usize) -> String {
     format!("{head}{payload} {check:016x}")
 }
 
-/// Which of a writer's requests the module has executed, by their numbers.
+/// The numbers of a writer's executed requests, run-length encoded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Runs {
-    /// How many executions repeated a request that was executed before.
+    /// Number of duplicate executions.
     pub doubled: u64,
-    /// First number and length of each unbroken run of executed requests, in order.
+    /// `(first number, length)` of each run of consecutive executed requests, in ascending order.
     pub runs: Vec<(u64, u64)>,
 }
 

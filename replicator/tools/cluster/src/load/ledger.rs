@@ -1,7 +1,7 @@
-//! Records the requests, answers, reads and events of a load, and finds violated guarantees in them.
+//! Records a workload's requests, responses, reads and events, and checks them for violated guarantees.
 //!
-//! The ledger decides nothing while the load runs. At the end, [`Ledger::close`] compares it with what the cluster
-//! holds.
+//! Some violations, such as stale reads, are detected as they are recorded. Others, such as lost writes, are found at
+//! the end, when [`Ledger::close`] compares the history with the cluster's final state.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -10,22 +10,22 @@ use super::{journal::Runs, number_set::NumberSet};
 /// How many defects of each kind are described. Further ones are only counted.
 const DESCRIBED_MAX: u64 = 5;
 
-/// Where and how a request was executed, according to its answer.
+/// A request's acknowledgement: where in the log it was executed, and with what result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ack {
     pub log_index: u64,
-    /// How many requests the module had executed up to this one. None if the module doesn't count them.
+    /// The module's execution count at this request. `None` if the module doesn't count executions.
     pub execution: Option<u64>,
     /// The replica's running digest of all outcomes up to this request.
     pub digest: u64,
 }
 
-/// What the ledger knows about the outcome of a request.
+/// The recorded outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    /// The request was sent. Its outcome isn't known, or not yet.
+    /// Sent, with no definite response so far.
     Unknown,
-    /// Refused by an error which promises that nothing was executed.
+    /// Rejected with an error that guarantees that the request was not executed.
     Refused,
     Acknowledged(Ack),
 }
@@ -45,23 +45,23 @@ struct WriterRecord {
     outcomes: Vec<Outcome>,
     /// When the acknowledgements arrived, in order of arrival.
     acknowledged_at: Vec<Instant>,
-    /// The numbers that a read must see if it begins now: those acknowledged, and those that earlier reads have seen.
+    /// Request numbers that any linearizable read starting now must see: all acknowledged or previously read requests.
     visible: NumberSet,
-    /// The subscriber's events, in order of arrival, without repetitions.
+    /// The subscriber's events in arrival order, without those redelivered after [`Ledger::rewind`].
     pushes: Vec<Push>,
-    /// Index in `pushes` of the event that the subscriber receives next. Smaller than the length of `pushes` after the
-    /// subscriber has gone back to an earlier event.
+    /// Index in `pushes` of the next expected event. Less than `pushes.len()` while events are redelivered after a
+    /// rewind.
     next_push: usize,
 }
 
-/// A read in progress, with what its answer must contain.
+/// An in-flight linearizable read, with the request numbers that its response must include.
 #[derive(Debug)]
 pub struct Read {
     writer: usize,
     must_see: NumberSet,
 }
 
-/// How many requests, reads and events a load had, and how many of each kind of defect were found.
+/// Totals of a workload's requests, reads and events, and of each kind of defect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counts {
     pub acknowledged: u64,
@@ -69,7 +69,7 @@ pub struct Counts {
     pub lost: u64,
     /// Requests that were executed or pushed more than once, or acknowledged with two different executions.
     pub doubled: u64,
-    /// Requests whose outcome was never learned. They may have been executed or not, so this is no defect.
+    /// Requests with an indeterminate outcome. They may or may not have been executed, so they are not defects.
     pub unknown: u64,
     /// Linearizable reads that missed a request which was acknowledged or read before they began.
     pub stale: u64,
@@ -77,22 +77,21 @@ pub struct Counts {
     pub pushes: u64,
     /// Executed requests whose event never reached the subscriber.
     pub missing: u64,
-    /// Requests that were executed though they were refused or never sent, and events of requests that weren't
-    /// executed.
+    /// Requests that were executed although rejected or never sent, and events of requests that weren't executed.
     pub phantom: u64,
-    /// Answers or events whose log positions contradict each other, or the order in which they were caused.
+    /// Responses or events whose log positions contradict each other or the order of submission.
     pub disordered: u64,
-    /// Sessions that were reported as expired: no load runs long enough for that.
+    /// Sessions reported as expired. This is a defect, because no workload idles for a session's TTL.
     pub expired: u64,
 }
 
-/// What a load has sent and received, and the defects that were found in it.
+/// The history of a workload's requests, responses and events, and the defects found in it.
 #[derive(Debug)]
 pub struct Ledger {
     writers: Vec<WriterRecord>,
-    /// Whether each execution pushes an event to a subscriber.
+    /// True if the module emits an event for each execution, so that event delivery is checked too.
     has_events: bool,
-    /// How many reads each reader got answered, by the reader's name.
+    /// Number of successful reads, by reader name.
     answered_reads: BTreeMap<String, u64>,
     counts: Counts,
     /// Descriptions of the first defects of each kind.
@@ -110,7 +109,6 @@ impl Ledger {
         self.defects.push(defect);
     }
 
-    /// The first defect that was found, if there is one.
     pub fn first_defect(&self) -> Option<&str> {
         self.defects.first().map(String::as_str)
     }
@@ -128,14 +126,14 @@ impl Ledger {
         self.add_defects(kind, 1, description);
     }
 
-    /// Gives out the number of the writer's next request. It counts as sent from now on.
+    /// Allocates the writer's next request number, and records the request as sent.
     pub fn send(&mut self, writer: usize) -> u64 {
         let outcomes = &mut self.writers[writer].outcomes;
         outcomes.push(Outcome::Unknown);
         outcomes.len() as u64 - 1
     }
 
-    /// Records an answer. If a request is answered again, the answers must be equal.
+    /// Records a request's acknowledgement. A repeated acknowledgement that differs from the first is a defect.
     pub fn acknowledge(&mut self, writer: usize, number: u64, ack: Ack) {
         let record = &mut self.writers[writer];
         match record.outcomes.get(position(number)).copied() {
@@ -157,7 +155,7 @@ impl Ledger {
         }
     }
 
-    /// Records that a request was refused and not executed.
+    /// Records that a request was rejected without being executed.
     pub fn refuse(&mut self, writer: usize, number: u64) {
         if let Some(outcome @ Outcome::Unknown) = self.writers[writer].outcomes.get_mut(position(number)) {
             *outcome = Outcome::Refused;
@@ -170,28 +168,28 @@ impl Ledger {
         self.add_defect(|counts| &mut counts.expired, defect);
     }
 
-    /// Registers a reader, so that [`Self::answered_reads`] lists it even if none of its reads is answered: such a
-    /// reader proves nothing.
+    /// Registers a reader, so that [`Self::answered_reads`] lists it even if all its reads fail. Callers can then
+    /// detect a reader that has verified nothing.
     pub fn add_reader(&mut self, name: &str) {
         self.answered_reads.insert(name.to_owned(), 0);
     }
 
-    /// Counts a read of `reader` that the asked node answered itself, without a redirect.
+    /// Counts a successful read that `reader`'s own node served, without a redirect.
     pub fn count_answered_read(&mut self, reader: &str) {
         *self.answered_reads.entry(reader.to_owned()).or_default() += 1;
     }
 
-    /// How many reads each reader got answered, by the reader's name.
+    /// Returns the number of successful reads, by reader name.
     pub fn answered_reads(&self) -> &BTreeMap<String, u64> {
         &self.answered_reads
     }
 
-    /// Begins a read of a writer's requests, and records what its answer must contain.
+    /// Starts a linearizable read of a writer's requests, capturing the request numbers that the response must include.
     pub fn begin_read(&self, writer: usize) -> Read {
         Read { writer, must_see: self.writers[writer].visible.clone() }
     }
 
-    /// Checks the answer to a linearizable read: the writer's `executed` requests, which `node` returned at
+    /// Checks a linearizable read for missing or never-sent requests. `executed` is the result that `node` returned at
     /// `log_index`.
     pub fn end_read(&mut self, read: Read, node: &str, log_index: u64, executed: &Runs) {
         self.counts.reads += 1;
@@ -211,7 +209,8 @@ impl Ledger {
         self.writers[writer].visible.extend(&seen);
     }
 
-    /// Records an event that the subscriber received. After [`Ledger::rewind`] it must receive the same events again.
+    /// Records an event that the writer's subscriber received, and checks its order. After [`Ledger::rewind`],
+    /// redelivered events must match the originals.
     pub fn receive(&mut self, writer: usize, push: Push) {
         let record = &mut self.writers[writer];
         let (position, last) = (record.next_push, record.pushes.last().copied());
@@ -232,8 +231,8 @@ impl Ledger {
         }
     }
 
-    /// Moves the writer's subscriber back by up to `events` events. Returns the cursor after which it must subscribe
-    /// again, or None to begin with the first event.
+    /// Rewinds the writer's subscriber by up to `events` events. Returns the cursor to resubscribe after, or `None` to
+    /// restart from the first event.
     pub fn rewind(&mut self, writer: usize, events: usize) -> Option<(u64, u32)> {
         let record = &mut self.writers[writer];
         record.next_push = record.next_push.saturating_sub(events);
@@ -267,8 +266,8 @@ impl Ledger {
         })
     }
 
-    /// Compares the ledger with what the cluster has `executed` of each writer at the end. Returns the counts, and
-    /// descriptions of the defects.
+    /// Checks the recorded history against `executed`, each writer's executed requests in the cluster's final state.
+    /// Returns the totals and the defect descriptions.
     pub fn close(mut self, executed: &[Runs]) -> (Counts, Vec<String>) {
         let mut executions = BTreeMap::new();
         for (index, runs) in executed.iter().enumerate() {
@@ -281,7 +280,7 @@ impl Ledger {
                 self.check_pushes(index, &record, &executed, runs.doubled);
             }
         }
-        // The module must have counted its executions in the order of the log.
+        // The module's execution count must increase with the log index.
         let mut previous = 0;
         for (log_index, (execution, writer, number)) in executions {
             let Some(execution) = execution else { continue };
@@ -296,8 +295,8 @@ impl Ledger {
         (self.counts, self.defects)
     }
 
-    /// Checks the outcomes of one writer, and adds its acknowledged requests to `executions`, which is sorted by log
-    /// index.
+    /// Checks the outcomes of writer `index` against `executed`, and adds its acknowledged requests to `executions`,
+    /// which maps a log index to `(execution count, writer, request number)`.
     fn check_outcomes(
         &mut self,
         index: usize,
@@ -343,8 +342,8 @@ impl Ledger {
         self.add_defects(|counts| &mut counts.phantom, phantoms, defect);
     }
 
-    /// Checks the events of one writer. Each of the `doubled` repeated executions has pushed its event again. These
-    /// events aren't counted as defects, because the executions are.
+    /// Checks the events of writer `index`. Up to `doubled` duplicate events are tolerated, because they stem from
+    /// duplicate executions, which are already counted as defects.
     fn check_pushes(&mut self, index: usize, record: &WriterRecord, executed: &NumberSet, doubled: u64) {
         self.counts.pushes += record.pushes.len() as u64;
         let mut received = NumberSet::default();

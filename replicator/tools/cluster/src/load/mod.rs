@@ -1,7 +1,7 @@
-//! A load that checks every answer: writers, readers, and the ledger that they share. `torture` and the end-to-end
-//! tests run it on their clusters.
+//! A workload that verifies every response: writers, readers, and the [`Ledger`] that records their history. Used by
+//! `torture` and the end-to-end tests.
 //!
-//! `bench` has a load of its own, which only counts and times answers.
+//! `bench` has a separate load generator, which only measures throughput and latency.
 
 mod application;
 pub mod journal;
@@ -25,7 +25,7 @@ pub use self::{
     writer::{Writer, is_transient, reason},
 };
 
-/// What the tasks of one load share: the ledger, and the signal that ends them. Clones share both.
+/// State shared by a workload's tasks: the ledger and the stop flag. Clones share both.
 #[derive(Debug, Clone)]
 pub struct Load {
     pub application: Application,
@@ -34,7 +34,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// A load with this number of writers, none of which runs yet.
+    /// Creates the shared state for `writers` writers, without starting them.
     pub fn new(writers: usize, application: Application) -> Self {
         let ledger = Ledger::new(writers, matches!(application, Application::Journal | Application::JournalTables));
         Self { application, ledger: Arc::new(Mutex::new(ledger)), is_stopped: Arc::default() }
@@ -44,7 +44,7 @@ impl Load {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells writers and readers to end after the requests that they have sent.
+    /// Signals writers and readers to stop once their in-flight requests complete.
     pub fn stop(&self) {
         self.is_stopped.store(true, Ordering::Release);
     }
@@ -53,7 +53,7 @@ impl Load {
         self.is_stopped.load(Ordering::Acquire)
     }
 
-    /// The ledger of a load whose tasks have all ended.
+    /// Unwraps the ledger. Fails if another clone of this `Load` still exists.
     pub fn into_ledger(self) -> Result<Ledger> {
         let ledger = Arc::into_inner(self.ledger).context("a task of the load still uses the ledger")?;
         Ok(ledger.into_inner().unwrap_or_else(PoisonError::into_inner))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// A set of numbers, stored as unbroken runs, so that it stays small.
+/// A run-length encoded set of integers, which stays small if they are mostly consecutive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NumberSet {
     /// The length of each run of consecutive numbers, by its first number. *Invariant:* runs neither overlap nor touch.
@@ -52,7 +52,7 @@ impl NumberSet {
         self.runs.iter().flat_map(|(first, count)| *first..first + count)
     }
 
-    /// The first number of this set that `other` lacks.
+    /// Returns the smallest number in `self` that is not in `other`.
     pub(super) fn first_not_in(&self, other: &Self) -> Option<u64> {
         self.runs.iter().find_map(|(&first, &count)| {
             let covered = other.runs.range(..=first).next_back().map_or(first, |(from, len)| first.max(from + len));

@@ -1,4 +1,4 @@
-//! A writer of a load, and the ways in which it sends requests.
+//! A workload's writer, which sends requests one by one, pipelined, or duplicated to several nodes.
 
 use std::{fmt, time::Duration};
 
@@ -14,11 +14,11 @@ use tonic::{Code, Status};
 
 use super::{Ack, Load};
 
-/// How long a node may take to answer a request that is sent to several nodes at once.
+/// Per-node timeout for a request that is duplicated to several nodes.
 const COPY_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for the other nodes' answers to such a request after the first answer.
-const OTHER_ANSWERS_MAX: Duration = Duration::from_millis(50);
-/// Pause before a request is sent again, so that a node that refuses requests isn't flooded with them.
+/// After the first successful response to a duplicated request, how long to wait for the other nodes' responses.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(50);
+/// Backoff before a retry, so that a node that rejects requests isn't flooded.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Sends requests 0, 1, 2, … until the load is stopped, and records their outcomes.
@@ -29,12 +29,12 @@ pub struct Writer {
     pub index: usize,
     /// Name under which the module stores the writer's requests.
     pub name: String,
-    /// Pause between two requests, so that the logs stay short.
+    /// Pause between requests, which keeps the nodes' logs short.
     pub pace: Duration,
     /// Time to live of the writer's sessions. None means the cluster's default.
     pub session_ttl: Option<Duration>,
-    /// Whether the writer fails as soon as a request has no answer after all of the client's retries. Otherwise it goes
-    /// on with the next request.
+    /// If true, the writer fails on any error that outlasts the client's retries. Otherwise it records rejections and
+    /// session expiry in the ledger, and continues.
     pub is_strict: bool,
 }
 
@@ -45,14 +45,14 @@ impl fmt::Debug for Writer {
 }
 
 impl Writer {
-    /// Returns the number and the content of the writer's next request, which counts as sent from now on.
+    /// Allocates the writer's next request number, records it as sent, and returns it with the request body.
     pub fn next_request(&self) -> (u64, Bytes) {
         let number = self.load.ledger().send(self.index);
         (number, self.load.application.request(&self.name, number).into())
     }
 
-    /// Records the outcome of a request. Returns whether its session can go on, or an error that must not occur in any
-    /// load.
+    /// Records a request's outcome in the ledger. Returns true if the session is still usable. Fails on an invalid
+    /// response or an error that the writer doesn't tolerate.
     pub fn record(&self, number: u64, outcome: Result<Executed, Error>) -> Result<bool> {
         match outcome {
             Ok(done) => {
@@ -60,12 +60,12 @@ impl Writer {
                 Ok(true)
             }
             Err(error) if self.is_strict => Err(anyhow!(error).context(format!("request {number} of {}", self.name))),
-            // Nothing was executed. The session goes on, except after a broken pipeline.
+            // The request was not executed. The session stays usable, unless its pipeline broke.
             Err(error @ (Error::Unavailable { .. } | Error::SessionBusy { .. } | Error::PipelineBroken)) => {
                 self.load.ledger().refuse(self.index, number);
                 Ok(!matches!(error, Error::PipelineBroken))
             }
-            // The outcome of the session's last request stays unknown for ever.
+            // Once the session has expired, this request's outcome can never be determined.
             Err(Error::SessionExpired { .. }) => {
                 self.load.ledger().expire(self.index, number);
                 Ok(false)
@@ -81,7 +81,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends one request at a time, each in a call of its own.
+    /// Sends requests sequentially, one in flight at a time, until the workload is stopped.
     pub async fn send_one_by_one(&self, client: &Client) -> Result<()> {
         let mut session = client.open_session(self.session_ttl).await?;
         while !self.load.is_stopped() {
@@ -132,7 +132,7 @@ impl Writer {
             match pipeline.submit(request).await {
                 Ok(outcome) => {
                     if outcomes.send((number, outcome)).await.is_err() {
-                        return Ok(()); // Recording has failed, and returns the reason.
+                        return Ok(()); // The recording future has failed, and reports the error.
                     }
                 }
                 Err(Error::SessionBusy { waited }) => bail!("the pipeline had no room for {waited:.0?}"),
@@ -143,7 +143,7 @@ impl Writer {
                     return Ok(());
                 }
             }
-            // Even a sleep of no time at all takes a millisecond.
+            // Skip a zero pause, because even a zero-length tokio sleep takes a millisecond.
             if !self.pace.is_zero() {
                 sleep(self.pace).await;
             }
@@ -151,12 +151,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends each request to all of these nodes at once, under one session and number. It must be executed once, and
-    /// all answers must be those of that execution. Late answers aren't waited for, so old copies reach the nodes after
-    /// newer requests.
+    /// Tests deduplication: sends each request to all `endpoints` concurrently, with the same session and sequence
+    /// number. The request must execute once, and all responses must match. Stragglers aren't awaited, so stale copies
+    /// can arrive after newer requests.
     ///
-    /// A request is sent again until a node answers, for at most `deadline`. `on_refusal` gets each node's refusal, and
-    /// returns an error if it isn't allowed.
+    /// A request is retried until a node acknowledges it, for at most `deadline`. `on_refusal` is called with each
+    /// failed RPC's status, and returns an error to abort.
     pub async fn send_copies(
         &self,
         client: &Client,
@@ -193,8 +193,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends copies of a request to all nodes until one has answered, and compares the other answers with the first.
-    /// Returns whether the session is still open.
+    /// Sends `message` to all `endpoints`, retrying until a node acknowledges it. The ledger checks that all
+    /// acknowledgements match. Returns false if the session has expired.
     async fn send_to_all(
         &self,
         client: &Client,
@@ -213,7 +213,7 @@ impl Writer {
                     None => copies.next().await,
                     Some(at) => tokio::select! {
                         answer = copies.next() => answer,
-                        () = sleep_until(at + OTHER_ANSWERS_MAX) => None,
+                        () = sleep_until(at + STRAGGLER_TIMEOUT) => None,
                     },
                 };
                 let Some((endpoint, answer)) = answer else { break };
@@ -239,7 +239,7 @@ impl Writer {
     }
 }
 
-/// Executes a request. If its outcome is unknown, asks for it until the cluster answers.
+/// Executes a request. If the outcome is indeterminate, resolves it with the cluster.
 async fn execute_until_known(session: &Session, request: Bytes) -> Result<Result<Executed, Error>> {
     match session.execute(request).await {
         Err(Error::OutcomeUnknown { .. }) => {}
@@ -267,12 +267,13 @@ async fn send_copy(
     Ok(executed.map_err(|_| Status::deadline_exceeded("the node did not answer"))??.into_inner())
 }
 
-/// Returns the reason why a node refused a call. None if the status doesn't contain an [`ErrorReason`].
+/// Extracts the [`ErrorReason`] from the details of a gRPC status, if present.
 pub fn reason(status: &Status) -> Option<ErrorReason> {
     pb::Error::of(status).map(|error| error.reason())
 }
 
-/// Whether a call that failed with this status may succeed when it is repeated. Connections break with various codes.
+/// Returns true if an RPC that failed with `status` may succeed on retry. A broken connection can surface as any of
+/// several gRPC codes.
 pub fn is_transient(status: &Status) -> bool {
     let passing = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown];
     let reason = reason(status);
