@@ -41,10 +41,10 @@ use crate::demo::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Log settings that show the module's own log lines and all warnings.
 const LOG: &str = "log = \"warn,module=info\"\n";
-/// How many times the nodes get new ports if other programs have taken theirs.
-const PORTS_TRIES: usize = 5;
-/// How long the nodes may take to answer after their start.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// Maximum attempts to start the nodes. They get new ports after each port conflict.
+const START_ATTEMPTS_MAX: usize = 5;
+/// How long to wait for newly started nodes to respond to status requests.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 #[command(
@@ -97,14 +97,13 @@ pub(crate) async fn run(args: DevArgs) -> Result<(), Failure> {
     if is_interrupted { Ok(()) } else { Ok(result?) }
 }
 
-/// Whether the nodes have run before, or a backup was restored for them.
+/// Returns true if the first node's data directory exists, from an earlier run or a restored backup.
 fn has_data(cluster: &Cluster) -> bool {
     cluster[0].data_dir.exists()
 }
 
 impl DevArgs {
-    /// Prepares nodes whose addresses are the same at each start, so that open browser tabs and the settings of bundlers
-    /// stay valid.
+    /// Configures three nodes on fixed ports, so that open browser tabs and bundler settings stay valid across runs.
     fn prepare(&self, dir: &Path) -> anyhow::Result<Cluster> {
         let layout = ClusterLayout::majority(3);
         let defaults = [local_cluster::PAGE_SETTINGS, LOG, &layout.settings()].concat();
@@ -112,31 +111,32 @@ impl DevArgs {
         Cluster::prepare_stable(&std::env::current_exe()?, dir, layout.replicas, &settings)
     }
 
-    /// Starts the nodes. If another program has taken one of their ports since they were prepared, they get other ports.
+    /// Starts the nodes. On a port conflict, a temporary, empty cluster is reconfigured with other ports and retried.
     async fn start(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
         cluster.stop().await; // The nodes are still running if an earlier version of the module was refused.
-        for _ in 0..PORTS_TRIES {
-            // Another `dev` may have taken the ports during the build. Then the answers come from its nodes.
+        for _ in 0..START_ATTEMPTS_MAX {
+            // Another `dev` may have taken the ports during the build. If so, status responses would come from its
+            // nodes.
             let has_ports = cluster.iter().all(|node| std::net::TcpStream::connect(&node.client_address).is_err());
             for node in cluster.iter_mut() {
                 node.start(&[])?;
             }
-            let end = Instant::now() + ANSWER_MAX;
-            let fallen = loop {
-                let fallen = cluster.check_none_ended().err();
+            let end = Instant::now() + START_TIMEOUT;
+            let exit_error = loop {
+                let exit_error = cluster.check_none_ended().err();
                 let answers = join_all((0..cluster.len()).map(|index| cluster.status(index))).await;
-                if fallen.is_some() || (has_ports && answers.iter().all(Result::is_ok)) || Instant::now() > end {
-                    break fallen;
+                if exit_error.is_some() || (has_ports && answers.iter().all(Result::is_ok)) || Instant::now() > end {
+                    break exit_error;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             };
-            let Some(fallen) = fallen else { return Ok(()) };
+            let Some(exit_error) = exit_error else { return Ok(()) };
             let is_port_taken =
                 cluster.iter().any(|node| node.log_since(0).is_ok_and(|log| log.contains("another process has it")));
             cluster.stop().await;
-            // The members of an existing cluster know each other by their ports.
+            // An existing cluster can't change ports, because its members have stored each other's addresses.
             if !is_port_taken || self.data_dir.is_some() || self.from.is_some() {
-                return Err(fallen);
+                return Err(exit_error);
             }
             let dir = cluster.dir().to_owned();
             fs::remove_dir_all(&dir)?;
@@ -182,7 +182,7 @@ impl DevArgs {
         }
     }
 
-    /// Starts the nodes with the first version that builds. If they have data, the version takes it over.
+    /// Starts the nodes with the first version that builds. If they already run another module, swaps to this version.
     async fn begin(
         &self,
         cluster: &mut Cluster,
@@ -212,7 +212,8 @@ impl DevArgs {
     }
 }
 
-/// Makes the first node's folder from a saved snapshot. The other nodes copy the data when they start.
+/// Restores the snapshot file `backup` into the first node's data directory. The other nodes replicate from it on
+/// start.
 async fn restore(cluster: &Cluster, backup: &Path) -> anyhow::Result<()> {
     let mut command = replicator_command()?;
     command.args(["snapshot", "restore"]).arg(backup).arg("--config").arg(&cluster[0].config);
@@ -227,7 +228,7 @@ fn replicator_command() -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Runs a command of [`replicator_command`], and returns what it has printed.
+/// Runs a command created by [`replicator_command`] to completion, and captures its output.
 async fn finish(mut command: Command) -> anyhow::Result<Output> {
     command
         .output()

@@ -21,7 +21,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Runs the command. Boxed, so that it is compiled in this crate, and not in the one that awaits it.
+    /// Runs the command. The future is boxed so that its code is generated in this crate rather than the caller's.
     pub fn run(self) -> LocalBoxFuture<'static, Result<(), Failure>> {
         Box::pin(async {
             match self {
@@ -32,12 +32,11 @@ impl Command {
     }
 }
 
-/// Modules that are part of this program, so that the demo works without any other files. `make embed-chat` updates
-/// them.
+/// Wasm modules embedded in the binary, so that the demo needs no module files. `make embed-chat` updates them.
 pub static EMBEDDED_MODULES: EmbeddedModules =
     &[("chat", include_bytes!("../generated/chat.wasm")), ("chat-v1", include_bytes!("../generated/chat-v1.wasm"))];
 
-/// Returns a version of the chat module. A file next to this program takes precedence over the embedded one.
+/// Returns the chat module `name`. A file bundled next to the executable takes precedence over the embedded copy.
 fn chat_module(name: &str) -> anyhow::Result<Bytes> {
     bundled_module_or(name, EMBEDDED_MODULES)
 }

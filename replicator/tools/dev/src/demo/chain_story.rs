@@ -18,7 +18,7 @@ use super::{
 };
 use crate::chat_module;
 
-/// Messages in each part of the script. Nodes die after a third of them.
+/// Chat messages sent in each phase of the script. Nodes are killed after a third are acknowledged.
 const MESSAGES: usize = 60;
 const POLL: Duration = Duration::from_millis(20);
 
@@ -66,7 +66,7 @@ pub(super) async fn play(cluster: &mut Cluster, second: &Bytes) -> anyhow::Resul
     conclude(cluster, &chat, talk, Vec::new(), began).await
 }
 
-/// Kills all nodes, after the tail was stopped for a moment, so that the logs end at different positions.
+/// Briefly suspends the tail so that the replicas' logs end at different indexes, then kills and restarts all nodes.
 async fn kill_with_unequal_logs(cluster: &mut Cluster, talk: &mut Conversation) -> anyhow::Result<()> {
     talk.type_lines(MESSAGES).await?;
     talk.wait_acknowledged(MESSAGES / 3).await?;

@@ -1,4 +1,4 @@
-//! Keeps the nodes of a demo running, and causes the faults that its console asks for.
+//! Restarts a demo's dead nodes, and injects the faults that the web console requests.
 
 use std::{collections::BTreeMap, fs, time::Duration};
 
@@ -13,12 +13,11 @@ use tokio::{
 
 use super::{load::Load, print_fault, step};
 
-/// How long a dead node stays dead.
-const DEAD: Duration = Duration::from_secs(5);
-/// How many orders can wait.
+const RESTART_DELAY: Duration = Duration::from_secs(5);
+/// Capacity of the queue of fault requests from the web console.
 const ORDERS_MAX: usize = 16;
 
-/// Prepares nodes so that a console can cause every fault. None of them may run yet.
+/// Enables clock skew and link faults on all nodes. Must be called before any node starts.
 pub(super) async fn prepare(cluster: &mut Cluster) -> anyhow::Result<()> {
     for node in cluster.iter_mut() {
         node.environment.push((CLOCK_AHEAD.to_owned(), node.clock_file().display().to_string()));
@@ -26,25 +25,26 @@ pub(super) async fn prepare(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.link_by_proxies().await
 }
 
-/// The faults of a demo's nodes, and the console's orders to change them.
+/// Tracks the faults injected into a demo's nodes, and executes the web console's fault requests.
 pub(super) struct FaultControl {
     orders: mpsc::Receiver<FaultCall>,
     load: Load,
-    /// By the nodes' indexes.
+    /// Each node's active faults, by node index.
     nodes: Vec<NodeFaults>,
-    /// When dead nodes start again.
+    /// Scheduled restart time of each dead node, by node index.
     starts: BTreeMap<usize, Instant>,
 }
 
 impl FaultControl {
-    /// Also returns where the console sends its orders. `load` is the number of requests per second at the start.
+    /// Starts the background load at `load` requests per second. Also returns the sender for the web console's fault
+    /// requests.
     pub(super) fn new(cluster: &Cluster, load: u32) -> anyhow::Result<(Self, mpsc::Sender<FaultCall>)> {
         let (sender, orders) = mpsc::channel(ORDERS_MAX);
         let nodes = vec![NodeFaults::default(); cluster.len()];
         Ok((Self { orders, load: Load::start(cluster, load)?, nodes, starts: BTreeMap::new() }, sender))
     }
 
-    /// Starts nodes again that have died, and carries out orders, until the user stops the demo.
+    /// Restarts dead nodes and executes fault requests, until the user stops the demo.
     pub(super) async fn run(mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         loop {
             let next_start = self.starts.iter().min_by_key(|(_, due)| **due).map(|(index, due)| (*index, *due));
@@ -52,14 +52,14 @@ impl FaultControl {
                 (died, how) = cluster.wait_for_death() => {
                     print_fault(&format!("{} died ({how}); the others go on, and it comes back in 5 s", cluster[died].name));
                     self.nodes[died] = NodeFaults { is_dead: true, is_frozen: false, ..self.nodes[died].clone() };
-                    self.starts.insert(died, Instant::now() + DEAD);
+                    self.starts.insert(died, Instant::now() + RESTART_DELAY);
                 }
                 () = sleep_until(next_start.map_or_else(Instant::now, |(_, due)| due)), if next_start.is_some() => {
                     next_start.map_or(Ok(()), |(index, _)| self.start(cluster, index))?;
                 }
                 Some(FaultCall { order, answer }) = self.orders.recv() => {
                     let changed = self.change(cluster, &order).map_err(|error| format!("{error:#}"));
-                    // The browser may have gone.
+                    // The browser may have disconnected.
                     let _ = answer.send(changed.map(|()| self.faults(cluster)));
                 }
             }

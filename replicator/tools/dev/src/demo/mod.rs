@@ -1,4 +1,4 @@
-//! `replicator demo`: runs a cluster of real processes on this machine, to try out or to watch.
+//! `replicator demo`: runs a local cluster of real processes, interactively or from a script.
 
 mod chain_story;
 mod faults;
@@ -86,7 +86,7 @@ impl Settings {
         read_text(file).with_context(|| format!("can't read {}", file.display()))
     }
 
-    /// Fails if the nodes would refuse `--node-config`. Their folder is then removed, if it `is_temporary`.
+    /// Validates `--node-config`. On failure, removes the cluster's directory if `is_temporary`.
     pub(crate) fn check_node_config(&self, cluster: &Cluster, is_temporary: bool) -> anyhow::Result<()> {
         let checked = self.node_config.as_ref().map_or(Ok(()), |file| node_settings::check(cluster, file));
         if checked.is_err() && is_temporary {
@@ -95,12 +95,12 @@ impl Settings {
         checked
     }
 
-    /// Returns the content of `--app-config`, as `module` gets it.
+    /// Reads `--app-config`, in the encoding that is passed to `module`.
     pub(crate) fn app_config(&self, module: &[u8]) -> anyhow::Result<Bytes> {
         app_config::read(self.app_config.as_deref(), module, Format::Table)
     }
 
-    /// Creates the cluster unless the folders of the running nodes contain one.
+    /// Initializes a new cluster on the running nodes, unless their data directories already hold one.
     pub(crate) async fn found_running(&self, cluster: &Cluster, module: &Bytes) -> anyhow::Result<()> {
         local_cluster::found_running(cluster, module, self.app_config(module)?, self.limits.clone().into()).await
     }
@@ -122,7 +122,8 @@ pub(crate) async fn run(args: DemoArgs) -> Result<(), Failure> {
     let dir = args.data_dir.clone().unwrap_or_else(|| temporary_dir(None, "demo"));
     let mut cluster = local_cluster::prepare(&layout, &args.settings.node_config()?, &dir)?;
     args.settings.check_node_config(&cluster, args.data_dir.is_none())?;
-    // Through proxies, the nodes have new addresses at each start, and data that is kept has the old ones.
+    // Skip fault injection with `--data-dir`: proxies get new ports at each start, but persisted data has the old
+    // addresses.
     if args.data_dir.is_none() && (args.stay || !args.script) {
         faults::prepare(&mut cluster).await?;
     }
@@ -167,7 +168,7 @@ pub(crate) async fn run(args: DemoArgs) -> Result<(), Failure> {
 }
 
 impl DemoArgs {
-    /// Starts the nodes, prints what to try with them, and keeps them running.
+    /// Runs the interactive demo: starts the nodes, prints suggested commands, and keeps the nodes running.
     async fn play(&self, cluster: &mut Cluster, module: &Bytes) -> anyhow::Result<()> {
         cluster.start_all().await?;
         self.settings.found_running(cluster, module).await?;
@@ -189,7 +190,7 @@ impl DemoArgs {
         {
             print_line(format_args!("Log in there as {GUEST}, with the password {GUEST}: a message waits."));
         }
-        // Another module may do anything with the empty requests of the load.
+        // Start no background load on a user's module, because its empty requests could have side effects there.
         run_with_console(cluster, module, if self.module.is_none() { load::RATE } else { 0 }).await
     }
 }
@@ -244,18 +245,18 @@ fn suggest_commands(interface: &Interface) -> String {
     lines.chain(["  replicator call --help        # all that it can do\n".to_owned()]).collect()
 }
 
-/// Returns the commands that set up another terminal, so that programs find the cluster.
+/// Formats the shell commands that point another terminal's `PATH` and client variables at this cluster.
 fn format_environment(programs: &Path, endpoints: &str, tls: Option<&Path>, is_chat: bool) -> String {
     let export = |name: &str, value: &str| {
         let chat = if is_chat { format!("CHAT_{name}={value} ") } else { String::new() };
         format!("  export {chat}REPLICATOR_{name}={value}\n")
     };
-    // Without TLS, unset the variables, because the other terminal may still have those of an earlier demo.
+    // Without TLS, unset the TLS variables, which an earlier demo may have left in that terminal.
     let tls = tls.map_or_else(|| "  unset CHAT_TLS REPLICATOR_TLS\n".to_owned(), |tls| export("TLS", &quoted(tls)));
     format!("  export PATH={}:$PATH\n{tls}{}", quoted(programs), export("ENDPOINTS", endpoints))
 }
 
-/// Suggests to kill nodes, for a cluster whose dead nodes are restarted.
+/// Returns help text with a `kill -9` command for each running node.
 fn suggest_kills(cluster: &Cluster) -> String {
     let what = match cluster.len() {
         1 => "Kill it; it comes back after five seconds, with everything that it had acknowledged:",
@@ -294,25 +295,25 @@ Ctrl-C ends it all.",
     Ok(())
 }
 
-/// Keeps the nodes running, and serves a console that can break them, until the user stops the demo. `load` is the number
-/// of requests per second at the start.
+/// Serves the web console with fault injection, and restarts dead nodes, until the user stops the demo. `load` is the
+/// initial request rate per second.
 async fn run_with_console(cluster: &mut Cluster, module: &Bytes, load: u32) -> anyhow::Result<()> {
     let (control, orders) = FaultControl::new(cluster, load)?;
     print_console_address(cluster, Some(orders)).await?;
-    // Upload a second module, so that there is one to activate. Without it, the console only has less to try.
+    // Upload a second module, so that the user can try a swap in the console. A failed upload is harmless.
     let (client, endpoint, second) =
         (cluster.observer().clone(), cluster[0].client_address.clone(), second_build(module));
     drop(tokio::spawn(async move { local_cluster::upload(&client, &endpoint, second).await }));
     control.run(cluster).await
 }
 
-/// Returns the module with another hash, as if it had been built again. The difference is an empty custom section.
+/// Returns `module` with an empty custom section appended, so that the same code has a different hash.
 fn second_build(module: &Bytes) -> Bytes {
     const SECTION: &[u8] = b"\0\x07\x06second";
     [&module[..], SECTION].concat().into()
 }
 
-/// Serves a console as long as this process runs, and prints its address.
+/// Starts the web console in a background task, and prints its URL.
 pub(crate) async fn print_console_address(
     cluster: &Cluster,
     faults: Option<mpsc::Sender<FaultCall>>,
@@ -324,7 +325,8 @@ pub(crate) async fn print_console_address(
     let console = Console::start(settings, 0).await?;
     print_line(format_args!("\nThe console, to {what}: {}", console.new_address()?));
     drop(tokio::spawn(async move {
-        // The process may end before it drops this task. So the console stops by itself, with its commands and files.
+        // The process may exit without dropping this task, so stop the console explicitly to clean up its commands and
+        // files.
         let _ = run_until_signal(console.print_next_addresses(Format::Table)).await;
         console.stop().await;
     }));

@@ -1,5 +1,5 @@
-//! The script of `demo --script`: a conversation during which the primary dies and the module is replaced. At the end,
-//! every message is accounted for.
+//! The script of `demo --script`: a chat conversation during which the primary is killed and the module is swapped.
+//! Finally, it verifies that every message was delivered exactly once.
 
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ use crate::chat_module;
 
 /// Version of the chat module at the start of a demo script.
 pub(super) const FIRST: &str = "chat-v1";
-/// Number of chat messages from alice to bob. Nodes die after a third of them.
+/// Number of chat messages from alice to bob. Nodes are killed after a third are acknowledged.
 const MESSAGES: usize = 300;
 /// Number of chat messages from bob to alice while nodes are dead.
 const ANSWERS: usize = 20;
@@ -34,7 +34,7 @@ pub(super) async fn play(cluster: &mut Cluster, second: &Bytes) -> anyhow::Resul
     step(&format!("{} nodes run and have founded a cluster", cluster.len()));
     chat.log_in().await?;
 
-    // alice sends messages, and nodes die in between.
+    // Kill a minority of the nodes, including the primary, while alice is sending.
     let mut talk = Conversation::start(&chat)?;
     talk.type_lines(MESSAGES).await?;
     talk.wait_acknowledged(MESSAGES / 3).await?;
@@ -53,7 +53,7 @@ pub(super) async fn play(cluster: &mut Cluster, second: &Bytes) -> anyhow::Resul
         dead.join(" and "),
         talk.acknowledged()
     ));
-    // The first of these acknowledgements may be from before the kill, so the longest wait for one is the outage.
+    // The first acknowledgements may predate the kill, so measure the outage as the longest gap between any two.
     let gap = talk.wait_acknowledged(MESSAGES / 3).await?;
     let next = cluster.wait_primary().await?;
     step(&format!(
@@ -76,7 +76,7 @@ pub(super) async fn play(cluster: &mut Cluster, second: &Bytes) -> anyhow::Resul
     conclude(cluster, &chat, talk, answers, began).await
 }
 
-/// The end of every script: no acknowledged message is missing, and all replicas are equal.
+/// Final checks of both scripts: each acknowledged message is stored exactly once, and all replicas have equal state.
 pub(super) async fn conclude(
     cluster: &Cluster,
     chat: &Chat,
@@ -107,7 +107,7 @@ pub(super) async fn conclude(
     Ok(())
 }
 
-/// Compares all replicas. On a busy machine some may answer too late for one attempt.
+/// Compares the states of all replicas. Retries, because a replica on a loaded host may time out.
 async fn compare_replicas(cluster: &Cluster) -> anyhow::Result<ReplicaComparison> {
     let client = cluster.observer().with_deadline(PATIENCE);
     wait_until("all replicas are compared", async || {

@@ -1,4 +1,4 @@
-//! The part that both demo scripts share: the chat's second version replaces the first one while alice sends messages.
+//! The module swap in both demo scripts: version 2 of the chat replaces version 1 while alice sends messages.
 
 use std::time::Instant;
 
@@ -60,8 +60,8 @@ pub(super) async fn run(cluster: &Cluster, chat: &Chat, talk: &mut Conversation,
     Ok(())
 }
 
-/// Uploads a module, and waits as long as a replica is checking it. Replicas compile at a low priority, which can take
-/// minutes on a busy machine.
+/// Uploads a module, and waits until no replica is still validating it. Replicas compile at low priority, which can
+/// take minutes on a loaded host.
 async fn upload_and_compile(client: &Client, module: &Bytes) -> anyhow::Result<pb::Module> {
     loop {
         let uploaded = upload::upload_to_all(&Nodes::new(client.clone(), PATIENCE), module.clone(), PATIENCE).await?;

@@ -19,8 +19,8 @@ use tokio::{
 
 use super::step;
 
-/// How long a message may take, including an election.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for a chat process's next output line. Allows for an election.
+const LINE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The accounts whose conversation the scripts show. Each has its name as password.
 pub(super) const PEOPLE: [&str; 2] = ["alice", "bob"];
@@ -29,7 +29,7 @@ pub(super) const PEOPLE: [&str; 2] = ["alice", "bob"];
 pub(super) const GUEST: &str = "guest";
 const HOST: &str = "host";
 
-/// The chat client. Its logins are in a folder of the demo.
+/// Runs the `chat` command-line client, with its login state in the demo's directory.
 pub(super) struct Chat {
     program: PathBuf,
     endpoints: String,
@@ -38,7 +38,7 @@ pub(super) struct Chat {
 }
 
 impl Chat {
-    /// Uses the chat client in the same folder as this program.
+    /// Locates the `chat` executable next to the current executable.
     pub(super) fn of(cluster: &Cluster) -> anyhow::Result<Self> {
         let program = std::env::current_exe()?.with_file_name("chat");
         ensure!(program.is_file(), "{} is not there; run `make`", program.display());
@@ -117,8 +117,8 @@ impl ChatProcess {
 
     /// Returns the next line, or None at the end of the output.
     async fn next_line(&mut self) -> anyhow::Result<Option<String>> {
-        let line = tokio::time::timeout(PATIENCE, self.lines.next_line()).await;
-        Ok(line.map_err(|_| anyhow!("{} printed nothing for {} s", self.what, PATIENCE.as_secs()))??)
+        let line = tokio::time::timeout(LINE_TIMEOUT, self.lines.next_line()).await;
+        Ok(line.map_err(|_| anyhow!("{} printed nothing for {} s", self.what, LINE_TIMEOUT.as_secs()))??)
     }
 
     async fn next(&mut self) -> anyhow::Result<Value> {
@@ -126,8 +126,8 @@ impl ChatProcess {
         self.parse(line).await
     }
 
-    /// Like [`ChatProcess::next`], but starts `chat listen` again if its `--timeout` has passed. The command then continues
-    /// after the last message that it has shown.
+    /// Like [`ChatProcess::next`], but restarts `chat listen` if it has exited on its `--timeout`. The new process
+    /// resumes after the last printed message.
     async fn next_or_restart(&mut self) -> anyhow::Result<Value> {
         let mut line = self.next_line().await?;
         if line.is_none() && self.child.wait().await?.success() {
@@ -194,7 +194,7 @@ impl Conversation {
         Ok(self.typed.write_all(lines.as_bytes()).await?)
     }
 
-    /// Waits for `messages` acknowledgements. Returns the longest wait for one.
+    /// Waits for `messages` acknowledgements. Returns the longest wait for any single acknowledgement.
     pub(super) async fn wait_acknowledged(&mut self, messages: usize) -> anyhow::Result<Duration> {
         let mut gap = Duration::ZERO;
         let mut before = Instant::now();
@@ -209,8 +209,8 @@ impl Conversation {
         Ok(gap)
     }
 
-    /// Sends one message after the other while `other` runs. Returns its result, and the longest wait for an
-    /// acknowledgement.
+    /// Sends messages sequentially while the future `other` runs. Returns the result of `other`, and the longest
+    /// acknowledgement latency.
     pub(super) async fn send_during<T>(
         &mut self,
         other: impl Future<Output = anyhow::Result<T>>,
@@ -237,8 +237,8 @@ impl Conversation {
         self.edited.insert(line, text);
     }
 
-    /// Ends the conversation. All messages must be acknowledged, and must have reached bob's listener once. Returns the
-    /// messages that bob's mailbox must have.
+    /// Ends the conversation, and checks that each message was acknowledged and reached bob's listener exactly once.
+    /// Returns the expected `(id, text)` pairs of bob's mailbox.
     pub(super) async fn end(self) -> anyhow::Result<Vec<(u64, String)>> {
         let Self { mut listener, mut sender, typed, sent, acknowledged, edited } = self;
         drop(typed);
@@ -267,13 +267,13 @@ fn text(line: usize) -> String {
     format!("alice's line {line}")
 }
 
-/// Counts the acknowledged messages, and those that were delivered wrongly.
+/// Counts of acknowledged, lost, duplicated and unexpected chat messages.
 #[derive(Default)]
 pub(super) struct DeliveryReport {
     acknowledged: usize,
     lost: usize,
     doubled: usize,
-    /// Messages in a mailbox that nobody sent.
+    /// Messages in a mailbox that match no acknowledged message.
     unknown: usize,
 }
 

@@ -24,8 +24,8 @@ use crate::demo::print_line;
 
 const NOT_BUILT: &str = "it doesn't build; save it again when it does";
 
-/// The profile with which crates are built: the user's release profile, but incremental and with fewer optimisations. So
-/// a change takes two seconds instead of twenty.
+/// Cargo profile for dev builds: the user's release profile, but incremental and less optimised, so that a rebuild
+/// takes two seconds instead of twenty.
 const PROFILE: [&str; 5] = [
     "profile.replicator-dev.inherits='release'",
     "profile.replicator-dev.opt-level=1",
@@ -42,14 +42,14 @@ pub(super) enum Source {
     Script(Project, Arc<Mutex<Builder>>),
 }
 
-/// The module that a build has made.
+/// A built wasm module, and what is known about it.
 pub(super) struct Build {
     pub(super) module: Bytes,
-    /// Whether the module differs from the running one in more than its web page.
+    /// True if the module differs from the running module in more than its embedded web page, or if none is running.
     pub(super) is_new_code: bool,
-    /// Whether the module's compiled code is in this user's cache already.
+    /// True if the module's native code is already in this user's compilation cache.
     pub(super) is_compiled: bool,
-    /// The files and folders outside of [`Source::folder`] that the module was built from.
+    /// Build inputs outside [`Source::folder`], which must be watched too.
     pub(super) outside: Vec<PathBuf>,
 }
 
@@ -76,14 +76,14 @@ impl Source {
         }
     }
 
-    /// Returns the scripts outside the folder that builds have read, also if they have failed.
+    /// Returns the TypeScript sources outside the project directory that any build has read, even a failed build.
     pub(super) fn outside_scripts(&self) -> Vec<PathBuf> {
         let Self::Script(project, builder) = self else { return Vec::new() };
         let builder = builder.lock().unwrap_or_else(PoisonError::into_inner);
         builder.sources().filter(|path| !path.starts_with(project.folder())).cloned().collect()
     }
 
-    /// Builds the module, and updates the clients of its web page.
+    /// Builds the module, and regenerates the JavaScript clients in its web page.
     pub(super) async fn build(&self, running: Option<&Bytes>) -> anyhow::Result<Build> {
         let Self::Script(project, builder) = self else { return build_crate(self.folder(), running).await };
         let (shared, builder) = (project.clone(), builder.clone());
@@ -104,8 +104,8 @@ impl Build {
     }
 }
 
-/// Builds a crate. If the methods of the service have changed, also generates the clients of its web page, and embeds
-/// the page again.
+/// Builds a Rust crate. If its code has changed, regenerates the JavaScript clients in its web page. If a client
+/// changes, builds again to embed it.
 async fn build_crate(folder: &Path, running: Option<&Bytes>) -> anyhow::Result<Build> {
     let build = async || {
         let file = build_module(folder, running.is_none()).await?;
@@ -134,8 +134,8 @@ fn clients(folder: &Path) -> Vec<PathBuf> {
     folders.flat_map(|folder| clients(&folder.path())).collect()
 }
 
-/// Builds the crate and returns the path of its module. The compiler prints its own messages; with `is_first`, also which
-/// crates it compiles.
+/// Runs `cargo build`, and returns the path of the wasm file. Cargo prints diagnostics to stderr, and also its progress
+/// if `is_first`.
 async fn build_module(folder: &Path, is_first: bool) -> anyhow::Result<PathBuf> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.arg("build").args(PROFILE.iter().flat_map(|setting| ["--config", setting]));

@@ -1,4 +1,4 @@
-//! Notices when a source file is saved.
+//! Detects changes to source files by polling.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +9,7 @@ use std::{
 
 use replicator_cli::module::typescript::{is_client, is_types};
 
-/// Files and folders, as they were when a change was last noticed.
+/// The watched files and directories, each with its state at the last poll.
 #[derive(Debug, Default)]
 pub(super) struct WatchedFiles(BTreeMap<PathBuf, SavedFiles>);
 
@@ -25,7 +25,7 @@ impl WatchedFiles {
     }
 }
 
-/// A file, or the files in a folder, at one moment.
+/// A cheap fingerprint of a file or directory tree: the file count and the latest modification time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SavedFiles {
     count: usize,
@@ -33,7 +33,7 @@ struct SavedFiles {
 }
 
 impl SavedFiles {
-    /// Leaves out the inner folders that builds generate.
+    /// Scans `path` recursively, skipping generated client and type directories.
     fn at(path: &Path) -> Self {
         if let Some(file) = path.metadata().ok().filter(fs::Metadata::is_file) {
             return Self { count: 1, latest_change: file.modified().ok() };
@@ -58,7 +58,7 @@ impl SavedFiles {
     }
 }
 
-/// Lists the content of a folder, without what build tools write, and without the data of local clusters.
+/// Lists a directory, without hidden files, build output, and the directories of local clusters.
 pub(super) fn entries(folder: &Path) -> impl Iterator<Item = fs::DirEntry> {
     fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok).filter(|entry| {
         let name = entry.file_name();
@@ -68,8 +68,8 @@ pub(super) fn entries(folder: &Path) -> impl Iterator<Item = fs::DirEntry> {
     })
 }
 
-/// Whether the folder for the nodes' data is a part of the sources that has other files. The nodes' files would then count
-/// as saved sources, or the sources wouldn't be watched.
+/// Returns true if `data_dir` is within the source directory `folder` and holds other files than the nodes'. Then
+/// either node files would trigger rebuilds, or those sources wouldn't be watched.
 pub(super) fn has_sources(data_dir: &Path, folder: &Path) -> bool {
     let (Ok(inner), Ok(folder)) = (data_dir.canonicalize(), folder.canonicalize()) else { return false };
     let is_of_node = |name: &str| ["n1", "n2", "n3"].iter().any(|node| name.starts_with(node));

@@ -4,24 +4,24 @@ use replicator_cluster::Cluster;
 
 use crate::demo::print_line;
 
-/// Text that marks log lines about the module's requests to other servers. Only the primary writes such lines.
+/// Substring of log lines about the module's outbound HTTP requests. Only the primary logs them.
 const FETCHES: &str = "of the module";
-/// Text that marks what a query has logged. Only the node that answers the query writes such lines.
+/// Substring of log lines from queries. Only the node that serves the query logs them.
 const QUERIES: &str = " INFO query: ";
 
-/// How much of each node's log was read.
+/// Tails the nodes' log files, keeping a read offset for each.
 #[derive(Debug)]
 pub(super) struct ModuleLog {
     read_bytes: Vec<usize>,
 }
 
 impl ModuleLog {
-    /// Begins at the end of the logs that there are.
+    /// Starts tailing at the current end of each node's log file.
     pub(super) fn follow(cluster: &Cluster) -> Self {
         Self { read_bytes: cluster.iter().map(|node| node.log_bytes()).collect() }
     }
 
-    /// Prints the new lines about the module. Most of them are written by all nodes, so they are read from the first one.
+    /// Prints new log lines about the module. Lines that every replica logs are printed only for the first node.
     pub(super) fn print_new_lines(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         for (index, (node, read)) in cluster.iter().zip(&mut self.read_bytes).enumerate() {
             if node.log_bytes() <= *read {

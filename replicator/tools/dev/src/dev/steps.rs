@@ -1,4 +1,4 @@
-//! Measures what the time between a saved file and the new version goes to.
+//! Times the steps from saving a file to activating the new version.
 
 use std::{
     fmt,
@@ -17,7 +17,7 @@ impl Steps {
         Self { began: Instant::now(), done: Vec::new() }
     }
 
-    /// Runs one step.
+    /// Awaits `work`, and records its duration as the step `name`.
     pub(super) async fn time<T>(&mut self, name: &'static str, work: impl Future<Output = T>) -> T {
         let began = Instant::now();
         let result = work.await;
@@ -25,7 +25,7 @@ impl Steps {
         result
     }
 
-    /// Moves a part of the last step's time to a step of its own, before that one.
+    /// Splits `part` off the last step's duration, and inserts it before that step as the step `name`.
     pub(super) fn split_last(&mut self, name: &'static str, part: Duration) {
         if let Some((_, last)) = self.done.last_mut() {
             let part = part.min(*last);
@@ -35,7 +35,7 @@ impl Steps {
     }
 }
 
-/// Formats the total, and each step that took a noticeable part of it.
+/// Formats the total time and each step of at least 50 ms, e.g. `1.3 s (compiling 1.0, checking 0.3)`.
 impl fmt::Display for Steps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.1} s", self.began.elapsed().as_secs_f64())?;

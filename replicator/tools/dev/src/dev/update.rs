@@ -24,16 +24,17 @@ use serde_json::Value;
 use super::{build::Build, finish, replicator_command, steps::Steps};
 use crate::demo::{Settings, print_line, step};
 
-/// How long an upload or an activation may take. The nodes share this computer, and the state may be large.
-const STEP_MAX: Duration = Duration::from_secs(600);
-/// How many of the latest log entries both versions execute.
+/// Timeout for an upload or an activation. Generous, because the nodes share one host and the state may be large.
+const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+/// Number of recent log entries that are replayed on the old and the new module to compare them.
 const COMPARED_ENTRIES: u64 = 10_000;
-/// How many generated requests a check sends.
+/// Number of generated requests with which `check_module` exercises a module.
 const CHECKED_REQUESTS: u64 = 400;
-/// Index of the node whose history the comparison reads, unless that node is down.
+/// Index of the node whose log is replayed to compare versions. If it is down, a lower index is used.
 const COMPARED_NODE: usize = 2;
-/// A comparison downloads and activates all modules since the newest image. So the node takes an image after an
-/// activation that has paused it longer than this, or whose module has more than [`LARGE_MODULE_BYTES`].
+/// An activation that pauses the state machine longer than this, or whose module exceeds [`LARGE_MODULE_BYTES`],
+/// triggers an image (a state snapshot). That speeds up later comparisons, which replay every activation since the
+/// newest image.
 const LONG_PAUSE: Duration = Duration::from_millis(200);
 const LARGE_MODULE_BYTES: usize = 2 << 20;
 
@@ -45,13 +46,13 @@ pub(super) async fn update(
     steps: &mut Steps,
 ) -> anyhow::Result<()> {
     if build.is_new_code && !build.is_compiled {
-        // This compiles the module. The nodes then find the result in this user's cache.
+        // The check compiles the module into this user's cache, where the nodes find it.
         check_module(&build.module, settings, steps).await?;
     }
     let client = cluster.builder().endpoints(cluster.replica_endpoints()).build()?;
-    // Each step has a deadline of its own.
-    let nodes = || Nodes::new(client.clone(), STEP_MAX);
-    let upload = async { upload::upload_to_all(&nodes(), build.module.clone(), STEP_MAX).await };
+    // Create a new `Nodes` for each step, so that each step gets the full timeout.
+    let nodes = || Nodes::new(client.clone(), STEP_TIMEOUT);
+    let upload = async { upload::upload_to_all(&nodes(), build.module.clone(), STEP_TIMEOUT).await };
     let (loses_data, uploaded) = if build.is_new_code && build.is_compiled {
         let check = async { check_module(&build.module, settings, &mut Steps::begin()).await };
         let all = async { tokio::join!(check, compare(&client, cluster, build), upload) };
@@ -76,7 +77,7 @@ pub(super) async fn update(
     };
     let (log_index, pause) = match steps.time("activating", activated).await {
         Ok(done) => done,
-        // The answer may have been lost, so only the cluster knows which version runs.
+        // The activation may have succeeded with its response lost, so ask the cluster which version is active.
         Err(error) => match nodes().list().await?.into_iter().find(|module| module.active) {
             Some(active) if active.sha256 == uploaded.sha256 => {
                 (active.since_log_indexes.last().copied().unwrap_or_default(), Duration::MAX)
@@ -87,7 +88,7 @@ pub(super) async fn update(
             ),
         },
     };
-    // Until a node has activated the version, it would tell a client that the new methods don't exist.
+    // Wait for all live nodes to apply the activation, because a lagging node would reject calls of new methods.
     for index in 0..cluster.len() {
         if cluster.status(index).await.is_ok() {
             let _ =
@@ -98,7 +99,7 @@ pub(super) async fn update(
     step(&format!("{app} {version} runs from log index {log_index} on, after {steps}"));
     let index = COMPARED_NODE;
     if (pause > LONG_PAUSE || build.module.len() > LARGE_MODULE_BYTES) && cluster.status(index).await.is_ok() {
-        // Without the image, the next comparison only takes longer.
+        // Ignore errors: without the image, the next comparison is merely slower.
         if let Ok(mut admin) = client.admin(&cluster[index].client_address).await {
             let _ = admin.take_snapshot(pb::TakeSnapshotRequest {}).await;
         }
@@ -106,8 +107,8 @@ pub(super) async fn update(
     Ok(())
 }
 
-/// Compares the new version with the running one over the latest entries, and prints what the author should know.
-/// Returns whether an activation would lose data.
+/// Replays recent log entries on the running and the new module, and prints notable differences. Returns true if
+/// activation would lose data. If the comparison fails, prints the error and returns false.
 async fn compare(client: &Client, cluster: &Cluster, build: &Build) -> bool {
     let compared = async {
         let mut answer = Err(anyhow!("there are no nodes"));
@@ -129,7 +130,8 @@ async fn compare(client: &Client, cluster: &Cluster, build: &Build) -> bool {
     loses_data
 }
 
-/// Selects the lines of `module diff` that tell news. Also returns whether they name losses.
+/// Selects the lines of a `module diff` report that are worth printing. Also returns true if the report predicts data
+/// loss.
 fn select_lines(text: &str) -> (Vec<&str>, bool) {
     let from = |label: &'static str| text.lines().skip_while(move |line| !line.starts_with(label));
     let loses_data = from("data:").next().is_some_and(|line| line.ends_with("lose:"));
@@ -143,10 +145,10 @@ fn select_lines(text: &str) -> (Vec<&str>, bool) {
     (lines, loses_data)
 }
 
-/// Activates an uploaded module, and saves the state from before beside the nodes' folders. Returns the log index of the
-/// activation, and how long it has paused a node.
+/// Activates an uploaded module, and saves the previous state in the cluster's `saved` directory. Returns the
+/// activation's log index, and how long it paused the state machine.
 async fn activate_and_save(cluster: &Cluster, hash: &[u8]) -> anyhow::Result<(u64, Duration)> {
-    let (hash, timeout) = (output::hex(hash), STEP_MAX.as_secs().to_string());
+    let (hash, timeout) = (output::hex(hash), STEP_TIMEOUT.as_secs().to_string());
     let mut command = replicator_command()?;
     command.args(["module", "activate", &hash, "--timeout", &timeout, "-o", "json"]);
     command.arg("--endpoints").arg(cluster.replica_endpoints().join(","));
