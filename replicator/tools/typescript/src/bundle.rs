@@ -1,7 +1,7 @@
-//! Collects a file and all that it imports, as ES modules for the engine.
+//! Collects a file and its transitive imports as ES modules for the TypeScript engine.
 //!
-//! Files stay separate, so stack traces name the author's source. No name contains a path above the project, so a
-//! bundle is the same wherever the project is.
+//! Files are not concatenated, so stack traces name the author's sources. Module names are relative, so a bundle
+//! doesn't depend on the project's location.
 
 mod common_js;
 mod graph;
@@ -27,7 +27,7 @@ use crate::compiler::{
     protocol::{Import, ImportKind},
 };
 
-/// The modules of the runtime that scripts can import, and their names in the engine.
+/// The runtime modules that scripts can import, as `(import specifier, module name in the engine)`.
 const BUILT_IN: [(&str, &str); 3] =
     [("replicator", INDEX), ("replicator/workflows", workflows::MODULE), (FOR_TESTS, "replicator:/test/index.js")];
 const INDEX: &str = "replicator:/index.js";
@@ -35,21 +35,21 @@ const FOR_TESTS: &str = "replicator/test";
 
 #[derive(Debug, Default)]
 pub(crate) struct Bundle {
-    /// Name of the module that the bundle was collected for.
+    /// Name of the bundle's entry module.
     pub(crate) main: String,
     modules: Vec<Module>,
-    /// The modules by which ES modules import CommonJS, by their names.
+    /// Generated ES modules that re-export CommonJS files, by module name.
     facades: BTreeMap<String, Facade>,
-    /// The SQL statements in the author's files, as the engine takes them.
+    /// The SQL statements in the author's files, each as JSON `{sql, rows, at}` for the engine's `finish` command.
     pub(crate) statements: Vec<Value>,
-    /// File and line of an import of the library for tests.
+    /// `FILE:LINE` of the first import of `replicator/test`, if any.
     pub(crate) test_import: Option<String>,
     pub(crate) workflows: Workflows,
-    /// The first place at which each name is imported from each module: `(NAME, MODULE)` to `FILE:LINE`.
+    /// Maps `(NAME, MODULE)` to the `FILE:LINE` of the first import of that name, for error messages.
     imported: BTreeMap<(String, String), String>,
 }
 
-/// `Module` in the engine's `loader.rs`.
+/// An ES module as sent to the TypeScript engine. Must match `Module` in the engine's `loader.rs`.
 #[derive(Debug, Default, Serialize)]
 struct Module {
     name: String,
@@ -60,7 +60,8 @@ struct Module {
 }
 
 impl Bundle {
-    /// Collects `file`. Files are named by their paths from `folder`. Both paths are real ones.
+    /// Bundles `file` and its imports. Modules are named by their paths relative to `folder`. Both paths must be
+    /// canonical.
     pub(crate) fn collect(folder: &Path, file: &Path, compilation: Compilation<'_>) -> Result<Self> {
         let (files, mut bundle) = (Graph::collect(folder, file, compilation)?, Self::default());
         bundle.main = match files[0].script.is_common_js {
@@ -79,10 +80,11 @@ impl Bundle {
         self.modules.iter().map(|module| json!({ "module": module })).chain(facades)
     }
 
-    /// Rewords the engine's error for a name that a module doesn't export, as that doesn't say where the import is.
+    /// Rewrites the engine's "Could not find export" error to include the import's file and line. Returns `None` for
+    /// other errors.
     pub(crate) fn locate_missing_export(&self, error: &str) -> Option<String> {
         let (name, module) = error.strip_prefix("SyntaxError: Could not find export '")?.split_once("' in module '")?;
-        // QuickJS shortens long names of modules.
+        // QuickJS truncates long module names, so match by prefix.
         let start = (name.to_owned(), module.strip_suffix('\'')?.to_owned());
         let found = self.imported.range(start.clone()..).next();
         let ((_, module), place) =
@@ -137,7 +139,8 @@ impl Bundle {
         Ok(())
     }
 
-    /// Returns the name of the module by which `importer` imports `target`.
+    /// Records an import, and returns the module name that it resolves to: `target`'s own, or its facade's if `target`
+    /// is CommonJS.
     fn link(&mut self, importer: &File, import: &Import, target: &File) -> String {
         for name in &import.names {
             let place = || format!("{}:{}", importer.name, import.line);

@@ -1,6 +1,6 @@
 //! Runs the compiler, a wasm module with swc and `oxc_resolver` (`statemachine/typescript/compiler`).
 //!
-//! It is this program's own code, and no replica runs it. So unlike a service's module, it gets neither fuel nor
+//! The compiler is trusted code that no replica runs. So unlike a service's module, it gets neither fuel metering nor
 //! instrumentation, which makes it several times faster to compile.
 
 #[path = "../../../../statemachine/typescript/compiler/src/protocol.rs"]
@@ -22,20 +22,20 @@ use wasmtime::{Caller, Config, Engine, Extern, Linker, Memory, Module, OptLevel,
 use self::protocol::{FileRequest, Request, Resolved, Script, Settings, Source};
 use crate::project::read_text;
 
-/// The latest message between the program and the module.
+/// The buffer through which the host and the wasm compiler exchange messages. Holds the latest message.
 type Buffer = Vec<u8>;
 
 pub(crate) struct Compiler {
     wasm: Cow<'static, [u8]>,
-    /// Started for the first request, and again after a trap.
+    /// The compiler's instance and entry point. Created on the first request, and recreated after a trap.
     instance: Option<(Store<Buffer>, TypedFunc<u32, ()>)>,
-    /// The latest source of each file, by its name, and its script.
+    /// Cache of each file's latest source and compiled script, by file name.
     compiled: BTreeMap<String, (Source, Arc<Script>)>,
-    /// The author's files that any build has read, also one that has failed.
+    /// The author's files that any build has read, including failed builds.
     pub(crate) sources: BTreeSet<PathBuf>,
 }
 
-/// The compiler during one build, in which files are taken not to change.
+/// Access to the compiler for one build, during which files are assumed not to change.
 pub(crate) struct Compilation<'a>(&'a mut Compiler);
 
 impl Compiler {
@@ -43,7 +43,8 @@ impl Compiler {
         Self { wasm, instance: None, compiled: BTreeMap::new(), sources: BTreeSet::new() }
     }
 
-    /// Runs `build` on a stack that is large enough for the module. The tsconfig.json of `main` holds for its imports.
+    /// Runs `build` on a stack that is large enough for the wasm compiler. The `tsconfig.json` of `main` also applies
+    /// to the files that `main` imports.
     pub(crate) fn run<T: Send>(
         &mut self,
         main: Option<&Path>,
@@ -55,7 +56,8 @@ impl Compiler {
         })?
     }
 
-    /// Returns the module's answer, unless it traps.
+    /// Sends `request` to the wasm compiler. The outer error is a trap or host failure, and the inner error is the
+    /// compiler's diagnostic.
     fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Result<T, String>> {
         let started = self.instance.take().map_or_else(|| start(&self.wasm), Ok);
         let (mut store, answer) = started.map_err(|error| anyhow!("can't start the compiler: {error:#}"))?;
@@ -112,7 +114,8 @@ fn start(wasm: &[u8]) -> wasmtime::Result<(Store<Buffer>, TypedFunc<u32, ()>)> {
     Ok((store, answer))
 }
 
-/// Defines the functions that the compiler's `host.rs` declares, and what Rust's standard library needs of WASI.
+/// Defines the host functions that the compiler's `host.rs` imports, and the WASI stubs that Rust's standard library
+/// needs.
 fn linker(module: &Module) -> wasmtime::Result<Linker<Buffer>> {
     const WASI: &str = "wasi_snapshot_preview1";
     fn memory(caller: &mut Caller<'_, Buffer>) -> Memory {
@@ -149,7 +152,8 @@ fn linker(module: &Module) -> wasmtime::Result<Linker<Buffer>> {
 fn answer_about_file(request: &[u8]) -> Option<String> {
     let (request, path): (FileRequest, PathBuf) = serde_json::from_slice(request).ok()?;
     match request {
-        // The resolver would skip a tsconfig.json that can't be read. It refuses this text, which is no JSON.
+        // For an unreadable file, return the error text: the resolver would silently skip a missing `tsconfig.json`,
+        // but reports invalid JSON.
         FileRequest::Read => path.is_file().then(|| read_text(&path).unwrap_or_else(|error| error.to_string())),
         FileRequest::RealPath => path.canonicalize().ok()?.into_os_string().into_string().ok(),
         FileRequest::Kind { follows_links } => {

@@ -1,4 +1,4 @@
-//! The engine's files, and the commands that its instances take.
+//! Loads the TypeScript engine (QuickJS and SQLite in wasm), and sends commands to its instances.
 
 use std::{borrow::Cow, env, fs, path::PathBuf, sync::OnceLock};
 
@@ -10,36 +10,36 @@ use serde_json::{Value, json};
 
 use crate::{bundle::Bundle, compiler::Compiler};
 
-/// Names a folder like `statemachine/typescript`, whose files are used instead of those in this program. So a change of
-/// the engine can be tried without building the program.
+/// Environment variable that names a directory laid out like `statemachine/typescript`. Its files override the embedded
+/// copies, so an engine change can be tested without rebuilding this program.
 const FOLDER_VARIABLE: &str = "REPLICATOR_ENGINE";
 
 const WASM: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/engine.wasm");
 const COMPILER: &[u8] = include_bytes!("../../../../statemachine/typescript/generated/compiler.wasm");
 const TYPES: &[u8] = include_bytes!("../../../../statemachine/typescript/replicator.d.ts");
-/// The part of the engine that is written in JavaScript.
+/// The part of the TypeScript engine that is written in JavaScript.
 static RUNTIME: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../statemachine/typescript/runtime");
 
-/// What precedes the path of a file of the runtime in the name of its ES module.
+/// Prefix of the ES module names of runtime files, as in `replicator:/index.js`.
 const RUNTIME_PREFIX: &str = "replicator:/";
 const MEMORY_BYTES_MAX: usize = 1 << 30;
-/// Fuel of one command, which ends an endless loop after some seconds.
+/// Fuel limit per engine command, which stops an infinite loop after a few seconds.
 const FUEL: u64 = 30_000_000_000;
 
 pub(crate) struct Engine {
     wasm: Cow<'static, [u8]>,
-    /// Spares later builds the hash of `wasm`, by which its compiled code would be looked up.
+    /// The compiled engine, cached so that later builds needn't hash `wasm` to look up its native code.
     compiled: OnceLock<SharedModule>,
-    /// The folder that [`FOLDER_VARIABLE`] names.
+    /// The override directory from [`FOLDER_VARIABLE`], if set.
     folder: Option<PathBuf>,
 }
 
-/// An instance of the engine, outside of any machine.
+/// A sandboxed instance of the TypeScript engine, outside any state machine.
 pub(crate) struct Instance(Sandbox);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Answer<T> {
+enum CommandResult<T> {
     Ok(T),
     Error(String),
 }
@@ -70,7 +70,8 @@ impl Engine {
         Compiler::new(self.file("generated/compiler.wasm", COMPILER))
     }
 
-    /// Creates an instance that has the globals of a service, and the modules that a service, or a test, can import.
+    /// Creates an engine instance with the JavaScript runtime loaded: a service's globals and importable modules, plus
+    /// the test library if `is_for_tests`.
     pub(crate) fn start_runtime(&self, is_for_tests: bool) -> Result<Instance> {
         let mut paths = Vec::new();
         self.list_runtime("", &mut paths);
@@ -107,7 +108,8 @@ impl Engine {
         Ok(String::from_utf8(self.file(&format!("runtime/{path}"), embedded).into_owned())?)
     }
 
-    /// Adds the paths below `inner`, which is empty or ends with a slash. A path may be added twice.
+    /// Recursively appends the embedded and overriding runtime paths below `inner`, which is empty or ends with a
+    /// slash. May append duplicates.
     fn list_runtime(&self, inner: &str, paths: &mut Vec<String>) {
         let embedded = if inner.is_empty() { Some(&RUNTIME) } else { RUNTIME.get_dir(inner) };
         let embedded = embedded.into_iter().flat_map(Dir::entries).map(|entry| entry.path().to_owned());
@@ -128,7 +130,7 @@ impl Instance {
         bundle.commands().try_for_each(|command| self.command(&command))
     }
 
-    /// Evaluates the main file of a bundle, with all that it imports. Returns what they have written to the console.
+    /// Evaluates a bundle's entry module and its imports. Returns their console output.
     pub(crate) fn evaluate(&mut self, bundle: &Bundle) -> Result<Vec<String>> {
         self.register(bundle)?;
         self.command(&json!({ "run": bundle.main })).map_err(|error| match error.is::<SandboxError>() {
@@ -152,8 +154,8 @@ impl Instance {
         self.0.memory_mut()[address as usize..][..command.len()].copy_from_slice(command.as_bytes());
         let region = self.call_export("engine_command", &[address.into(), bytes])?;
         match serde_json::from_slice(&self.memory()[(region >> 32) as usize..][..region as u32 as usize])? {
-            Answer::Ok(value) => Ok(value),
-            Answer::Error(message) => bail!("{}", message.trim_end()),
+            CommandResult::Ok(value) => Ok(value),
+            CommandResult::Error(message) => bail!("{}", message.trim_end()),
         }
     }
 
@@ -174,7 +176,7 @@ impl Instance {
         })
     }
 
-    /// Reads the text whose address `export` returns.
+    /// Reads the length-prefixed (u32, little-endian) string at the address that the wasm function `export` returns.
     fn read_message(&mut self, export: &str) -> Option<String> {
         let address = self.0.call(export, &[], FUEL).ok()? as u32;
         let (length, text) = self.memory().get(address as usize..)?.split_first_chunk()?;

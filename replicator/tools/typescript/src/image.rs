@@ -1,4 +1,4 @@
-//! Writes a module that has the engine's code, and begins with the memory of one of the engine's instances.
+//! Pre-initializes a wasm module: combines the TypeScript engine's code with a snapshot of an instance's memory.
 //!
 //! All sections but those about the memory are copied byte for byte, so that tools and nodes reuse the compiled code.
 
@@ -9,12 +9,12 @@ use wasm_encoder::{ConstExpr, DataSection, MemorySection, MemoryType, Module, Ra
 use wasmparser::{Parser, Payload};
 
 const PAGE_BYTES: usize = 64 << 10;
-/// Blocks of this size are left out if they have only zeros. A module has at most 16 MiB, so fewer segments than the host
-/// permits.
+/// All-zero blocks of this size are omitted from the data segments. With at most 16 MiB per module, the segment count
+/// stays below the host's limit.
 const BLOCK_BYTES: usize = 2 << 10;
 
-/// Returns `engine` with `memory` as its initial memory. No call of the instance may be running, so that its only mutable
-/// global, the stack pointer, has its initial value.
+/// Returns the wasm module `engine` with `memory` as its initial memory. `memory` must be captured between calls, when
+/// the only mutable global, the stack pointer, has its initial value.
 pub(crate) fn with_memory(engine: &[u8], memory: &[u8]) -> Result<Vec<u8>> {
     let (mut module, mut data) = (Module::new(), DataSection::new());
     for range in used_ranges(memory) {
@@ -28,7 +28,7 @@ pub(crate) fn with_memory(engine: &[u8], memory: &[u8]) -> Result<Vec<u8>> {
                 let sized = MemoryType { minimum, maximum, memory64: false, shared: false, page_size_log2: None };
                 module.section(MemorySection::new().memory(sized));
             }
-            // Only instructions for passive segments need the count, and the engine has none.
+            // Drop the data count section: only instructions on passive segments need it, and the engine has none.
             Payload::DataCountSection { .. } => {}
             Payload::DataSection(_) => drop(module.section(&data)),
             other => {
@@ -41,7 +41,7 @@ pub(crate) fn with_memory(engine: &[u8], memory: &[u8]) -> Result<Vec<u8>> {
     Ok(module.finish())
 }
 
-/// Returns the runs of blocks that have other bytes than zeros.
+/// Returns the byte ranges of the maximal runs of blocks that are not all zero.
 fn used_ranges(memory: &[u8]) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for (block, start) in memory.chunks(BLOCK_BYTES).zip((0..).step_by(BLOCK_BYTES)) {

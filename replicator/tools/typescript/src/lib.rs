@@ -5,8 +5,8 @@
 //!                                                                                are the module
 //! ```
 //!
-//! The *engine* is a module with QuickJS and SQLite (`statemachine/typescript`), which this program contains. Every
-//! built module has the engine's code unchanged, so a computer compiles that code once. Equal sources give equal bytes.
+//! The *engine* is a wasm module with QuickJS and SQLite (`statemachine/typescript`), embedded in this program. Every
+//! built module has the engine's code unchanged, so each host compiles that code once. Builds are reproducible.
 
 mod bundle;
 mod compiler;
@@ -34,7 +34,7 @@ pub use self::{
     testing::{TestFailure, TestResult, is_typescript, limits_line, parse_answer, repeat},
 };
 
-/// Builds modules. Later builds of one builder are faster, as it compiles only the files that have changed.
+/// Builds wasm modules from TypeScript services. Reusing a builder recompiles only the changed files.
 pub struct Builder {
     engine: Engine,
     compiler: Compiler,
@@ -48,11 +48,11 @@ pub struct Built {
     pub app: String,
     /// The folder with the service's web page.
     pub web: Option<PathBuf>,
-    /// What the script has written to the console while it was evaluated, and warnings.
+    /// The script's console output during evaluation, followed by build warnings.
     pub logs: Vec<String>,
 }
 
-/// What the engine has found in the service's definition.
+/// The service's application name and web directory, as the engine's `finish` command reports them.
 #[derive(Deserialize)]
 struct Definition {
     app: String,
@@ -87,12 +87,13 @@ impl Builder {
         Ok(Built { module, app, web, logs })
     }
 
-    /// Returns the author's files that builds have read, also builds that have failed. Without packages and migrations.
+    /// Returns the author's source files that any build has read, including failed builds. Excludes packages and
+    /// migrations.
     pub fn sources(&self) -> impl Iterator<Item = &PathBuf> {
         self.compiler.sources.iter()
     }
 
-    /// Returns the names and texts of the files that give editors the types of what a service and its tests can use.
+    /// Returns the name and content of each `.d.ts` file that declares the service and test APIs for editors.
     ///
     /// # Errors
     /// If `REPLICATOR_ENGINE` names a folder with damaged files.
@@ -113,8 +114,8 @@ impl Builder {
 
     fn bundle(&mut self, project: &Project, file: &Path) -> Result<Bundle> {
         let mut bundle = thread::scope(|scope| {
-            // The engine is compiled beside the scripts, as its largest functions leave cores idle. An error comes again
-            // when the engine starts.
+            // Compile the engine concurrently with the scripts, because its largest functions leave cores idle. An
+            // error here recurs when the engine starts.
             scope.spawn(|| self.engine.compiled());
             self.compiler
                 .run(Some(project.main_file()), |compilation| Bundle::collect(project.folder(), file, compilation))

@@ -1,7 +1,7 @@
 //! Compiles the TypeScript of a web page, file by file. Browsers follow the imports themselves.
 //!
-//! `main.ts` gets a `main.js` beside it, or a `main.ts.js` if that name is taken. Imports and `<script src>` are changed
-//! to these names.
+//! `main.ts` is compiled to `main.js`, or to `main.ts.js` if that name is taken. Imports and `<script src>` are
+//! rewritten to these names.
 
 use std::{
     collections::BTreeMap,
@@ -22,15 +22,16 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub struct PageScripts {
-    /// The new and the changed files, by their paths in the page.
+    /// Contents of the compiled scripts and rewritten HTML files, by path within the page's directory.
     pub files: BTreeMap<String, String>,
-    /// If no HTML loads TypeScript, its errors are only warnings: it may be the source of another tool, or a video.
+    /// Warnings, which include compile errors if no HTML loads TypeScript: a `.ts` file may be another tool's input, or
+    /// an MPEG video.
     pub warnings: Vec<String>,
 }
 
 struct Page<'a> {
     folder: &'a Path,
-    /// The path below `folder` that browsers load for each file, by the file's real path.
+    /// Maps each file's canonical path to the path under `folder` at which it is served.
     served: BTreeMap<PathBuf, PathBuf>,
     has_import_map: bool,
 }
@@ -78,7 +79,8 @@ fn served_path(file: &Path) -> PathBuf {
 }
 
 impl Page<'_> {
-    /// Returns the HTML with the addresses of the compiled scripts. None if it loads none.
+    /// Rewrites each `<script src>` in `html` that names TypeScript to the compiled script. Returns `None` if there is
+    /// no such tag.
     fn link_scripts(&self, file: &Path, mut html: String) -> Option<String> {
         let mut loads_typescript = false;
         for range in script_paths(&html).into_iter().rev() {
@@ -99,7 +101,8 @@ impl Page<'_> {
         relative_path(file, self.folder.parent().unwrap_or(self.folder))
     }
 
-    /// Returns why a browser would fail at an import in `text`.
+    /// Returns the reason, if any, why a browser would fail to load `import`, which occurs in `text` and resolves to
+    /// `target`.
     fn check_import(
         &self,
         import: &Import,
@@ -121,7 +124,7 @@ impl Page<'_> {
         Ok(missing.map(|name| format!("doesn't export {name}. If it is a type, write `type {name}`")))
     }
 
-    /// Warns of the addresses of TypeScript that stay as they are, such as those of workers and in inline scripts.
+    /// Warns about URLs of TypeScript files that aren't rewritten, such as in `new Worker(…)` or inline scripts.
     fn warn_of_addresses(&self, files: &[PathBuf], scripts: &mut PageScripts) {
         let sources = Vec::from_iter(files.iter().filter(|file| is_typescript(file)));
         for file in self.served.values().filter(|file| has_extension(file, &["html", "htm", "js", "mjs"])) {
@@ -178,7 +181,7 @@ impl Page<'_> {
     }
 }
 
-/// Returns where the `src` of each `<script>` is, without its query.
+/// Returns the byte range of each `<script>` tag's `src` value, without query or fragment.
 fn script_paths(html: &str) -> Vec<Range<usize>> {
     let html = html.to_ascii_lowercase();
     let path_in = |start: usize| {

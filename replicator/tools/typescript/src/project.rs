@@ -10,19 +10,19 @@ use serde::Serialize;
 
 use crate::migration_files::{self, MigrationFile};
 
-/// The main file of a service that is named by its folder.
+/// Default entry file of a service that is specified by its directory.
 pub const MAIN_FILE: &str = "app.ts";
-/// The folder beside the main file with the types for editors.
+/// Directory, next to the main file, for the generated `.d.ts` files.
 pub const TYPES_FOLDER: &str = "types";
 const MIGRATIONS_FOLDER: &str = "migrations";
 const TEST_ENDING: &str = ".test.ts";
-/// Largest source file. A whole module can't be larger.
+/// Maximum size of a source file, equal to the size limit of a whole module.
 const FILE_BYTES_MAX: u64 = replicator_machine::load::MODULE_BYTES_MAX as u64;
 
 /// A service in TypeScript.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Project {
-    /// The main file's real path.
+    /// Canonical path of the service's entry file.
     main_file: PathBuf,
 }
 
@@ -61,7 +61,8 @@ impl Project {
         Ok(Self { main_file: file.canonicalize().with_context(|| format!("can't read {}", file.display()))? })
     }
 
-    /// Finds the service that a file of tests is about: the nearest [`MAIN_FILE`], or else `NAME.ts` for `NAME.test.ts`.
+    /// Finds the service under test: the nearest [`MAIN_FILE`] beside or above `tests`, or else `NAME.ts` for
+    /// `NAME.test.ts`.
     ///
     /// # Errors
     /// If there is none.
@@ -79,7 +80,7 @@ impl Project {
         &self.main_file
     }
 
-    /// Returns the main file's folder. Messages name files by their paths from there.
+    /// Returns the main file's directory. File paths in messages are relative to it.
     #[must_use]
     pub fn folder(&self) -> &Path {
         self.main_file.parent().expect("a file's real path has a folder")
@@ -95,7 +96,8 @@ impl Project {
     }
 }
 
-/// Returns the files `*.test.ts` in a folder and below it, except for those of packages and of the web page.
+/// Recursively finds `*.test.ts` files, skipping hidden files, symlinked directories, `node_modules`, `target` and
+/// `web`.
 ///
 /// # Errors
 /// If a folder can't be read.
@@ -112,7 +114,7 @@ pub fn find_tests(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Lists a folder in the order of the names, without hidden files.
+/// Lists a directory sorted by name, without hidden files.
 fn list(folder: &Path) -> Result<Vec<PathBuf>> {
     let read = || fs::read_dir(folder)?.collect::<Result<Vec<_>, _>>();
     let entries = read().with_context(|| format!("can't read {}", folder.display()))?;
@@ -122,14 +124,14 @@ fn list(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Returns a file's path from `folder`.
+/// Returns the path of `file` relative to `folder`, with `/` as separator.
 pub(crate) fn relative_path(file: &Path, folder: &Path) -> String {
     let shared = iter::zip(file, folder).take_while(|(one, other)| one == other).count();
     let up = folder.iter().skip(shared).map(|_| "..".into());
     up.chain(file.iter().skip(shared).map(|part| part.to_string_lossy())).collect::<Vec<_>>().join("/")
 }
 
-/// Reads a file in any encoding. Its lines end with line feeds, so that a module doesn't depend on the author's system.
+/// Reads a text file, detecting its encoding. Converts CRLF to LF, so that builds don't depend on the author's OS.
 pub(crate) fn read_text(file: &Path) -> Result<String> {
     let unreadable = || format!("can't read {}", file.display());
     if fs::metadata(file).with_context(unreadable)?.len() > FILE_BYTES_MAX {
@@ -140,7 +142,7 @@ pub(crate) fn read_text(file: &Path) -> Result<String> {
         );
     }
     let bytes = fs::read(file).with_context(unreadable)?;
-    // Valid UTF-8 may have control characters in its strings, which `decode` takes for a sign of other data.
+    // Fall back to plain UTF-8, because `decode` mistakes control characters in string literals for binary data.
     let text =
         replicator_input::decode(&bytes).or_else(|error| str::from_utf8(&bytes).map(Into::into).map_err(|_| error));
     Ok(text.with_context(unreadable)?.replace("\r\n", "\n"))

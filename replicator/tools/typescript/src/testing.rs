@@ -1,8 +1,8 @@
 //! Runs the tests of a service, without a cluster.
 //!
-//! A file of tests runs in an instance of the engine, with the library `statemachine/typescript/runtime/test`. That
-//! instance can't call the host. So tests are asynchronous: the host asks the library what the test waits for, does that
-//! on a real machine with the service's module, and passes the result back.
+//! A test file runs in an instance of the TypeScript engine, with the library `statemachine/typescript/runtime/test`.
+//! That instance can't call the host, so tests are asynchronous: the host polls the library for the operation that the
+//! test awaits, performs it on a real state machine with the service's module, and passes the result back.
 
 mod carrier;
 mod recorded;
@@ -30,33 +30,33 @@ const START_MS: i64 = 1_893_456_000_000;
 pub struct TestResult {
     pub name: String,
     pub failure: Option<TestFailure>,
-    /// What the test and the service have written to the console.
+    /// Console output of the test and the service.
     pub logs: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 pub struct TestFailure {
     pub message: String,
-    /// The file in which the test has failed, by its path from the project's folder.
+    /// The file in which the test failed, relative to the project's directory.
     pub file: Option<String>,
     pub line: Option<usize>,
-    /// The text of that line.
+    /// The source text of the failing line.
     #[serde(skip)]
     pub source: Option<String>,
 }
 
-/// What a test waits for.
+/// The operation that a running test awaits from the host, or the test's end.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Step {
-    /// A new service, which gets the next number.
+    /// Start a new service instance. Instances are numbered from 0 in the order of their starts.
     Start {
         app: String,
         config: String,
         time_ms: Option<i64>,
         recording: Option<String>,
     },
-    /// The answer to the last call of this recording.
+    /// Replay the recording at this path, and return the response to its last call.
     Recorded(String),
     Act {
         service: usize,
@@ -105,7 +105,7 @@ impl Builder {
     }
 }
 
-/// Runs the test with this number in `file`, and returns why it has failed.
+/// Runs test `number` of `file`, performing the operations that it awaits. Returns its failure, or `None` if it passed.
 fn run(
     instance: &mut Instance,
     file: &Path,

@@ -1,10 +1,11 @@
-//! Turns CommonJS into ES modules, the only kind that the engine links.
+//! Converts CommonJS files to ES modules, the only kind that the TypeScript engine links.
 //!
-//! A file becomes a *wrapper*, whose function `$load` runs the file once and returns its exports. So a file runs when it
-//! is first required, as in Node.js. ES modules import a *facade*, which calls `$load` and exports the result by names.
+//! Each file becomes a *wrapper* module, whose function `$load` evaluates the file once and returns its exports. So
+//! evaluation is lazy, as in Node.js. ES modules import a *facade* module, which calls `$load` and re-exports the
+//! result as named exports.
 //!
-//! A facade must list its names before the file has run. Mostly the importers name them. If one takes all exports, as
-//! `import *` does, the file runs once beforehand, in an instance that is then dropped.
+//! A facade must declare its export names statically. Usually they are taken from the importers. For `import *` and the
+//! like, the file is evaluated beforehand in a throwaway instance to list them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +21,7 @@ use crate::{
     engine::{Engine, Instance},
 };
 
-/// The line of generated code, which faults don't name.
+/// Line number that marks generated code, which error locations omit.
 const NO_LINE: usize = 0;
 
 const WRAPPER: &str = "var $module;
@@ -37,10 +38,11 @@ export function $load() {
   return $module.exports;
 }";
 
-/// Turns the module of a file into its wrapper. The file becomes a script, because a module is always strict.
+/// Turns a CommonJS file's `module` into an ES wrapper that exports `$load`. The original code is compiled as a script,
+/// because ES modules are always in strict mode.
 pub(super) fn wrap(module: &mut Module, is_strict: bool) {
     let directive = if is_strict { "'use strict';" } else { "" };
-    // The file begins in the first line, so that its lines keep their numbers.
+    // Keep the prefix on the file's first line, so that line numbers don't shift.
     let head = format!("(global) => function (exports, require, module) {{{directive}");
     let mut code = mem::replace(&mut module.source, WRAPPER.to_owned());
     if code.starts_with("#!") {
@@ -51,7 +53,8 @@ pub(super) fn wrap(module: &mut Module, is_strict: bool) {
     module.script = Some((format!("{head}{code}\n}}"), lines));
 }
 
-/// Appends the function `require`. `required` has the file for each specifier, or why there is none.
+/// Appends a generated `require` function to `module`. `required` maps each specifier to its file, or to the error
+/// message to throw.
 pub(super) fn add_require(module: &mut Module, required: &BTreeMap<&str, Result<&File, &String>>) {
     module.lines.push((module.source.len(), NO_LINE));
     let mut cases = String::new();
@@ -59,7 +62,7 @@ pub(super) fn add_require(module: &mut Module, required: &BTreeMap<&str, Result<
         let name = format!("$required{number}");
         let action = match target {
             Ok(file) if file.script.is_common_js => format!("return {name}.$load()"),
-            // As in Node.js, so that code which was compiled from `import` finds the default export.
+            // Add `__esModule`, as Node.js does, so that a transpiled `import` finds the default export.
             Ok(file) if file.script.exports.iter().any(|export| export == "default") => {
                 format!(
                     "return require.{name} ??= new Proxy({name}, {{ get: (all, key) => key === '__esModule' || all[key] }})"
@@ -91,10 +94,11 @@ pub(super) struct Facade {
     wrapper: String,
     /// Whether the default export is `module.exports` even if that has `__esModule`.
     is_like_node: bool,
-    /// Whether an importer takes all exports.
+    /// True if an importer needs all exports, as with `import *`.
     is_whole: bool,
     names: BTreeSet<String>,
-    /// The imported names that are an error if missing. Packages' imports aren't: bundlers give them `undefined`.
+    /// Imported names whose absence is an error. Excludes imports made by npm packages, which get `undefined`, as with
+    /// other bundlers.
     demanded: BTreeSet<String>,
 }
 
@@ -130,7 +134,7 @@ impl Facade {
         self.importer(name, &source)
     }
 
-    /// Returns a module that can call `$load`.
+    /// Returns an ES module with the body `source`, preceded by an import of the wrapper's `$load`.
     fn importer(&self, name: &str, source: &str) -> Module {
         Module {
             name: name.to_owned(),
@@ -141,7 +145,7 @@ impl Facade {
         }
     }
 
-    /// Runs the file, and returns the names of its exports.
+    /// Evaluates the CommonJS file in `instance`, and returns its export names.
     fn list_exports(&self, instance: &mut Instance, main: &str) -> Result<Vec<String>> {
         let source = "globalThis.$exports = () => {
           const all = $load();
@@ -151,7 +155,8 @@ impl Facade {
         instance.command::<()>(&json!({ "module": module }))?;
         instance.command::<Value>(&json!({ "run": module.name }))?;
         instance.call("$exports", "").or_else(|_| {
-            // The file may need a global that an earlier import sets. The main file needn't get further than that.
+            // The file may need a global that an earlier import sets, so evaluate `main` and retry. `main` may fail
+            // after setting it.
             let _ = instance.command::<Value>(&json!({ "run": main }));
             instance.call("$exports", "")
         })
@@ -159,7 +164,8 @@ impl Facade {
 }
 
 impl Bundle {
-    /// Gives all of a file's exports to the facades that must have them.
+    /// Fills in the export names of facades that are imported whole (`import *`), by evaluating their files in a
+    /// throwaway instance.
     pub(crate) fn complete_facades(&mut self, engine: &Engine) -> Result<()> {
         if !self.facades.values().any(|facade| facade.is_whole) {
             return Ok(());
@@ -167,7 +173,7 @@ impl Bundle {
         let mut instance = engine.start_runtime(true)?;
         instance.register(self)?;
         for facade in self.facades.values_mut().filter(|facade| facade.is_whole) {
-            // A file that fails here fails again when it is imported, and that error has the importer's line.
+            // Ignore errors: the real import fails again, and that error has the importer's line.
             let names = facade.list_exports(&mut instance, &self.main).unwrap_or_default();
             facade.names.extend(names);
         }

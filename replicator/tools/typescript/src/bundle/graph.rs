@@ -1,7 +1,7 @@
 //! Follows imports from the main file, and compiles each file that it reaches.
 //!
-//! A *barrel* is a file that only passes on the exports of others, such as the hundred locales of date-fns. If its
-//! package declares that it has no side effects, only the exports that somebody imports are followed.
+//! A *barrel* is a file that only re-exports other files, such as the hundred locales of date-fns. If its package
+//! declares no side effects, only the re-exports that are actually imported are followed (tree shaking).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -22,7 +22,7 @@ use crate::{
     project::relative_path,
 };
 
-/// Name of the module that stands for what a package leaves out in browsers.
+/// Name of the empty module that replaces a file that a package excludes from browser builds.
 const EMPTY: &str = "<empty>";
 const PACKAGES: &str = "node_modules/";
 
@@ -34,11 +34,11 @@ pub(super) struct File {
     pub(super) script: Arc<Script>,
     /// Whether the file becomes a module of the bundle.
     pub(super) is_used: bool,
-    /// For the index of each import that was followed: the index of its file, or why calling it must fail.
+    /// Maps the index of each followed import to its target's file index, or to the error that it throws at run time.
     pub(super) targets: BTreeMap<usize, Result<usize, String>>,
 }
 
-/// What an importer needs of a file.
+/// The part of a file that an importer depends on, for tree shaking.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Need {
     Evaluation,
@@ -51,7 +51,7 @@ pub(super) struct Graph<'a> {
     compilation: Compilation<'a>,
     files: Vec<File>,
     by_path: BTreeMap<PathBuf, usize>,
-    /// The file that each import means, by the indexes of the importer and of the import.
+    /// Cache of resolved imports: `(importer's file index, import index)` to the target's file index.
     by_import: BTreeMap<(usize, usize), usize>,
     names: BTreeSet<String>,
 }
@@ -73,7 +73,7 @@ impl<'a> Graph<'a> {
         Ok(graph.files)
     }
 
-    /// Follows the imports of a file that `need` depends on. Returns what they need in turn.
+    /// Resolves the imports of `file` that `need` depends on. Returns each target file with what is needed from it.
     fn follow(&mut self, file: usize, need: &Need) -> Result<Vec<(usize, Need)>> {
         self.files[file].is_used = !BUILT_IN.iter().any(|(_, name)| *name == self.files[file].name);
         let (script, mut needs) = (self.files[file].script.clone(), Vec::new());
@@ -84,7 +84,8 @@ impl<'a> Graph<'a> {
                 (Need::Export(name), ImportKind::ExportAll) if self.may_export(file, index, name) => vec![need.clone()],
                 _ => continue,
             };
-            // A package may try to load what only Node.js has, and go on without it.
+            // Some unresolved imports fail only at run time, because a package may probe for a Node.js module and
+            // continue without it.
             let Settings { is_in_package, is_typescript, .. } = self.files[file].settings;
             let may_fail = match import.kind {
                 ImportKind::Require => !is_typescript || script.is_common_js,
@@ -103,7 +104,7 @@ impl<'a> Graph<'a> {
         Ok(needs)
     }
 
-    /// Whether an `export *` may pass on `name`.
+    /// Returns true unless the `export *` at index `import` of `file` is known not to re-export `name`.
     fn may_export(&mut self, file: usize, import: usize, name: &String) -> bool {
         let (mut waiting, mut seen) = (vec![(file, import)], BTreeSet::new());
         while let Some((file, import)) = waiting.pop() {
@@ -118,7 +119,8 @@ impl<'a> Graph<'a> {
         false
     }
 
-    /// Reads the file that an import means.
+    /// Resolves the import at index `import` of `file`, compiles the target if it is new, and returns the target's
+    /// index.
     fn find(&mut self, file: usize, import: usize) -> Result<usize> {
         if let Some(known) = self.by_import.get(&(file, import)) {
             return Ok(*known);
@@ -142,7 +144,7 @@ impl<'a> Graph<'a> {
         Ok(found)
     }
 
-    /// Adds a module that has no file.
+    /// Adds a placeholder for a built-in or empty module, which has no source file. Returns its index.
     fn add_unread(&mut self, name: &str) -> usize {
         let script = Script { is_common_js: name == EMPTY, ..Script::default() }.into();
         let settings = Settings { is_in_package: true, ..Settings::default() };
@@ -157,14 +159,14 @@ impl<'a> Graph<'a> {
         })
     }
 
-    /// Compiles a file, unless it is known already.
+    /// Compiles the file at `path`, unless it is already in the graph. Returns its index.
     fn read(&mut self, path: &Path) -> Result<usize> {
         if let Some(known) = self.by_path.get(path) {
             return Ok(*known);
         }
         let mut name = name_of(path, self.folder);
         if self.names.contains(&name) {
-            name += &format!("?{}", self.files.len()); // Folders at two levels have a package of this name.
+            name += &format!("?{}", self.files.len()); // Two `node_modules` directories have this package.
         }
         let (script, settings) = if is_json(path) {
             let text = self.compilation.read_text(path)?;
@@ -180,7 +182,7 @@ impl<'a> Graph<'a> {
     }
 }
 
-/// Why an import means no file.
+/// An import that resolves to no file, with the message for the user.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct NotFound(String);
@@ -201,7 +203,8 @@ fn is_importable(file: &Path) -> bool {
     file.extension().is_some_and(|extension| known.iter().any(|one| extension == *one))
 }
 
-/// Returns a file's path from `folder`. For a file of a package, it begins at `node_modules`, wherever that is.
+/// Returns the module name of `file`: its path relative to `folder`, or from the first `node_modules/` on for a
+/// package's file.
 fn name_of(file: &Path, folder: &Path) -> String {
     let name = relative_path(file, folder);
     name[name.find(PACKAGES).unwrap_or_default()..].to_owned()

@@ -1,10 +1,10 @@
-//! Says why an import means no file, and what to do.
+//! Error messages, with suggested fixes, for imports that don't resolve.
 
 use std::path::Path;
 
 use crate::compiler::protocol::Resolved;
 
-/// Modules of Node.js, with what a service uses instead.
+/// Space-separated names of Node.js built-in modules, with the suggested replacement for each group.
 const NODE_MODULES: [(&str, &str); 7] = [
     ("fs sqlite", "keep data in tables, and import a .json file for constants"),
     ("http https http2 net tls dgram dns", "use cx.fetch for requests to other servers"),

@@ -1,7 +1,7 @@
-//! Finds out which forms of `workflow` a service uses, and which of its code doesn't fit them.
+//! Detects which workflow API a service imports, the current or the outdated one, and lints its code accordingly.
 //!
-//! For example, a service that imports "replicator/workflows" gets that part of the runtime, and may have no `finally`
-//! around an `await`. A service without workflows is spared their code.
+//! For example, a service that imports "replicator/workflows" gets that part of the runtime, and must not have a
+//! `finally` around an `await`. A service without workflows doesn't evaluate the workflow runtime.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 
 use crate::compiler::protocol::{Finalizer, Script};
 
-/// The names of the two forms' modules in the engine.
+/// Module names, in the engine, of the current and the outdated workflow API.
 pub(super) const MODULE: &str = "replicator:/workflows/module.js";
 const OUTDATED_MODULE: &str = "replicator:/workflows/outdated/index.js";
 
@@ -24,7 +24,7 @@ pub(crate) struct Workflows {
     outdated_import: Option<String>,
     /// The author's calls of globals that work only in workflows, as `FILE:LINE: NAME()`.
     waiting_calls: Vec<String>,
-    /// A paragraph for each piece of the author's code that a stopped run would skip.
+    /// An error message for each cleanup block, such as `finally`, that a stopped workflow run would skip.
     finalizers: String,
 }
 
@@ -46,13 +46,13 @@ impl Workflows {
         }
     }
 
-    /// Returns the modules of the runtime that implement the forms, and that run before the author's files.
+    /// Returns the runtime modules of the workflow APIs in use. They must be evaluated before the author's files.
     pub(crate) fn modules(&self) -> impl Iterator<Item = &'static str> {
         let outdated = self.outdated_import.is_some().then_some(OUTDATED_MODULE);
         self.has_current_form.then_some(MODULE).into_iter().chain(outdated)
     }
 
-    /// Fails if a stopped run could lose a clean-up. Otherwise returns the warnings.
+    /// Fails if a stopped workflow run could skip cleanup code. Otherwise returns the lint warnings.
     pub(crate) fn check(&self) -> Result<Vec<String>> {
         ensure!(
             !self.has_current_form || self.finalizers.is_empty(),

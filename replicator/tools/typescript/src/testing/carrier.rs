@@ -1,8 +1,8 @@
-//! A tiny module that carries a recorded state into a service.
+//! Generates the *carrier*, a tiny wasm module that loads a recorded state into a service.
 //!
-//! A module gets a state only from its predecessor, in a swap. The carrier is that predecessor: it collects the bytes of
-//! its requests, and returns them as its snapshot. So the service takes the state over as in a cluster, and runs its new
-//! migrations.
+//! A module can receive state only from its predecessor, in a swap. The carrier acts as that predecessor: it
+//! concatenates its requests' bytes and exports them as its snapshot. So the service restores the state and runs its
+//! new migrations, as in a cluster.
 
 use replicator_machine::{Limits, limits::PAGE_BYTES};
 use wasm_encoder::{
@@ -13,13 +13,13 @@ use wasm_encoder::{
 
 /// Size of a call's header (`docs/reference/guest-abi.md`).
 pub(super) const HEADER_BYTES: usize = 64;
-/// Address of the input buffer. The description is before it, and the state after it.
+/// Address of the input buffer. The module's description lies below the buffer, and the state above it.
 const INPUT: i32 = 1_024;
-/// The globals with the addresses at which the unread part of the state begins and ends.
+/// Indexes of the wasm globals that hold the start and end addresses of the unread state.
 const START: u32 = 0;
 const END: u32 = 1;
 
-/// Returns a carrier for the application `app`, with room for a state of `state_bytes`.
+/// Generates a carrier module for the application `app`, with enough memory for a state of `state_bytes` bytes.
 pub(super) fn module(app: &str, limits: &Limits, state_bytes: usize) -> Vec<u8> {
     let description = format!("app={app} version=recorded schema=1 accepts_from=1");
     let (mut types, mut functions) = (TypeSection::new(), FunctionSection::new());
@@ -57,7 +57,7 @@ pub(super) fn module(app: &str, limits: &Limits, state_bytes: usize) -> Vec<u8> 
     module.finish()
 }
 
-/// Writes `rsm_apply`, which appends the request to the state.
+/// Emits the body of `rsm_apply`, which appends the request, without its header, to the state.
 fn append_request(code: &mut InstructionSink<'_>) {
     let (len, header) = (1, HEADER_BYTES as i32);
     code.local_get(len).i32_const(header).i32_sub().local_set(len);
@@ -66,7 +66,7 @@ fn append_request(code: &mut InstructionSink<'_>) {
     code.i64_const(0);
 }
 
-/// Writes `rsm_snapshot`, which returns the next bytes of the state.
+/// Emits the body of `rsm_snapshot`, which returns the next chunk of the state as `address << 32 | length`.
 fn take_chunk(code: &mut InstructionSink<'_>) {
     let len = 0;
     // len = min(END - START, len)

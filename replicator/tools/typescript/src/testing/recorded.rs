@@ -1,7 +1,8 @@
-//! Repeats a recording of `replicator replay --test` with the service's present module.
+//! Replays a recording made by `replicator replay --test` against the service's current module.
 //!
-//! The format is that of `statemachine/sdk/src/testing/recorded.rs`, after a first line with the cluster's limits. The
-//! calls bypass the machine, which would give them other sessions, and so other random numbers.
+//! A recording has a first line with the cluster's limits, followed by the format of
+//! `statemachine/sdk/src/testing/recorded.rs`. Calls bypass the state machine, which would assign other sessions, and
+//! so other random numbers.
 
 use std::{io::Read as _, path::Path};
 
@@ -18,7 +19,7 @@ use super::{
     service::{Fault, Origin, response_of},
 };
 
-/// Begins the first line, which has the cluster's limits as JSON.
+/// Prefix of a recording's first line, which holds the cluster's limits as JSON.
 const LIMITS: &str = "limits\t";
 
 /// Whether `module` was built from a service in TypeScript.
@@ -30,13 +31,14 @@ pub fn is_typescript(module: &[u8]) -> bool {
     })
 }
 
-/// Returns the first line of a recording. With it, a call runs out of fuel or memory as it did in the cluster.
+/// Formats a recording's first line, which stores `limits` so that replayed calls run out of fuel or memory as in the
+/// cluster.
 #[must_use]
 pub fn limits_line(limits: &Limits) -> String {
     format!("{LIMITS}{}\n", json!(limits))
 }
 
-/// Reads a service's answer, which has the encoding of the request.
+/// Parses a service's response, which is JSON or MessagePack like its request.
 ///
 /// # Errors
 /// If the answer is neither JSON nor MessagePack.
@@ -44,7 +46,7 @@ pub fn parse_answer(answer: &[u8]) -> Result<Value> {
     Ok(if answer.starts_with(b"{") { serde_json::from_slice(answer)? } else { rmp_serde::from_slice(answer)? })
 }
 
-/// Returns the last answer of `module` to the recording in `file`. None if a call has a fault.
+/// Replays the recording in `file` on `module`, and returns the last call's response. Returns `None` if a call faults.
 ///
 /// # Errors
 /// If the file is no recording, or if the module refuses the state.
@@ -64,19 +66,20 @@ struct Call {
     context: Context,
 }
 
-/// A service that has repeated a recording.
+/// A service's state after replaying a recording.
 pub(super) struct Repeated {
     application: Application,
     limits: Limits,
     config: Bytes,
     /// The context of the last call.
     context: Context,
-    /// The answer to the last call.
+    /// The response to the last call.
     pub(super) answer: Vec<u8>,
 }
 
 impl Repeated {
-    /// Lets `module` take over the state in `file`, and makes the calls. Adds the last call's log lines to `logs`.
+    /// Restores the state recorded in `file` into `module`, and replays the recorded calls. Appends the last call's log
+    /// lines to `logs`.
     ///
     /// # Errors
     /// If the file is no recording, if the module refuses the state, or if a call has a fault.
@@ -131,7 +134,7 @@ impl Repeated {
         Ok(())
     }
 
-    /// Returns what a test's service begins with, to continue after the last call.
+    /// Exports the state after the last replayed call, as the starting point for a test's service.
     pub(super) fn into_origin(mut self) -> Result<Origin> {
         let mut state = Vec::new();
         self.application.state_reader()?.read_to_end(&mut state)?;
@@ -150,7 +153,7 @@ fn parse_limits(line: &str) -> Option<Limits> {
     serde_json::from_str(line.strip_prefix(LIMITS)?).ok()
 }
 
-/// Returns the configuration and the state.
+/// Parses a recording's `state` line into the application's configuration and its state.
 fn parse_state(line: &str) -> Option<(Bytes, Bytes)> {
     let ["state", _, config, state] = fields(line)? else { return None };
     Some((bytes(config)?, bytes(state)?))

@@ -1,4 +1,4 @@
-//! The service of one test: a real machine with a log of its own, whose time and randomness are the same in every run.
+//! The service under test: a real state machine with its own log, and with deterministic time and randomness.
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
@@ -20,11 +20,12 @@ use super::carrier;
 const TIMERS_USER: &str = "operator:timers";
 const TIMERS_QUERY: &str = r#"{"$timers": {}}"#;
 
-/// What a test does with its service.
+/// An operation that a test performs on its service.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Action {
-    /// Returns the text of the answer. Without a session, the call is made as over HTTP.
+    /// Calls a method, and returns the response text. A request without `session` uses a temporary shared session, as
+    /// over HTTP.
     Call {
         user: Option<String>,
         session: Option<String>,
@@ -34,15 +35,15 @@ pub(super) enum Action {
     /// Opens a session, and returns its id.
     Connect,
     Disconnect(String),
-    /// Lets this many milliseconds pass.
+    /// Advances the clock by this many milliseconds, and runs the timers that become due.
     Advance(u64),
     /// Returns the events of a topic that weren't returned before.
     Events(String),
     /// Returns the module's log lines that weren't returned before.
     Logs,
-    /// Returns the ids and the bytes of the pending fetches, oldest first.
+    /// Returns the id and request bytes of each pending outbound HTTP request, oldest first.
     Fetches,
-    /// Lets a new instance of the module take over the state.
+    /// Swaps to a new instance of the same module, which restores the state from a snapshot.
     Swap,
     Answer {
         fetch: String,
@@ -54,7 +55,7 @@ pub(super) struct Service {
     machine: Machine,
     next_index: u64,
     time_us: i64,
-    /// The open sessions, with the number of the last request of each.
+    /// The open sessions, each with its last sequence number.
     sessions: BTreeMap<SessionId, u64>,
     events: Vec<Push>,
     /// All log lines of the module.
@@ -63,7 +64,7 @@ pub(super) struct Service {
     logs_read: usize,
 }
 
-/// What a service begins with.
+/// The initial configuration, limits, time and state of a service under test.
 #[derive(Default)]
 pub(super) struct Origin {
     pub(super) config: Bytes,
@@ -71,7 +72,7 @@ pub(super) struct Origin {
     pub(super) time_us: i64,
     /// Log index of the first entry.
     pub(super) index: u64,
-    /// The module state to take over. None in a new cluster.
+    /// Module snapshot to restore. `None` starts with an empty state.
     pub(super) state: Option<Bytes>,
 }
 
@@ -211,7 +212,8 @@ impl Service {
         self.apply(Command::CloseSession { session }).map(drop)
     }
 
-    /// Ticks as a cluster does, but leaves out the ticks at which no timer is due. Stops at a timer that fails.
+    /// Advances the clock by `time_ms`, applying a tick entry whenever a timer is due, and at the end. Stops early if a
+    /// timer traps.
     fn advance(&mut self, time_ms: u64) -> Result<()> {
         let end_us = self.time_us.saturating_add_unsigned(time_ms.saturating_mul(1_000));
         let (traps, tick_us) = (self.machine.traps(), Limits::default().tick_us);
@@ -241,7 +243,7 @@ impl Service {
     }
 
     fn keep(&mut self, pushes: Vec<Push>, logs: Vec<String>) {
-        // A push without a payload names a part of the state.
+        // Pushes with an empty payload only mark a part of the state as changed, for live queries. They aren't events.
         self.events.extend(pushes.into_iter().filter(|push| !push.payload.is_empty()));
         self.logs.extend(logs);
     }
@@ -255,7 +257,8 @@ fn answer_of(result: &RequestResult) -> Result<String> {
 #[error("the service has failed: {0}")]
 pub(super) struct Fault(String);
 
-/// Returns the reply or the refusal that a client gets. A fault is an error.
+/// Returns the response that a client would get: the reply, or the method's deliberate refusal. Any other trap is a
+/// [`Fault`].
 pub(super) fn response_of(result: &RequestResult) -> Result<&[u8]> {
     match result {
         RequestResult::Reply(reply) => Ok(reply),
