@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use replicator_cluster::PATIENCE;
 
-/// Interval at which acknowledgements are counted, and so the precision of a measured outage.
+/// Polling interval of the acknowledgement counter, and so the resolution of a measured outage.
 const POLL: Duration = Duration::from_millis(1);
-/// Shorter times without an acknowledgement don't count as outages.
+/// A gap between acknowledgements that is longer than this counts as an ongoing outage.
 const OUTAGE_MIN: Duration = Duration::from_millis(50);
 
-/// Returns the longest time in which `count` doesn't rise. Watches for the time `watched`, and then until an outage
-/// that has begun is over.
+/// Returns the longest interval in which `count` doesn't increase. Observes for `watched`, and beyond that while an
+/// outage lasts, up to `PATIENCE` in total.
 pub(crate) async fn longest_gap(count: impl Fn() -> u64, watched: Duration) -> Duration {
     let began = Instant::now();
     let (mut last, mut at, mut longest) = (count(), began, Duration::ZERO);

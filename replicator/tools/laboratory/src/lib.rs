@@ -25,8 +25,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// Runs the command. Boxed, so that it is compiled in this crate, and not in the one that awaits it.
-    /// `bench --module` may name one of the `embedded` modules.
+    /// Runs the command. `bench --module` may name one of the `embedded` modules. The future is boxed so that its code
+    /// is generated in this crate rather than the caller's.
     pub fn run(self, embedded: EmbeddedModules) -> LocalBoxFuture<'static, Result<(), Failure>> {
         Box::pin(async move {
             match self {

@@ -12,14 +12,14 @@ use indicatif::ProgressBar;
 use replicator_cli::output;
 use tokio::task::JoinSet;
 
-/// A bar that counts `parts`.
+/// Creates a progress bar labelled `what`, which counts up to `parts`.
 pub(crate) fn bar(what: impl Into<String>, parts: u64, unit: &str) -> ProgressBar {
     let template = format!("{{prefix}} {{wide_bar}} {{pos}}/{{len}} {unit} {{msg}}");
     output::bar("", parts, &template).with_prefix(what.into())
 }
 
-/// Shows a bar for a load until the returned task is dropped. `done` counts the answers. The load ends after this
-/// number of `requests`, or after `seconds` if `requests` is None.
+/// Shows a load's progress bar until the returned task is dropped. `done` counts completed requests. The bar's length
+/// is `requests`, or `seconds` if `requests` is `None`.
 pub(crate) fn of_load(clients: usize, requests: Option<u64>, seconds: f64, done: Arc<AtomicU64>) -> JoinSet<()> {
     let (parts, unit) = requests.map_or((seconds as u64 + 1, "s"), |requests| (requests, ""));
     let bar = bar(format!("{clients} clients"), parts, unit);

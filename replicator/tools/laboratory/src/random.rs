@@ -7,8 +7,8 @@ use std::{ops::RangeInclusive, time::Duration};
 pub(crate) struct SeededRandom(u64);
 
 impl SeededRandom {
-    /// The generator for one part of a run, such as a round. Each part has its own, so that numbers drawn in one don't
-    /// change another.
+    /// Creates an independent stream for one `part` of a run, such as a round, so that draws in one part don't affect
+    /// another.
     pub(crate) fn new(seed: u64, part: u64) -> Self {
         let mut mixed = Self(seed ^ part.wrapping_mul(0xd6e8_feb8_6659_fd93));
         mixed.next();
@@ -23,7 +23,7 @@ impl SeededRandom {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`, which must not be 0. The distribution is slightly uneven, which is harmless here.
+    /// Returns a number in `0..bound`, with a harmless modulo bias. `bound` must not be 0.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         usize::try_from(self.next() % bound as u64).expect("it is below a usize")
     }

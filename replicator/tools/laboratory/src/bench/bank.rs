@@ -1,6 +1,6 @@
 //! The calls that loads send to the bank of `tests/modules/bank`, and to the same bank in PostgreSQL.
 //!
-//! Both systems get their calls from here, so each client draws the same accounts on either.
+//! Both systems use this generator, so each client accesses the same sequence of accounts on either.
 
 use std::sync::LazyLock;
 
@@ -10,14 +10,14 @@ use crate::random::SeededRandom;
 
 /// Number of accounts that a bank opens at its start. They are numbered from 0.
 pub(super) const ACCOUNTS: usize = 100_000;
-/// The money in each new account.
+/// Initial balance of each account.
 pub(super) const FIRST_BALANCE: u64 = 1_000_000_000;
-/// Number of accounts on a page.
+/// Number of accounts that a page query returns.
 const PAGE_ROWS: usize = 50;
-/// The exponent of Zipf's law for hot accounts. The first account is chosen 38 times in 100.
+/// Exponent of the Zipf distribution for hot accounts. Account 0 is chosen 38% of the time.
 const ZIPF_EXPONENT: f64 = 1.5;
 
-/// For each account, the sum of the weights by Zipf's law up to and including its own.
+/// Cumulative Zipf weights by account, for inverse transform sampling.
 static ZIPF_SUMS: LazyLock<Vec<f64>> = LazyLock::new(|| {
     let mut sum = 0.0;
     let add_weight = |rank: usize| {
@@ -27,14 +27,14 @@ static ZIPF_SUMS: LazyLock<Vec<f64>> = LazyLock::new(|| {
     (1..=ACCOUNTS).map(add_weight).collect()
 });
 
-/// How a load chooses accounts.
+/// The distribution from which a load draws account numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Accounts {
     /// All accounts are equally likely.
     Even,
-    /// A few accounts get most of the calls.
+    /// Zipf distribution: a few accounts get most of the calls.
     Hot,
-    /// All accounts at which a whole page begins are equally likely, and a query reads that page.
+    /// A query reads `PAGE_ROWS` consecutive accounts, from a uniformly random start.
     Pages,
 }
 
@@ -68,7 +68,7 @@ impl Accounts {
 }
 
 impl Call {
-    /// The call as a request to the module.
+    /// Encodes the call as a JSON request for the bank module.
     pub(super) fn json(&self) -> String {
         match self {
             Self::Transfer { from, to } => format!(r#"{{"transfer":{{"from":{from},"to":{to},"amount":1}}}}"#),
@@ -78,17 +78,17 @@ impl Call {
     }
 }
 
-/// The value in an answer of the module, or None if the call has failed.
+/// Extracts `VALUE` from the response `{"ok":VALUE}`. Returns `None` for an error response.
 pub(super) fn result(answer: &[u8]) -> Option<&[u8]> {
     answer.strip_prefix(br#"{"ok":"#)?.strip_suffix(b"}")
 }
 
-/// Whether the module has made a transfer, or has found the accounts of a query.
+/// Returns true if the response is `{"ok":…}` and, for a query, neither `null` nor empty.
 pub(super) fn is_success(answer: &[u8], is_query: bool) -> bool {
     result(answer).is_some_and(|value| !is_query || !matches!(value, b"null" | b"[]"))
 }
 
-/// Fails unless `total`, the sum of all balances in decimal digits, is the money with which the bank has started.
+/// Checks that money is conserved: `total`, the sum of all balances as decimal text, must equal the initial sum.
 pub(super) fn check_total(total: &[u8]) -> anyhow::Result<()> {
     let (total, expected) = (String::from_utf8_lossy(total), ACCOUNTS as u64 * FIRST_BALANCE);
     ensure!(total == expected.to_string(), "the money in all accounts is {total} instead of {expected}");

@@ -8,14 +8,14 @@
 //!                                    etcd  ████ 7,868
 //! ```
 //!
-//! The method stands below the bars, so the picture can be shown without the report.
+//! The methodology is printed below the bars, so that the chart is self-contained.
 
-/// The rates of one load.
+/// The throughput of all systems under one load, drawn as a group of bars.
 #[derive(Debug, PartialEq)]
 pub(super) struct Group {
     /// The load's name.
     pub(super) load: String,
-    /// Each system's name and its answers a second. The first system is replicator.
+    /// Each system's name and requests per second. The first system is replicator.
     pub(super) rates: Vec<(&'static str, f64)>,
 }
 
@@ -27,7 +27,7 @@ const GROUP_GAP: usize = 10;
 const BARS_LEFT: usize = 460;
 const BAR_WIDTH_MAX: f64 = 280.0;
 
-/// How many characters of the method fit on a line.
+/// Maximum line length of the methodology text below the bars.
 const LINE_CHARS_MAX: usize = 115;
 
 const OUR_COLOUR: &str = "#0b62c4";
@@ -69,7 +69,7 @@ fn text(x: usize, y: usize, attributes: &str, content: &str) -> String {
     format!("<text x=\"{x}\" y=\"{y}\" {attributes}>{content}</text>\n")
 }
 
-/// Rounds a rate, and separates its thousands.
+/// Rounds `rate`, and formats it with thousands separators, e.g. `76,348`.
 fn with_commas(rate: f64) -> String {
     let mut digits = format!("{rate:.0}");
     for at in (1..digits.len().saturating_sub(2)).rev().step_by(3) {

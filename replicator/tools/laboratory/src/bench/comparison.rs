@@ -1,5 +1,5 @@
-//! The results of a `replicator bench` experiment: loads compared with the first load, and figures compared with the
-//! machine's own speed.
+//! The results of a `replicator bench` experiment. Loads are compared with the first load, and *figures* (single
+//! metrics) with references, such as another system or the raw disk.
 
 use std::io;
 
@@ -17,7 +17,7 @@ use super::{
     machine::HostInfo,
 };
 
-/// The unit of a figure that counts answers a second.
+/// Unit of throughput metrics: requests per second.
 pub(super) const RATE: &str = "/s";
 
 pub(super) struct Comparison {
@@ -38,7 +38,7 @@ struct Loads {
     runs: Vec<LoadMeasurement>,
 }
 
-/// A measured figure, with a value per run.
+/// A named metric, with one value per run.
 pub(super) struct Figure {
     what: String,
     unit: &'static str,
@@ -46,17 +46,17 @@ pub(super) struct Figure {
     references: Vec<Reference>,
 }
 
-/// What a figure is compared with, such as the speed of a plain file copy.
+/// A baseline that a metric is compared with, such as another system or a plain file copy.
 struct Reference {
     what: &'static str,
-    /// The figure's value for each run of the reference.
+    /// The metric's own value in each run in which the reference was measured. Parallel to `values`.
     figure_values: Vec<f64>,
     /// The reference's value for each run.
     values: Vec<f64>,
 }
 
 impl Figure {
-    /// Adds a value of a reference, to compare the figure's last value with it.
+    /// Records `value` for the reference `what`, paired with this metric's latest value.
     pub(super) fn add_reference(&mut self, what: &'static str, value: f64) {
         let index = self.references.iter().position(|reference| reference.what == what).unwrap_or_else(|| {
             self.references.push(Reference { what, figure_values: Vec::new(), values: Vec::new() });
@@ -66,7 +66,7 @@ impl Figure {
         self.references[index].values.push(value);
     }
 
-    /// Returns a row for each reference, or one row if there is none. Only the first row names the figure.
+    /// Returns a table row for each reference, or one row if there is none. Only the first row names the metric.
     fn rows(&self) -> Vec<[String; 6]> {
         let mut rows = vec![<[String; 6]>::default(); self.references.len().max(1)];
         rows[0][0].clone_from(&self.what);
@@ -101,7 +101,7 @@ impl Figure {
 }
 
 impl Reference {
-    /// The ratio of the figure to the reference in each run.
+    /// Returns `metric / reference` for each run.
     fn ratios(&self) -> Vec<f64> {
         self.figure_values.iter().zip(&self.values).map(|(figure, value)| figure / value).collect()
     }
@@ -132,7 +132,7 @@ impl Comparison {
         Self { machine, about: String::new(), notes, loads: Vec::new(), figures: Vec::new(), printed: 0 }
     }
 
-    /// Adds a run of the load with this name.
+    /// Records a run of the load named `what`.
     pub(super) fn load(&mut self, what: impl Into<String>, run: LoadMeasurement) {
         let what = what.into();
         match self.loads.iter_mut().find(|loads| loads.what == what) {
@@ -141,7 +141,7 @@ impl Comparison {
         }
     }
 
-    /// Adds a value to the figure with this name.
+    /// Appends `value` to the metric named `what`, creating the metric if needed.
     pub(super) fn figure(&mut self, what: impl Into<String>, unit: &'static str, value: f64) -> &mut Figure {
         let what = what.into();
         let at = self.figures.iter().position(|figure| figure.what == what).unwrap_or_else(|| {
@@ -157,8 +157,8 @@ impl Comparison {
         output::print(format, self.json(), || self.text())
     }
 
-    /// Prints the figures that were added since the last call, which must have all their values. As JSON they go to
-    /// standard error, one on each line, because standard output gets a single document at the end.
+    /// Prints the metrics added since the last call, which must be complete. In JSON mode they go to stderr, one per
+    /// line, because stdout gets a single document at the end.
     pub(super) fn print_ready(&mut self, format: Format) -> io::Result<()> {
         let first = std::mem::replace(&mut self.printed, self.figures.len());
         let ready = &self.figures[first..];
@@ -172,7 +172,8 @@ impl Comparison {
         }
     }
 
-    /// Draws the medians of the figures whose unit is [`RATE`] as a chart in SVG. `rounds` describes their runs.
+    /// Renders the medians of the throughput metrics (unit [`RATE`]) as an SVG chart. `rounds` is caption text that
+    /// describes the runs.
     pub(super) fn chart(&self, rounds: &str) -> String {
         let groups = self.figures.iter().filter(|figure| figure.unit == RATE).map(|figure| {
             let others = figure.references.iter().map(|reference| (reference.what, median(&reference.values)));
@@ -187,7 +188,7 @@ impl Comparison {
         head(&self.machine, &self.about, &self.notes)
     }
 
-    /// The 99th percentile of this load relative to the first load, in each round.
+    /// Returns, for each round, the p99 latency of `loads` divided by the first load's p99.
     fn p99_ratios(&self, loads: &Loads) -> Vec<f64> {
         let first = self.loads.first().map(|first| first.quantile(0.99)).unwrap_or_default();
         loads.quantile(0.99).iter().zip(first).map(|(own, first)| own / first).collect()
@@ -258,7 +259,7 @@ fn figures_table(figures: &[Figure]) -> String {
     output::table_text(&mut table)
 }
 
-/// The first lines of a report: the machine, the experiment, and notes.
+/// Formats a report's header: the host, the experiment's description, and notes.
 pub(super) fn head(machine: &HostInfo, about: &str, notes: &[String]) -> String {
     let notes = output::remarks(notes.iter().map(|note| ("note", note)));
     format!("{machine}\n{about}\n{notes}")
@@ -280,7 +281,7 @@ pub(super) fn greatest(values: &[f64]) -> f64 {
     values.iter().copied().fold(0.0, f64::max)
 }
 
-/// Formats a value with three digits, or all digits before the point.
+/// Formats `value` with two decimals, or with none from 100 up.
 pub(super) fn short(value: f64) -> String {
     if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.2}") }
 }

@@ -1,4 +1,5 @@
-//! `replicator bench failover`: the time from the death of the primary to the next write, with slow disks, beside etcd.
+//! `replicator bench failover`: measures the time from killing the primary to the next write, with slow disks, and
+//! compares it with etcd.
 
 use std::{
     fs,
@@ -34,8 +35,8 @@ pub(super) struct FailoverArgs {
     cluster: LocalClusterArgs,
 }
 
-/// How long to wait for a write. If there is none in this time, this is the result.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for the first write after the kill. Also the reported result if the write times out.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(args: FailoverArgs) -> Result<(), Failure> {
     let measuring = async |cluster: &mut Cluster, found: &mut Comparison| measure(&args, cluster, found).await;
@@ -44,7 +45,7 @@ pub(super) async fn run(args: FailoverArgs) -> Result<(), Failure> {
 
 async fn measure(args: &FailoverArgs, cluster: &mut Cluster, found: &mut Comparison) -> anyhow::Result<()> {
     found.about = format!("from the death of the primary to the next write, {} rounds in turn with etcd", args.rounds);
-    found.notes.push(format!("{} s: there was no write in this time", PATIENCE.as_secs()));
+    found.notes.push(format!("{} s: there was no write in this time", WRITE_TIMEOUT.as_secs()));
     for slower_ms in &args.slower_ms {
         let slower = Duration::from_millis(*slower_ms);
         let nodes: &[_] = if slower.is_zero() { &[(0, "")] } else { &[(1, " on one node"), (2, " on both nodes")] };
@@ -61,13 +62,14 @@ async fn measure(args: &FailoverArgs, cluster: &mut Cluster, found: &mut Compari
     Ok(())
 }
 
-/// Kills the primary while the disks of `slow_nodes` others are slow. Returns how long the next write took.
+/// Slows each fsync of `slow_nodes` followers by `slower`, and kills the primary. Returns the time until the next write
+/// succeeds.
 async fn kill_primary(cluster: &mut Cluster, slower: Duration, slow_nodes: usize) -> anyhow::Result<Duration> {
     cluster.wait_all_serve().await?;
     let primary = cluster.wait_primary().await?;
     let others: Vec<usize> = cluster.replicas().filter(|node| *node != primary).collect();
     let endpoints: Vec<String> = others.iter().map(|node| cluster.endpoints()[*node].clone()).collect();
-    let client = cluster.builder().endpoints(endpoints).deadline(PATIENCE).build()?;
+    let client = cluster.builder().endpoints(endpoints).deadline(WRITE_TIMEOUT).build()?;
     let session = client.open_session(None).await?;
     session.execute("before").await?;
     let slowed: Vec<SlowDisk> = others[..slow_nodes]
@@ -81,17 +83,17 @@ async fn kill_primary(cluster: &mut Cluster, slower: Duration, slow_nodes: usize
     }
     cluster.kill(&[primary])?;
     let died = Instant::now();
-    let _ = session.execute("after").await; // Fails only after PATIENCE.
-    let took = died.elapsed().min(PATIENCE);
+    let _ = session.execute("after").await; // Fails only after `WRITE_TIMEOUT`.
+    let took = died.elapsed().min(WRITE_TIMEOUT);
     drop(slowed);
     cluster.restart(primary).await?;
     Ok(took)
 }
 
-/// The same with a new etcd in the folder `dir`.
+/// Like `kill_primary`, for a fresh etcd cluster in `dir`.
 async fn kill_leader(dir: &Path, slower: Duration, slow_nodes: usize) -> anyhow::Result<Duration> {
     let mut etcd = Etcd::start(dir).await?;
-    etcd.write(PATIENCE).await?;
+    etcd.write(WRITE_TIMEOUT).await?;
     let others = etcd.followers();
     let slowed: Vec<SlowDisk> =
         others[..slow_nodes].iter().map(|pid| SlowDisk::of(*pid, slower, &[])).collect::<anyhow::Result<_>>()?;
@@ -100,23 +102,23 @@ async fn kill_leader(dir: &Path, slower: Duration, slow_nodes: usize) -> anyhow:
     }
     etcd.kill_leader()?;
     let died = Instant::now();
-    let _ = etcd.write(PATIENCE).await;
-    let took = died.elapsed().min(PATIENCE);
+    let _ = etcd.write(WRITE_TIMEOUT).await;
+    let took = died.elapsed().min(WRITE_TIMEOUT);
     drop(slowed);
     drop(etcd);
     fs::remove_dir_all(dir)?;
     Ok(took)
 }
 
-/// Makes the flushes of a process slower until it is dropped.
+/// Injects latency into a process's fsync calls with strace, until dropped.
 struct SlowDisk {
     process: u32,
     strace: Child,
 }
 
 impl SlowDisk {
-    /// Slows down a node of ours. Its log is flushed by each write to it (`O_DSYNC`), but other writes flush nothing.
-    /// So only these files are made slow.
+    /// Slows a replicator node's durable writes. Each write to its log is a flush (`O_DSYNC`), but other writes aren't,
+    /// so the delay is restricted to the log, vote and metadata files.
     fn of_node(process: u32, data_dir: &Path, slower: Duration) -> anyhow::Result<Self> {
         let data_dir = data_dir.canonicalize()?;
         let log = data_dir.join("log");
@@ -126,7 +128,8 @@ impl SlowDisk {
         Self::of(process, slower, &files)
     }
 
-    /// Slows down each flush of these files, or of all files if there are none. With files, each `pwrite64` counts too.
+    /// Delays each `fsync`, `fdatasync` and `pwrite64` on `files` by `slower`. If `files` is empty, delays `fsync` and
+    /// `fdatasync` on all files.
     fn of(process: u32, slower: Duration, files: &[PathBuf]) -> anyhow::Result<Self> {
         let calls = if files.is_empty() { "fsync,fdatasync" } else { "fsync,fdatasync,pwrite64" };
         let mut command = Command::new("strace");
@@ -155,7 +158,7 @@ impl SlowDisk {
 
 impl Drop for SlowDisk {
     fn drop(&mut self) {
-        // After this signal strace detaches itself from the node, and ends.
+        // On SIGTERM, strace detaches from the node and exits.
         if kill_process(Pid::from_child(&self.strace), Signal::TERM).is_ok() {
             let _ = self.strace.wait();
         }

@@ -12,7 +12,7 @@ use super::machine::usage;
 
 /// How many sessions and subscriptions are opened at the same time.
 const OPENING: usize = 1_024;
-/// How many subscriptions share a connection: a node accepts some thousand streams on each.
+/// Subscriptions per connection, because a node accepts only a few thousand streams on each.
 const CONNECTION_LISTENERS: usize = 2_000;
 /// Time to live of the sessions, which is longer than any load.
 const TTL: Duration = Duration::from_secs(3_600);
@@ -28,8 +28,8 @@ pub(super) struct Idle {
 }
 
 impl Idle {
-    /// Opens the sessions and subscriptions at the node of `builder`. Returns the subscriptions, which end when they
-    /// are dropped. Adds the memory that they use on `servers` to `notes`.
+    /// Opens the idle sessions and subscriptions through `builder`, and adds their memory cost in the `servers`
+    /// processes to `notes`. Returns the subscriptions, which end when dropped.
     pub(super) async fn open(
         &self,
         builder: &ClientBuilder,

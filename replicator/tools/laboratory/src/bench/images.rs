@@ -1,7 +1,8 @@
-//! `replicator bench images`: what images cost clients and nodes, and how fast they are written and transferred.
+//! `replicator bench images`: measures how fast images (state machine snapshots) are written and transferred, and what
+//! they cost clients and nodes.
 //!
-//! The speed is measured without load, and compared with the same disk and loopback device and the same amount of data.
-//! The cost is measured while images are taken without a pause during a load. Images taken now and then cost less.
+//! Speed is measured on an idle cluster, and compared with a plain file write and a loopback copy of the same size.
+//! Cost is measured in the worst case, with back-to-back images under load.
 
 use std::{
     fs,
@@ -102,7 +103,7 @@ pub(super) fn follower(cluster: &Cluster, primary: usize) -> usize {
     cluster.replicas().filter(|&node| node != primary).last().unwrap_or(primary)
 }
 
-/// Runs a load while each of `nodes` takes images without a pause.
+/// Runs a write load while each of `nodes` takes images (snapshots) back to back.
 async fn load_with_images(
     args: &ImagesArgs,
     cluster: &Cluster,
@@ -146,13 +147,14 @@ async fn write(cluster: &Cluster, node: usize, found: &mut Comparison) -> anyhow
     Ok(image.file_bytes)
 }
 
-/// Wipes a node's disk, and measures how fast it gets an image from a peer, compared with a plain copy of the file.
+/// Wipes a node's data directory, and measures how fast it fetches an image from a peer, compared with a plain file
+/// copy.
 async fn transfer(cluster: &mut Cluster, node: usize, found: &mut Comparison) -> anyhow::Result<()> {
     let file = newest_image(cluster, node)?;
     let dir = cluster.dir().to_owned();
     settle().await?;
     let (plainly, bytes) = tokio::task::spawn_blocking(move || plain::copy(&file, &dir)).await??;
-    // Purge the logs of the other nodes, so that this one has to fetch an image.
+    // Purge the other nodes' logs, so that the wiped node must fetch an image.
     purge_log(cluster, node).await?;
     cluster[node].kill()?;
     cluster.wipe(node)?;
@@ -174,7 +176,7 @@ fn newest_image(cluster: &Cluster, node: usize) -> anyhow::Result<PathBuf> {
     images.into_iter().max().with_context(|| format!("no image in {}", folder.display()))
 }
 
-/// Waits until the disk has finished earlier writes.
+/// Flushes all dirty pages with `sync`, so that earlier writes don't skew the next measurement.
 async fn settle() -> anyhow::Result<()> {
     Ok(tokio::task::spawn_blocking(rustix::fs::sync).await?)
 }

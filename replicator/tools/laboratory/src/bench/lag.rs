@@ -1,4 +1,4 @@
-//! `replicator bench lag`: what a follower costs the clients while it catches up after a pause or the loss of its disk.
+//! `replicator bench lag`: measures the impact on clients while a follower catches up after a pause or data loss.
 
 use std::time::{Duration, Instant};
 
@@ -31,8 +31,7 @@ pub(super) struct LagArgs {
     cluster: LocalClusterArgs,
 }
 
-/// How long the follower may take to catch up.
-const PATIENCE: Duration = Duration::from_secs(300);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn run(args: LagArgs) -> Result<(), Failure> {
     args.cluster
@@ -61,7 +60,7 @@ async fn measure(args: &LagArgs, cluster: &mut Cluster, found: &mut Comparison) 
             tokio::time::sleep(WARM_UP).await;
             cluster[victim].resume()?;
             let began = Instant::now();
-            wait_caught_up(cluster, victim, PATIENCE).await?;
+            wait_caught_up(cluster, victim, CATCH_UP_TIMEOUT).await?;
             Ok::<_, anyhow::Error>(began.elapsed())
         };
         found.load("a follower stands still", measured?);
@@ -77,7 +76,7 @@ async fn measure(args: &LagArgs, cluster: &mut Cluster, found: &mut Comparison) 
             let began = Instant::now();
             cluster.start(victim).await?;
             let whole = cluster.wait_whole_state(victim).await?;
-            wait_caught_up(cluster, victim, PATIENCE).await?;
+            wait_caught_up(cluster, victim, CATCH_UP_TIMEOUT).await?;
             Ok::<_, anyhow::Error>((began.elapsed(), whole))
         };
         let (measured, (took, whole)) = futures::future::try_join(load(), back).await?;
@@ -91,7 +90,8 @@ async fn measure(args: &LagArgs, cluster: &mut Cluster, found: &mut Comparison) 
     Ok(())
 }
 
-/// Makes all other nodes take images and purge their logs, so that a new disk needs an image.
+/// Makes all replicas except `node` take two images and so purge their logs, which forces a wiped `node` to fetch an
+/// image.
 pub(super) async fn purge_log(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
     for other in cluster.replicas().filter(|&other| other != node) {
         for _ in 0..2 {

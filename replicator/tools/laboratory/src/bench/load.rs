@@ -31,9 +31,9 @@ use crate::{progress, random::SeededRandom};
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 /// Time before the measurement, for connections, caches and the first growth of buffers.
 pub(super) const WARM_UP: Duration = Duration::from_secs(1);
-/// Pause after a failed request, so that errors don't become the load.
-const AFTER_ERROR: Duration = Duration::from_millis(5);
-/// How many histograms the clients share. One for each would fill the CPU's caches.
+/// Backoff after a failed request, so that fast failures don't dominate the load.
+const ERROR_BACKOFF: Duration = Duration::from_millis(5);
+/// Number of latency histograms that the clients share. A histogram per client would thrash the CPU caches.
 const HISTOGRAMS: usize = 4;
 /// Number of accounts that the module `transfers` creates.
 const ACCOUNTS: usize = 100_000;
@@ -47,17 +47,17 @@ pub(super) enum Work {
     Bytes(usize),
     /// Requests of this many bytes for the journal module.
     Journal(usize),
-    /// Writes of length `len` to random blocks.
+    /// Write requests of `len` bytes, each to a random block of the module `blocks`.
     Blocks { len: usize, blocks: u64 },
     /// Requests that write to random blocks and then trap.
     Traps { blocks: u64 },
-    /// Requests for which the module `blocks` computes this many steps.
+    /// CPU-bound requests that loop this many times in the module `blocks`.
     Spin(u64),
     /// Transfers between two random accounts, for the module `transfers`.
     Transfers,
-    /// Transfers for the module `bank`, whose queries look up a balance.
+    /// Calls of the module `bank`: writes are transfers, and queries read a balance or a page of accounts.
     Bank(Accounts),
-    /// Requests from the user's text.
+    /// Requests generated from the `--request` template.
     Template(&'static Template),
 }
 
@@ -66,15 +66,15 @@ pub(super) struct Load {
     pub(super) clients: usize,
     pub(super) seconds: f64,
     pub(super) work: Work,
-    /// Ends the load after this number of answers, including the warm-up.
+    /// If set, the load ends after this many successful requests, including the warm-up.
     pub(super) requests: Option<u64>,
     /// Sends queries with this consistency instead of writes.
     pub(super) query: Option<Consistency>,
-    /// In a load of queries, makes one of this many requests a write.
+    /// In a query load, every `write_period`-th request is a write.
     pub(super) write_period: Option<u64>,
-    /// For comparisons with other systems: adds a client that only writes, and is measured by itself.
+    /// If true, `bench --against` adds one write-only client, whose latency is reported separately.
     pub(super) has_lone_writer: bool,
-    /// Uses a call for each request, instead of streams.
+    /// If true, each request is a unary RPC instead of a message on a stream.
     pub(super) unary: bool,
     /// Limit on the connections that the clients share.
     pub(super) connections: usize,
@@ -85,7 +85,8 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// A load of writes over streams. Each client of the bank has a connection of its own, as PostgreSQL's clients must.
+    /// Creates a write load over streams, on 4 shared connections. Bank clients get a connection each, as PostgreSQL
+    /// requires.
     pub(super) const fn new(clients: usize, seconds: f64, work: Work) -> Self {
         Self {
             clients,
@@ -115,7 +116,7 @@ pub(super) struct LoadMeasurement {
     pub(super) first_error: Option<String>,
     pub(super) server_cpu_seconds: Option<f64>,
     pub(super) client_cpu_seconds: Option<f64>,
-    /// What the threads of [`Load::primary`] have used.
+    /// CPU time of each thread of [`Load::primary`] during the measurement.
     pub(super) primary_threads: ThreadTimes,
 }
 
@@ -126,17 +127,18 @@ impl LoadMeasurement {
 }
 
 pub(super) trait LoadClient: Send + 'static {
-    /// Creates the next request, which is a query if `query` is given. The returned future sends it and waits for the
-    /// answer.
+    /// Generates the next request: a query with this consistency, or a write if `query` is `None`. The returned future
+    /// sends it and awaits the response.
     fn ask(&mut self, query: Option<Consistency>) -> impl Future<Output = Result<(), String>> + Send;
 }
 
-/// Runs the load on the node of `builder`. `done` counts the answers as they arrive.
+/// Runs `load` against the endpoints of `builder`, with one session per client. Increments `done` for each successful
+/// request.
 pub(super) async fn run(load: &Load, builder: &ClientBuilder, done: Arc<AtomicU64>) -> anyhow::Result<LoadMeasurement> {
     let builder = builder.clone().deadline(DEADLINE).streams(!load.unary);
     let connections: Vec<Client> =
         (0..load.connections()).map(|_| builder.clone().build()).collect::<Result<_, _>>()?;
-    // The journal needs a name that no other load uses, because the numbers of each load start at 0.
+    // Use a unique writer name, because each load numbers its journal requests from 0.
     let name = format!("{:012x}", getrandom::u64().context("no random bytes")? >> 16);
     let sessions: Vec<Session> = stream::iter(0..load.clients)
         .map(|client| connections[client % connections.len()].open_session(None))
@@ -151,7 +153,7 @@ pub(super) async fn run(load: &Load, builder: &ClientBuilder, done: Arc<AtomicU6
     Ok(measured)
 }
 
-/// Runs the load with these clients, and returns them.
+/// Runs `load` with one task per client. Returns the measurement, and the clients for reuse.
 pub(super) async fn run_clients<C: LoadClient>(
     load: &Load,
     clients: Vec<C>,
@@ -166,7 +168,7 @@ pub(super) async fn run_clients<C: LoadClient>(
         let (done, done_max) = (Arc::clone(&done), load.requests.unwrap_or(u64::MAX));
         let (query, write_period) = (load.query, load.write_period);
         tokio::spawn(async move {
-            // The clients begin at different turns, so that they don't all write at once.
+            // Stagger the clients' counters, so that they don't all write at once under `write_period`.
             for turn in number as u64.. {
                 if Instant::now() >= end || done.load(Ordering::Relaxed) >= done_max {
                     break;
@@ -181,7 +183,7 @@ pub(super) async fn run_clients<C: LoadClient>(
                     }
                     Err(why) => {
                         count.record_error(began, why);
-                        tokio::time::sleep(AFTER_ERROR).await;
+                        tokio::time::sleep(ERROR_BACKOFF).await;
                     }
                 }
             }
@@ -235,10 +237,10 @@ fn histogram() -> Histogram<u64> {
 
 const NO_PANIC: &str = "no code panics while it holds this";
 
-/// Counts a client's requests that began after the warm-up.
+/// Records the latencies and errors of a client's requests that began after the warm-up.
 struct ClientRecorder {
     warm: Instant,
-    /// The latencies of this client and some others.
+    /// Latency histogram, shared with some other clients.
     latency_us: Arc<Mutex<Histogram<u64>>>,
     errors: u64,
     first_error: Option<String>,
@@ -309,7 +311,7 @@ impl Requests {
         Self { work, writer: format!("{load}-{client}"), number: 0, random: SeededRandom::new(client, 0) }
     }
 
-    /// Whether the module refused a request. This is only known for some modules.
+    /// Returns true if `answer` is an application-level error. Always false for workloads without a known error format.
     fn is_refused(&self, answer: &[u8], query: bool) -> bool {
         match self.work {
             Work::Journal(_) | Work::Blocks { .. } | Work::Transfers => answer.starts_with(b"error: "),

@@ -15,7 +15,7 @@ use replicator_proto::replicator::v1 as pb;
 
 use super::comparison::Comparison;
 
-/// Limit on sessions, higher than a cluster's default.
+/// Session limit of benchmark clusters, higher than the default.
 pub(super) const SESSIONS_MAX: u32 = 1 << 18;
 
 /// Flags that `replicator bench` and its experiments have in common.
@@ -33,9 +33,9 @@ pub(super) struct LocalClusterArgs {
     pub(super) embedded: EmbeddedModules,
 }
 
-/// What the nodes of a new cluster run.
+/// The executable, settings, wasm module and limits for a new benchmark cluster.
 pub(super) struct NodeSetup<'a> {
-    /// None for this program.
+    /// The node executable, or `None` for the current executable.
     pub(super) program: Option<PathBuf>,
     pub(super) settings: &'a str,
     pub(super) module: Bytes,
@@ -60,8 +60,8 @@ impl LocalClusterArgs {
         self.run(&layout, settings, module, experiment).await?.print(self.output.output)
     }
 
-    /// Runs `measure` on a new cluster with these settings and a module, which is a bundled one or a file. If it fails,
-    /// the nodes' folders are kept.
+    /// Runs `measure` on a fresh cluster. `module` is a bundled module's name or a file path. On failure, the nodes'
+    /// data directories are kept.
     pub(super) async fn run<T>(
         &self,
         layout: &ClusterLayout,
@@ -98,7 +98,7 @@ impl LocalClusterArgs {
                 measure(cluster).await
             })
             .await;
-        // Ctrl-C in a terminal reaches the nodes too, so their exits are no surprise then.
+        // Ctrl-C in a terminal also reaches the nodes, so ignore their exits after an interrupt.
         if is_interrupted || (unexpected_exits.is_empty() && result.is_ok()) {
             let _ = std::fs::remove_dir_all(cluster.dir());
             return Ok(result?);

@@ -1,4 +1,4 @@
-//! Describes the machine, and measures what processes use, with /proc and, where it is allowed, `perf`.
+//! Describes the host, and measures the resource usage of processes with /proc and, where permitted, `perf`.
 
 use std::{
     fs,
@@ -10,16 +10,16 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// File systems without a disk, where fdatasync costs nothing.
+/// File systems on which `fdatasync` may not reach a disk.
 const MEMORY_FILE_SYSTEMS: [&str; 3] = ["tmpfs", "ramfs", "overlay"];
 
-/// The machine, and the disk of the nodes' folders.
+/// The host's CPU and kernel, and the file system of the nodes' data directories.
 #[derive(Debug, Clone)]
 pub(super) struct HostInfo {
     cpu: String,
     cores: usize,
     kernel: String,
-    /// Type of the file system that the nodes' folders are on. None if the nodes run on other machines.
+    /// File system type of the nodes' data directories. `None` if it is unknown, as for a remote cluster.
     file_system: Option<String>,
 }
 
@@ -37,7 +37,7 @@ impl HostInfo {
         }
     }
 
-    /// Returns the reasons why figures from this machine and program would mislead.
+    /// Returns warnings about conditions that distort benchmarks: a debug build, or data on an in-memory file system.
     pub(super) fn warnings(&self) -> Vec<String> {
         let unoptimised =
             "this program is unoptimised, so its figures say little; measure with the one that `make` builds";
@@ -70,17 +70,17 @@ fn file_system(mountinfo: &str, path: &Path) -> Option<String> {
     above.max_by_key(|(place, _)| place.len()).map(|(_, kind)| kind.to_owned())
 }
 
-/// The total resources that some processes have used.
+/// Resource usage, summed over a set of processes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
     pub(super) cpu_seconds: f64,
-    /// How often the kernel has switched between threads.
+    /// Context switches, voluntary and involuntary.
     pub(super) switches: u64,
     pub(super) resident_bytes: u64,
 }
 
 impl Usage {
-    /// Returns what was used since an earlier measurement. `resident_bytes` stays the current amount.
+    /// Returns the usage since `before`. `resident_bytes` is the current value, not a difference.
     pub(super) fn since(&self, before: &Self) -> Self {
         Self {
             cpu_seconds: self.cpu_seconds - before.cpu_seconds,
@@ -90,7 +90,7 @@ impl Usage {
     }
 }
 
-/// Measures what these processes have used. Values that can't be read count as 0.
+/// Sums the resource usage of `pids` from /proc. Unreadable values count as 0.
 pub(super) fn usage(pids: &[u32]) -> Usage {
     let number = |status: &str, key: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(key));
@@ -124,10 +124,10 @@ pub(super) fn with_children(pids: &[u32]) -> Vec<u32> {
 /// The events that `perf` counts, and their names in reports.
 pub(super) const COUNTED: [(&str, &str); 2] =
     [("raw_syscalls:sys_enter", "system calls"), ("instructions", "instructions")];
-/// How long `perf` may take to start.
+/// Time allowed for `perf` to attach before the measurement starts.
 const PERF_BEGINS: Duration = Duration::from_millis(200);
 
-/// Counts each event of [`COUNTED`] while processes run.
+/// One running `perf stat` process for each event in [`COUNTED`].
 pub(super) struct PerfCounters([Option<Child>; COUNTED.len()]);
 
 impl PerfCounters {
@@ -160,19 +160,19 @@ fn count(perf: &str) -> Option<f64> {
     perf.split(',').next()?.parse().ok()
 }
 
-/// CPU time of these processes in user and kernel mode. None if it can't be read for one of them.
+/// Total user and kernel CPU time of `pids`. `None` if it is unreadable for any process.
 pub(super) fn cpu_seconds(pids: &[u32]) -> Option<f64> {
     let ticks = pids.iter().map(|pid| cpu_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?));
     let ticks: u64 = ticks.sum::<Option<u64>>()?;
     Some(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// The CPU time in /proc/PID/stat, including that of the children that have ended.
+/// Returns the CPU time in clock ticks from the contents of `/proc/PID/stat`, including reaped children.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     Stat::parse(stat).map(|stat| stat.own_ticks + stat.children_ticks)
 }
 
-/// What the file `stat` in /proc says about a process or a thread. Times count both user and kernel mode.
+/// Parsed fields of a process's or thread's `stat` file in /proc. Times are user plus kernel mode.
 pub(super) struct Stat<'a> {
     pub(super) name: &'a str,
     pub(super) own_ticks: u64,

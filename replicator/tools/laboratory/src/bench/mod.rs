@@ -1,7 +1,7 @@
 //! `replicator bench`: measures throughput and latency.
 //!
-//! The load is a closed loop: each client has a session with one request in flight, and sends the next one after the
-//! answer. The clients are spread over the connections to the primary. Latencies are measured at the clients.
+//! The load is a closed loop: each client has a session with one request in flight. The clients share a set of
+//! connections to the primary. Latency is measured at the clients.
 
 mod against;
 mod applications;
@@ -179,7 +179,7 @@ fn request_bytes(text: &str) -> Result<usize, String> {
 
 pub(crate) async fn run(mut args: BenchArgs, embedded: EmbeddedModules) -> Result<(), Failure> {
     args.cluster.embedded = embedded;
-    // Each connection is an open file. If the limit can't be raised, the connections report it.
+    // Raise the file descriptor limit for the connections. If that fails, connecting reports the error.
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
     match args.experiment.take() {

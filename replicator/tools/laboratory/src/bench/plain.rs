@@ -1,5 +1,4 @@
-//! Measures the machine itself for comparison: writing a file with an fsync, and copying a file over a local TCP
-//! connection.
+//! Raw hardware baselines: writing and fsyncing a file, and copying a file over loopback TCP.
 
 use std::{
     fs::{self, File},

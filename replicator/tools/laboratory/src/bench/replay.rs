@@ -1,7 +1,7 @@
 //! `replicator bench replay`: measures how fast a restarted node applies its log.
 //!
-//! Fills the log of a single node, stops it, and starts it again on a limited number of cores and without an image. It
-//! then applies its whole log, through replication and the machine, as at any start.
+//! Fills a single node's log, and restarts the node on a limited number of cores, with no image (snapshot). The node
+//! then replays its whole log through the normal startup path.
 
 use std::{
     sync::Arc,
@@ -48,8 +48,8 @@ pub(super) struct ReplayArgs {
 
 /// Number of clients that fill the log: enough for large batches.
 const CLIENTS: usize = 512;
-const PATIENCE: Duration = Duration::from_secs(600);
-/// There is no time limit for filling the log.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);
+/// Effectively no time limit for filling the log.
 const SECONDS_MAX: f64 = 1e6;
 
 pub(super) async fn run(mut args: ReplayArgs, embedded: EmbeddedModules) -> Result<(), Failure> {
@@ -76,7 +76,7 @@ async fn measure(args: &ReplayArgs, cluster: &mut Cluster, found: &mut Compariso
             status.restart.as_ref().is_some_and(|restart| restart.caught_up)
                 && status.applied_log_index >= before.applied_log_index
         };
-        let status = cluster.wait_status_within(PATIENCE, 0, "has applied its log", caught_up).await?;
+        let status = cluster.wait_status_within(REPLAY_TIMEOUT, 0, "has applied its log", caught_up).await?;
         let took = began.elapsed();
         let cpu = cpu_seconds(&cluster.pids()).context("can't tell what the node has used of its cores")?;
         let restart = status.restart.context("it says how it started")?;
@@ -102,8 +102,8 @@ async fn fill(args: &ReplayArgs, cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Limits the processes that `start` starts to this number of cores: a child inherits the cores of the thread that
-/// creates it.
+/// Calls `start` with this thread's CPU affinity restricted to `cores` cores, so that spawned processes inherit the
+/// restriction.
 fn on_cores<T>(cores: usize, start: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let own = sched_getaffinity(None).context("can't tell which cores this process may use")?;
     let mut some = CpuSet::new();

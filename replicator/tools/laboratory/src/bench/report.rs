@@ -11,7 +11,7 @@ use super::{comparison::head, load::LoadMeasurement, machine::HostInfo};
 
 pub(super) struct Report {
     pub(super) machine: HostInfo,
-    /// The settings, in words for people.
+    /// Human-readable description of the benchmark's settings.
     pub(super) about: String,
     pub(super) settings: Value,
     pub(super) notes: Vec<String>,
@@ -94,7 +94,7 @@ impl Report {
     }
 }
 
-/// Returns a line about the primary's threads, if they were measured.
+/// Formats the per-request CPU time of the primary's threads, if it was measured.
 fn describe_threads(run: &LoadMeasurement) -> Option<String> {
     let (threads, requests) = (&run.primary_threads, run.latency_us.len());
     let (rate, clients) = (threads.rate_max(requests)?, output::count(run.clients, "client"));

@@ -58,27 +58,27 @@ pub(super) struct SoakArgs {
     cluster: LocalClusterArgs,
 }
 
-/// Interval between two measurements of the folders.
+/// Sampling interval for the size of the data directories.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(50);
-const PATIENCE: Duration = Duration::from_secs(120);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 const SECONDS_MAX: u32 = 10_000_000;
 
 /// Size limit of a log segment, unless a request is larger.
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// Size limit of everything else in the folder: the module, its compiled code, metadata, and the log of a chain's
-/// configuration group.
+/// Allowance for all files other than the log and images: the module, its compiled code, metadata, and the log of a
+/// chain's configuration group.
 const REST_BYTES: u64 = 64 << 20;
 
-/// Returns the size limit of a node's folder (docs/operations/running.md).
+/// Returns the documented upper bound on the size of a node's data directory (docs/operations/running.md).
 ///
-/// The log begins at the image before the last. So it has up to `log_bytes` between the last two images, as much until
-/// the next image is due, and as much while that image is written. The segments add the unneeded part of the first one,
-/// the unused part of the last one, and a preallocated one. There are two images, and the one that is being written.
+/// The log is retained from the second-newest image, so it spans up to `3 * log_bytes`: between the last two images,
+/// until the next is due, and while that is written. Up to three segments are overhead: the obsolete start of the
+/// first, the unused end of the last, and a preallocated segment. Two images are kept while a third is written.
 const fn bound(log_bytes: u64, image_bytes: u64) -> u64 {
     3 * log_bytes + 3 * SEGMENT_BYTES + 3 * image_bytes + REST_BYTES
 }
 
-/// Disk usage of a node's folder, in bytes.
+/// Peak and latest disk usage of a node's data directory, in bytes.
 #[derive(Default)]
 struct Usage {
     index: usize,
@@ -103,7 +103,7 @@ impl Usage {
 
 struct SoakResult {
     machine: HostInfo,
-    /// Number of answers, including the warm-up.
+    /// Number of successful requests, including the warm-up.
     requests: u64,
     measured: LoadMeasurement,
     nodes: Vec<Usage>,
@@ -116,7 +116,7 @@ pub(super) async fn run(args: SoakArgs) -> Result<(), Failure> {
         .cluster
         .run(&layout, &image_settings(args.log_bytes, None), MODULE, async |cluster| soak(&args, cluster).await)
         .await?;
-    // An image has the incompressible state, the session table, and a frame per MiB.
+    // Allow 16 MiB beyond the incompressible state, for an image's session table and framing.
     let image_bytes = u64::from(args.state_mib + 16) << 20;
     let bound = bound(args.log_bytes, image_bytes);
     let json = json!({
@@ -185,7 +185,7 @@ async fn soak(args: &SoakArgs, cluster: &mut Cluster) -> anyhow::Result<SoakResu
             (node, how) = cluster.wait_for_death() => bail!("{} ended ({how})", cluster[node].name),
         };
         for node in cluster.replicas() {
-            wait_caught_up(cluster, node, PATIENCE).await?;
+            wait_caught_up(cluster, node, CATCH_UP_TIMEOUT).await?;
         }
         Ok((measured, states_are_equal(cluster).await?))
     };

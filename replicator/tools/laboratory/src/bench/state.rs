@@ -17,9 +17,9 @@ use crate::progress;
 pub(super) const MODULE: &str = "blocks";
 /// Blocks of 4 KiB in a MiB.
 const BLOCKS_PER_MIB: u64 = 256;
-/// How much one request adds to the state, in MiB.
+/// State growth per `fill` request, in MiB.
 const MIB_PER_REQUEST: u64 = 4;
-/// The largest valid interval between images, so that they are only taken by command.
+/// A value for `[images] log_bytes` so large that nodes take images only on request.
 pub(super) const NO_IMAGES: u64 = 9_000_000_000_000_000_000;
 /// Default size of each write.
 pub(super) const WRITE_BYTES: usize = 128;
@@ -44,7 +44,7 @@ pub(super) struct Trials {
 pub(super) struct FilledCluster {
     pub(super) blocks: u64,
     pub(super) primary: usize,
-    /// Creates clients of the primary.
+    /// Builder for clients that connect to the primary.
     clients: ClientBuilder,
 }
 
@@ -93,7 +93,7 @@ impl FilledCluster {
         self.run_counted(load, Arc::default()).await
     }
 
-    /// Like [`Self::run`]. `done` counts the answers as they arrive.
+    /// Like [`Self::run`], and increments `done` for each successful request.
     pub(super) async fn run_counted(&self, load: Load, done: Arc<AtomicU64>) -> anyhow::Result<LoadMeasurement> {
         let measured = load::run(&load, &self.clients, done).await?;
         if load.requests.is_none() && measured.latency_us.is_empty() {

@@ -1,8 +1,8 @@
 //! `replicator bench swap`: measures how long an activation delays clients.
 //!
-//! The module is replaced by itself with another hash, so that both read and write the same state. The time for
-//! snapshot and restore alone is the machine's shortest possible pause. Clients see the longest time without an
-//! acknowledgement during a load.
+//! The module is swapped for a copy with a different hash, so both use the same state format. A swap on an idle cluster
+//! gives the minimum pause, for snapshot and restore. Under load, the metric is the longest gap between
+//! acknowledgements.
 
 use std::{
     sync::{
@@ -46,8 +46,7 @@ pub(super) struct SwapArgs {
     cluster: LocalClusterArgs,
 }
 
-/// How long an activation may take.
-const ACTIVATE_MAX: Duration = Duration::from_secs(60);
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(args: SwapArgs) -> Result<(), Failure> {
     args.cluster
@@ -68,7 +67,7 @@ async fn measure(args: &SwapArgs, cluster: &mut Cluster, found: &mut Comparison)
     for _ in 0..rounds {
         let alone = ms(swapper.swap().await?);
         filled.refresh(cluster).await?;
-        // The load must outlast the rehearsal and the swap, which are slower under it.
+        // Extend the load to outlast the swap and its rehearsal (a trial run), which are slower under load.
         let seconds = args.trials.seconds + (8.0 * alone / 1e3) as u32;
         let (measured, quiet, _) = load_with_swap(clients, seconds, &filled, None).await?;
         found.load("no swap", measured);
@@ -95,8 +94,8 @@ fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// Runs a load, with an activation after its first quarter if there is a swapper. Also returns the longest time without
-/// an acknowledgement from then on, and how long the machine was paused.
+/// Runs a write load. If `swapper` is given, swaps the module after the first quarter. Returns the measurement, the
+/// longest gap between acknowledgements from that point on, and the state machine's pause.
 async fn load_with_swap(
     clients: u32,
     seconds: u32,
@@ -121,7 +120,7 @@ async fn load_with_swap(
     Ok((measured?, gap, paused?))
 }
 
-/// Replaces the module by itself with another hash, and back.
+/// Alternately activates two copies of the same module that differ only in their hash.
 struct Swapper {
     client: Client,
     endpoint: String,
@@ -132,7 +131,7 @@ struct Swapper {
 impl Swapper {
     async fn prepare(cluster: &Cluster, primary: usize) -> anyhow::Result<Self> {
         let endpoint = cluster[primary].client_address.clone();
-        let client = cluster.builder_of(primary).deadline(ACTIVATE_MAX).build()?;
+        let client = cluster.builder_of(primary).deadline(ACTIVATION_TIMEOUT).build()?;
         let mut module = Vec::from(bundled_module(MODULE)?);
         // An empty custom section with the name "x", which changes the hash.
         module.extend([0, 2, 1, b'x']);
@@ -140,11 +139,11 @@ impl Swapper {
         Ok(Self { client, endpoint, running, other })
     }
 
-    /// Activates the module that isn't active now. Returns for how long the state machine was paused.
+    /// Activates the inactive copy of the module. Returns how long the state machine was paused.
     async fn swap(&mut self) -> anyhow::Result<Duration> {
         let (sha256, expected_sha256) = (self.other.clone(), self.running.clone());
         let mut request = tonic::Request::new(pb::ActivateModuleRequest { sha256, expected_sha256 });
-        request.set_timeout(ACTIVATE_MAX);
+        request.set_timeout(ACTIVATION_TIMEOUT);
         let swapped = self.client.admin(&self.endpoint).await?.activate_module(request).await;
         let swapped = swapped.map_err(|status| anyhow!("{}", status.message()))?.into_inner();
         if swapped.already {

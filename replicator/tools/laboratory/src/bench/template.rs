@@ -6,13 +6,13 @@ use crate::random::SeededRandom;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Template {
-    /// The text before each random number, and the number's bound.
+    /// For each `{random:N}` placeholder, the literal text before it and its bound `N`.
     parts: Vec<(String, u64)>,
     end: String,
 }
 
 impl Template {
-    /// Parses a template, which lasts as long as the program.
+    /// Parses a template, and leaks it to obtain a `'static` reference.
     pub(super) fn parse(mut text: &str) -> Result<&'static Self, String> {
         let mut parts = Vec::new();
         while let Some((before, rest)) = text.split_once("{random:") {

@@ -1,8 +1,8 @@
 //! Measures the CPU time of each thread of a node.
 //!
-//! One thread can't use more than one core. So the busiest one tells which rate a node with enough cores of its own could
-//! reach: if the apply thread takes 10 µs for a request, that is 100,000 a second. With more cores, a node also has more
-//! threads for clients and for queries, so it can exceed a rate that these limit.
+//! A thread can't use more than one core, so the busiest thread bounds the throughput of a node with enough cores: 10
+//! µs per request on the apply thread allows 100,000 requests/s. The bound doesn't hold for client and query threads,
+//! whose number grows with the cores.
 
 use std::{collections::BTreeMap, fs};
 
@@ -13,7 +13,7 @@ use super::machine::Stat;
 pub(super) struct ThreadTimes(BTreeMap<u32, (String, f64)>);
 
 impl ThreadTimes {
-    /// Reads what the threads of the node `pid` have used so far.
+    /// Reads the CPU time of each thread of process `pid`. The main thread and tokio's threads are labelled `clients`.
     pub(super) fn of_node(pid: u32) -> Self {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(|thread| {
             let id = thread.file_name().to_str()?.parse().ok()?;
@@ -25,7 +25,7 @@ impl ThreadTimes {
         Self(threads.collect())
     }
 
-    /// Returns what was used since an earlier measurement.
+    /// Returns each thread's CPU time since `before`.
     pub(super) fn since(mut self, before: &Self) -> Self {
         for (id, (_, seconds)) in &mut self.0 {
             *seconds -= before.0.get(id).map_or(0.0, |(_, earlier)| *earlier);
@@ -33,7 +33,7 @@ impl ThreadTimes {
         self
     }
 
-    /// Returns the microseconds for each of the `requests`, summed over threads of one name. Leaves idle threads out.
+    /// Returns the CPU microseconds per request, summed by thread name. Omits idle threads.
     pub(super) fn us_each(&self, requests: u64) -> BTreeMap<&str, f64> {
         let mut sums = BTreeMap::new();
         for (name, seconds) in self.0.values().filter(|(_, seconds)| *seconds > 0.0 && requests > 0) {
@@ -42,7 +42,7 @@ impl ThreadTimes {
         sums
     }
 
-    /// Returns the requests a second at which the busiest thread would fill a core.
+    /// Returns the requests per second at which the busiest thread would saturate a core.
     pub(super) fn rate_max(&self, requests: u64) -> Option<f64> {
         let busiest = self.0.values().map(|(_, seconds)| *seconds).fold(0.0, f64::max);
         (busiest > 0.0 && requests > 0).then(|| requests as f64 / busiest)

@@ -1,7 +1,7 @@
-//! `replicator bench traps`: measures what requests that trap cost other clients.
+//! `replicator bench traps`: measures how requests that trap affect other clients.
 //!
-//! Every replica rolls each trap back on the thread that applies all entries, so others wait for it. The trapping
-//! clients send their next request as soon as they have an answer.
+//! Each replica rolls back a trapped request on its single apply thread, which delays all other requests. The trapping
+//! clients run in a closed loop.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! Warns if one client's write has become dearer, by counts that depend little on the computer's speed.
+//! Detects regressions in the cost of a single client's write, with counters that barely depend on the host's speed.
 //!
-//! A task that wakes up for each message in vain costs a few percent, which no rate shows above its noise. But it adds a
-//! thread switch and some system calls to each write.
+//! A spurious task wake-up per message costs a few percent, which is lost in throughput noise. But it visibly adds a
+//! context switch and some system calls to each write.
 
 use std::sync::{
     Arc,
@@ -15,15 +15,15 @@ use super::{
     machine::{PerfCounters, usage},
 };
 
-/// The budget of a write on a stream to a majority of three nodes, for the client and the nodes together.
+/// Budget per streamed write on a three-node cluster in majority mode, summed over the client and the nodes.
 const SYSTEM_CALLS_MAX: f64 = 55.0;
 const SWITCHES_MAX: f64 = 28.0;
 const NODES: usize = 3;
 /// The largest request for which the budget holds.
 pub(super) const REQUEST_BYTES_MAX: usize = 1 << 10;
 
-/// Counts what the writes of `work` cost, in a load of its own, as counting slows them. Returns the notes for a report,
-/// or none if the budget isn't for this kind of cluster.
+/// Counts system calls and context switches per write of `work`, in a separate load because counting slows writes.
+/// Returns report notes, or none if the budget doesn't apply to this cluster.
 pub(super) async fn check(cluster: &Cluster, work: Work) -> Vec<String> {
     count(cluster, work).await.unwrap_or_else(|error| vec![format!("can't count what a write costs: {error:#}")])
 }
@@ -35,7 +35,7 @@ async fn count(cluster: &Cluster, work: Work) -> anyhow::Result<Vec<String>> {
     }
     let (pids, done) = ([cluster.pids(), vec![std::process::id()]].concat(), Arc::<AtomicU64>::default());
     let (writes, builder) = (Load::new(1, 0.5, work), cluster.builder_of(primary));
-    load::run(&writes, &builder, Arc::default()).await?; // The nodes of a new cluster have other work at first.
+    load::run(&writes, &builder, Arc::default()).await?; // Warm-up: a new cluster has background work.
     let (counters, before) = (PerfCounters::of(&pids).await, usage(&pids));
     let measured = load::run(&writes, &builder, Arc::clone(&done)).await;
     let (switches, [calls, _]) = (usage(&pids).since(&before).switches as f64, counters.end());

@@ -6,13 +6,12 @@ use anyhow::{Context as _, bail};
 use replicator_client::{Error, Session};
 use replicator_cluster::PATIENCE;
 
-/// A time to live that is shorter than any cluster allows, which requests the shortest allowed one.
+/// A session TTL below any cluster's minimum, so the session gets the minimum TTL.
 pub(super) const SHORTEST_TTL: Duration = Duration::from_millis(1);
 /// How long a session may outlive its time to live, because sessions expire only at ticks of the session clock.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// Waits until an idle session has expired. Each check uses the session, and so extends its life: the time between two
-/// checks grows.
+/// Waits until an idle session expires. Each check renews the session, so the interval between checks grows.
 pub(super) async fn wait_expired(session: &Session) -> anyhow::Result<()> {
     let began = Instant::now();
     for check in 1.. {

@@ -8,11 +8,12 @@ use clap::ValueEnum;
 use super::injector::FaultInjector;
 use crate::random::SeededRandom;
 
-/// The longest round trip of a slow link.
+/// Maximum round-trip time that the `SlowLink` fault injects.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(800);
-/// How long a link is slow before progress is demanded again: longer than the 2 s after which a node gives its primary up.
+/// Duration of a `SlowLink` fault before progress is checked again. Exceeds the 2 s after which a node considers its
+/// primary dead.
 const SLOW_LINK_MIN: Duration = Duration::from_millis(2_500);
-/// The speeds of thin links: from the least that nodes support, to nearly one request of the greatest size a second.
+/// Bandwidth range of the `ThinLink` fault: from the supported minimum to nearly one maximum-size request per second.
 const THIN_BYTES_PER_SEC: Range<usize> = 262_144..1_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -65,8 +66,8 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// The faults to choose from: those `named`, or by default all except `Wipe`, `FullDisk` and `SickFollower`, which
-    /// need a flag.
+    /// Returns the enabled faults: `named`, or if that is empty all except `Wipe`, `FullDisk` and `SickFollower`. The
+    /// flags `wipe` and `full_disk` add their faults, and `wipe` also adds `SickFollower` if `named` is empty.
     pub(super) fn allowed(named: &[Self], wipe: bool, full_disk: bool) -> Vec<Self> {
         let is_allowed = |fault: &Self| {
             let is_wanted = match fault {
@@ -77,11 +78,11 @@ impl Fault {
             };
             is_wanted || named.contains(fault)
         };
-        // Always in the same order, because the seed chooses by position.
+        // Keep the declaration order, because the seeded random choice is by index.
         Self::value_variants().iter().copied().filter(is_allowed).collect()
     }
 
-    /// How often the fault is chosen, relative to the other allowed ones.
+    /// Relative probability of choosing this fault.
     fn weight(self) -> usize {
         match self {
             Self::Kill
@@ -111,15 +112,15 @@ impl Fault {
         unreachable!("the draw is below the sum of the weights")
     }
 
-    /// Chooses a second fault to inject while this one lasts, or none. Never loses a second disk, and never starts a
-    /// node on a full one.
+    /// Randomly chooses a second fault, or none, to overlap with this fault. Never wipes a second node, and never
+    /// follows `FullDisk` with a fault that starts a node.
     pub(super) fn choose_second(self, allowed: &[Self], random: &mut SeededRandom) -> Option<Self> {
         let mut seconds = allowed.to_vec();
-        seconds.retain(|second| *second != Self::SickFollower); // It needs a healthy cluster.
+        seconds.retain(|second| *second != Self::SickFollower); // `SickFollower` needs a healthy cluster.
         match self {
             Self::Wipe => seconds.retain(|second| ![Self::Wipe, Self::Leave].contains(second)),
             Self::SlowDisk | Self::SlowLink | Self::ThinLink => {
-                // A chain may leave a slow node out, and no disk is deleted before all are full members.
+                // A chain may drop a slow node, and a wipe must wait until all nodes are full members.
                 let needs_members = [Self::Wipe, Self::FullDisk, Self::Leave];
                 seconds.retain(|second| !needs_members.contains(second));
             }
@@ -134,7 +135,8 @@ impl Fault {
 
     /// Injects the fault. Nodes may be dead or stopped afterwards, until the round heals the cluster.
     ///
-    /// Draws the same numbers from `random` whatever the cluster does, so that a seed always stands for the same plan.
+    /// The draws from `random` don't depend on the cluster's behaviour, so a seed always yields the same fault
+    /// schedule.
     pub(super) async fn inject(
         self,
         injector: &mut FaultInjector<'_>,
@@ -145,7 +147,8 @@ impl Fault {
         let all: Vec<usize> = (0..nodes).collect();
         let victims = random.sample(1 + random.clone().below(tolerated.max(1)), nodes);
         let (short, under_load, coin) = (random.millis(0..=150), random.millis(100..=500), random.coin());
-        // Where `coin` says not to wait for progress, nodes return in the middle of a failover.
+        // If `coin` is false, some faults skip the progress check, so that nodes can return in the middle of a
+        // failover.
         match self {
             Self::Kill | Self::Primary => {
                 let victims =
@@ -184,19 +187,18 @@ impl Fault {
             Self::StopPrimary => {
                 let primary = injector.cluster.wait_primary().await?;
                 injector.stop(&[primary])?;
-                // Keep the node stopped for longer than an election, so that another primary has written before it
-                // resumes.
+                // Wait until a new primary has committed writes, so that the old primary is stale when it resumes.
                 injector.demand_progress().await?;
                 pause(under_load).await;
             }
             Self::Transfer => {
-                // With a random pause, the transfer comes at any time between two requests and between two heartbeats.
+                // A random delay varies the transfer's timing relative to requests and heartbeats.
                 pause(short).await;
                 injector.transfer(victims[0]).await?;
             }
             Self::Move => {
-                // Peers without the new address learn it from the node itself. If all nodes move, no old address works,
-                // so all get the new ones.
+                // Peers learn a node's new address from that node. But if all nodes move, no old address works, so
+                // every configuration must be updated.
                 let (moved, in_peer_configurations) =
                     if random.below(3) == 0 { (&all[..], true) } else { (&victims[..1], coin) };
                 injector.kill(moved)?;
@@ -230,7 +232,7 @@ impl Fault {
                 injector.demand_progress().await?;
             }
             Self::SlowLink => {
-                // Short round trips are as likely as long ones, and the longest is frequent.
+                // Half of the round trips are at most 200 ms. Clamping makes `ROUND_TRIP_MAX` frequent.
                 let range = if random.coin() { 10..=200 } else { 200..=1_000 };
                 let round_trip = random.millis(range).min(ROUND_TRIP_MAX);
                 injector.slow_links(coin.then_some(victims[0]), round_trip);
@@ -276,7 +278,7 @@ impl Fault {
     }
 }
 
-/// Lets time pass under load. There is no condition to wait for.
+/// Sleeps while the load keeps running. The delay is deliberate: there is no condition to poll.
 async fn pause(time: Duration) {
     tokio::time::sleep(time).await;
 }

@@ -1,8 +1,8 @@
-//! `replicator torture --limits`: each round raises one of the cluster's limits after the other, and then lowers all of
-//! them at once, while faults are injected.
+//! `replicator torture --limits`: while faults are injected, each round raises the cluster's limits one by one, and
+//! then resets them all at once.
 //!
-//! A change whose answer is lost is requested again from another node. A delayed copy of it may still be applied later,
-//! so the last values are set once more at the end, when all nodes run.
+//! A change whose response is lost is retried on another node. A delayed duplicate may still be applied later, so the
+//! final values are set once more at the end, when all nodes are up.
 
 use anyhow::{Context as _, ensure};
 use replicator_client::Client;
@@ -20,14 +20,14 @@ const FEATURE_LEVEL: u32 = 2;
 
 pub(super) struct LimitChanges {
     client: Client,
-    /// The limits that the cluster was founded with.
+    /// The cluster's initial limits.
     founded: Vec<pb::LimitValue>,
-    /// How often all of the cluster's limits were raised and lowered.
+    /// Number of completed raise-and-reset cycles.
     pub(super) cycles: u64,
 }
 
 impl LimitChanges {
-    /// Waits until limits can be changed.
+    /// Waits until the cluster's feature level allows changing limits, and records the initial limits.
     pub(super) async fn prepare(run: &Run) -> anyhow::Result<Self> {
         let client = run.client().build()?;
         let listed = wait_until("limits can be changed", async || {
@@ -39,7 +39,8 @@ impl LimitChanges {
         Ok(Self { client, founded, cycles: 0 })
     }
 
-    /// Raises one limit after the other, beginning with a random one, and then lowers all of them at once.
+    /// Raises each limit by 1/8 in turn, starting at a random limit, and then resets all to their initial values at
+    /// once.
     pub(super) async fn raise_and_lower(&mut self, run: &Run, random: &mut SeededRandom) -> anyhow::Result<()> {
         tokio::time::sleep(random.millis(DELAY_MS)).await;
         let first = random.below(self.founded.len());
@@ -56,15 +57,14 @@ impl LimitChanges {
         Ok(())
     }
 
-    /// Asks one node after the other, from the `first` one on, until the limits are set.
+    /// Sets `limits`, retrying round-robin across the nodes from index `first`.
     async fn set(&self, run: &Run, first: usize, limits: Vec<pb::LimitValue>) -> anyhow::Result<()> {
         let message = pb::SetLimitsRequest { limits };
         let call = async |mut admin: AdminServiceClient<_>, request| admin.set_limits(request).await;
         operator::send(&self.client, run, first, message, call, is_transient).await.map(drop)
     }
 
-    /// Checks that every replica has the limits that the cluster was founded with, after they were set for the last
-    /// time.
+    /// Resets the limits a final time, and checks that every replica reports the initial values.
     pub(super) async fn check(&self, run: &Run) -> anyhow::Result<()> {
         self.set(run, 0, self.founded.clone()).await.context("setting the limits at the end")?;
         for endpoint in run.endpoints.iter() {

@@ -15,7 +15,7 @@ use super::{
 /// How a reader times its reads.
 #[derive(Clone, Copy)]
 pub(super) struct ReadTiming {
-    /// How long a read waits for an answer.
+    /// Timeout of each read.
     deadline: Duration,
     /// How many reads are sent at once.
     burst: usize,
@@ -24,21 +24,21 @@ pub(super) struct ReadTiming {
 }
 
 impl ReadTiming {
-    /// Waits for less time than a node is stopped. So the read that waits when a stopped node resumes began after other
-    /// nodes had acknowledged writes, and finds out whether the node answers with a stale state.
+    /// A timeout shorter than a node's suspension. So the read that is pending when a node resumes began after other
+    /// nodes acknowledged writes, and exposes a stale response.
     pub(super) const HASTY: Self =
         Self { deadline: Duration::from_millis(300), burst: 1, pace: Duration::from_millis(10) };
-    /// Waits as long as a user's client does, so that the late answers of far or busy nodes are checked too.
+    /// The client library's default timeout, so that late responses from distant or busy nodes are checked too.
     pub(super) const PATIENT: Self = Self { deadline: DEFAULT_DEADLINE, burst: 1, pace: Duration::from_millis(200) };
-    /// Sends so many queries of SQL tables at once that the node answers them on several threads.
+    /// Bursts large enough that the node serves SQL table queries on several threads.
     pub(super) const FLOODING: Self = Self { burst: 128, ..Self::PATIENT };
 }
 
 /// How many events a subscriber requests again when it reconnects to another node.
 const REPEATED: usize = 3;
 
-/// Queries one node until the load is stopped, over streams or by unary calls. Each query asks for the requests of the
-/// next writer. Queries without an answer are skipped. Readers that differ only in `timing` count as one.
+/// Queries one node until the load stops, over streams or unary calls, cycling through the writers. Reads that time out
+/// or find the node unavailable are skipped. Readers that differ only in `timing` share a name in the ledger.
 pub(super) fn read(
     run: Run,
     node: usize,
@@ -71,7 +71,8 @@ pub(super) fn read(
     }
 }
 
-/// Reads the requests of a `writer`, and lets the ledger check them. Returns the node that has answered, if any.
+/// Queries the executed requests of `writer`, and checks them against the ledger. Returns the id of the responding
+/// node, or `None` if the read timed out or no node was available.
 async fn check_read(
     run: &Run,
     client: &Client,
@@ -105,12 +106,12 @@ pub(super) struct Subscriber {
     /// Cursor before the writer's first event.
     start: Cursor,
     events: Subscription,
-    /// Number of reconnections, which selects the node to connect to.
+    /// Round-robin counter that selects the node to connect to. Incremented on each reconnect.
     turn: usize,
 }
 
 impl Subscriber {
-    /// Receives events until the task is aborted, and reconnects to another node whenever the run says so.
+    /// Records events until the task is aborted. Switches to the next node whenever `Run::reconnect` is signalled.
     pub(super) async fn listen(mut self) -> anyhow::Result<()> {
         let mut reconnect = self.run.reconnect.subscribe();
         loop {

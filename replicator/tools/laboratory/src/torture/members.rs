@@ -1,10 +1,11 @@
-//! Whether all nodes are full members. They must be before a test destroys a disk, as the disk may otherwise hold the
-//! only copy of an entry.
+//! Checks that all nodes are full members. Only then may a test wipe a node, which could otherwise hold the only copy
+//! of an entry.
 
 use replicator_proto::replicator::v1::{NodeState, StatusResponse};
 
-/// Why one of the nodes isn't a full member yet, according to the primary. None if all are: each votes with its present
-/// disk, has no other disk in the cluster, and is in the chain if it is a replica of one.
+/// Returns the reason why some node isn't a full member in the primary's view, or `None` if all are. A full member
+/// votes under its current replica id (`disk_id`), has no stale id in the membership, and, in chain mode, is in the
+/// chain unless it is a witness.
 pub(super) fn incomplete(nodes: &[StatusResponse], chain: bool) -> Option<String> {
     let primaries = nodes.iter().filter(|node| node.state() == NodeState::Primary);
     let Some(primary) = primaries.max_by_key(|primary| primary.epoch) else {

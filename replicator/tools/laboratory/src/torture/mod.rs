@@ -1,8 +1,8 @@
 //! `replicator torture`: kills, stops, wipes, fills and slows down nodes under load, and then accounts for every
 //! request, read and event.
 //!
-//! Writers number their requests to the journal module, so that each lost or repeated request is found at the end. A
-//! seed decides which faults are injected and when. It can't decide how the machine schedules its processes in between.
+//! Writers send numbered requests to the journal module, so any lost or duplicated request is detected at the end. A
+//! seed determines the fault schedule, but not the OS's process scheduling, so runs aren't fully reproducible.
 
 mod clocks;
 mod faults;
@@ -58,17 +58,17 @@ use crate::{progress, random::SeededRandom};
 /// Without a terminal, one line of progress is printed per this number of rounds.
 const ROUNDS_PER_LINE: u32 = 10;
 const POLL: Duration = Duration::from_millis(20);
-/// Combined with the run's seed, so that module switches come at other moments than faults.
+/// XOR mask for the run's seed, so that module swaps are timed independently of faults.
 const SWAP_SEED: u64 = 0x5357_4150;
-/// Combined with the run's seed, so that changes of limits come at other moments than faults and module switches.
+/// XOR mask for the run's seed, so that limit changes are timed independently of faults and module swaps.
 const LIMITS_SEED: u64 = 0x4c49_4d49;
 /// Bytes of log between two images in runs that wipe or fill disks: the minimum, so that logs are purged within a
 /// second.
 const IMAGE_LOG_BYTES: u64 = 64 << 10;
-/// Size of a disk that can be filled. The log has up to three segments of 64 MiB, and refuses new entries when 64 MiB
-/// are left. The rest is for images.
+/// Size of each node's tmpfs for `--full-disk`. The log takes up to three 64 MiB segments, and rejects new entries when
+/// 64 MiB are left. The rest is for images.
 const DISK_BYTES: u64 = 384 << 20;
-/// An empty custom section, which makes another module of the same code.
+/// An empty wasm custom section. Appending it changes a module's hash, but not its code.
 const NEXT_SECTION: &[u8] = b"\0\x05\x04next";
 
 /// The consistency that readers ask for.
@@ -151,7 +151,7 @@ pub struct TortureArgs {
 }
 
 impl TortureArgs {
-    /// The command that repeats the run.
+    /// Returns the command line that reproduces this run.
     fn repeat_command(&self, layout: &ClusterLayout, seed: u64) -> String {
         let Self { rounds, writers, faults, wipe, full_disk, swap, tables, limits, consistency, .. } = self;
         let layout = layout.flags();
@@ -218,7 +218,7 @@ pub(crate) async fn run(args: TortureArgs) -> Result<(), Failure> {
             torture(&args, &layout, seed, &faults, cluster, &disks).await
         })
         .await;
-    // No fault of a run makes replicas differ, so a quarantine is always a defect.
+    // No injected fault can make replicas diverge, so a quarantine for divergence is always a defect.
     unexpected_exits.extend(quarantined(&cluster));
     let mut kept =
         format!("the nodes' folders and logs are kept in {}; to repeat the run: {repeat}", cluster.dir().display());
@@ -244,7 +244,7 @@ pub(crate) async fn run(args: TortureArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The replicas that were quarantined at any time, according to their logs.
+/// Returns a message for each node whose log shows that it was quarantined for a diverged state.
 fn quarantined(cluster: &Cluster) -> Vec<String> {
     let quarantined = cluster.iter().filter_map(|node| {
         let log = node.log_since(0).ok()?;
@@ -340,7 +340,7 @@ async fn torture(
             }
             show_progress(&bar, round + 1, &description, run.acknowledged());
         }
-        run.pauses().set_majority(false); // The writers end now.
+        run.pauses().set_majority(false); // The writers stop now, which is not an outage.
         anyhow::Ok(())
     };
     tokio::select! {

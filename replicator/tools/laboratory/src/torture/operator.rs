@@ -14,14 +14,14 @@ use super::run::Run;
 
 /// Range of the random pause before each command, so that commands come at any moment of a round.
 pub(super) const DELAY_MS: RangeInclusive<u64> = 0..=400;
-/// How long a node may take to answer before another one is asked.
+/// Timeout for one attempt, after which the next node is tried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long a command is tried. A round takes less time in all, so only a cluster that hangs exceeds this.
-const COMMAND_MAX: Duration = Duration::from_secs(120);
+/// Total retry time for a command. Longer than a round, so only a stuck cluster exceeds it.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Sends a command to one node after the other, from the `first` one on, until one has executed it. `may_retry` decides
-/// whether to go on after a failure.
+/// Sends an admin RPC to the nodes round-robin, from index `first`, until it succeeds. `may_retry` decides whether an
+/// error is retried.
 pub(super) async fn send<M: Clone, T>(
     client: &Client,
     run: &Run,
@@ -41,8 +41,8 @@ pub(super) async fn send<M: Clone, T>(
         };
         match attempt.await {
             Ok(done) => return Ok(done.into_inner()),
-            Err(status) if began.elapsed() > COMMAND_MAX => {
-                bail!("not done within {} s: {}", COMMAND_MAX.as_secs(), status.message())
+            Err(status) if began.elapsed() > COMMAND_TIMEOUT => {
+                bail!("not done within {} s: {}", COMMAND_TIMEOUT.as_secs(), status.message())
             }
             Err(status) if may_retry(&status) => tokio::time::sleep(RETRY_PAUSE).await,
             Err(status) => bail!("{:?}: {}", status.code(), status.message()),

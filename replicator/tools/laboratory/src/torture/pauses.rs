@@ -1,29 +1,28 @@
-//! Finds the longest time without an acknowledged write while a majority of the nodes lived, and the faults that it
-//! belongs to.
+//! Finds the longest write outage while a quorum was available, and the faults that were active.
 
 use std::time::{Duration, Instant};
 
 use super::run::{Run, Tasks};
 
-/// Interval between two looks at the acknowledgements.
+/// Polling interval of the acknowledgement counter.
 const PERIOD: Duration = Duration::from_millis(5);
 
-/// A time without an acknowledged write.
+/// A write outage: an interval in which no write was acknowledged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Pause {
     pub(super) duration: Duration,
-    /// Descriptions of the faults that were injected in the same round until then.
+    /// The faults injected in the same round, up to the outage.
     pub(super) faults: String,
 }
 
-/// Measures the pauses of a run.
+/// Tracks the longest write outage of a torture run.
 #[derive(Debug, Default)]
 pub(super) struct PauseWatch {
-    /// Whether a majority of the nodes lives, so that writes are expected.
+    /// True while a quorum is available, so that writes are expected to succeed.
     has_majority: bool,
     faults: String,
     acknowledged: u64,
-    /// When the last write was acknowledged, or when a majority lived again after that.
+    /// Start of the current gap: the last acknowledgement, or the return of the quorum if that was later.
     since: Option<Instant>,
     longest: Pause,
 }
@@ -41,7 +40,7 @@ impl PauseWatch {
         &self.longest
     }
 
-    /// Call this often, with the number of writes acknowledged so far.
+    /// Updates the longest outage from `acknowledged`, the total of acknowledged writes. Must be called frequently.
     fn observe(&mut self, now: Instant, acknowledged: u64) {
         if !self.has_majority {
             self.since = None;

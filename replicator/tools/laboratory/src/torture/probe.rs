@@ -1,6 +1,5 @@
-//! Checks that a cluster makes progress while a fault lasts, as a user would: with one new write and one linearizable
-//! read. The other clients of a run can't show this. They give up early on purpose, and their answers may have been
-//! on the way before the fault.
+//! Checks liveness during a fault, with one new write and one linearizable read. The workload's other clients can't
+//! prove liveness: they time out early on purpose, and their responses may predate the fault.
 
 use anyhow::Context as _;
 use replicator_client::{Client, Consistency, Session};
@@ -11,7 +10,7 @@ use super::{
     writers::{SESSION_TTL, ledger_writer},
 };
 
-/// The last writer of a run, which only sends when it is asked to.
+/// An extra writer that sends only on demand, to check that the cluster makes progress.
 pub(super) struct Probe {
     client: Client,
     /// None after a write that has failed.
@@ -26,7 +25,7 @@ impl Probe {
         Ok(Self { client, session, writer: load::Writer { is_strict: true, ..ledger_writer(run, run.writers) } })
     }
 
-    /// Sends a write of about this size and a read at the same time. Fails unless both are answered.
+    /// Sends a write of about `bytes` bytes and a linearizable read concurrently. Fails unless both succeed.
     pub(super) async fn write_and_read(&mut self, bytes: usize) -> anyhow::Result<()> {
         let load::Writer { load, index, name, .. } = &self.writer;
         let session = match self.session.take() {

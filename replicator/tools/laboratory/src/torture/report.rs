@@ -25,7 +25,7 @@ pub(super) struct Report {
     pub(super) defects: Vec<String>,
     /// The comparison of the replicas at the end.
     pub(super) verdict: ReplicaComparison,
-    /// Counts the module switches. None without `--swap`.
+    /// Module swap statistics. `None` without `--swap`.
     pub(super) swaps: Option<SwapCounts>,
     /// How often all of the cluster's limits were raised and lowered. None without `--limits`.
     pub(super) limit_cycles: Option<u64>,

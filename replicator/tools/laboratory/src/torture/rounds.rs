@@ -34,14 +34,14 @@ pub(super) async fn play(
     Ok(injector.description())
 }
 
-/// Waits until every writer has got acknowledgements, and every reader an answer.
+/// Waits until every writer gets `ACKS_PER_ROUND` new acknowledgements, and every reader completes a read.
 pub(super) async fn wait_progress(run: &Run) -> anyhow::Result<()> {
     wait_writers(run).await?;
     wait_readers(run).await
 }
 
-/// Waits until each reader has got an answer. A reader skips reads that aren't answered in time, so a node that never
-/// answers would otherwise pass the check.
+/// Waits until each reader completes a new read. Readers skip timeouts, so an unresponsive node would otherwise go
+/// unnoticed.
 async fn wait_readers(run: &Run) -> anyhow::Result<()> {
     let before = run.load.ledger().answered_reads().clone();
     wait_until("each reader gets an answer from its node", async || {

@@ -1,4 +1,4 @@
-//! The state that the tasks of one torture run share: its load, its cluster's addresses, and its end.
+//! State shared by the tasks of a torture run.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,13 +12,13 @@ use tokio::{sync::watch, task::JoinSet};
 
 use super::{pauses::PauseWatch, statistics::Statistics};
 
-/// The load on the cluster, what was counted, and the nodes' addresses. Clones share all of it.
+/// A torture run's workload, statistics and node addresses. Clones share all state.
 #[derive(Clone)]
 pub(super) struct Run {
     pub(super) load: Load,
     statistics: Arc<Mutex<Statistics>>,
     pauses: Arc<Mutex<PauseWatch>>,
-    /// How many writers send all the time. The ledger has one more, the [`Probe`](super::probe::Probe).
+    /// Number of continuous writers. The ledger has one more, the [`Probe`](super::probe::Probe).
     pub(super) writers: usize,
     /// Client addresses of the replicas, in the cluster's order.
     pub(super) endpoints: Arc<[String]>,
@@ -53,12 +53,12 @@ impl Run {
         self.load.ledger().acknowledged().iter().sum()
     }
 
-    /// A client of all nodes.
+    /// Returns a client builder with all replicas as endpoints.
     pub(super) fn client(&self) -> ClientBuilder {
         self.builder.clone().endpoints(self.endpoints.iter().cloned())
     }
 
-    /// A client of one node, which `turn` selects round-robin. It follows redirects to the primary.
+    /// Returns a client builder for replica `turn % endpoints.len()`. The client follows redirects to the primary.
     pub(super) fn client_of(&self, turn: usize) -> ClientBuilder {
         self.builder.clone().endpoints([&self.endpoints[turn % self.endpoints.len()]])
     }
@@ -72,7 +72,7 @@ pub(super) fn writer_name(writer: usize) -> String {
 /// Tasks that must not fail while the run lasts.
 pub(super) type Tasks = JoinSet<anyhow::Result<()>>;
 
-/// Waits until a task fails, and returns its error. Never ends while none does.
+/// Waits until a task fails, and returns its error. Stays pending forever if none fails.
 pub(super) async fn wait_for_failure(tasks: &mut Tasks) -> anyhow::Error {
     loop {
         match tasks.join_next().await {

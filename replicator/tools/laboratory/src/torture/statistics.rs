@@ -1,4 +1,4 @@
-//! What a torture run counts beside its requests: faults, outages, and how nodes catch up.
+//! Statistics of a torture run's faults, outages and replica catch-ups.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,8 +6,8 @@ use replicator_proto::replicator::v1::{Restart, WholeState};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Statistics {
-    /// Requests that a writer sent to all nodes at once, and that were refused because the primary's disk was full. No
-    /// defect: they were sent again.
+    /// Copies of a request, sent to all nodes at once, that were rejected because the primary's disk was full. Not
+    /// defects: they were retried.
     pub(super) refused_copies: u64,
     /// Restarted replicas that caught up from their own log and entries of their peers.
     pub(super) caught_up_by_log: u64,
@@ -15,14 +15,14 @@ pub(super) struct Statistics {
     pub(super) caught_up_by_image: u64,
     /// Restarted replicas whose status doesn't show how they caught up.
     pub(super) catch_ups_unexplained: u64,
-    /// How long nothing was acknowledged after the death of one replica, for each time that it was measured.
+    /// Duration of each measured write outage after a replica was killed.
     pub(super) outages: Vec<Duration>,
-    /// How long nothing was acknowledged during a transfer of the primary role, for each transfer.
+    /// Duration of each measured write outage during a leadership transfer.
     pub(super) transfer_outages: Vec<Duration>,
-    /// Transfers of the primary role that were refused, and requested again.
+    /// Number of failed leadership transfer attempts.
     pub(super) refused_transfers: u64,
     pub(super) wiped: u64,
-    /// How many further nodes were started, to be added or promoted.
+    /// Number of extra nodes started for `member add` or `member promote`.
     pub(super) newcomers: u64,
     /// Disks that were filled.
     pub(super) filled: u64,
@@ -30,12 +30,13 @@ pub(super) struct Statistics {
     pub(super) noticed: u64,
     /// Images that nodes took or received, by node and log index.
     pub(super) images: BTreeSet<(usize, u64)>,
-    /// The largest size of a node's data on its disk.
+    /// Peak size of any node's data directory.
     pub(super) folder_bytes_max: u64,
 }
 
 impl Statistics {
-    /// Counts how a restarted replica caught up after `faults`. Returns a defect if its status doesn't show that.
+    /// Counts whether a restarted replica caught up by log or by image. If its status shows neither, returns a defect
+    /// message that mentions `faults`.
     pub(super) fn count_catch_up(&mut self, node: &str, restart: Option<&Restart>, faults: &str) -> Option<String> {
         match restart {
             Some(Restart { caught_up: true, whole_state: Some(WholeState { entered: true, .. }), .. }) => {
@@ -53,8 +54,8 @@ impl Statistics {
         None
     }
 
-    /// Returns a defect if disks were filled and no node noticed it. One node may miss it, because its log has
-    /// preallocated files. If all do, the fault had no effect.
+    /// Returns a defect if disks were filled but no node ever reported it, which means that the fault had no effect. A
+    /// single node may miss it, because its log files are preallocated.
     pub(super) fn unnoticed_full_disks(&self) -> Option<String> {
         (self.filled > 0 && self.noticed == 0).then(|| "disks were filled, and no node reported a full disk".to_owned())
     }

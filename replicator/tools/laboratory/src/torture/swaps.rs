@@ -1,9 +1,9 @@
 //! `replicator torture --swap`: each round activates the second version of the journal module, and rolls back to the
 //! first, while faults are injected.
 //!
-//! Whatever node dies meanwhile, the client must find out whether its activation happened. It repeats the request, with
-//! the same two hashes, until a node says where the module took over. At the end, the module history must have exactly
-//! one more span for each activation and rollback.
+//! Even if nodes die, the client must learn whether its activation happened. It retries with the same target and
+//! expected hashes until a node confirms the activation. At the end, the module history must have exactly one new span
+//! per activation and rollback.
 
 use std::time::Duration;
 
@@ -24,19 +24,19 @@ use super::{
 };
 use crate::random::SeededRandom;
 
-/// How many spans the module history keeps. A span is a module, and the position from which it was active.
+/// Capacity of the cluster's module history, in spans. A span is a module and the log position of its activation.
 const HISTORY_SPANS: u64 = 1_024;
 
-/// Statistics of the module switches in all rounds.
+/// Statistics of the module swaps (activations and rollbacks) in all rounds.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SwapCounts {
     /// Activations and rollbacks that happened.
     pub(super) switches: u64,
-    /// Activations and rollbacks whose answer was lost, and that the answer to a repeated request confirmed.
+    /// Activations and rollbacks whose response was lost, and that a retry found already applied.
     pub(super) found_again: u64,
-    /// Activations and rollbacks that were refused because not enough nodes had the module yet.
+    /// Attempts that were rejected because too few nodes had the module yet.
     pub(super) refused: u64,
-    /// The longest time for which an activation or rollback paused the state machine of the node that answered.
+    /// Longest state machine pause that any activation or rollback reported.
     pub(super) longest_pause: Duration,
 }
 
@@ -60,7 +60,7 @@ impl Swaps {
     /// Activates the second version, and rolls back to the first.
     pub(super) async fn activate_and_roll_back(&mut self, run: &Run, random: &mut SeededRandom) -> anyhow::Result<()> {
         for back in [false, true] {
-            // Lets time pass under load. There is no condition to wait for.
+            // A random delay varies the swap's timing relative to the faults.
             tokio::time::sleep(random.millis(DELAY_MS)).await;
             let first = random.below(run.endpoints.len());
             let what = if back { "the rollback" } else { "the activation" };
@@ -69,7 +69,7 @@ impl Swaps {
         Ok(())
     }
 
-    /// Asks one node after the other, from the `first` one on, until the other module is active.
+    /// Activates the inactive module, by a rollback if `back`. Retries round-robin across the nodes from index `first`.
     async fn switch(&mut self, run: &Run, first: usize, back: bool) -> anyhow::Result<()> {
         let (sha256, expected_sha256) = (self.inactive.clone(), self.active.clone());
         let (mut refused, mut answer_lost) = (0, false);

@@ -7,7 +7,7 @@ use replicator_launcher::local_cluster::used_bytes;
 
 use super::run::{Run, Tasks};
 
-/// Interval between two measurements of a node. Images are at least this far apart, so none is missed.
+/// Pause between samples of a node's disk usage and latest image.
 const PERIOD: Duration = Duration::from_millis(100);
 
 /// Watches every node until the tasks are aborted.
@@ -20,7 +20,7 @@ pub(super) fn watch(run: &Run, cluster: &Cluster) -> Tasks {
             loop {
                 let folder = data_dir.clone();
                 let bytes = tokio::task::spawn_blocking(move || used_bytes(&folder)).await?;
-                // 0 if the node has no image yet, or doesn't answer.
+                // Log index of the node's latest image, or 0 if it has none or doesn't respond.
                 let image = client.status(&endpoint, false).await.map_or(0, |status| status.snapshot_log_index);
                 {
                     let mut statistics = run.statistics();

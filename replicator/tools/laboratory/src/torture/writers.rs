@@ -13,15 +13,15 @@ use super::run::{Run, writer_name};
 const PACE: Duration = Duration::from_millis(2);
 /// Maximum number of requests in flight on a pipeline.
 const WINDOW: usize = 32;
-/// How long a client waits for one node before it asks another.
+/// Timeout for one attempt, after which the client tries another node.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a request is tried. A round takes less time in all, so only a cluster that hangs exceeds this.
+/// Total retry time for a request. Longer than a round, so only a stuck cluster exceeds it.
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 /// Time to live of a session: longer than any pause of a writer, so that none expires.
 pub(super) const SESSION_TTL: Duration = Duration::from_secs(3_600);
 /// How long a request over a shared stream is tried at one node before the session moves to the next.
 const SHARED_STREAM_DEADLINE: Duration = Duration::from_secs(1);
-/// Pause before a session moves to the next node, so that refusals don't become the load.
+/// Backoff before a session moves to the next node, so that rejected retries don't dominate the load.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How many writers share a stream.
 const SHARING: usize = 2;
@@ -29,13 +29,13 @@ const SHARING: usize = 2;
 /// How a writer sends its requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transport {
-    /// Many requests in flight, over a stream of the writer's own.
+    /// Many requests in flight, over a dedicated stream.
     Pipeline,
-    /// One request at a time, each in a call of its own.
+    /// One request at a time, each as a unary RPC.
     Unary,
     /// One request at a time, over streams that the writer shares with others.
     SharedStream,
-    /// One request at a time, each to all nodes at once. Their answers must be equal.
+    /// One request at a time, duplicated to all nodes at once. All responses must match.
     Copies,
 }
 
@@ -47,7 +47,7 @@ impl Transport {
     }
 }
 
-/// Returns the part of a writer that numbers its requests and records their outcomes.
+/// Creates the `load::Writer` that numbers the requests of writer `index`, and records their outcomes in the ledger.
 pub(super) fn ledger_writer(run: &Run, index: usize) -> load::Writer {
     load::Writer {
         load: run.load.clone(),
@@ -69,7 +69,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// All writers of a run. None sends anything yet.
+    /// Creates all writers of a run, without starting them.
     pub(super) fn create_all(run: &Run) -> anyhow::Result<Vec<Self>> {
         let shared_client = |node| {
             run.client_of(node).attempt_timeout(ATTEMPT_TIMEOUT).deadline(SHARED_STREAM_DEADLINE).streams(true).build()
@@ -104,8 +104,8 @@ impl Writer {
         written.with_context(|| format!("{:?}, {transport:?}", self.writer))
     }
 
-    /// Sends requests over the streams to one node. When that node fails, the session moves to the next node and
-    /// repeats the request under the same number: it must be executed once.
+    /// Sends requests over one node's shared streams. If that node fails, the session moves to the next node and
+    /// retries with the same sequence number, which must not execute the request twice.
     async fn send_over_shared_streams(&self) -> anyhow::Result<()> {
         let mut turn = self.writer.index / Transport::ALL.len() / SHARING;
         let mut session = self.open_session_at(turn).await?;

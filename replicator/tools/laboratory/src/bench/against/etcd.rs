@@ -30,15 +30,15 @@ use crate::{
     random::SeededRandom,
 };
 
-/// Number of keys.
+/// Size of the key space that the load reads and writes.
 const KEYS: usize = 10_000;
 
-/// Three etcd nodes on this machine, which end when this is dropped.
+/// A local three-node etcd cluster, which is killed on drop.
 pub(in crate::bench) struct Etcd {
     nodes: Processes,
-    /// The URLs of the nodes for clients.
+    /// Each node's client URL.
     clients: Vec<String>,
-    /// The URL of the leader for clients.
+    /// The leader's client URL.
     leader: String,
     /// The proxies through which the nodes reach each other, if any.
     pub(in crate::bench) links: Vec<Proxy>,
@@ -128,7 +128,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Waits for a leader, at which later loads run. Returns its term.
+    /// Waits for a leader, and directs later loads to it. Returns the leader's term.
     pub(in crate::bench) async fn find_leader(&mut self) -> anyhow::Result<u64> {
         let (leader, term) = wait_until("etcd has a leader", async || {
             for client in &self.clients {
@@ -157,7 +157,7 @@ impl Etcd {
         self.clients.iter().position(|client| *client == self.leader).expect("the leader is one of the nodes")
     }
 
-    /// The process ids of the nodes that don't lead.
+    /// Process ids of the followers.
     pub(in crate::bench) fn followers(&self) -> Vec<u32> {
         let mut followers = self.nodes.pids();
         followers.remove(self.leader_index());
@@ -168,8 +168,8 @@ impl Etcd {
         self.nodes.kill(self.leader_index())
     }
 
-    /// Waits until a node has answered a write. Sends a new one to each node every 20 ms, because a node without a
-    /// leader keeps a write for seconds, and then refuses it.
+    /// Waits until any node acknowledges a write, for at most `patience`. Sends a new write to each node every 20 ms,
+    /// because a leaderless node holds a write for seconds before rejecting it.
     pub(in crate::bench) async fn write(&self, patience: Duration) -> anyhow::Result<()> {
         let channels = self.clients.iter().map(|client| Ok(Endpoint::from_shared(client.clone())?.connect_lazy()));
         let channels: Vec<Channel> = channels.collect::<anyhow::Result<_>>()?;
@@ -178,7 +178,8 @@ impl Etcd {
         let answered = async {
             loop {
                 tokio::select! {
-                    // The pattern takes failures too. Otherwise each would disable this branch until the next tick.
+                    // Match failed writes too, because a pattern mismatch would disable this branch until the next
+                    // tick.
                     Some(written) = writes.join_next() => if matches!(written, Ok(Ok(Nothing {}))) {
                         return;
                     },

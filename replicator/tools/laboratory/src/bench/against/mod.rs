@@ -1,4 +1,4 @@
-//! `replicator bench --against`: runs the same loads on other systems and on ours.
+//! `replicator bench --against`: runs the same loads on replicator and on other systems.
 //!
 //! All systems run on this machine, with their data on the same disk. The clients run in a closed loop, and have the
 //! same number of connections to the leader of each system. Each system is warmed up before its first load.
@@ -62,7 +62,7 @@ pub(super) enum OtherProgram {
 }
 
 impl OtherProgram {
-    /// The name in reports, and what an acknowledged write has survived.
+    /// Returns the system's name for reports, and a sentence about its durability guarantee.
     fn describe(self) -> (&'static str, &'static str) {
         match self {
             Self::Etcd => ("etcd", "etcd has 3 nodes, and syncs on a majority before it answers"),
@@ -87,7 +87,7 @@ impl OtherProgram {
         }
     }
 
-    /// Whether the system has requests like those of the load.
+    /// Returns true if the system has an equivalent of the load's requests, and can handle its clients.
     fn supports(self, load: &Load) -> bool {
         match self {
             Self::Etcd | Self::Zookeeper => matches!(load.work, Work::Bytes(_)),
@@ -113,33 +113,33 @@ impl OtherProgram {
     }
 }
 
-/// A system that runs on this machine until this is dropped.
+/// A local system under benchmark, which is stopped on drop.
 pub(super) trait OtherSystem {
     /// Process ids of its nodes.
     fn pids(&self) -> Vec<u32>;
 
-    /// Runs a load, and counts the answers in `done`.
+    /// Runs `load`, and increments `done` for each successful request.
     fn run<'a>(&'a self, load: &'a Load, done: Arc<AtomicU64>) -> LocalBoxFuture<'a, anyhow::Result<LoadMeasurement>>;
 
-    /// Whether the system's application has the methods for this kind of load. That of an earlier release may not.
+    /// Returns true if the system's application implements the methods for this workload. An older release's may not.
     fn has_methods(&self, _: Work) -> LocalBoxFuture<'_, anyhow::Result<bool>> {
         Box::pin(async { Ok(true) })
     }
 
-    /// Fails if the system has lost a replica or data during loads of this kind, so that their figures mean nothing.
+    /// Checks the system after a workload. Fails if it has lost a replica or data, which would invalidate the results.
     fn check(&self, _: Work) -> LocalBoxFuture<'_, anyhow::Result<()>> {
         Box::pin(async { Ok(()) })
     }
 }
 
-/// The part of a suite that the flags select.
+/// The programs and loads of one suite that `--against` and `--only` select.
 struct Selection {
     suite: Suite,
     programs: Vec<OtherProgram>,
     loads: Vec<(String, Load)>,
 }
 
-/// Compares with all programs of `--against`, and prints the figures of each load when it has ended.
+/// Benchmarks replicator against each program of `--against`, and prints each load's results as it completes.
 pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
     let layout = args.cluster.mode.layout(args.nodes)?;
     let selections = select(&args.against, &args.only, args.seconds.into()).map_err(Failure::Usage)?;
@@ -157,7 +157,7 @@ pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
         modules.push(run_until_signal(find_modules(selection.suite, args.baseline.as_deref())).await??);
     }
     let mut report = None;
-    // Remembers a signal that arrives while the systems of a suite are stopped.
+    // Keep a signal listener alive, so that Ctrl-C isn't lost between two suites.
     let mut interruption = pin!(run_until_signal(std::future::pending::<()>()));
     for (selection, (module, baseline)) in selections.iter().zip(modules) {
         interruption.as_mut().now_or_never().transpose()?;
@@ -192,8 +192,8 @@ pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
     }
 }
 
-/// Selects the suites of the programs in `against`. Unless `only` is empty, keeps just the loads whose names contain one
-/// of its texts.
+/// Selects the suites that apply to the programs in `against`. A non-empty `only` keeps just the loads whose names
+/// contain one of its strings.
 fn select(against: &[OtherProgram], only: &[String], seconds: f64) -> Result<Vec<Selection>, String> {
     let mut selections = Vec::from(Suite::ALL.map(|suite| {
         let loads = suite.loads(seconds);
@@ -213,7 +213,7 @@ fn select(against: &[OtherProgram], only: &[String], seconds: f64) -> Result<Vec
     Ok(selections)
 }
 
-/// Returns our module for a suite, and the full path of the baseline with its own module.
+/// Returns this program's wasm module for `suite`, and the baseline program's canonical path and module.
 async fn find_modules(suite: Suite, baseline: Option<&Path>) -> anyhow::Result<(Bytes, Option<(PathBuf, Bytes)>)> {
     let ours = suite.module(&std::env::current_exe()?).await?;
     let Some(program) = baseline else { return Ok((ours, None)) };
@@ -261,7 +261,8 @@ async fn compare(
         program: *program,
         system: &**system,
     }));
-    // PostgreSQL's processes share most of their memory, which the sum would count many times.
+    // Skip the idle comparison with PostgreSQL, because summing its processes' RSS would count shared memory many
+    // times.
     if args.only.is_empty() && !programs.contains(&OtherProgram::Postgres) {
         turns::compare_idle(&contenders, report).await;
         report.print_ready(args.cluster.output.output)?;

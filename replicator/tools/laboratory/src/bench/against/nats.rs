@@ -1,6 +1,6 @@
 //! Three nodes of NATS JetStream, and a load of messages to a stream with three replicas.
 //!
-//! JetStream answers when a majority has a message in memory, and syncs its files only every minute or two.
+//! JetStream acknowledges a message once a quorum has it in memory, and syncs its files only every minute or two.
 
 use std::{
     fs,
@@ -26,12 +26,12 @@ use crate::bench::load::{Load, LoadMeasurement, Requests};
 
 /// The name of the stream, and of its only subject.
 const STREAM: &str = "bench";
-/// How long to wait for the answer to an attempt to create the stream. While the cluster has no leader, there is none.
-const CREATION_DEADLINE: Duration = Duration::from_secs(1);
+/// Timeout for each attempt to create the stream. A cluster without a leader doesn't respond.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Nats {
     nodes: Processes,
-    /// The port for clients of the node that leads the stream's replicas.
+    /// Client port of the stream's leader.
     leader: u16,
 }
 
@@ -44,7 +44,7 @@ impl Nats {
         let mut nodes = Processes::default();
         for node in 0..3 {
             let file = dir.join(format!("n{node}.conf"));
-            // A configuration file may contain JSON.
+            // NATS accepts JSON as its configuration format.
             let config = json!({
                 "server_name": format!("n{node}"),
                 "listen": format!("127.0.0.1:{}", clients[node]),
@@ -61,11 +61,11 @@ impl Nats {
     }
 }
 
-/// Creates the stream, unless it exists. Returns the name of the node that leads its replicas.
+/// Creates the stream, unless it exists. Returns the name of the stream's leader.
 async fn create_stream(port: u16) -> anyhow::Result<String> {
     let settings = json!({ "name": STREAM, "subjects": [STREAM], "storage": "file", "num_replicas": 3 });
     let request = publish(&format!("$JS.API.STREAM.CREATE.{STREAM}"), "created", settings.to_string().as_bytes());
-    let answer = timeout(CREATION_DEADLINE, connect(port, "created").await?.ask(request)).await?;
+    let answer = timeout(CREATION_TIMEOUT, connect(port, "created").await?.ask(request)).await?;
     let answer: Value = serde_json::from_slice(&answer.map_err(|error| anyhow!(error))?)?;
     Ok(answer["cluster"]["leader"].as_str().context("the stream has no leader yet")?.to_owned())
 }
@@ -79,7 +79,7 @@ async fn connect(port: u16, inbox: &str) -> anyhow::Result<PipelinedConnection> 
     Ok(PipelinedConnection::new(stream, BytesMut::new(), decode))
 }
 
-/// Encodes a message to `subject`, whose answer goes to the subject `inbox`.
+/// Encodes a NATS `PUB` to `subject`, with `inbox` as the reply subject.
 fn publish(subject: &str, inbox: &str, payload: &[u8]) -> Vec<u8> {
     let mut message = format!("PUB {subject} {inbox} {}\r\n", payload.len()).into_bytes();
     message.extend_from_slice(payload);
@@ -87,8 +87,8 @@ fn publish(subject: &str, inbox: &str, payload: &[u8]) -> Vec<u8> {
     message
 }
 
-/// Decodes a line of the protocol, with the payload that follows a `MSG`. All payloads are answers of JetStream, in
-/// JSON.
+/// Decodes one NATS protocol line, and the payload if it is a `MSG`. Every payload is a JetStream response in JSON.
+/// Returns `None` if the message is incomplete.
 fn decode(received: &mut BytesMut) -> Option<Message> {
     let line_bytes = received.windows(2).position(|end| end == b"\r\n")?;
     let line = String::from_utf8_lossy(&received[..line_bytes]);

@@ -1,4 +1,4 @@
-//! Connections that many clients share, for protocols that answer requests in their order.
+//! Pipelined connections that many clients share, for protocols that respond in request order.
 
 use std::sync::{Arc, atomic::AtomicU64};
 
@@ -15,27 +15,27 @@ use tokio::{
 
 use crate::bench::load::{self, DEADLINE, Load, LoadClient, LoadMeasurement};
 
-/// How many requests are written to the socket at once.
+/// Maximum number of requests per socket write.
 const BATCH_MAX: usize = 1_024;
 
-/// Removes the next complete message from the start of the received bytes. Returns None if there is none yet.
+/// Consumes the next message from the receive buffer. Returns `None` if the message is incomplete.
 pub(super) type Decode = fn(&mut BytesMut) -> Option<Message>;
 
 /// A message from the server.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Message {
-    /// Answers the oldest request that has no answer yet.
+    /// The response to the oldest in-flight request.
     Answer(Result<Bytes, String>),
-    /// Demands that the client sends these bytes, for example to show that it is alive.
+    /// A message, such as a ping, to which the client must reply with these bytes.
     Demand(Vec<u8>),
-    /// Needs no reaction.
+    /// A message that the client can ignore.
     Notice,
 }
 
-type AnswerSender = oneshot::Sender<Result<Bytes, String>>;
+type ResponseSender = oneshot::Sender<Result<Bytes, String>>;
 
-/// Bytes to send, and who waits for the answer, if there will be one.
-type Outgoing = (Vec<u8>, Option<AnswerSender>);
+/// Bytes to send, and the channel for the response if one is expected.
+type Outgoing = (Vec<u8>, Option<ResponseSender>);
 
 /// A connection on which each clone can have a request in flight. It is closed when all clones are dropped.
 #[derive(Clone)]
@@ -44,20 +44,20 @@ pub(super) struct PipelinedConnection {
 }
 
 impl PipelinedConnection {
-    /// Uses a connection after its handshake. `received` contains what the server has already sent since then.
+    /// Wraps `stream` after its handshake. `received` holds any bytes already read past the handshake.
     pub(super) fn new(stream: TcpStream, received: BytesMut, decode: Decode) -> Self {
         let (outgoing, queue) = mpsc::unbounded_channel();
         let (in_flight, waiting) = mpsc::unbounded_channel();
         let (reader, writer) = stream.into_split();
         tokio::spawn(write_requests(writer, queue, in_flight));
-        tokio::spawn(read_answers(reader, received, decode, waiting, outgoing.downgrade()));
+        tokio::spawn(read_responses(reader, received, decode, waiting, outgoing.downgrade()));
         Self { outgoing }
     }
 
-    /// Sends a request, and waits for its answer.
+    /// Sends a request, and waits for its response for at most `DEADLINE`.
     pub(super) async fn ask(&self, request: Vec<u8>) -> Result<Bytes, String> {
         let (answer, answered) = oneshot::channel();
-        // If the connection has ended, this drops `answer`.
+        // If the connection has closed, this drops `answer`, which fails the wait below.
         let _ = self.outgoing.send((request, Some(answer)));
         match tokio::time::timeout(DEADLINE, answered).await {
             Ok(Ok(answer)) => answer,
@@ -70,7 +70,7 @@ impl PipelinedConnection {
 async fn write_requests(
     mut writer: OwnedWriteHalf,
     mut queue: mpsc::UnboundedReceiver<Outgoing>,
-    in_flight: mpsc::UnboundedSender<AnswerSender>,
+    in_flight: mpsc::UnboundedSender<ResponseSender>,
 ) {
     let (mut batch, mut bytes) = (Vec::new(), Vec::new());
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
@@ -87,11 +87,11 @@ async fn write_requests(
     }
 }
 
-async fn read_answers(
+async fn read_responses(
     mut reader: OwnedReadHalf,
     mut received: BytesMut,
     decode: Decode,
-    mut waiting: mpsc::UnboundedReceiver<AnswerSender>,
+    mut waiting: mpsc::UnboundedReceiver<ResponseSender>,
     outgoing: mpsc::WeakUnboundedSender<Outgoing>,
 ) {
     loop {
@@ -114,9 +114,9 @@ async fn read_answers(
     }
 }
 
-/// Runs a load whose clients share connections. `connect` gets the number of a connection. `requests` gets the number of
-/// a client and that of its connection, and returns a function that creates the client's next request. This is a query
-/// if the function's argument is true.
+/// Runs a load whose clients share pipelined connections. `connect(connection_index)` opens a connection.
+/// `requests(client_index, connection_index)` returns that client's request generator, whose argument is true for a
+/// query.
 pub(super) async fn run<R: FnMut(bool) -> Vec<u8> + Send + 'static>(
     load: &Load,
     done: Arc<AtomicU64>,

@@ -1,4 +1,4 @@
-//! Finds, starts and ends the programs to compare with.
+//! Finds, starts and stops the server programs of the systems under comparison.
 
 use std::{
     env,
@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Folders of server programs that aren't in every user's PATH.
 const SERVER_FOLDERS: [&str; 2] = ["/usr/sbin", "/usr/share/zookeeper/bin"];
 
-/// The programs, and how to install each.
+/// Installation hint for each server program, by executable name.
 const INSTALLATION: [(&str, &str); 5] = [
     ("postgres", "in Debian, install the package postgresql; elsewhere, add the folder of its programs to PATH"),
     ("etcd", "in Debian, install the package etcd-server"),
@@ -35,7 +35,7 @@ pub(super) fn find_program(name: &str) -> anyhow::Result<PathBuf> {
     })
 }
 
-/// The folder of PostgreSQL's server in Debian, which has one for each version.
+/// Returns the `bin` directory of the newest PostgreSQL server in Debian's layout, `/usr/lib/postgresql/VERSION/bin`.
 fn newest_postgres_folder() -> Option<PathBuf> {
     let folders = fs::read_dir("/usr/lib/postgresql").ok()?.flatten().filter_map(|entry| {
         let version: u32 = entry.file_name().to_str()?.parse().ok()?;
@@ -68,7 +68,7 @@ impl Processes {
         Ok(())
     }
 
-    /// Sends `signal` to the processes that still run, and waits for their ends.
+    /// Sends `signal` to all running processes, and waits for them to exit.
     pub(super) fn stop(&mut self, signal: Signal) {
         // A process that has only just started may still ignore the signal, so it is repeated.
         loop {

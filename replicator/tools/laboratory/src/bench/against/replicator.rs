@@ -1,4 +1,4 @@
-//! A cluster of this program or of the baseline, as one of the systems that take turns.
+//! Implements `OtherSystem` for a replicator cluster, of this program or of the baseline release.
 
 use std::{
     path::Path,
@@ -19,7 +19,7 @@ use crate::bench::{
     local_cluster_args::SESSIONS_MAX,
 };
 
-/// Starts a cluster of another `program`, with the same limits as ours.
+/// Starts a cluster of the baseline `program`, with the same limits as the cluster that it is compared with.
 pub(super) async fn start_baseline(
     program: &Path,
     module: &Bytes,

@@ -1,6 +1,6 @@
 //! A SpacetimeDB server, and a load of transfers between accounts.
 //!
-//! The server is one process, and answers before its disk has the transfer. It runs the module of
+//! The server is a single process, and acknowledges a transfer before it is durable. It runs the module
 //! `tests/modules/transfers/spacetimedb`.
 
 use std::{
@@ -27,12 +27,12 @@ use super::{
 };
 use crate::bench::load::{Load, LoadMeasurement, Requests};
 
-/// Kinds of WebSocket frames.
+/// WebSocket opcodes.
 const BINARY: u8 = 2;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 
-/// Kind of the server's messages that answer a call.
+/// Tag of SpacetimeDB's `TransactionUpdate` message, the response to a reducer call.
 const TRANSACTION_UPDATE: u8 = 1;
 
 pub(super) struct SpacetimeDb {
@@ -61,7 +61,7 @@ impl SpacetimeDb {
 /// Creates the database `transfers`, which runs the module.
 async fn publish(port: u16, module: &[u8]) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    // The answer of HTTP/1.0 ends with the connection.
+    // With HTTP/1.0, the server closes the connection after the response, so read to EOF.
     let head = format!(
         "PUT /v1/database/transfers HTTP/1.0\r\nHost: 127.0.0.1:{port}\r\nContent-Type: application/wasm\r\n\
          Content-Length: {}\r\n\r\n",
@@ -106,7 +106,7 @@ fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
             frame.put_u16(u16::try_from(payload.len()).expect("calls are small"));
         }
     }
-    frame.put_u32(0); // The mask, which leaves the payload as it is.
+    frame.put_u32(0); // A zero masking key leaves the payload unchanged.
     frame.put_slice(payload);
     frame
 }
@@ -114,13 +114,13 @@ fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
 /// Encodes a call of the reducer `transfer`.
 fn call(transfer: &[u8]) -> Vec<u8> {
     const REDUCER: &[u8] = b"transfer";
-    let mut call = vec![0]; // CallReducer
+    let mut call = vec![0]; // Message tag: `CallReducer`.
     for part in [REDUCER, transfer] {
         call.put_u32_le(u32::try_from(part.len()).expect("calls are small"));
         call.put_slice(part);
     }
-    call.put_u32_le(0); // The number of the request, which isn't needed because answers come in order.
-    call.put_u8(0); // The caller wants an answer.
+    call.put_u32_le(0); // Request id, unused because responses arrive in order.
+    call.put_u8(0); // Flags: request a response.
     frame(BINARY, &call)
 }
 
@@ -140,7 +140,7 @@ fn decode(received: &mut BytesMut) -> Option<Message> {
     let payload = received.split_to(payload_bytes).freeze();
     Some(match (kind, &payload[..]) {
         (PING, _) => Message::Demand(frame(PONG, &payload)),
-        // A message begins with its compression, which is off, and its kind. Here the transaction's status follows.
+        // Payload layout: compression (0 = none), message tag, transaction status (0 = committed, 1 = failed).
         (BINARY, [0, TRANSACTION_UPDATE, 0, ..]) => Message::Answer(Ok(payload)),
         (BINARY, [0, TRANSACTION_UPDATE, 1, _, _, _, _, error @ ..]) => {
             Message::Answer(Err(String::from_utf8_lossy(error).chars().take(100).collect()))

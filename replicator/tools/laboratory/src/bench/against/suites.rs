@@ -1,4 +1,4 @@
-//! The loads of `bench --against`, grouped by the module that answers them. Each group runs on new clusters.
+//! The loads of `bench --against`, grouped into suites by wasm module. Each suite runs on fresh clusters.
 
 use std::{fs, path::Path};
 
@@ -19,7 +19,7 @@ const BANK_SOURCES: [(&str, &str); 2] = [
     ("migrations/001_bank.sql", include_str!("../../../../../../tests/modules/bank/migrations/001_bank.sql")),
 ];
 
-/// A module with its loads.
+/// A wasm module and the benchmark loads that run on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Suite {
     RustBank,
@@ -31,7 +31,7 @@ pub(super) enum Suite {
 impl Suite {
     pub(super) const ALL: [Self; 4] = [Self::RustBank, Self::TypeScriptBank, Self::Echo, Self::Transfers];
 
-    /// The loads with their names, which differ from those of all other suites.
+    /// Returns the suite's loads with their names, which are unique across all suites.
     pub(super) fn loads(self, seconds: f64) -> Vec<(String, Load)> {
         let (prefix, loads) = match self {
             Self::RustBank => ("Rust bank, ", bank_loads(seconds)),
@@ -42,7 +42,7 @@ impl Suite {
         loads.into_iter().map(|(name, load)| (format!("{prefix}{name}"), load)).collect()
     }
 
-    /// The writes that warm a system up.
+    /// The write workload that warms a system up before this suite.
     pub(super) const fn warm_up_work(self) -> Work {
         match self {
             Self::RustBank | Self::TypeScriptBank => Work::Bank(Accounts::Even),
@@ -51,7 +51,7 @@ impl Suite {
         }
     }
 
-    /// Returns the module of the release to which `program` belongs.
+    /// Returns this suite's wasm module as shipped with, or built by, the replicator executable `program`.
     pub(super) async fn module(self, program: &Path) -> anyhow::Result<Bytes> {
         let name = match self {
             Self::RustBank => "bank",

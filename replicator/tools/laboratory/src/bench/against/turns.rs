@@ -1,6 +1,6 @@
-//! Measures running systems in turn, so that other work on the machine slows all of them.
+//! Benchmarks the systems in alternating rounds, so that background noise on the host affects them equally.
 //!
-//! The first system of each list is ours. The figures of the others are its references.
+//! The first contender is always replicator. The other systems' results are reported as references for it.
 
 use std::{
     sync::{
@@ -21,17 +21,17 @@ use crate::bench::{
     machine::{COUNTED, PerfCounters, Usage, usage},
 };
 
-/// How long all systems are idle, to measure what that costs.
+/// Duration of the measurement of idle CPU and memory use.
 const IDLE: Duration = Duration::from_secs(5);
-/// How long a new system gets writes, and then reads, before its first round. Each round begins with [`WARM_UP`] too.
+/// Duration of a new system's write warm-up, and of its read warm-up. Each round has its own [`WARM_UP`] too.
 const FIRST_WARM_UP: Duration = Duration::from_secs(2);
-/// [`FIRST_WARM_UP`] for ZooKeeper, whose JVM compiles the code while it runs.
+/// Replaces [`FIRST_WARM_UP`] for ZooKeeper, whose JVM needs time for JIT compilation.
 const JVM_WARM_UP: Duration = Duration::from_secs(45);
 
 /// One of the compared systems. In each round, they run the same load one after the other.
 pub(super) struct Contender<'a> {
     pub(super) name: &'static str,
-    /// None for replicator, which runs every load.
+    /// `None` for a replicator cluster, which supports every load.
     pub(super) program: Option<OtherProgram>,
     pub(super) system: &'a dyn OtherSystem,
 }
@@ -41,7 +41,7 @@ impl Contender<'_> {
         self.program.is_none_or(|program| program.supports(load))
     }
 
-    /// Sends the writes of `work` without measuring them, and then its queries if `with_queries`.
+    /// Warms the system up with the writes of `work`, and then with its queries if `with_queries`.
     pub(super) async fn warm_up(&self, work: Work, with_queries: bool) -> anyhow::Result<()> {
         let time = if self.program == Some(OtherProgram::Zookeeper) { JVM_WARM_UP } else { FIRST_WARM_UP };
         let writes = Load::new(64, (time - WARM_UP).as_secs_f64(), work);
@@ -102,10 +102,10 @@ pub(super) async fn compare_idle(contenders: &[Contender<'_>], report: &mut Comp
     }
 }
 
-/// Runs a load once. Returns figures with their names, units, and values if they could be measured.
+/// Runs a load once. Returns `(name suffix, unit, value)` for each metric, with `None` if it couldn't be measured.
 async fn measure(system: &dyn OtherSystem, load: &Load) -> anyhow::Result<Vec<(String, &'static str, Option<f64>)>> {
     let done = Arc::new(AtomicU64::new(0));
-    // Counting slows each system call, and PostgreSQL makes many more of them for a request.
+    // Skip `perf` for the bank: tracing slows each system call, which would penalise PostgreSQL, as it makes many more.
     let counting = if matches!(load.work, Work::Bank(_)) { None } else { Some(PerfCounters::of(&system.pids()).await) };
     let before = usage(&system.pids());
     let lone_writes = Load::new(1, load.seconds, load.work);
@@ -114,7 +114,7 @@ async fn measure(system: &dyn OtherSystem, load: &Load) -> anyhow::Result<Vec<(S
     let (measured, writer) = (measured?, writer.transpose()?);
     ensure!(!measured.latency_us.is_empty(), "no request ended in time; give it more --seconds");
     let used = usage(&system.pids()).since(&before);
-    // `done` counts the answers of the warm-up too, because `used` includes it.
+    // Divide by `done`, which includes the warm-up's requests, as `used` does.
     let each = |total: f64| total / done.load(Ordering::Relaxed).max(1) as f64;
     let mut figures = vec![
         (String::new(), RATE, Some(measured.requests_per_sec())),
@@ -134,7 +134,7 @@ async fn measure(system: &dyn OtherSystem, load: &Load) -> anyhow::Result<Vec<(S
     Ok(figures)
 }
 
-/// Runs a load, and fails if one of its requests has.
+/// Runs a load, and fails if any request failed.
 async fn run(system: &dyn OtherSystem, load: &Load, done: Arc<AtomicU64>) -> anyhow::Result<LoadMeasurement> {
     let measured = system.run(load, done).await?;
     if let Some(error) = &measured.first_error {

@@ -1,7 +1,7 @@
-//! Three ZooKeeper nodes, and a load that reads and writes the data of random nodes of its tree.
+//! A three-node ZooKeeper ensemble, and a load that reads and writes random znodes.
 //!
-//! A write is synced by a majority before its answer. A read follows a `sync`, so that it includes all earlier writes;
-//! the leader doesn't confirm with a majority that it still leads.
+//! A quorum syncs each write before it is acknowledged. Each read follows a `sync`, so that it sees all earlier writes,
+//! but the leader doesn't confirm its leadership with a quorum.
 
 use std::{
     fs,
@@ -29,28 +29,28 @@ use crate::{
     random::SeededRandom,
 };
 
-/// Types of requests.
+/// ZooKeeper opcodes.
 const CREATE: i32 = 1;
 const GET_DATA: i32 = 4;
 const SET_DATA: i32 = 5;
 const SYNC: i32 = 9;
 
-/// The number of each request whose answer matters. The server repeats it in the answer.
+/// The xid (request id) of requests whose response is awaited. The server echoes it.
 const WANTED: i32 = 1;
-/// The number of each request whose answer is ignored.
+/// The xid of requests whose response is discarded.
 const IGNORED: i32 = 2;
 
 /// Number of keys. Each is created before the load.
 const KEYS: usize = 1_000;
-/// How many keys are created at the same time.
+/// Number of znodes that are created concurrently.
 const CREATIONS: usize = 100;
 
-/// After this time without a request, a session may end.
+/// Requested ZooKeeper session timeout.
 const SESSION_MS: i32 = 30_000;
 
 pub(super) struct Zookeeper {
     nodes: Processes,
-    /// The leader's port for clients.
+    /// The leader's client port.
     leader: u16,
 }
 
@@ -73,7 +73,7 @@ impl Zookeeper {
             );
             fs::write(&file, config)?;
             let mut command = Command::new(find_program("zkServer.sh")?);
-            // Otherwise Java would listen for its monitoring, on all addresses.
+            // Disable JMX, which would listen on all interfaces.
             command.arg("start-foreground").arg(&file).env("JMXDISABLE", "true");
             nodes.start(&mut command, &dir.join(format!("n{node}.log")))?;
         }
@@ -87,7 +87,7 @@ impl Zookeeper {
     }
 }
 
-/// Asks each node for its state. Returns the port of the node that leads.
+/// Sends the `srvr` command to each node, and returns the leader's client port.
 async fn find_leader(ports: &[u16]) -> anyhow::Result<u16> {
     for port in ports {
         let mut stream = TcpStream::connect(("127.0.0.1", *port)).await?;
@@ -105,8 +105,7 @@ async fn find_leader(ports: &[u16]) -> anyhow::Result<u16> {
 async fn connect(port: u16) -> anyhow::Result<PipelinedConnection> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
     stream.set_nodelay(true)?;
-    // Version 0, no earlier transaction, the timeout, no earlier session, an empty password, and no reads from nodes
-    // without a majority.
+    // `ConnectRequest`: protocol version 0, last zxid 0, timeout, session id 0, empty password, and read-only off.
     let mut hello = Vec::new();
     hello.put_i32(0);
     hello.put_i64(0);
@@ -122,7 +121,7 @@ async fn connect(port: u16) -> anyhow::Result<PipelinedConnection> {
     Ok(PipelinedConnection::new(stream, BytesMut::new(), decode))
 }
 
-/// Returns a message with its length in front.
+/// Prefixes `message` with its length as a big-endian u32.
 fn framed(message: &[u8]) -> Vec<u8> {
     let mut framed = Vec::with_capacity(4 + message.len());
     put_bytes(&mut framed, message);
@@ -134,7 +133,7 @@ fn put_bytes(buffer: &mut Vec<u8>, bytes: &[u8]) {
     buffer.put_slice(bytes);
 }
 
-/// Encodes a request about the node of a key, without what follows the path.
+/// Encodes the start of a request: the xid `number`, the opcode `kind`, and the path `/k{key}`.
 fn request(number: i32, kind: i32, key: usize) -> Vec<u8> {
     let mut request = Vec::new();
     request.put_i32(number);
@@ -143,11 +142,11 @@ fn request(number: i32, kind: i32, key: usize) -> Vec<u8> {
     request
 }
 
-/// Creates the node of a key, which everybody may use.
+/// Encodes a request that creates the znode for `key`, with an open ACL.
 fn create(key: usize) -> Vec<u8> {
     let mut create = request(WANTED, CREATE, key);
     put_bytes(&mut create, b"");
-    create.put_u32(1); // One entry of the access list.
+    create.put_u32(1); // One ACL entry.
     create.put_u32(31); // All permissions.
     put_bytes(&mut create, b"world");
     put_bytes(&mut create, b"anyone");
@@ -164,11 +163,11 @@ fn write(key: usize, value: &[u8]) -> Vec<u8> {
 
 fn read(key: usize) -> Vec<u8> {
     let mut read = request(WANTED, GET_DATA, key);
-    read.put_u8(0); // Doesn't watch the node.
+    read.put_u8(0); // No watch.
     [framed(&request(IGNORED, SYNC, key)), framed(&read)].concat()
 }
 
-/// Decodes an answer: its length, the number of the request, the transaction, an error code, and the result.
+/// Decodes a response frame: length, xid, zxid, error code and result. Returns `None` if the frame is incomplete.
 fn decode(received: &mut BytesMut) -> Option<Message> {
     let bytes = received.get(..4)?.get_u32() as usize;
     if received.len() < 4 + bytes {

@@ -17,9 +17,10 @@ use crate::{
 };
 
 const CLIENTS: usize = 256;
-/// The longest time for the calls that store keys before the measurement.
+/// Time limit for the setup phase that stores idempotency keys.
 const STORING_SECONDS_MAX: f64 = 600.0;
-/// What Chrome sends with a call of the generated client, besides the page's address, its cookies and the call's key.
+/// The headers that Chrome sends with a generated client's call, except `Origin`, `Referer`, cookies and the
+/// idempotency key.
 const BROWSER_HEADERS: &str = "Connection: keep-alive\r\n\
     sec-ch-ua-platform: \"Windows\"\r\n\
     User-Agent: Mozilla/5.0 (Windows NT 10.0; Win64; x64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0.0.0 Safari/537.36\r\n\
@@ -38,21 +39,21 @@ const BROWSER_HEADERS: &str = "Connection: keep-alive\r\n\
 enum CallKind {
     Plain,
     WithKey,
-    /// The method returns an error.
+    /// A call whose method returns an error.
     Failing,
-    /// With the headers of a browser, and a login in a cookie.
+    /// A call with browser headers and a login cookie.
     FromPage,
     FromPageWithKey,
 }
 
-/// A client with its own connection and counter.
+/// An HTTP/1.1 client with its own connection, which increments its own counter in the `tally` service.
 pub(super) struct HttpCaller {
     connection: BufReader<TcpStream>,
     address: String,
     number: u64,
     kind: CallKind,
     random: SeededRandom,
-    /// The headers of a call from a page. Empty before the login.
+    /// Browser headers and login cookies for `FromPage` calls. Empty before `log_in`.
     page_headers: String,
 }
 
@@ -68,7 +69,7 @@ impl HttpCaller {
         Ok(callers)
     }
 
-    /// Logs in as a page does, and checks that the node knows the user by the cookies.
+    /// Logs in like a web page, and checks that the node authenticates the resulting cookies.
     async fn log_in(&mut self) -> anyhow::Result<()> {
         let page = format!("{BROWSER_HEADERS}Origin: http://{0}\r\nReferer: http://{0}/\r\n", self.address);
         let (head, user) = self.send("POST /v1/login", &page, "{}", "200").await?;
@@ -81,7 +82,7 @@ impl HttpCaller {
         Ok(())
     }
 
-    /// Adds to a counter. Fails unless the answer has the status `expected`.
+    /// Adds `amount` to the counter `name`. Fails unless the HTTP status is `expected`.
     async fn add(&mut self, name: &str, amount: i64, expected: &str) -> anyhow::Result<()> {
         let mut headers = String::new();
         if matches!(self.kind, CallKind::FromPage | CallKind::FromPageWithKey) {
@@ -94,7 +95,7 @@ impl HttpCaller {
         self.send("POST /v1/call/add", &headers, &body, expected).await.map(drop)
     }
 
-    /// Returns the head and the body of the answer to a request. Fails unless the answer has the status `expected`.
+    /// Sends an HTTP request, and returns the response's head and body. Fails unless the status is `expected`.
     async fn send(
         &mut self,
         request: &str,
@@ -107,7 +108,7 @@ impl HttpCaller {
         self.connection.write_all(call.as_bytes()).await?;
         let head = self.read_to_empty_line().await?;
         let Some(length) = head.lines().find_map(|line| line.strip_prefix("content-length: ")) else {
-            // A slow answer comes in chunks: heartbeats, and then an object with the status.
+            // A slow response is chunked: heartbeats, followed by a JSON object with the status.
             let chunks = self.read_to_empty_line().await?;
             ensure!(chunks.contains(&format!("{{\"status\":{expected},")), "the node answered {chunks}");
             return Ok((head, chunks.into_bytes()));

@@ -1,4 +1,4 @@
-//! Events and live queries of the service `tally`, for many listeners.
+//! Benchmarks event fan-out and live queries with many listeners, on the test service `tally`.
 
 use std::{
     sync::Arc,
@@ -28,16 +28,16 @@ use crate::bench::{
 
 /// How many events a burst has.
 const BURST: usize = 256;
-/// The name of the counter whose events are counted. Nothing else in a stream contains this character.
+/// A counter name that marks the measured events. It occurs nowhere else in a stream, so counting it counts events.
 const MARK: char = '~';
-/// How many clients write as fast as they can, beside the listeners.
+/// Number of closed-loop writers in the measurement of write throughput with listeners attached.
 const SENDERS: usize = 16;
 /// How many live queries share a stream.
 const STREAM_QUERIES: u64 = 1_000;
 /// How many of the watched counters change each second.
 const CHANGES_PER_SECOND: u32 = 50;
-/// How long a burst or a change may take to reach the listeners.
-const ARRIVAL_MAX: Duration = Duration::from_secs(60);
+/// Timeout for an event burst or a live query update to reach the listeners.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 enum Listener {
     Http(BufReader<TcpStream>),
@@ -45,7 +45,7 @@ enum Listener {
 }
 
 impl Listener {
-    /// Follows the counters over HTTP at `path`, or over gRPC without one.
+    /// Subscribes to counter events, over HTTP at `path`, or over gRPC if `path` is `None`.
     async fn connect(cluster: &Cluster, node: usize, path: Option<&str>) -> anyhow::Result<Self> {
         let Some(path) = path else {
             let mut events = cluster.builder_of(node).build()?.subscribe(None, ["counters"], None);
@@ -85,10 +85,10 @@ async fn add(session: &Session, name: impl std::fmt::Display, amount: u128) -> a
     Ok(())
 }
 
-/// Measures the CPU time of a delivery for each protocol, and how fast others can write meanwhile.
+/// Measures the CPU time per delivered event for each protocol, and then the write throughput with listeners attached.
 pub(super) async fn events(cluster: &Cluster, primary: usize, count: usize, seconds: f64) -> anyhow::Result<Figures> {
-    let client = cluster.builder_of(primary).deadline(ARRIVAL_MAX).build()?;
-    let sessions = try_join_all((0..BURST).map(|_| client.open_session(Some(10 * ARRIVAL_MAX)))).await?;
+    let client = cluster.builder_of(primary).deadline(DELIVERY_TIMEOUT).build()?;
+    let sessions = try_join_all((0..BURST).map(|_| client.open_session(Some(10 * DELIVERY_TIMEOUT)))).await?;
     let (mut figures, mut listeners) = (Figures::new(), Vec::new());
     for (protocol, path) in
         [("gRPC", None), ("/v1/watch", Some("/v1/watch?topic=counters")), ("/v1/events", Some("/v1/events/counters"))]
@@ -100,7 +100,7 @@ pub(super) async fn events(cluster: &Cluster, primary: usize, count: usize, seco
         while began.elapsed().as_secs_f64() < seconds {
             let sent = try_join_all(sessions.iter().map(|session| add(session, MARK, 1)));
             let received = try_join_all(listeners.iter_mut().map(|listener: &mut Listener| listener.receive(BURST)));
-            timeout(ARRIVAL_MAX, try_join(sent, received)).await.context("a burst of events hasn't arrived")??;
+            timeout(DELIVERY_TIMEOUT, try_join(sent, received)).await.context("a burst of events hasn't arrived")??;
             deliveries += BURST * count;
         }
         let cpu_us = usage(&cluster.pids()).since(&before).cpu_seconds * 1e6 / deliveries as f64;
@@ -110,14 +110,15 @@ pub(super) async fn events(cluster: &Cluster, primary: usize, count: usize, seco
     let load = Load::new(SENDERS, seconds, Work::Bytes(0));
     let (sent, _) = tokio::select! {
         sent = run_clients(&load, senders, Arc::default()) => sent?,
-        // The senders' events have no mark, so the listeners read for ever.
+        // The senders' events lack `MARK`, so `receive(1)` drains them and returns only on an error.
         ended = try_join_all(listeners.iter_mut().map(|listener| listener.receive(1))) => bail!("a listener has ended: {ended:?}"),
     };
     figures.push((format!("calls of {SENDERS} senders, each with an event to all"), "/s", sent.requests_per_sec()));
     Ok(figures)
 }
 
-/// Measures how long a change takes from the start of its write to its watcher. Each write sets a counter to its time.
+/// Measures the latency from sending a write to receiving the live query's update. Each write stores its send time in a
+/// counter.
 pub(super) async fn live_queries(
     cluster: &Cluster,
     primary: usize,
@@ -147,7 +148,7 @@ pub(super) async fn live_queries(
         }
     };
     for _ in 0..count {
-        timeout(ARRIVAL_MAX, next_value()).await.context("a first result hasn't arrived")??;
+        timeout(DELIVERY_TIMEOUT, next_value()).await.context("a first result hasn't arrived")??;
     }
     let (session, changes) = (client.open_session(None).await?, count.min((CHANGES_PER_SECOND * seconds).into()));
     let (began, before) = (Instant::now(), usage(&cluster.pids()));
@@ -162,7 +163,7 @@ pub(super) async fn live_queries(
     let watching = async {
         let mut delays = Vec::new();
         for _ in 0..changes {
-            let written_us = timeout(ARRIVAL_MAX, next_value()).await.context("a change hasn't arrived")??;
+            let written_us = timeout(DELIVERY_TIMEOUT, next_value()).await.context("a change hasn't arrived")??;
             delays.push(began.elapsed().saturating_sub(Duration::from_micros(written_us)));
         }
         Ok(delays)

@@ -1,6 +1,7 @@
 //! `replicator bench applications`: measures the paths that applications use, and what overload does to them.
 //!
-//! Each load runs on a new cluster in each round. With `--baseline`, the nodes of another program take turns with ours.
+//! Each round of each load runs on a fresh cluster. With `--baseline`, rounds alternate between this program and the
+//! baseline.
 
 mod calls;
 mod listeners;
@@ -27,9 +28,9 @@ use super::{
     state,
 };
 
-/// Enough fuel for a query of some seconds.
+/// A query's fuel limit: enough to compute for several seconds.
 const QUERY_FUEL: u64 = 100_000_000_000;
-/// The longest measurement of all loads but `mixed`. Some need a session or a key for each call.
+/// Maximum `--seconds` for all loads except `mixed`, because some need a session or an idempotency key per call.
 const SECONDS_MAX: u32 = 60;
 
 #[derive(Debug, Args)]
@@ -92,7 +93,7 @@ enum Scenario {
     Mixed,
 }
 
-/// What a load has measured: names, units and values. Each run of a load has the same names.
+/// A load's metrics as `(name, unit, value)`. Every run of a load yields the same names in the same order.
 type Figures = Vec<(String, &'static str, f64)>;
 
 impl Scenario {
@@ -175,7 +176,7 @@ fn new_report(cluster: &Cluster, args: &ApplicationsArgs) -> Comparison {
     report
 }
 
-/// Returns the CPU time of all nodes for each request of a load, in microseconds. Fails if a request has failed.
+/// Returns the nodes' total CPU time per request, in microseconds. Fails if any request failed.
 fn cpu_us_each(measured: &LoadMeasurement) -> anyhow::Result<f64> {
     if let Some(error) = &measured.first_error {
         bail!("{} errors, the first: {error}", measured.errors);

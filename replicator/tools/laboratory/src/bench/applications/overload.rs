@@ -1,6 +1,6 @@
-//! Offers ten times the requests that the module `blocks` can execute, while a quiet client makes cheap ones.
+//! Offers the module `blocks` ten times its capacity, while a light client sends cheap requests.
 //!
-//! Both loads are open: each request is sent at its time, whatever has become of the others, and is never repeated.
+//! Both loads are open-loop: each request is sent on schedule, regardless of other requests, and is never retried.
 
 use std::{
     sync::Arc,
@@ -22,21 +22,22 @@ use tonic::transport::Channel;
 use super::{Figures, quantile_ms, queries::steps_for};
 use crate::bench::load::{self, DEADLINE, Load, Work};
 
-/// How long the module computes for each request of the overload.
+/// CPU time that each overload request takes in the module.
 const WORK: Duration = Duration::from_millis(5);
-/// The overload, as a multiple of the capacity.
+/// The offered load, as a multiple of the measured capacity.
 const FACTOR: f64 = 10.0;
 /// The time limit of the overload's requests.
 const OVERLOAD_DEADLINE: Duration = Duration::from_secs(2);
-/// How long the overload runs before it is measured: until its first requests have timed out.
+/// How long the overload runs before it is measured: long enough for its first requests to time out.
 const SETTLING: Duration = Duration::from_millis(2_500);
 const QUIET_CALLS_PER_SECOND: f64 = 50.0;
-/// All is normal again when the overload's requests have ended, and a linearizable query takes less than this.
+/// The cluster counts as recovered once all overload requests have completed and a linearizable query is faster than
+/// this.
 const NORMAL_QUERY: Duration = Duration::from_millis(100);
-/// The longest wait for that.
+/// Maximum time to wait for recovery after the overload.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
-/// An open load with a connection of its own, and a session for each request.
+/// An open-loop load with its own connection, and one session per request.
 struct Offer {
     node: ReplicatorServiceClient<Channel>,
     sessions: Vec<Bytes>,
@@ -59,7 +60,7 @@ impl Offer {
         Ok(Self { node, sessions })
     }
 
-    /// Sends the requests evenly from `start` to `end`, and waits until they have ended.
+    /// Sends one request per session, evenly spaced from `start` to `end`, and waits for all to complete.
     async fn send(self, request: Bytes, [start, end]: [Instant; 2], deadline: Duration) -> anyhow::Result<Vec<Call>> {
         let interval = (end - start).div_f64(self.sessions.len().max(1) as f64);
         let calls = (0..).zip(self.sessions).map(|(number, session_id): (u32, _)| {
@@ -101,7 +102,7 @@ pub(super) async fn measure(cluster: &Cluster, primary: usize, seconds: f64) -> 
     let served = served.iter().filter(|call| (settled..end).contains(&call.ended)).count() as f64;
     let refusals: Vec<_> =
         failed.iter().filter(|call| call.sent >= settled).map(|call| call.ended - call.sent).collect();
-    // A request that fails counts as if it had taken its whole time limit.
+    // Count a failed request with the latency `DEADLINE`.
     let quiet = quiet.iter().map(|call| if call.is_served { call.ended - call.sent } else { DEADLINE }).collect();
     let figures = [
         ("overload: capacity".to_owned(), "/s", capacity),

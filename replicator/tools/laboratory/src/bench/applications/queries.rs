@@ -1,4 +1,4 @@
-//! What queries of the module `blocks` cost writes: a long one, and short ones with a large memory.
+//! Measures how queries of the module `blocks` slow down writes: one long query, and short queries on a large state.
 
 use std::{
     cell::Cell,
@@ -17,9 +17,9 @@ use crate::bench::{
     state::FilledCluster,
 };
 
-/// The steps of the query that measures the module's speed. They take some tens of milliseconds.
+/// Loop iterations of the `spin` query that calibrates the module's speed. They take tens of milliseconds.
 const TRIAL_STEPS: u64 = 20_000_000;
-/// The kernel maps this many blocks at one page fault.
+/// Number of 4 KiB blocks that the kernel maps per page fault (fault-around).
 const BLOCKS_PER_FAULT: usize = 16;
 /// How many sessions read the whole state.
 const READERS: usize = 64;
@@ -32,7 +32,7 @@ async fn spin(client: &Client, steps: u64) -> anyhow::Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Returns how many steps of `spin` take about this long.
+/// Calibrates how many iterations of the `spin` query take about `time`.
 pub(super) async fn steps_for(client: &Client, time: Duration) -> anyhow::Result<u64> {
     let mut fastest = Duration::MAX;
     for _ in 0..5 {
@@ -84,7 +84,7 @@ pub(super) async fn large_memory(cluster: &Cluster, state_mib: u32, seconds: f64
     for ((mib, added_mib), cpu_us) in [(1, 1), (state_mib, state_mib - 1)].into_iter().zip(&mut cpu_us) {
         let filled = FilledCluster::new(cluster, added_mib).await?;
         let client = cluster.builder_of(filled.primary).deadline(PATIENCE).build()?;
-        // Requests have read all of the state, as on a node that has run for a while.
+        // Fault in the whole state through requests first, as on a long-running node.
         let reading = (0..READERS).map(async |reader| {
             let session = client.open_session(None).await?;
             for block in (0..filled.blocks).step_by(BLOCKS_PER_FAULT).skip(reader).step_by(READERS) {

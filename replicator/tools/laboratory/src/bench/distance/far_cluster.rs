@@ -1,4 +1,4 @@
-//! Three nodes behind the relay, with the same operations for our modes and for etcd.
+//! A three-node cluster behind latency-injecting proxies, with one interface for majority mode, chain mode and etcd.
 
 use std::{
     fmt, fs,
@@ -23,7 +23,7 @@ use crate::bench::{
     load::{self, Load, LoadMeasurement},
 };
 
-/// How long to wait for a write after the death of the primary.
+/// Timeout for the first write after the primary is killed.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Time to live of the sessions, which stay idle while other clusters start.
 const SESSION_TTL: Duration = Duration::from_secs(3_600);
@@ -48,7 +48,8 @@ impl System {
     }
 }
 
-/// A running cluster. Dropping it kills the nodes, and keeps their folders.
+/// A running cluster with injected latency between its nodes. Dropping it kills the nodes, but keeps their data
+/// directories.
 pub(super) struct FarCluster {
     system: System,
     round_trip: Duration,
@@ -57,13 +58,13 @@ pub(super) struct FarCluster {
 }
 
 enum Nodes {
-    /// With a session at each node.
+    /// A replicator cluster, with one client session per node.
     Replicator(Cluster, Vec<Session>),
     Etcd(Etcd),
 }
 
 impl FarCluster {
-    /// Starts nodes without a delay between them, in a new folder below `within`.
+    /// Starts the nodes in a new subdirectory of `within`, with no added latency yet.
     pub(super) async fn start(system: System, within: &Path) -> anyhow::Result<Self> {
         let dir = within.join(format!("{}-{}", system.name(), fs::read_dir(within)?.count()));
         let nodes = match system {
@@ -74,14 +75,14 @@ impl FarCluster {
         Ok(Self { system, round_trip: Duration::ZERO, dir, nodes })
     }
 
-    /// Sets the round trip between all nodes, and gives them time to adapt.
+    /// Raises the round-trip time between all nodes to `round_trip`, and waits for them to adapt.
     pub(super) async fn move_apart(&mut self, round_trip: Duration) {
         self.round_trip = round_trip;
         let links: Vec<_> = match &self.nodes {
             Nodes::Replicator(cluster, _) => cluster.iter().filter_map(|node| node.link.as_ref()).collect(),
             Nodes::Etcd(etcd) => etcd.links.iter().collect(),
         };
-        // A jump would be a silence, and the election after it isn't what is measured.
+        // Ramp up gradually, because a sudden jump would look like lost heartbeats and trigger an election.
         for step in 1..=10 {
             links.iter().for_each(|link| link.set_round_trip(round_trip * step / 10));
             tokio::time::sleep(round_trip / 4).await;
@@ -89,7 +90,7 @@ impl FarCluster {
         tokio::time::sleep(Duration::from_secs(1) + 2 * round_trip).await;
     }
 
-    /// Lets a replica that never votes join at this distance, and waits until it has caught up.
+    /// Adds a non-voting replica with this round-trip time to the other nodes, and waits until it has caught up.
     pub(super) async fn add_far_replica(&mut self, round_trip: Duration) -> anyhow::Result<()> {
         let Nodes::Replicator(cluster, _) = &mut self.nodes else { bail!("only majority mode has such replicas") };
         let index = cluster.add_linked_node("n4").await?;
@@ -99,7 +100,7 @@ impl FarCluster {
         self.wait_for_far_replica().await
     }
 
-    /// Waits until the replica of [`Self::add_far_replica`] has applied all that the first node has applied by now.
+    /// Waits until the replica from [`Self::add_far_replica`] reaches the first node's current applied index.
     pub(super) async fn wait_for_far_replica(&self) -> anyhow::Result<()> {
         let Nodes::Replicator(cluster, _) = &self.nodes else { bail!("only majority mode has such replicas") };
         let applied = cluster.status(0).await?.applied_log_index;
@@ -137,8 +138,8 @@ impl FarCluster {
         }
     }
 
-    /// Kills the primary, and writes at both other nodes. Returns the time until the first answer, or None if there is
-    /// none within [`PAUSE_MAX`].
+    /// Kills the primary, and sends writes to the surviving nodes. Returns the time until the first acknowledgement, or
+    /// `None` if there is none within [`PAUSE_MAX`].
     pub(super) async fn kill_primary(&mut self) -> anyhow::Result<Option<Duration>> {
         match &mut self.nodes {
             Nodes::Replicator(cluster, sessions) => {
@@ -158,7 +159,7 @@ impl FarCluster {
         }
     }
 
-    /// Kills the nodes, and deletes their folders. Fails if one of ours has ended by itself.
+    /// Kills the nodes, and deletes their data directories. Fails if a replicator node has exited unexpectedly.
     pub(super) fn remove(mut self) -> anyhow::Result<()> {
         if let Nodes::Replicator(cluster, _) = &mut self.nodes {
             cluster.check_none_ended()?;

@@ -20,7 +20,7 @@ pub(super) struct Figures {
     format: Format,
     notes: Vec<String>,
     figures: Vec<Figure>,
-    /// How many of `figures` belong to earlier parts.
+    /// Number of `figures` that `print_part` has already printed.
     printed: usize,
 }
 
@@ -35,7 +35,7 @@ struct Figure {
 struct Row {
     round_trip: Duration,
     what: String,
-    /// Empty for a count.
+    /// The unit, or an empty string for a plain count.
     unit: &'static str,
 }
 
@@ -64,8 +64,8 @@ impl Figures {
         self.notes.push(note);
     }
 
-    /// Prints the figures that were added since the last call. As JSON they go to standard error, because standard
-    /// output gets a single document at the end.
+    /// Prints the metrics added since the last call. In JSON mode they go to stderr, because stdout gets a single
+    /// document at the end.
     pub(super) fn print_part(&mut self) -> io::Result<()> {
         let first = std::mem::replace(&mut self.printed, self.figures.len());
         let part = &self.figures[first..];
@@ -108,7 +108,7 @@ impl Figure {
     }
 }
 
-/// Formats the figures of one part, in which each row has the same systems in the same order.
+/// Formats metrics as a table with a column per system. Every row must have the same systems in the same order.
 fn table(figures: &[Figure]) -> String {
     let Some(first) = figures.first() else { return String::new() };
     let systems = figures.iter().filter(|figure| figure.row == first.row).map(|figure| figure.system);

@@ -1,8 +1,8 @@
-//! `replicator bench distance`: majority mode, a chain and etcd, with their nodes far apart.
+//! `replicator bench distance`: compares majority mode, chain mode and etcd under WAN latency.
 //!
-//! Each system has three nodes with default timing, which reach each other through the same relay. Clients are beside
-//! the primary, and make unary calls, as etcd has no others. Each measurement gets a new cluster. They run one after
-//! the other, except for the long watches for elections, which need little CPU time.
+//! Each system has three nodes with default timeouts, connected through the same kind of delaying proxy. Clients
+//! connect directly to the primary, and make unary calls, as etcd supports no others. Each measurement gets a fresh
+//! cluster. Measurements run sequentially, except the long election counts, which need little CPU.
 
 mod far_cluster;
 mod figures;
@@ -26,7 +26,7 @@ use self::{
 };
 use super::load::{Load, LoadMeasurement, Work};
 
-/// How many clients measure the throughput.
+/// Number of clients in the throughput measurement.
 const CLIENTS: usize = 256;
 /// The pause between two writes while elections are counted.
 const WATCH_PACE: Duration = Duration::from_secs(1);
@@ -108,7 +108,7 @@ impl DistanceArgs {
         Ok(())
     }
 
-    /// Each system with each round trip.
+    /// Returns every combination of system and round-trip time.
     fn cases(&self) -> impl Iterator<Item = (System, Duration)> {
         let round_trips = self.round_trips_ms.iter().copied().map(Duration::from_millis);
         round_trips.flat_map(|round_trip| self.systems.iter().map(move |system| (*system, round_trip)))
@@ -127,7 +127,8 @@ impl DistanceArgs {
                 figures.add(system.name(), round_trip, what, "ms", quantile_ms(&measured, 0.5));
             }
             let measured = run_load(&mut cluster, &self.writes(CLIENTS, round_trip), figures).await?;
-            // Answers come in a few waves, so their count would depend on where the measurement ends.
+            // Derive throughput from mean latency (Little's law). Responses arrive in a few bursts, so their count
+            // would depend on the cutoff.
             let rate = CLIENTS as f64 * 1e6 / measured.latency_us.mean();
             figures.add(system.name(), round_trip, &format!("writes of {CLIENTS} clients"), "/s", rate);
             cluster.remove()?;
@@ -184,14 +185,15 @@ impl DistanceArgs {
                     figures.add(name, round_trip, &what, "ms", quantile_ms(&measured, f64::from(percent) / 100.0));
                 }
             }
-            // The replica must have got the writes, and must not catch up during the next load of the other cluster.
+            // Wait for the replica to catch up, so that it doesn't consume CPU during the other cluster's next load.
             with.wait_for_far_replica().await?;
         }
         [without, with].into_iter().try_for_each(FarCluster::remove)
     }
 }
 
-/// Starts a cluster and moves its nodes apart. Notes a new epoch, because a chain may have become shorter and faster.
+/// Starts a cluster with the given round-trip time. Adds a note if the epoch changed meanwhile, because a chain may
+/// have dropped a member and become faster.
 async fn start_apart(
     system: System,
     round_trip: Duration,
@@ -207,7 +209,7 @@ async fn start_apart(
     Ok(cluster)
 }
 
-/// Runs a load at the primary, and notes errors and elections, which make its figures doubtful.
+/// Runs a load on the primary. Adds a note for errors and elections, which make the results unreliable.
 async fn run_load(cluster: &mut FarCluster, load: &Load, figures: &mut Figures) -> anyhow::Result<LoadMeasurement> {
     let epoch = cluster.epoch().await?;
     let measured = cluster.run(load).await.with_context(|| cluster.to_string())?;

@@ -23,12 +23,13 @@ use super::{clocks, members, probe::Probe, run::Run};
 use crate::gap::longest_gap;
 
 const POLL: Duration = Duration::from_millis(10);
-/// How long after a node's death or a transfer of the primary role an outage may begin.
+/// How long to watch for an outage after a node is killed or leadership is transferred.
 const OUTAGE_WATCHED: Duration = Duration::from_millis(1_500);
-/// Interval at which nodes are asked whether they have noticed that their disks are full.
+/// Polling interval for the `disk_full` flag in the nodes' status.
 const NOTICE_POLL: Duration = Duration::from_millis(50);
 
-/// The file with the number of milliseconds by which each flush to a node's disk is delayed. Without the file, none is.
+/// Path of the file that holds the injected delay for each of the node's fsyncs, in milliseconds. No file means no
+/// delay.
 fn flush_delay(node: &NodeProcess) -> PathBuf {
     node.config.with_extension("flush-delay")
 }
@@ -53,11 +54,11 @@ pub(super) struct FaultInjector<'a> {
     full: BTreeSet<usize>,
     /// A node whose disk hangs.
     hung: Option<usize>,
-    /// Nodes that were killed or stopped, and aren't known to take part again.
+    /// Nodes that were killed, suspended or removed, and aren't yet known to have rejoined.
     down: BTreeSet<usize>,
-    /// Whether disks or links are slow.
+    /// True if a disk delay, link latency or bandwidth limit was injected in this round.
     is_slow: bool,
-    /// Size of the writes that must succeed. It is large while links are thin.
+    /// Size of the write with which progress is checked. Large while bandwidth is limited.
     probe_bytes: usize,
     is_chain: bool,
     /// A session that was opened before a clock was changed. It stays idle, to check that sessions still expire.
@@ -91,36 +92,37 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// Adds a fault that begins now to the description.
+    /// Appends `fault` to this round's description, and updates the tracker of write outages.
     fn note(&mut self, fault: String) {
         self.faults.push(fault);
         self.run.pauses().set_faults(self.description());
         self.update_majority();
     }
 
-    /// Describes what was done in this round.
+    /// Returns a comma-separated list of this round's injected faults.
     pub(super) fn description(&self) -> String {
         self.faults.join(", ")
     }
 
-    /// How many more nodes may fail before no majority works.
+    /// Returns how many nodes may fail without losing the quorum, after subtracting nodes that are wiped or have full
+    /// disks.
     pub(super) fn tolerated_failures(&self) -> usize {
         ((self.cluster.len() - 1) / 2).saturating_sub(self.full.len() + usize::from(self.wiped.is_some()))
     }
 
-    /// Whether an earlier fault of this round lasts. Outages are then longer than those that the report is about.
+    /// Returns true if a wipe, full disk or slowdown from this round is still in effect, which would inflate outage
+    /// measurements.
     fn has_lasting_fault(&self) -> bool {
         self.wiped.is_some() || !self.full.is_empty() || self.is_slow
     }
 
     /// Measures the longest time without an acknowledgement.
     async fn outage(&self) -> Duration {
-        // Watch for a while, because requests that were already on their way may be acknowledged before the outage
-        // begins.
+        // Keep watching for a while, because in-flight requests may still be acknowledged before the outage begins.
         longest_gap(|| self.run.acknowledged(), OUTAGE_WATCHED).await
     }
 
-    /// Measures how long nothing is acknowledged after a node's death, unless another fault lasts.
+    /// Measures and records the outage after a node was killed, unless another fault is still in effect.
     pub(super) async fn measure_outage(&self) {
         if !self.has_lasting_fault() {
             let outage = self.outage().await;
@@ -165,8 +167,8 @@ impl<'a> FaultInjector<'a> {
         Ok(())
     }
 
-    /// Kills a node and deletes its folder, to be followed by [`Self::start`]. First waits until all nodes are full
-    /// members: otherwise the folder might have the only copy of an entry.
+    /// Kills a node and empties its data directory; the caller restarts it with [`Self::start`]. First waits until all
+    /// nodes are full members, because this node might otherwise hold the only copy of an entry.
     pub(super) async fn wipe(&mut self, index: usize) -> anyhow::Result<()> {
         self.wait_full_members().await.context("no node can be wiped yet")?;
         self.kill(&[index])?;
@@ -176,8 +178,8 @@ impl<'a> FaultInjector<'a> {
         self.cluster.wipe(index)
     }
 
-    /// Removes a node from the cluster, as an operator does, and lets it join again with an empty disk. During both
-    /// changes, another node is killed `after` this time.
+    /// Removes node `leaving` from the cluster, and rejoins it with an empty data directory. During each of the two
+    /// membership changes, kills and restarts node `dying` after the delay `after`.
     pub(super) async fn replace(&mut self, leaving: usize, dying: usize, after: Duration) -> anyhow::Result<()> {
         self.wait_full_members().await.context("no node can be removed yet")?;
         let name = self.cluster[leaving].name.clone();
@@ -191,7 +193,7 @@ impl<'a> FaultInjector<'a> {
         self.kill_and_start(dying, after).await
     }
 
-    /// Runs `replicator member remove` until a node is no member any more.
+    /// Repeats `replicator member remove` until node `index` is no longer a member.
     async fn complete_removal(&self, index: usize) -> anyhow::Result<()> {
         let name = self.cluster[index].name.as_str();
         wait_until("the removed node has left the cluster", async || {
@@ -206,7 +208,7 @@ impl<'a> FaultInjector<'a> {
         .await
     }
 
-    /// Kills a `removed` node, and starts it with an empty disk. It asks `member` to let it join.
+    /// Kills and wipes the `removed` node, and restarts it to join the cluster through node `member`.
     fn join_again(&mut self, removed: usize, member: usize) -> anyhow::Result<()> {
         self.kill(&[removed])?;
         self.cluster.wipe(removed)?;
@@ -232,8 +234,8 @@ impl<'a> FaultInjector<'a> {
         command
     }
 
-    /// Gives a dead node another peer address, to be followed by [`Self::start`]. `in_peer_configurations`: whether the
-    /// other nodes' configurations get it too.
+    /// Assigns a new peer address to a dead node; the caller restarts it with [`Self::start`]. With
+    /// `in_peer_configurations`, also updates the other nodes' configuration files.
     pub(super) async fn change_address(&mut self, index: usize, in_peer_configurations: bool) -> anyhow::Result<()> {
         self.cluster.move_node(index, in_peer_configurations).await?;
         let node = &self.cluster[index];
@@ -242,7 +244,7 @@ impl<'a> FaultInjector<'a> {
         Ok(())
     }
 
-    /// Delays each flush to the disks of these nodes.
+    /// Delays each fsync of `nodes` by `delay`.
     pub(super) fn slow_disks(&mut self, nodes: &[usize], delay: Duration) -> anyhow::Result<()> {
         self.is_slow = true;
         for &index in nodes {
@@ -252,7 +254,7 @@ impl<'a> FaultInjector<'a> {
         Ok(())
     }
 
-    /// Sets the round trip between one node and the others, or between all nodes.
+    /// Sets the round-trip time between `node` and its peers, or between all nodes if `node` is `None`.
     pub(super) fn slow_links(&mut self, node: Option<usize>, round_trip: Duration) {
         self.is_slow = true;
         let to = node.map_or("each node", |index| &self.cluster[index].name);
@@ -265,8 +267,8 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// Limits the speed of the connections to these nodes. From now on, the writes that must succeed fill such a link
-    /// for a second, which is longer than followers wait for a heartbeat.
+    /// Limits the bandwidth of connections to `nodes`. Later progress checks write enough to saturate such a link for a
+    /// second, which exceeds the followers' heartbeat timeout.
     pub(super) fn thin_links(&mut self, nodes: &[usize], bytes_per_sec: usize) {
         (self.is_slow, self.probe_bytes) = (true, bytes_per_sec);
         for &index in nodes {
@@ -282,7 +284,7 @@ impl<'a> FaultInjector<'a> {
     }
 
     pub(super) async fn change_clock(&mut self, index: usize, ahead_s: i64) -> anyhow::Result<()> {
-        // Opening a session is a write, which a cluster must refuse while all its disks are full.
+        // Opening a session is a write, which the cluster must reject while all its disks are full.
         if self.full.len() < self.cluster.len() {
             let client = self.run.client().deadline(PATIENCE).build()?;
             self.idle = Some(client.open_session(Some(clocks::SHORTEST_TTL)).await?);
@@ -291,8 +293,8 @@ impl<'a> FaultInjector<'a> {
         Ok(fs::write(self.cluster[index].clock_file(), ahead_s.to_string())?)
     }
 
-    /// Fills the disks of these nodes once, and waits for `time`. Reads must be answered meanwhile. The nodes may use
-    /// what they free afterwards, and the space that they had reserved.
+    /// Fills the disks of `nodes`, waits for `time`, and fails unless reads are still served. The disks are filled only
+    /// once, so nodes can use space that they free or had reserved.
     pub(super) async fn fill_disks(&mut self, nodes: &[usize], time: Duration) -> anyhow::Result<()> {
         let log_ends: Vec<_> = nodes.iter().map(|&index| (index, self.cluster[index].log_bytes())).collect();
         for &index in nodes {
@@ -306,7 +308,7 @@ impl<'a> FaultInjector<'a> {
         let mut noticed = BTreeSet::new();
         let waiting = async {
             tokio::time::sleep(time).await;
-            // Elections work with full disks, so a read that has to wait for one is answered too.
+            // Elections work with full disks, so a read must succeed even if it has to wait for an election.
             wait_until("a read is answered", async || {
                 ensure!(answered_reads() > reads_before, "no read was answered");
                 Ok(())
@@ -317,7 +319,7 @@ impl<'a> FaultInjector<'a> {
             waited = waiting => waited,
             never = self.watch_full_disks(&mut noticed) => never,
         };
-        // A node may have made room before its status was read.
+        // Also check the logs, because a node may have freed space before its status was polled.
         for (index, log_end) in log_ends {
             if self.cluster[index].log_since(log_end)?.contains("disk is full") {
                 noticed.insert(index);
@@ -327,7 +329,7 @@ impl<'a> FaultInjector<'a> {
         waited.context("with full disks")
     }
 
-    /// Adds to `noticed` each node that reports its full disk. Never ends.
+    /// Polls the nodes with filled disks forever, and adds each node that reports `disk_full` to `noticed`.
     async fn watch_full_disks(&self, noticed: &mut BTreeSet<usize>) -> anyhow::Result<()> {
         loop {
             for &index in &self.full {
@@ -345,7 +347,7 @@ impl<'a> FaultInjector<'a> {
         let began = Instant::now();
         while began.elapsed() < time {
             if self.incomplete_member().await.is_none() {
-                // After another write, the primary isn't the only node that knows of the new voter.
+                // Commit another write, so that not only the primary knows about the new voter.
                 self.demand_progress().await?;
                 self.down.remove(&index);
                 break;
@@ -360,7 +362,7 @@ impl<'a> FaultInjector<'a> {
         wait_until("all nodes are full members", check).await
     }
 
-    /// Returns why one of the nodes isn't a full member yet, or doesn't answer. None if all are full members.
+    /// Returns the reason why some node is unreachable or not yet a full member, or `None` if all are full members.
     async fn incomplete_member(&self) -> Option<String> {
         let statuses: Result<Vec<StatusResponse>, String> =
             survey(self.cluster).await.into_iter().map(|node| node.status).collect();
@@ -372,7 +374,7 @@ impl<'a> FaultInjector<'a> {
 
     /// Ends all faults, without waiting for the nodes.
     fn end_faults(&mut self) -> anyhow::Result<()> {
-        // A flush that hangs can't be woken.
+        // A hung fsync can't be interrupted, so kill the node.
         if let Some(index) = self.hung.take() {
             self.kill(&[index])?;
         }
@@ -391,7 +393,7 @@ impl<'a> FaultInjector<'a> {
                 }
             }
             match self.cluster[index].pid() {
-                // A node that isn't stopped ignores the signal.
+                // SIGCONT is harmless if the node isn't suspended.
                 Some(_) => self.cluster[index].resume()?,
                 None => self.spawn(index)?,
             }
@@ -399,7 +401,8 @@ impl<'a> FaultInjector<'a> {
         Ok(())
     }
 
-    /// Ends all faults, waits until every node serves, and counts how the restarted ones caught up.
+    /// Clears all faults, waits until every node is healthy, and records whether restarted replicas caught up by log or
+    /// by image.
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
         let joins_on_full_disk = self.wiped.filter(|wiped| self.full.contains(wiped));
         self.end_faults()?;
@@ -427,8 +430,8 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// A node ends with exit code 1 if the files that it needs to start don't fit on its disk. It must say so, and must
-    /// be able to start from whatever it has left in its folder.
+    /// Restarts a wiped node that exited because its disk was too full to start. Checks that it exited with code 1 and
+    /// a message about the disk. It must be able to start from the files that it left behind.
     async fn restart_if_start_was_refused(&mut self, index: usize) -> anyhow::Result<()> {
         let ended = wait_until("the wiped node joins or ends", async || {
             let exit = self.cluster[index].exit_status();

@@ -1,4 +1,4 @@
-//! Demands progress while faults last, whenever [`must_make_progress`] does.
+//! Liveness checks during faults: the cluster must make progress whenever [`must_make_progress`] says so.
 
 use anyhow::{Context as _, ensure};
 use futures::future::join_all;
@@ -11,17 +11,18 @@ use super::FaultInjector;
 use crate::torture::rounds::ACKS_PER_ROUND;
 
 impl FaultInjector<'_> {
-    /// Like [`Self::expect_progress`], but returns at once if the faults are more than a cluster survives.
+    /// Like [`Self::expect_progress`], but succeeds if the active faults exceed the cluster's fault tolerance.
     pub(in crate::torture) async fn demand_progress(&mut self) -> anyhow::Result<()> {
         if !self.is_progress_due().await {
             return Ok(());
         }
         let progress = self.expect_progress().await;
-        // A chain may have left out its last living replica just before the fault.
+        // Re-check on failure, because a chain may have dropped its last live replica just before the fault.
         if progress.is_err() && self.is_progress_due().await { progress } else { Ok(()) }
     }
 
-    /// Waits until the cluster has answered a new write, a linearizable read and some requests of the load.
+    /// Waits until the cluster serves a new write, a linearizable read and more than `ACKS_PER_ROUND` workload
+    /// requests. Fails on timeout.
     pub(super) async fn expect_progress(&mut self) -> anyhow::Result<()> {
         let before = self.run.acknowledged();
         self.probe.write_and_read(self.probe_bytes).await.context("no progress")?;
@@ -37,7 +38,7 @@ impl FaultInjector<'_> {
         self.is_progress_due_without(&self.left_out().await)
     }
 
-    /// Tells the watch of pauses whether writes are expected.
+    /// Tells the outage tracker whether a quorum is available, so that writes are expected to succeed.
     pub(super) fn update_majority(&self) {
         self.run.pauses().set_majority(self.is_progress_due_without(&[]));
     }
@@ -55,7 +56,8 @@ impl FaultInjector<'_> {
         must_make_progress(replication, &members, |_, _| true) // Torture cuts no link.
     }
 
-    /// Returns the replicas that aren't in the newest chain that a running node knows.
+    /// Returns the replicas missing from the latest chain configuration that any running node knows. Empty in majority
+    /// mode.
     pub(super) async fn left_out(&self) -> Vec<usize> {
         let asked = (0..self.cluster.len()).filter(|index| self.is_chain && !self.down.contains(index));
         let statuses = join_all(asked.map(|index| self.cluster.status(index))).await;

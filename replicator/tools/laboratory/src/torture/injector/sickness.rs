@@ -1,8 +1,9 @@
-//! Gives an operator's command while one follower is sick.
+//! Runs an operator command while one follower is degraded ("sick") by a hung, slow or full disk, or a low-bandwidth
+//! link.
 //!
-//! The cluster may accept or refuse the command, but must go on. It owed progress before the command, because all nodes
-//! were full members, and it survives the failure of one. The members after the command aren't consulted: a change that
-//! ends all writes would then excuse itself.
+//! The cluster may accept or reject the command, but must keep making progress, as it tolerated the one degraded node
+//! before. Liveness is judged by the membership before the command; otherwise a change that blocks all writes would
+//! excuse itself.
 
 use std::{fs, time::Duration};
 
@@ -12,15 +13,15 @@ use replicator_launcher::local_cluster::survey;
 use super::FaultInjector;
 use crate::random::SeededRandom;
 
-/// A delay of flushes that outlasts every round.
+/// An fsync delay longer than any round, which simulates a hung disk.
 const HANG: Duration = Duration::from_secs(3_600);
 const SLOW_FLUSH: Duration = Duration::from_millis(500);
-/// The least speed of a link that nodes support.
+/// The minimum link bandwidth that nodes support.
 const THIN_BYTES_PER_SEC: usize = 262_144;
-/// How long a disk is full before the command, at least, so that its node can notice that.
+/// Minimum time for which a disk is full before the command, so that its node can detect the condition.
 const FULL_MIN: Duration = Duration::from_secs(2);
-/// Time limit of a command: twice as long as `replicator member` waits for an obstacle to go.
-const COMMAND_MAX: Duration = Duration::from_secs(120);
+/// Timeout for an operator command: twice as long as `replicator member` waits for a blocked change.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Copy)]
 enum Sickness {
@@ -40,7 +41,8 @@ enum Operation {
 }
 
 impl FaultInjector<'_> {
-    /// Makes a follower sick, gives one command, and demands progress. Then ends the sickness, and restores the members.
+    /// Degrades a follower, runs one random operator command, and checks for progress. Then clears the fault, and
+    /// restores the membership.
     pub(in crate::torture) async fn command_beside_sick_follower(
         &mut self,
         random: &mut SeededRandom,
@@ -48,7 +50,7 @@ impl FaultInjector<'_> {
         use Operation::{Add, Promote, Remove, Stop, Transfer};
         use Sickness::{FullDisk, HungDisk, SlowDisk, ThinLink};
         let nodes = self.cluster.len();
-        // The last choices need small disks, and majority mode.
+        // Exclude `FullDisk` unless tmpfs disks are mounted, and `Promote` in chain mode.
         let sickness = [HungDisk, SlowDisk, ThinLink, FullDisk][random.below(4 - usize::from(self.disks.is_empty()))];
         let operation = [Remove, Remove, Transfer, Stop, Add, Promote][random.below(6 - usize::from(self.is_chain))];
         let (follower, choice, time) = (random.below(nodes - 1), random.below(1 << 16), random.millis(0..=6_000));
@@ -69,7 +71,8 @@ impl FaultInjector<'_> {
         let target = newcomer.unwrap_or(targets[choice % targets.len()]);
         let (name, address) = (self.cluster[target].name.clone(), self.cluster[target].client_address.clone());
 
-        // With a vote, a hung newcomer would be the second sick voter of four. It hangs until its process is killed.
+        // Sometimes hang the new node's disk too, until it is killed. If it got a vote, two of four voters would be
+        // degraded.
         if let Some(newcomer) = newcomer.filter(|_| choice % 2 == 0) {
             self.hang_disk(newcomer)?;
         }
@@ -81,7 +84,7 @@ impl FaultInjector<'_> {
             Add => self.give_command(&["add", &address, "--timeout", "30"]).await?,
             Promote => self.give_command(&["promote", &name]).await?,
         }
-        // Only a stop is a second fault, which may excuse the cluster.
+        // Only `Stop` takes down a second node, which may legitimately block progress.
         if self.down.is_empty() {
             self.expect_progress().await?
         } else {
@@ -105,7 +108,7 @@ impl FaultInjector<'_> {
         }
     }
 
-    /// Makes a node sick, and lets the sickness take effect for about `time`.
+    /// Injects `sickness` into node `index`, and lets it take effect for about `time`.
     async fn make_sick(&mut self, index: usize, sickness: Sickness, time: Duration) -> anyhow::Result<()> {
         match sickness {
             Sickness::HungDisk => {
@@ -134,7 +137,8 @@ impl FaultInjector<'_> {
         Ok(fs::write(super::flush_delay(&self.cluster[index]), HANG.as_millis().to_string())?)
     }
 
-    /// Starts a further node, and returns its index. It stays blank, unless it is to be a member `without_vote`.
+    /// Starts an additional node, and returns its index. With `without_vote`, it joins as a non-voting member;
+    /// otherwise it waits to be added.
     async fn start_newcomer(&mut self, without_vote: bool) -> anyhow::Result<usize> {
         self.run.statistics().newcomers += 1;
         let name = format!("new{}", self.run.statistics().newcomers);
@@ -149,11 +153,11 @@ impl FaultInjector<'_> {
         Ok(index)
     }
 
-    /// Runs `replicator member` with `args`, and notes whether the cluster has accepted the command.
+    /// Runs `replicator member` with `args`, and records whether the cluster accepted the command.
     async fn give_command(&mut self, args: &[&str]) -> anyhow::Result<()> {
         self.note(format!("member {}", args[..2].join(" ")));
-        let output = tokio::time::timeout(COMMAND_MAX, self.member_command(args).output()).await;
-        let output = output.with_context(|| format!("no answer within {} s", COMMAND_MAX.as_secs()))??;
+        let output = tokio::time::timeout(COMMAND_TIMEOUT, self.member_command(args).output()).await;
+        let output = output.with_context(|| format!("no answer within {} s", COMMAND_TIMEOUT.as_secs()))??;
         let stderr = String::from_utf8_lossy(&output.stderr);
         let error = stderr.lines().next_back().unwrap_or_default();
         ensure!(matches!(output.status.code(), Some(0 | 1)), "the command ended with {}: {stderr}", output.status);

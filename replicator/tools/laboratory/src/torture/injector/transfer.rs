@@ -1,4 +1,4 @@
-//! Transfers the primary role, and judges refusals. Slow disks and links excuse none.
+//! Injects leadership transfers, and checks that any rejection is justified. Slow disks and links are no justification.
 
 use std::time::{Duration, Instant};
 
@@ -9,11 +9,11 @@ use replicator_proto::replicator::v1::TransferPrimaryRequest;
 use super::FaultInjector;
 
 impl FaultInjector<'_> {
-    /// Transfers the primary role to another replica, and measures the outage. `choice` selects one of the replicas
-    /// that take part.
+    /// Transfers leadership to another replica, and measures the outage. `choice` selects the target among the active
+    /// replicas.
     ///
-    /// The transfer may only fail if the successor's disk is full, or if the cluster need make no progress. It is
-    /// requested again if it has met another change of the primary or of the members.
+    /// The transfer may fail only if the target's disk is full, or if the faults exceed the cluster's tolerance. It is
+    /// retried if it raced with another leadership or membership change.
     pub(in crate::torture) async fn transfer(&mut self, choice: usize) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
@@ -46,7 +46,7 @@ impl FaultInjector<'_> {
             if self.full.contains(&target) || !self.is_progress_due().await {
                 return Ok(());
             }
-            // A primary with a full disk hands its role over by itself.
+            // A primary with a full disk transfers leadership on its own, which can race with this transfer.
             let has_met_change = self.wiped.is_some()
                 || self.full.contains(&primary)
                 || self.cluster.wait_answers(primary).await?.epoch != before.epoch;
@@ -56,7 +56,7 @@ impl FaultInjector<'_> {
         }
     }
 
-    /// Asks the primary once to transfer its role. Returns how long the answer took.
+    /// Sends one `TransferPrimary` RPC to the primary, and returns its latency.
     async fn request_transfer(&self, primary: usize, target: usize) -> anyhow::Result<Duration> {
         let mut admin = self.cluster.observer().admin(&self.run.endpoints[primary]).await?;
         let asked = Instant::now();

@@ -1,7 +1,7 @@
 //! A small client for version 3 of PostgreSQL's protocol.
 //!
-//! A call of a prepared statement is one write and one round trip, as with `pgbench -M prepared`. Unlike `pgbench`, this
-//! client runs in the load generator of all other systems, with the same accounts, warm-up and histogram.
+//! Executing a prepared statement takes one write and one round trip, as with `pgbench -M prepared`. Unlike `pgbench`,
+//! this client uses the same load generator, accounts, warm-up and histogram as the other systems.
 
 use anyhow::{bail, ensure};
 use bytes::{Buf as _, BufMut as _, BytesMut};
@@ -10,19 +10,19 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Kinds of the client's messages.
+/// Type bytes of frontend (client) messages.
 const PASSWORD: u8 = b'p';
 const QUERY: u8 = b'Q';
 const BIND: u8 = b'B';
 const EXECUTE: u8 = b'E';
 const SYNC: u8 = b'S';
 
-/// Kinds of the server's messages.
+/// Type bytes of backend (server) messages.
 const DATA_ROW: u8 = b'D';
 const ERROR: u8 = b'E';
 const READY: u8 = b'Z';
 
-/// Room for each read from the socket. A page of rows fits.
+/// Buffer capacity reserved for each socket read: enough for a page of rows.
 const READ_BYTES: usize = 4 << 10;
 
 pub(super) struct Connection {
@@ -32,12 +32,12 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Logs in as `postgres` at a server on this machine that asks for the plain password.
+    /// Connects to a local server as user `postgres`, with cleartext password authentication.
     pub(super) async fn open(port: u16, password: &str) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
         let mut connection = Self { stream, outgoing: Vec::new(), received: BytesMut::new() };
-        // The first message has no kind, and begins with the version.
+        // The startup message has no type byte, and begins with the protocol version, 3.0.
         connection.put_body(b"\0\x03\0\0user\0postgres\0\0");
         connection.put_message(PASSWORD, format!("{password}\0").as_bytes());
         connection.exchange().await?;
@@ -53,7 +53,7 @@ impl Connection {
     /// Like [`Self::query`], for a prepared statement whose parameters have the type `int`.
     pub(super) async fn call(&mut self, statement: &str, arguments: &[usize]) -> anyhow::Result<Option<BytesMut>> {
         let mut bind = Vec::with_capacity(64);
-        bind.put_u8(0); // The portal has no name.
+        bind.put_u8(0); // The unnamed portal.
         bind.put_slice(statement.as_bytes());
         bind.put_u8(0);
         bind.put_slice(&[0, 1, 0, 1]); // All arguments are binary.
@@ -64,7 +64,7 @@ impl Connection {
         }
         bind.put_u16(0); // Results are text.
         self.put_message(BIND, &bind);
-        self.put_message(EXECUTE, &[0; 5]); // All rows of the portal without a name.
+        self.put_message(EXECUTE, &[0; 5]); // The unnamed portal, with no row limit.
         self.put_message(SYNC, &[]);
         self.exchange().await
     }
@@ -79,33 +79,33 @@ impl Connection {
         self.outgoing.put_slice(body);
     }
 
-    /// Sends the queued messages, and reads until the server is ready again, which it is only after the commit.
+    /// Sends the queued messages, and reads until `ReadyForQuery`, which the server sends only after the commit.
     async fn exchange(&mut self) -> anyhow::Result<Option<BytesMut>> {
         self.stream.write_all(&self.outgoing).await?;
         self.outgoing.clear();
-        let mut answer = Answer::default();
-        while !answer.decode(&mut self.received)? {
+        let mut result = QueryResult::default();
+        while !result.decode(&mut self.received)? {
             self.received.reserve(READ_BYTES);
             if self.stream.read_buf(&mut self.received).await? == 0 {
-                bail!(answer.error.unwrap_or_else(|| "the server has closed the connection".to_owned()));
+                bail!(result.error.unwrap_or_else(|| "the server has closed the connection".to_owned()));
             }
         }
-        match answer.error {
+        match result.error {
             Some(error) => bail!(error),
-            None => Ok(answer.value),
+            None => Ok(result.value),
         }
     }
 }
 
-/// What the server has answered so far.
+/// The last row's value and any error that the server has sent for the current statement.
 #[derive(Default)]
-struct Answer {
+struct QueryResult {
     value: Option<BytesMut>,
     error: Option<String>,
 }
 
-impl Answer {
-    /// Consumes the complete messages in `received`. Returns whether the answer has ended.
+impl QueryResult {
+    /// Consumes the complete messages in `received`. Returns true at `ReadyForQuery`, which ends the response.
     fn decode(&mut self, received: &mut BytesMut) -> anyhow::Result<bool> {
         while let Some(mut head) = received.get(..5) {
             let (kind, length) = (head.get_u8(), head.get_u32() as usize);
@@ -115,7 +115,7 @@ impl Answer {
             }
             let mut body = received.split_to(1 + length).split_off(5);
             match kind {
-                // The number of columns and the length of the first one precede its value.
+                // Skip the column count (2 bytes) and the first column's length (4 bytes).
                 DATA_ROW => self.value = Some(body.split_off(body.len().min(6))),
                 ERROR => {
                     let text = body[..].split(|byte| *byte == 0).find_map(|field| field.strip_prefix(b"M"));
@@ -136,11 +136,11 @@ mod tests {
     #[test]
     fn answer_ends_with_its_last_byte_and_keeps_an_error_after_the_row() {
         let bytes = b"D\0\0\0\x0c\0\x01\0\0\0\x0242E\0\0\0\x10SERROR\0Mno\0\0Z\0\0\0\x05I";
-        let (mut answer, mut received) = (Answer::default(), BytesMut::new());
+        let (mut result, mut received) = (QueryResult::default(), BytesMut::new());
         for (index, byte) in bytes.iter().enumerate() {
             received.put_u8(*byte);
-            assert_eq!(answer.decode(&mut received).unwrap(), index + 1 == bytes.len());
+            assert_eq!(result.decode(&mut received).unwrap(), index + 1 == bytes.len());
         }
-        assert_eq!((answer.value, answer.error), (Some("42".into()), Some("no".into())));
+        assert_eq!((result.value, result.error), (Some("42".into()), Some("no".into())));
     }
 }

@@ -1,8 +1,8 @@
-//! The bank in PostgreSQL, with the durability of a majority of three: the primary and one of two standbys sync each
-//! commit before the answer.
+//! The bank workload on PostgreSQL, with the durability of a 2-of-3 quorum: the primary and one of two standbys sync
+//! each commit before it is acknowledged.
 //!
-//! A transfer is one prepared call of a stored function, so no row stays locked while a client is asked. Each client has
-//! a connection of its own. The connections last through all loads, which keeps their plans and caches warm.
+//! A transfer is one prepared call of a stored function, so no row lock is held across a client round trip. Each client
+//! has its own connection. Connections are reused across loads, which keeps their plans and caches warm.
 
 mod connection;
 mod servers;
@@ -30,11 +30,11 @@ use crate::{
     random::SeededRandom,
 };
 
-/// Limit on the clients of a load. Each is a process of the primary, so users put a pool in front of many more.
+/// Maximum number of clients in a load. Each needs a server process, so real deployments use a pooler for many more.
 pub(super) const CLIENTS_MAX: usize = 64;
 
-/// Free space in each page lets updates leave the index alone. A transfer locks the lower account first, so that it
-/// never deadlocks.
+/// The bank's schema. The fill factor allows HOT updates, which don't touch the index. A transfer locks the lower
+/// account id first, to avoid deadlocks.
 const SCHEMA: &str = "
 create table account (id int primary key, balance bigint not null check (balance >= 0)) with (fillfactor = 70);
 create function transfer(payer int, payee int, amount bigint) returns void language plpgsql as $$
@@ -52,13 +52,13 @@ prepare transfer (int, int) as select transfer($1, $2, 1);
 prepare balance (int) as select balance from account where id = $1;
 prepare page (int) as select id, balance from account where id >= $1 order by id limit 50";
 
-/// Counts the standbys that can confirm a commit, provided that commits wait for their disks.
+/// SQL that counts the synchronous streaming standbys. Yields 0 if `synchronous_commit` or `fsync` isn't `on`.
 const SYNCHRONOUS_STANDBYS: &str = "
 select count(*) from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'
   and current_setting('synchronous_commit') = 'on' and current_setting('fsync') = 'on'";
 
 pub(super) struct Postgres {
-    /// The connections that no load uses now.
+    /// Pool of idle connections.
     connections: RefCell<Vec<Connection>>,
     servers: Servers,
 }
@@ -73,7 +73,7 @@ impl Postgres {
             admin.query(sql).await?;
         }
         let mut connections = Vec::new();
-        // The last connection is for a lone writer.
+        // Open one extra connection for the writer of `Load::has_lone_writer`.
         for _ in 0..=CLIENTS_MAX {
             let mut connection = servers.connect().await?;
             connection.query(STATEMENTS).await?;
@@ -102,7 +102,8 @@ impl OtherSystem for Postgres {
             let client =
                 |(number, connection)| BankClient { connection, accounts, random: SeededRandom::new(number, 0) };
             let running = load::run_clients(load, (0..).zip(connections).map(client).collect(), done);
-            // Single calls have no deadline, because a hot account's lock can keep one waiting throughout the load.
+            // Time out the whole load, not single calls, because a hot account's lock can block a call throughout the
+            // load.
             let limit = WARM_UP + Duration::from_secs_f64(load.seconds) + DEADLINE;
             let (measured, clients) = tokio::time::timeout(limit, running).await.context("a call got no answer")??;
             self.connections.borrow_mut().extend(clients.into_iter().map(|client| client.connection));

@@ -1,6 +1,6 @@
 //! Creates, starts and removes PostgreSQL servers on this machine.
 //!
-//! The servers listen only on 127.0.0.1, and want a random password, because their superuser can run programs.
+//! The servers listen only on 127.0.0.1, and require a random password, because their superuser can run programs.
 
 use std::{
     fs::{self, File, Permissions},
@@ -23,7 +23,7 @@ use crate::bench::against::processes::{Processes, find_program};
 /// Names of the servers and of their data folders. The first server is the primary.
 const NAMES: [&str; 3] = ["primary", "standby1", "standby2"];
 
-/// Settings that differ from the defaults. The buffers hold all data, and the log grows without forcing a checkpoint.
+/// Non-default PostgreSQL settings. The buffers hold all data, and the WAL can grow without forcing a checkpoint.
 const SETTINGS: &str = "
 listen_addresses = '127.0.0.1'
 unix_socket_directories = ''
@@ -32,23 +32,24 @@ max_wal_size = 4GB
 synchronous_standby_names = 'ANY 1 (*)'
 ";
 
-/// Makes a server end its processes and free its shared memory at once. After SIGKILL both would stay.
+/// PostgreSQL's immediate shutdown signal. Unlike SIGKILL, it also stops child processes and frees shared memory.
 const IMMEDIATE_SHUTDOWN: Signal = Signal::QUIT;
 
-/// A primary and two standbys. When this is dropped they end, and only their logs stay.
+/// A PostgreSQL primary and two standbys. Dropping this stops them and deletes their data, but keeps their logs.
 pub(super) struct Servers {
     processes: Processes,
     /// The folder of PostgreSQL's programs.
     programs: PathBuf,
     dir: PathBuf,
-    /// The user and group of the servers, if these differ from those of this process.
+    /// The uid and gid that the servers run as, if this process is root.
     owner: Option<(u32, u32)>,
     ports: Vec<u16>,
     password: String,
 }
 
 impl Servers {
-    /// Starts the servers in the new folder `dir`, whose parent must belong to this measurement too.
+    /// Creates `dir`, and starts the servers in it. The parent of `dir` must be private to this benchmark, because its
+    /// permissions may be changed.
     pub(super) async fn start(dir: &Path) -> anyhow::Result<Self> {
         let random = || getrandom::u64().context("no random bytes");
         let mut servers = Self {
@@ -85,7 +86,7 @@ impl Servers {
         Connection::open(self.ports[0], &self.password).await
     }
 
-    /// The first process of each server, which starts all of its others.
+    /// Process id of each server's postmaster, the parent of its other processes.
     pub(super) fn pids(&self) -> Vec<u32> {
         self.processes.pids()
     }
@@ -116,7 +117,7 @@ impl Servers {
     fn start_server(&mut self, index: usize) -> anyhow::Result<()> {
         let mut server = self.command("postgres");
         server.args(["-D", NAMES[index], "-p", &self.ports[index].to_string()]);
-        // The server also ends if this process is killed, or loses its terminal.
+        // Set a parent-death signal, so that the server also stops if this process is killed.
         // SAFETY: the closure makes one system call, and neither allocates nor locks.
         #[cfg(target_os = "linux")]
         unsafe {
@@ -125,8 +126,8 @@ impl Servers {
         self.processes.start(&mut server, &self.dir.join(format!("{}.log", NAMES[index])))
     }
 
-    /// Prepares a program of PostgreSQL. It gets neither Ctrl-C, which this process handles, nor variables such as
-    /// `PGHOSTADDR`, which could lead it to another server.
+    /// Builds a command for a PostgreSQL program. It has its own process group, so Ctrl-C doesn't reach it, and a
+    /// cleared environment, so variables such as `PGHOSTADDR` can't redirect it to another server.
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.programs.join(program));
         command.current_dir(&self.dir).env_clear().env("LC_ALL", "C").process_group(0);
@@ -146,14 +147,15 @@ impl Drop for Servers {
     }
 }
 
-/// Returns the ids of a user and a group as which root can run PostgreSQL.
+/// Returns the uid and gid of `postgres` or `nobody`, because PostgreSQL refuses to run as root.
 fn find_unprivileged_user() -> anyhow::Result<(u32, u32)> {
     let id = |flag, user| run(Command::new("id").args([flag, user])).ok()?.trim().parse().ok();
     let found = ["postgres", "nobody"].into_iter().find_map(|user| id("-u", user).zip(id("-g", user)));
     found.context("PostgreSQL refuses root, and `id` finds no user postgres or nobody; run this as another user")
 }
 
-/// Runs a program, and returns its output. Blocks, so that an interruption never removes a folder that is being filled.
+/// Runs `command`, and returns its stdout. Blocks on purpose, so that cancellation can't remove a directory that is
+/// still being written.
 fn run(command: &mut Command) -> anyhow::Result<String> {
     let program = command.get_program().display().to_string();
     let output = command.output().with_context(|| format!("can't run {program}"))?;

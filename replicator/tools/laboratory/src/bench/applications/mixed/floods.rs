@@ -1,4 +1,4 @@
-//! The busy callers of the mixed load. Each goes on until its future is dropped.
+//! The heavy background callers of the mixed load. Each runs until its future is dropped.
 
 use std::{cell::Cell, time::Duration};
 
@@ -15,20 +15,20 @@ use super::{
     Connection, FLOOD_DEADLINE, Figures, REGISTER, check_answer, encode, orders_query, parse_id, place_request,
 };
 
-/// How many reports are in flight.
+/// Number of concurrent report queries.
 const REPORTS: u64 = 64;
-/// A report covers January 2025, which has the first 89,280 invented orders.
+/// End of the period that a report query covers: January 2025, with the first 89,280 generated orders.
 const REPORT_UNTIL_MS: u64 = 1_738_368_000_000;
-/// The pause after a report that has failed.
+/// Backoff after a failed report query.
 const REPORT_BACKOFF: Duration = Duration::from_millis(100);
 /// How many imports run at once, each in its own session.
 const IMPORTS: usize = 8;
-/// How many orders an import has. All are in flight at once.
+/// Number of orders per import, all pipelined at once.
 const IMPORT_ORDERS: usize = 512;
 /// How many live queries stay open. All read the table that the imports change.
 const LIVE_QUERIES: u64 = 1_000;
 
-/// The calls of the floods that have ended.
+/// Counts of the background callers' completed calls.
 #[derive(Default)]
 pub(super) struct FloodCounts {
     reports: Cell<u64>,
@@ -53,7 +53,8 @@ impl FloodCounts {
     }
 }
 
-/// Returns a report. All have the same cost, but differ by `number`, so that a node can't share their results.
+/// Returns an expensive report query. `number` makes it unique without changing its cost, so a node can't share results
+/// between callers.
 fn report_query(number: u64) -> Bytes {
     encode(json!({ "turnover": { "from_ms": number, "until_ms": REPORT_UNTIL_MS } }))
 }
@@ -80,7 +81,7 @@ pub(super) async fn send_imports(client: &Client, counts: &FloodCounts) -> anyho
     try_join_all((0..IMPORTS).map(|_| repeat_import(client, counts))).await.map(drop)
 }
 
-/// Imports the orders of a new customer and erases them, again and again. So the state keeps its size in a long run.
+/// Repeatedly imports a new customer's orders and erases them, so that the state doesn't grow in a long run.
 async fn repeat_import(client: &Client, counts: &FloodCounts) -> anyhow::Result<()> {
     let session = client.open_session(None).await?;
     let pipeline = session.pipeline(IMPORT_ORDERS).await?;
@@ -99,7 +100,7 @@ async fn repeat_import(client: &Client, counts: &FloodCounts) -> anyhow::Result<
     }
 }
 
-/// Watches one report and the orders of many customers, and waits for the first results.
+/// Opens live queries for one report and many customers' orders, and waits for their initial results.
 pub(super) async fn open_live_queries(node: &mut Connection) -> anyhow::Result<Streaming<pb::WatchResponse>> {
     let queries = (0..LIVE_QUERIES).map(|number| {
         let request = if number == 0 { report_query(0) } else { orders_query(number) };
@@ -112,7 +113,7 @@ pub(super) async fn open_live_queries(node: &mut Connection) -> anyhow::Result<S
     Ok(results)
 }
 
-/// Waits for the next answer to a live query. An error of the node is returned as a [`tonic::Status`].
+/// Waits for the next live query result. An error from the node is returned as a [`tonic::Status`].
 pub(super) async fn next_live_answer(results: &mut Streaming<pb::WatchResponse>) -> anyhow::Result<()> {
     loop {
         match results.message().await?.context("the live queries have ended")?.result {
@@ -125,7 +126,8 @@ pub(super) async fn next_live_answer(results: &mut Streaming<pb::WatchResponse>)
     }
 }
 
-/// Keeps the live queries open. Single evaluations may fail, for example for lack of memory.
+/// Discards live query results until the stream ends. Ignores errors of single evaluations, such as running out of
+/// memory.
 pub(super) async fn drain_live_results(mut results: Streaming<pb::WatchResponse>) -> anyhow::Result<()> {
     while results.message().await.context("the live queries have failed")?.is_some() {}
     bail!("the live queries have ended")

@@ -1,7 +1,7 @@
-//! All kinds of work at once, on the shop with tables: what do the floods of some callers cost a quiet one?
+//! The mixed load on the `shop-tables` service: measures how heavy callers affect a light ("quiet") caller's latency.
 //!
-//! A node tells callers without a user apart by their addresses, so each caller connects from its own loopback address.
-//! The importer uses the client library, and thus 127.0.0.1.
+//! A node identifies anonymous callers by IP address, so each caller connects from its own loopback address. The
+//! importer uses the client library, and thus 127.0.0.1.
 
 mod floods;
 mod quiet;
@@ -27,19 +27,19 @@ const REPORTER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const WATCHER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 const QUIET_CALLER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 4);
 
-/// How many orders one request adds before the measurement.
+/// Orders generated per request during setup.
 const FILL_ORDERS: u32 = 2_000;
-/// How many orders the quiet caller's page has.
+/// Number of orders that the quiet caller's page query returns.
 const PAGE_ROWS: usize = 150;
-/// How long the floods run before the measurement, so that the node's queues are full.
+/// How long the background load runs before the measurement, so that the node's queues are full.
 const SETTLING: Duration = Duration::from_secs(1);
-/// The time limit of all calls but those of the quiet caller.
+/// Timeout for the background callers' calls.
 const FLOOD_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Adds a customer, and returns the id.
+/// Request that registers a customer, and returns the customer's id.
 const REGISTER: &str = r#"{"register":{"name":"Ann Miller","email":"ann@example.com","country":"GB"}}"#;
 
-/// A connection to a node. Unlike the client library, it repeats no call, so each refusal is seen.
+/// A raw gRPC client. Unlike the client library, it never retries, so every rejection is visible.
 type Connection = ReplicatorServiceClient<Channel>;
 
 pub(super) async fn measure(cluster: &Cluster, primary: usize, orders: u32, seconds: f64) -> anyhow::Result<Figures> {
@@ -86,7 +86,7 @@ async fn connect(address: &str, from: Ipv4Addr) -> anyhow::Result<Connection> {
     Ok(ReplicatorServiceClient::new(channel))
 }
 
-/// Adds invented orders, and a customer with a page of orders. Returns the id of this customer.
+/// Generates `orders` orders, and registers a customer with `PAGE_ROWS` more. Returns that customer's id.
 async fn fill_shop(client: &Client, orders: u32) -> anyhow::Result<u64> {
     let session = client.open_session(None).await?;
     for filled in (0..orders).step_by(FILL_ORDERS as usize) {
@@ -100,7 +100,7 @@ async fn fill_shop(client: &Client, orders: u32) -> anyhow::Result<u64> {
     Ok(customer)
 }
 
-/// Returns a request that places an order, and is answered with its id.
+/// Returns a request that places an order. The response is the order's id.
 fn place_request(customer: u64) -> Bytes {
     let lines = json!([{ "sku": "sku-1", "count": 1, "cents": 209 }]);
     encode(json!({ "place": { "customer": customer, "address": "Mill Lane 1", "lines": lines } }))
@@ -114,7 +114,7 @@ fn encode(call: Value) -> Bytes {
     call.to_string().into()
 }
 
-/// Fails if the module's answer is an error.
+/// Fails unless the module's response is `{"ok": …}`.
 fn check_answer(answer: &[u8]) -> anyhow::Result<()> {
     let is_ok = answer.starts_with(br#"{"ok""#);
     ensure!(is_ok, "the module answered {}", String::from_utf8_lossy(answer));

@@ -1,4 +1,5 @@
-//! The quiet caller of the mixed load. It has at most one write, one page and one live query under way.
+//! The light ("quiet") caller of the mixed load. It runs three sequential probes concurrently: a write, a page query
+//! and a live query.
 
 use std::{
     cell::Cell,
@@ -19,7 +20,7 @@ use crate::bench::{applications::quantile_ms, load::DEADLINE};
 
 /// The pause between two probes of one kind.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The customer who gets the new orders. No query lists them, so no answer grows during a run.
+/// The customer for whom the probes place orders. No query lists these orders, so no response grows during a run.
 const BUYER: u64 = 0;
 
 /// An action whose latency is measured.
@@ -38,7 +39,7 @@ struct OpenSession {
 
 pub(super) struct QuietCaller {
     node: Connection,
-    /// The customer whose orders fill a page.
+    /// The customer whose orders the page probe queries.
     page_customer: u64,
     /// How many probes got an error from the node.
     refusals: Cell<u32>,
@@ -68,7 +69,7 @@ impl QuietCaller {
         Ok(figures)
     }
 
-    /// Repeats a probe until `end`, and returns the latencies. One that fails counts with its whole time limit.
+    /// Repeats `probe` until `end`, and returns the latencies. A rejected or timed-out probe counts as `DEADLINE`.
     async fn repeat_probe(&self, probe: Probe, end: Instant) -> anyhow::Result<Vec<Duration>> {
         let (mut session, mut times) = (None, Vec::new());
         let count_failure = |count: &Cell<u32>| {
@@ -100,7 +101,7 @@ impl QuietCaller {
                 check_answer(&node.query(query).await?.into_inner().response)?;
                 Ok(sent.elapsed())
             }
-            // Watches a new order and pays it. The time runs from sending the payment until the result shows it.
+            // Watch a new order, pay it, and measure the time from sending the payment to receiving the update.
             Probe::LiveResult => {
                 let (_, placed) = self.write(session, place_request(BUYER)).await?;
                 let order = parse_id(&placed)?;
@@ -116,8 +117,8 @@ impl QuietCaller {
         }
     }
 
-    /// Sends a request once, and returns when it was sent and its answer. After a failure the next sequence number is
-    /// unknown, so `session` stays None, and the next write opens a new one.
+    /// Sends a request without retries, and returns its send time and response. After a failure the next sequence
+    /// number is unknown, so `session` stays `None`, and the next write opens a new session.
     async fn write(&self, session: &mut Option<OpenSession>, request: Bytes) -> anyhow::Result<(Instant, Bytes)> {
         let mut node = self.node.clone();
         let OpenSession { id, next_sequence: sequence } = match session.take() {
