@@ -1,4 +1,4 @@
-//! Where and when the attempts of a call begin, and what their failures have shown.
+//! Retry state of a call: node selection, backoff, timeouts and the failures seen so far.
 
 use std::{
     future::{Future, poll_fn},
@@ -21,29 +21,29 @@ use crate::{
     retry::{self, Retry},
 };
 
-/// The first pause between two attempts. Each pause is twice as long as the previous one.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-/// The longest pause between two attempts. An election takes 450 to 600 ms, so a longer pause would only delay the
-/// recovery.
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
-/// The longest pause that a node can ask for.
-const LONGEST_ASKED_PAUSE: Duration = Duration::from_secs(60);
-/// The longest time until an attempt is overdue. It ends nothing: it only lets the next attempt begin.
-const LONGEST_ATTEMPT: Duration = Duration::from_secs(30);
-/// The longest wait: 30 years. An `Instant` may overflow if much more is added.
-const LONGEST_WAIT: Duration = Duration::from_secs(30 * 365 * 86_400);
+/// Initial backoff between two attempts. The backoff doubles with each failure.
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+/// Cap on the backoff. A leader election takes 450 to 600 ms, so a longer backoff would only delay recovery.
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// Cap on the `retry_after_ms` that a node can request in an error.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// Cap on the doubling of the attempt timeout. A timed-out attempt isn't cancelled; the next attempt starts beside it.
+const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// Cap on all timeouts: 30 years. Adding much more to an `Instant` may overflow.
+const WAIT_MAX: Duration = Duration::from_secs(30 * 365 * 86_400);
 
-/// Returns the instant `limit` from now, or [`LONGEST_WAIT`] from now if that is earlier.
+/// Returns `now + min(limit, WAIT_MAX)`.
 pub(crate) fn after(limit: Duration) -> Instant {
-    Instant::now() + limit.min(LONGEST_WAIT)
+    Instant::now() + limit.min(WAIT_MAX)
 }
 
-/// Returns the end of the longest pause, with jitter, so that many callers don't all return at the same moment.
+/// Returns `now + BACKOFF_MAX + jitter`. The jitter keeps many callers from retrying at the same moment.
 pub(crate) fn after_longest_pause() -> Instant {
-    after(LONGEST_PAUSE + jitter(LONGEST_PAUSE / 2))
+    after(BACKOFF_MAX + jitter(BACKOFF_MAX / 2))
 }
 
-/// Waits until one of `futures` is ready, and removes it. Waits for ever if there is none.
+/// Waits until one of `futures` is ready, removes it, and returns its key and output. Never completes if `futures` is
+/// empty.
 pub(crate) async fn first_ready<K, F: Future + Unpin>(futures: &mut Vec<(K, F)>) -> (K, F::Output) {
     poll_fn(|context| {
         for at in 0..futures.len() {
@@ -56,34 +56,33 @@ pub(crate) async fn first_ready<K, F: Future + Unpin>(futures: &mut Vec<(K, F)>)
     .await
 }
 
-/// The node of an attempt, and the connection to it.
+/// The node that an attempt is sent to, and the connection to that node.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) node: NodeRef,
     pub(crate) link: Arc<Link>,
 }
 
-/// Retries one call, or reopens one stream: chooses the nodes and the pauses, and remembers the failures.
+/// Retry state of one call or stream: chooses the next node and the backoff, and records failures.
 pub(crate) struct Attempts<'a> {
     pub(crate) pool: &'a Pool,
     route: Route,
     pause: Duration,
-    /// No attempt begins before this time.
+    /// End of the current backoff. No attempt starts earlier.
     paused_until: Instant,
     pub(crate) began: Instant,
-    /// How many attempts have timed out. Each doubles the time of the next, so that a slow cluster doesn't get more
-    /// copies than it can answer.
+    /// Number of timed-out attempts. Each doubles the next timeout, so that retries don't overload a slow cluster.
     timeout_count: u32,
     attempt_count: u32,
     /// Whether a failed attempt may have executed the request.
     pub(crate) unknown: bool,
-    /// The last failure for which a node gave a reason. If none did, the last failure.
+    /// The last failure with an `ErrorReason` from a node, or else the last failure.
     cause: Option<Box<Status>>,
     /// The connections that are being opened, at most one for each node.
     connecting: Vec<(NodeRef, Shared<Connecting>)>,
-    /// The node of the newest attempt and when that began, while it waits for its connection.
+    /// The node and start time of the newest attempt, while that attempt is still connecting.
     awaited: Option<(NodeRef, Instant)>,
-    /// The nodes that refused the request because it belongs to another history of the cluster.
+    /// The nodes that rejected the request with [`Error::LineageMismatch`].
     foreign: Vec<NodeRef>,
 }
 
@@ -93,7 +92,7 @@ impl<'a> Attempts<'a> {
         Self {
             pool,
             route: Route::new(pool),
-            pause: FIRST_PAUSE,
+            pause: BACKOFF_MIN,
             paused_until: began,
             began,
             timeout_count: 0,
@@ -106,14 +105,14 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Takes one step towards a connection for the next attempt, and returns the connection if there is one. If a node
-    /// is slow to accept, the next one is tried too, and the first connection counts. After `last_start` only the
-    /// call's first attempt begins.
+    /// Makes progress towards a connection for the next attempt. Returns `None` if the caller must call again. If a
+    /// node is slow to accept, the next node is dialed too, and the first connection wins. After `last_start`, no retry
+    /// starts.
     ///
-    /// Can be dropped before it returns, as in `select!`.
+    /// Cancel safe.
     pub(crate) async fn connect_next(&mut self, kind: LinkKind, last_start: Instant) -> Option<Target> {
-        let patience = self.pool.connect_timeout.min(self.pool.attempt_timeout).min(LONGEST_WAIT);
-        let start = self.awaited.map_or(self.paused_until, |(_, since)| self.paused_until.max(since + patience));
+        let hedge_delay = self.pool.connect_timeout.min(self.pool.attempt_timeout).min(WAIT_MAX);
+        let start = self.awaited.map_or(self.paused_until, |(_, since)| self.paused_until.max(since + hedge_delay));
         let now = Instant::now();
         let may_start = !self.has_begun() || start.max(now) < last_start;
         let start = async {
@@ -132,12 +131,13 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Begins the first attempt of a small call, unless a pause is due. Returns the connection if it is open already.
+    /// Fast path: starts the first attempt of a small call, unless a backoff is pending. Returns the target if its
+    /// connection is already open.
     pub(crate) fn begin_at_once(&mut self) -> Option<Target> {
         if self.has_begun() || self.paused_until > self.began { None } else { self.begin(LinkKind::General) }
     }
 
-    /// Chooses the next node. Returns its connection, or begins to open one.
+    /// Chooses the next node. Returns its open connection, or starts connecting and returns `None`.
     fn begin(&mut self, kind: LinkKind) -> Option<Target> {
         if let Some((slow, _)) = self.awaited.take() {
             self.pool.failed(slow, None);
@@ -159,15 +159,15 @@ impl<'a> Attempts<'a> {
         self.attempt_count > 0
     }
 
-    /// When the attempt that waits for its connection is overdue, if there is one.
+    /// Returns the time at which the attempt that is still connecting times out, if there is such an attempt.
     pub(crate) fn connecting_until(&self) -> Option<Instant> {
-        self.awaited.map(|(_, since)| since + self.pool.attempt_timeout.min(LONGEST_WAIT))
+        self.awaited.map(|(_, since)| since + self.pool.attempt_timeout.min(WAIT_MAX))
     }
 
-    /// When the answer is due to a request of `bytes` that is sent now.
+    /// Returns the time at which an attempt times out if its request of `bytes` is sent now.
     pub(crate) fn due(&self, bytes: usize) -> Instant {
         let first = self.pool.attempt_timeout.saturating_add(crossing_time(bytes));
-        after(first.saturating_mul(2_u32.saturating_pow(self.timeout_count)).min(LONGEST_ATTEMPT.max(first)))
+        after(first.saturating_mul(2_u32.saturating_pow(self.timeout_count)).min(ATTEMPT_TIMEOUT_MAX.max(first)))
     }
 
     /// Like [`Self::handle_failure`], for the failed attempt of request `sequence`.
@@ -176,14 +176,14 @@ impl<'a> Attempts<'a> {
         self.handle_failure(target, retry::of_call_failure(failure, sequence))
     }
 
-    /// Records the failure of an attempt. Returns the error if another attempt can't help.
+    /// Records a failed attempt and sets the backoff. Returns the error if it isn't retryable.
     pub(crate) fn handle_failure(&mut self, target: &Target, judged: Result<Retry>) -> Result<()> {
         let node = target.node;
         match judged {
             Ok(Retry { unknown, primary, cause }) => {
                 let error = pb::Error::of(&cause);
                 let asked_ms = error.as_ref().map_or(0, |error| error.retry_after_ms);
-                let asked = Duration::from_millis(asked_ms).min(LONGEST_ASKED_PAUSE);
+                let asked = Duration::from_millis(asked_ms).min(RETRY_AFTER_MAX);
                 self.paused_until = self.paused_until.max(after(asked + jitter(asked / 2)));
                 self.unknown |= unknown;
                 self.record_failure(node, error.is_none().then_some(&target.link), *cause);
@@ -192,8 +192,8 @@ impl<'a> Attempts<'a> {
                 }
                 Ok(())
             }
-            // Another cluster may have taken over one of the addresses. So every node is asked before the caller learns
-            // that its session belongs to an earlier history.
+            // Another cluster may have taken over one of the addresses, so try every node before reporting the lineage
+            // mismatch to the caller.
             Err(Error::LineageMismatch { message })
                 if !self.foreign.contains(&node) && self.route.has_untried(self.pool) =>
             {
@@ -202,15 +202,15 @@ impl<'a> Attempts<'a> {
                 Ok(())
             }
             Err(error) => {
-                // A refusal is an answer too: the node works.
+                // A rejection still shows that the node is healthy.
                 self.answered(target);
                 Err(error)
             }
         }
     }
 
-    /// Records that an attempt has no answer in time. `whole`: the attempt had its full timeout, so new calls avoid its
-    /// connection. A shorter attempt, cut by the call's deadline, proves nothing about the connection.
+    /// Records a timed-out attempt. `whole` is true if the attempt had its full timeout; new calls then avoid its
+    /// connection. An attempt cut short by the call's deadline proves nothing about the connection.
     pub(crate) fn timed_out(&mut self, Target { node, link }: &Target, whole: bool) {
         self.timeout_count += 1;
         let status = Status::deadline_exceeded(format!("{} did not answer in time", self.pool.address(*node)));
@@ -228,21 +228,21 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Delays the next attempt, unless it is delayed already: all requests of a stream fail together.
+    /// Starts a backoff, unless one is running. All requests on a stream fail together, and should back off only once.
     pub(crate) fn pause(&mut self) {
         if self.paused_until <= Instant::now() {
             self.paused_until = after(self.next_pause());
         }
     }
 
-    /// Returns the next pause, with jitter, so that the clients of a failed node don't all return at the same moment.
+    /// Returns the next backoff, with jitter, so that the clients of a failed node don't all retry at the same moment.
     fn next_pause(&mut self) -> Duration {
         let half = self.pause / 2;
-        self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+        self.pause = (self.pause * 2).min(BACKOFF_MAX);
         half + jitter(half)
     }
 
-    /// Records that `target` has answered, so that later calls go there, and stops connecting to other nodes.
+    /// Records that `target` has responded, so that later calls prefer it, and stops connecting to other nodes.
     pub(crate) fn answered(&mut self, target: &Target) {
         self.pool.answered(target.node);
         if self.timeout_count > 0 {
@@ -252,11 +252,11 @@ impl<'a> Attempts<'a> {
         self.awaited = None;
     }
 
-    /// Resets the pauses, timeouts and counts, because `target` has answered.
+    /// Resets the backoff, timeout and attempt count after a successful response from `target`.
     pub(crate) fn succeeded(&mut self, target: &Target) {
         self.answered(target);
         self.cause = None;
-        self.pause = FIRST_PAUSE;
+        self.pause = BACKOFF_MIN;
         self.timeout_count = 0;
         self.began = Instant::now();
         self.attempt_count = 0;
@@ -274,7 +274,7 @@ impl<'a> Attempts<'a> {
         })
     }
 
-    /// [`unknown_despite`] for this call.
+    /// Calls [`unknown_despite`] with this call's start time.
     pub(crate) fn unknown_despite(&self, refusal: &Error, sequence: u64) -> Error {
         unknown_despite(refusal, sequence, self.began)
     }
@@ -295,7 +295,8 @@ fn jitter(max: Duration) -> Duration {
     Duration::from_micros(random() % (max.as_micros() as u64 + 1))
 }
 
-/// The error of a request that was refused, while an earlier attempt may still execute it.
+/// Builds [`Error::OutcomeUnknown`] for a request whose retry was rejected, while an earlier attempt may still execute
+/// it.
 pub(crate) fn unknown_despite(refusal: &Error, sequence: u64, began: Instant) -> Error {
     let cause = Status::unavailable(format!("an attempt had no answer, and a later one was refused: {refusal}"));
     Error::OutcomeUnknown { sequence: Sequence(sequence), waited: began.elapsed(), cause: Box::new(cause) }
@@ -318,11 +319,11 @@ pub(crate) mod tests {
     fn retry_delay_doubles_up_to_its_maximum() {
         let session = unreachable();
         let mut attempts = Attempts::new(session.client().pool());
-        let mut longest = FIRST_PAUSE;
+        let mut longest = BACKOFF_MIN;
         for _ in 0..20 {
             let pause = attempts.next_pause();
             assert!(pause >= longest / 2 && pause <= longest, "{pause:?} at {longest:?}");
-            longest = (longest * 2).min(LONGEST_PAUSE);
+            longest = (longest * 2).min(BACKOFF_MAX);
         }
     }
 
@@ -335,7 +336,7 @@ pub(crate) mod tests {
             pb::Error { reason: ErrorReason::Overloaded.into(), code: 8, retry_after_ms: 800, ..Default::default() };
         attempts.handle_call_failure(&target(pool), CallFailure::Refused(Box::new(busy)), 1).unwrap();
         assert!((800..=1_200).contains(&(attempts.paused_until - Instant::now()).as_millis()));
-        assert!(attempts.next_pause() <= LONGEST_PAUSE && !attempts.unknown);
+        assert!(attempts.next_pause() <= BACKOFF_MAX && !attempts.unknown);
     }
 
     #[tokio::test]

@@ -1,8 +1,8 @@
-//! One call, which is tried at one node after another until it succeeds, is refused, or reaches its deadline.
+//! Sends a call to one node after another, until it succeeds, is rejected, or reaches its deadline.
 //!
-//! Each attempt is a unary call, or a request on a stream that calls share ([`crate::lane`]). A stream costs less, but
-//! can't carry everything: a vote asks each replica separately, a large request would delay the others, and proxies
-//! between a client and its nodes may cut or buffer long streams. So both ways exist, and [`race()`] retries for both.
+//! Each attempt is a unary RPC, or a request on a multiplexed stream ([`crate::lane`]). A stream is cheaper, but not
+//! always usable: a vote contacts each replica separately, a large request would block the others, and proxies may cut
+//! or buffer long-lived streams. [`race()`] does the retries for both kinds.
 
 use std::{future::Future, sync::Arc};
 
@@ -18,59 +18,59 @@ use crate::{
     lane::{CallFailure, SHARED_BYTES_MAX, Traffic},
     link::Link,
     pool::Pool,
-    race::{Attempt, PendingAnswer, Terms, race},
+    race::{Attempt, CallOptions, PendingResponse, race},
 };
 
-/// Makes a small unary call at one node after another. `sequence` is as in [`Terms`].
+/// Makes a small unary call, with retries across nodes. `sequence` is as in [`CallOptions`].
 pub(crate) async fn call<T, F, Fut>(client: &Client, sequence: Option<u64>, operation: F) -> Result<T>
 where
     T: 'static,
     F: FnMut(CallChannel) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>> + Send + 'static,
 {
-    call_in(client.pool(), Terms::new(after(client.deadline()), sequence), operation).await
+    call_in(client.pool(), CallOptions::new(after(client.deadline()), sequence), operation).await
 }
 
-/// Makes a unary call at one node of `pool` after another.
-pub(crate) async fn call_in<T, F, Fut>(pool: &Pool, terms: Terms<'_>, mut operation: F) -> Result<T>
+/// Makes a unary call, with retries across the nodes of `pool`.
+pub(crate) async fn call_in<T, F, Fut>(pool: &Pool, options: CallOptions<'_>, mut operation: F) -> Result<T>
 where
     T: 'static,
     F: FnMut(CallChannel) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>> + Send + 'static,
 {
-    let ask = |link: Arc<Link>, due| Attempt::wait(due, unary(operation(link.channel().until(terms.deadline))));
-    race(&mut Attempts::new(pool), terms, ask).await.map(|(_, answer)| answer)
+    let ask = |link: Arc<Link>, due| Attempt::wait(due, unary(operation(link.channel().until(options.deadline))));
+    race(&mut Attempts::new(pool), options, ask).await.map(|(_, answer)| answer)
 }
 
-/// Converts a unary call to the answer of an attempt.
+/// Boxes a unary gRPC call as a [`PendingResponse`].
 pub(crate) fn unary<T: 'static>(
     call: impl Future<Output = Result<Response<T>, Status>> + Send + 'static,
-) -> PendingAnswer<T> {
+) -> PendingResponse<T> {
     call.map(|answer| answer.map(Response::into_inner).map_err(CallFailure::Status)).boxed()
 }
 
-/// Sends `request` to one node after another: over a stream that calls share, or as a unary call if the request is
-/// large or the client doesn't use streams now.
+/// Sends `request`, with retries across nodes. Uses a multiplexed stream, or a unary RPC if the request is large or the
+/// client isn't using streams.
 pub(crate) async fn send<T: Traffic>(
     client: &Client,
     deadline: Instant,
     sequence: Option<u64>,
     request: &T::Request,
-) -> Result<T::Answer> {
-    let terms = Terms { bytes: T::bytes(request), ..Terms::new(deadline, sequence) };
-    let streams = if terms.bytes <= SHARED_BYTES_MAX { client.streams() } else { Some(false) };
+) -> Result<T::Response> {
+    let options = CallOptions { bytes: T::bytes(request), ..CallOptions::new(deadline, sequence) };
+    let streams = if options.bytes <= SHARED_BYTES_MAX { client.streams() } else { Some(false) };
     let ask = |link, due| send_once::<T>(link, streams, request, due, deadline);
-    race(&mut Attempts::new(client.pool()), terms, ask).await.map(|(_, answer)| answer)
+    race(&mut Attempts::new(client.pool()), options, ask).await.map(|(_, answer)| answer)
 }
 
-/// Makes one attempt of [`send`]. `streams` is as [`Client::streams`].
+/// Makes one attempt of [`send`]. `streams` is as in [`Client::streams`].
 async fn send_once<T: Traffic>(
     link: Arc<Link>,
     streams: Option<bool>,
     request: &T::Request,
     due: Instant,
     deadline: Instant,
-) -> Attempt<T::Answer> {
+) -> Attempt<T::Response> {
     let call_unary = || unary(T::call_unary(link.channel().until(deadline), request.clone()));
     let tracked = streams.is_none().then(|| T::optional_lane(&link).begin(&link));
     let waiting = match &tracked {
@@ -95,13 +95,13 @@ async fn send_once<T: Traffic>(
     Attempt::wait(due, answer).await
 }
 
-/// Waits for `repeat`, the unary call of a request that was sent on an optional stream before. If the stream's `late`
-/// answer comes first, the node was slow and the stream works.
+/// Waits for `repeat`, the unary retry of a request that was already sent on a stream. If the stream's `late` response
+/// arrives first, the node was merely slow, and the stream is marked as working.
 fn repeat_as_unary<T: Traffic>(
     link: Arc<Link>,
-    late: Option<PendingAnswer<T::Answer>>,
-    repeat: PendingAnswer<T::Answer>,
-) -> PendingAnswer<T::Answer> {
+    late: Option<PendingResponse<T::Response>>,
+    repeat: PendingResponse<T::Response>,
+) -> PendingResponse<T::Response> {
     Box::pin(async move {
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! The channel of a client's calls: tells the node how long to work on them, and notices long answers in transit.
+//! A wrapper of the gRPC channel that sets `grpc-timeout`, and tracks whether a large response is being received.
 
 use std::{
     sync::{Arc, Mutex},
@@ -18,21 +18,21 @@ use tonic::{
     transport::{Channel, Error},
 };
 
-/// How long a node works on a call that names no timeout, as `client.proto` says.
-const NODE_DEFAULT: Duration = Duration::from_secs(10);
-/// The greatest number in `grpc-timeout`.
+/// The timeout that a node applies to calls without `grpc-timeout`. Documented in `client.proto`.
+const NODE_DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest value that the `grpc-timeout` header allows: 8 digits.
 const TIMEOUT_MAX_S: u64 = 99_999_999;
-/// Size from which a frame counts as a part of a long answer. Shorter answers don't fill a link, so they can't explain
-/// why another answer is late.
+/// Minimum size of a data frame that counts as part of a large response. Smaller responses don't saturate a link, so
+/// they can't explain why another response is late.
 const LONG_FRAME_BYTES: usize = 4 << 10;
 
-/// A channel to a node. Clones share what they have noticed.
+/// A gRPC channel to a node. Clones share `received_at`.
 #[derive(Clone)]
 pub(crate) struct CallChannel {
     channel: Channel,
     /// The header `grpc-timeout`, if the node's default is too short.
     timeout: Option<HeaderValue>,
-    /// When the last part of a long answer arrived.
+    /// When the last frame of at least `LONG_FRAME_BYTES` arrived.
     received_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -41,15 +41,15 @@ impl CallChannel {
         Self { channel, timeout: None, received_at: Arc::default() }
     }
 
-    /// Returns a channel on the same connection whose answers are noticed separately.
+    /// Returns a channel on the same connection with its own `received_at`.
     pub(crate) fn separate(self) -> Self {
         Self::new(self.channel)
     }
 
-    /// Asks the node not to give up a unary call before `deadline`.
+    /// Sets `grpc-timeout` so that the node doesn't abandon a unary call before `deadline`.
     pub(crate) fn until(self, deadline: Instant) -> Self {
         let left = deadline.saturating_duration_since(Instant::now());
-        let timeout = (left > NODE_DEFAULT).then(|| {
+        let timeout = (left > NODE_DEFAULT_TIMEOUT).then(|| {
             // A node gives up when a tenth of the timeout is left.
             let seconds = ((left + left / 9).as_secs() + 1).min(TIMEOUT_MAX_S);
             HeaderValue::try_from(format!("{seconds}S")).expect("it is ASCII")
@@ -57,7 +57,7 @@ impl CallChannel {
         Self { timeout, ..self }
     }
 
-    /// Whether a part of a long answer has arrived within the last `period`.
+    /// Whether a frame of a large response has arrived within the last `period`.
     pub(crate) fn is_receiving(&self, period: Duration) -> bool {
         self.received_at.lock().expect("no code panics while it holds this").is_some_and(|at| at.elapsed() < period)
     }

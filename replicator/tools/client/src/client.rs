@@ -40,21 +40,20 @@ use crate::{
 
 pub use pb::Consistency;
 
-/// The largest message that the client accepts from a node: the greatest configurable `output_bytes`, and room for the
-/// fields around the answer.
+/// The largest message that the client accepts from a node: the maximum configurable `output_bytes`, plus 1 MiB for the
+/// other fields.
 pub const RECEIVED_BYTES_MAX: usize = 257 << 20;
 /// The largest message that the client sends. The cluster's limit on requests is lower.
 pub const SENT_BYTES_MAX: usize = 64 << 20;
 
 /// The default of [`ClientBuilder::deadline`].
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
-/// The most connections that are kept for [`Client::query_vote`] and [`Session::execute_vote`]. Before a further one is
-/// opened, all of them are closed.
+/// Capacity of the connection cache for [`Client::query_vote`] and [`Session::execute_vote`]. A full cache is cleared.
 const VOTERS_MAX: usize = 32;
 
 /// A client of one cluster. Cheap to clone; clones share connections.
 ///
-/// Connects on first use. Calls go to the node that answered last, and to another one if it fails.
+/// Connects on first use. Calls go to the node that responded last, and fail over to other nodes.
 ///
 /// ```no_run
 /// # async fn example() -> replicator_client::Result<()> {
@@ -79,7 +78,7 @@ pub struct Client {
 #[derive(Debug)]
 struct Shared {
     pool: Pool,
-    /// Whether calls share streams. If None, they do while several are in progress.
+    /// Whether calls are multiplexed on streams. `None` means only while there are concurrent calls.
     streams: Option<bool>,
     seen: Mutex<Seen>,
     /// The connections for [`Client::query_vote`] and [`Session::execute_vote`], by the address of the node.
@@ -88,7 +87,7 @@ struct Shared {
     has_checked_clusters: AtomicBool,
 }
 
-/// The newest state that the client has seen in an answer.
+/// The highest log index that the client has seen in a response, and the lineage (history id) of that log.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
     lineage: Lineage,
@@ -140,24 +139,24 @@ impl ClientBuilder {
         self
     }
 
-    /// How long each call is tried, including all attempts; 10 s by default.
+    /// Sets the total time limit of each call, including all retries; 10 s by default.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// How long a node may take to answer before the next one is tried; 2 s by default. Large requests get more,
-    /// and the time doubles with each attempt that exceeds it. Such an attempt stays open: its answer counts until the
-    /// call's deadline.
+    /// Sets how long a node may take to respond before the next node is tried too; 2 s by default. Large requests get
+    /// more time, and the timeout doubles whenever it expires. A timed-out attempt stays open, so its response is
+    /// accepted until the call's deadline.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt = timeout;
         self
     }
 
-    /// How long a node may take to accept a connection before the next one is tried too; 1 s by default. The connection
-    /// is given up after three times as long.
+    /// Sets how long a node may take to accept a connection before the next node is tried too; 1 s by default. The
+    /// connection attempt is abandoned after `3 * timeout`.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect = timeout;
@@ -168,9 +167,9 @@ impl ClientBuilder {
     /// Requests that are ready at the same moment then share a message, which costs a tenth of separate unary calls.
     /// [`Session::execute`] and [`Client::query`] behave the same either way.
     ///
-    /// By default, the client uses streams while several calls are in progress at once. If a stream fails, for example
-    /// because a proxy cuts it or holds its answers back, its calls continue as unary calls. With `true`, the client
-    /// always uses streams, and with `false` never.
+    /// By default, the client uses streams only while there are concurrent calls. If a stream fails, for example
+    /// because a proxy cuts or buffers it, its calls fall back to unary RPCs. With `true`, the client always uses
+    /// streams, and with `false` never.
     ///
     /// ```no_run
     /// # async fn example() -> replicator_client::Result<()> {
@@ -242,7 +241,7 @@ impl ClientBuilder {
     }
 }
 
-/// The answer to a query.
+/// The response to a read-only query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     /// The module's reply.
@@ -273,7 +272,7 @@ impl Client {
         Self { shared: Arc::clone(&self.shared), deadline }
     }
 
-    /// How long each call is tried.
+    /// Returns the total time limit of each call, including all retries.
     #[must_use]
     pub fn deadline(&self) -> Duration {
         self.deadline
@@ -285,7 +284,8 @@ impl Client {
         self.shared.pool.addresses()
     }
 
-    /// Opens a session. It expires after `ttl` of log time without a request; with `None`, after the cluster's default.
+    /// Opens a session. It expires after `ttl` without a request, measured by the timestamps in the log. `None` selects
+    /// the cluster's default.
     ///
     /// # Errors
     /// [`Error::SessionsFull`]; [`Error::SeveralClusters`]; [`Error::Unavailable`] at the deadline. If the cluster
@@ -311,7 +311,7 @@ impl Client {
         Ok(Session::resume(self, saved))
     }
 
-    /// Reads the state without changing it. The module sees the query as one of `session`, if given.
+    /// Runs a read-only query. If `session` is given, the module sees that session as the caller.
     ///
     /// [`Consistency::Session`] reflects everything that this client has seen: its own writes and earlier reads.
     ///
@@ -327,7 +327,7 @@ impl Client {
         self.query_boxed(request.into(), consistency, session).await
     }
 
-    /// Boxed for the same reason as `Session::execute_boxed`.
+    /// Boxed, so that the future is compiled once in this crate instead of in each calling crate.
     fn query_boxed<'a>(
         &'a self,
         request: Bytes,
@@ -345,14 +345,14 @@ impl Client {
         })
     }
 
-    /// Records the history and log index of an answer. `lineage`: the history to assume if the node is of an older
-    /// release, which doesn't name it.
+    /// Records the lineage and log index of a query's response. `lineage` is the fallback for nodes of older releases,
+    /// which don't report their lineage.
     pub(crate) fn saw_answer(&self, query: &pb::QueryRequest, lineage: Lineage, answer: &Result<pb::QueryResponse>) {
         match answer {
             Ok(answer) if answer.lineage != 0 => self.saw(Lineage(answer.lineage), LogIndex(answer.log_index), true),
             Ok(answer) => self.saw(lineage, LogIndex(answer.log_index), query.lineage != 0),
-            // The caller gets this error once: the state seen before belongs to an earlier history. Without a session,
-            // the next read accepts the new history.
+            // The recorded log index is from before a restore or recovery. Forget it, so that the caller gets this
+            // error only once, and the next read without a session accepts the new lineage.
             Err(Error::LineageMismatch { .. }) if query.session_id.is_empty() => {
                 let mut seen = self.shared.seen.lock().expect("no code panics while it holds this");
                 if seen.lineage == lineage {
@@ -363,7 +363,7 @@ impl Client {
         }
     }
 
-    /// Builds a query. Also returns the history to assume for its answer if the node doesn't name one.
+    /// Builds a query request. Also returns the lineage to assume if the response doesn't report one.
     pub(crate) fn query_request(
         &self,
         request: Bytes,
@@ -378,17 +378,16 @@ impl Client {
             consistency: consistency.into(),
             min_log_index: if is_relative { known.unwrap_or_default().0 } else { 0 },
             session_id: session.map(Session::id_bytes).unwrap_or_default(),
-            // Reads that depend neither on a session nor on earlier answers are correct in every history, so they name
-            // none.
+            // Reads that depend neither on a session nor on earlier responses are valid in any lineage, so they send 0.
             lineage: if is_relative || session.is_some() { lineage.0 } else { 0 },
         };
         (query, lineage)
     }
 
-    /// Subscribes to the events that the module pushes to `session` and to `topics`: those after the cursor `after`, or
-    /// only new ones.
+    /// Subscribes to the events that the module pushes to `session` and to `topics`. Starts after the cursor `after`,
+    /// or with new events if that is `None`.
     ///
-    /// Connects when first polled. If its node fails, the subscription continues at another one.
+    /// Connects when first polled. If its node fails, the subscription resumes at another node.
     #[must_use]
     pub fn subscribe<I>(&self, session: Option<&Session>, topics: I, after: Option<Cursor>) -> Subscription
     where
@@ -399,10 +398,10 @@ impl Client {
         Subscription::new(self.clone(), session_id, topics.into_iter().map(Into::into).collect(), after)
     }
 
-    /// Watches a query: returns its result now, and again after each change. The first result reflects everything that
-    /// was acknowledged before. The module sees the query as one of `session`, if given.
+    /// Watches a query: yields its result now, and again after each change. The first result reflects all previously
+    /// acknowledged writes. If `session` is given, the module sees that session as the caller.
     ///
-    /// Connects when first polled. If its node fails, the results continue at another one.
+    /// Connects when first polled. If its node fails, the query resumes at another node.
     #[must_use]
     pub fn watch(&self, request: impl Into<Bytes>, session: Option<&Session>) -> LiveQuery {
         LiveQuery::new(self.clone(), request.into(), session.map(Session::id_bytes).unwrap_or_default())
@@ -448,7 +447,7 @@ impl Client {
         }
     }
 
-    /// Connects to the node at `endpoint` for operators' calls.
+    /// Connects to the admin gRPC service of the node at `endpoint`.
     ///
     /// # Errors
     /// [`Error::InvalidEndpoint`], [`Error::Unavailable`].
@@ -457,8 +456,8 @@ impl Client {
         Ok(administration(channel))
     }
 
-    /// Like [`Client::admin`], for calls that send much data. The connection survives on a thin link, but takes a
-    /// minute to notice that its node is frozen.
+    /// Like [`Client::admin`], for large uploads. The connection's ping timeout is a minute, so it tolerates a
+    /// low-bandwidth link, but is slow to detect a frozen node.
     ///
     /// # Errors
     /// [`Error::InvalidEndpoint`], [`Error::Unavailable`].
@@ -474,13 +473,13 @@ impl Client {
         Ok(service(self.shared.pool.channel_to(endpoint, LinkKind::General).await?))
     }
 
-    /// The greatest log index seen in an answer. A [`Consistency::Session`] query reflects at least this entry.
+    /// The highest log index seen in a response. A [`Consistency::Session`] query reflects at least this entry.
     #[must_use]
     pub fn log_index_seen(&self) -> LogIndex {
         self.seen().log_index
     }
 
-    /// The greatest log index seen in the history `lineage`, if this is the client's current history.
+    /// Returns the highest log index seen, or `None` if the client's current lineage isn't `lineage`.
     pub(crate) fn seen_of(&self, lineage: Lineage) -> Option<LogIndex> {
         Some(self.seen()).filter(|seen| seen.lineage == lineage).map(|seen| seen.log_index)
     }
@@ -489,8 +488,7 @@ impl Client {
         &self.shared.pool
     }
 
-    /// The pool with which [`Client::query_vote`] and [`Session::execute_vote`] call the node at `address`. It contains
-    /// no other node.
+    /// Returns the single-node pool that [`Client::query_vote`] and [`Session::execute_vote`] use for `address`.
     pub(crate) fn voter(&self, address: &str) -> Result<Arc<Pool>> {
         let mut voters = self.shared.voters.lock().expect("no code panics while it holds this");
         if let Some(known) = voters.get(address) {
@@ -504,7 +502,7 @@ impl Client {
         Ok(voter)
     }
 
-    /// Whether calls share streams. If None, they do while several are in progress.
+    /// Whether calls are multiplexed on streams. `None` means only while there are concurrent calls.
     pub(crate) fn streams(&self) -> Option<bool> {
         self.shared.streams
     }
@@ -513,14 +511,13 @@ impl Client {
         *self.shared.seen.lock().expect("no code panics while it holds this")
     }
 
-    /// Records that the state at `log_index` of `lineage` was seen. Log indexes of different histories can't be
-    /// compared. `now`: a node has just confirmed that this is the cluster's history. Otherwise it doesn't replace a
-    /// known history.
-    pub(crate) fn saw(&self, lineage: Lineage, log_index: LogIndex, now: bool) {
+    /// Records that the client has seen `log_index` in `lineage`. Indexes of different lineages aren't comparable, so a
+    /// known lineage is replaced only if `is_current`, meaning that a node has just confirmed `lineage`.
+    pub(crate) fn saw(&self, lineage: Lineage, log_index: LogIndex, is_current: bool) {
         let mut seen = self.shared.seen.lock().expect("no code panics while it holds this");
         if seen.lineage == lineage {
             seen.log_index = seen.log_index.max(log_index);
-        } else if lineage != Lineage(0) && (now || seen.lineage == Lineage(0)) {
+        } else if lineage != Lineage(0) && (is_current || seen.lineage == Lineage(0)) {
             *seen = Seen { lineage, log_index };
         }
     }

@@ -26,13 +26,13 @@ pub enum Error {
     /// The certificate can't be used.
     #[error("{message}")]
     InvalidCertificate {
-        /// What is wrong with which certificate file.
+        /// A description of the problem, with the file's path.
         message: String,
     },
     /// No address was given.
     #[error("no endpoint was given; name at least one node as host:port")]
     NoEndpoints,
-    /// The configured addresses lead to several clusters, which don't share what is written. Nothing was sent.
+    /// The configured addresses belong to several independent clusters. Nothing was sent.
     #[error(
         "the addresses lead to {} clusters: {}. Give the addresses of one cluster only; `replicator status` shows which node belongs to which",
         clusters.len(),
@@ -45,29 +45,29 @@ pub enum Error {
     /// No node could serve the call before the deadline. The request had no effect.
     #[error("{}{}", attempts_made(*waited, *attempts, endpoints), message_of(.cause))]
     Unavailable {
-        /// How long the call was tried.
+        /// How long the call was retried.
         waited: Duration,
         /// How many attempts were made.
         attempts: u32,
         /// The nodes tried, separated by commas.
         endpoints: String,
-        /// The last failure for which a node gave a reason. If none did, the last failure.
+        /// The last failure with an [`ErrorReason`] from a node, or else the last failure.
         cause: Box<Status>,
     },
-    /// The request was sent, but no answer arrived before the deadline: it may have been executed, or may be executed
-    /// later. The session repeats it under the same sequence number before its next request.
-    /// [`crate::Session::resolve`] repeats it at once and returns its outcome.
+    /// The request was sent, but no response arrived before the deadline: it may have been executed, or may be executed
+    /// later. The session resends it with the same sequence number before the next request. [`crate::Session::resolve`]
+    /// resends it immediately and returns its outcome.
     #[error("{} may or may not have been executed: no answer within {waited:.1?}: {}", request_name(*sequence), message_of(.cause))]
     OutcomeUnknown {
-        /// The request's number in its session; 0 for a call that has none, which can't be resolved.
+        /// The request's sequence number; 0 for an unnumbered call, which can't be resolved.
         sequence: Sequence,
-        /// How long the call was tried.
+        /// How long the call was retried.
         waited: Duration,
-        /// The last failure for which a node gave a reason. If none did, the last failure.
+        /// The last failure with an [`ErrorReason`] from a node, or else the last failure.
         cause: Box<Status>,
     },
-    /// The module trapped while it executed the request. The cluster stores this outcome, so a repeated request gets
-    /// the same answer.
+    /// The wasm module trapped while executing the request. The cluster stores this outcome, so a retry gets the same
+    /// error.
     #[error("the application's module trapped on this request, which left no effect: {}", trap_reason(.message))]
     ModuleTrapped {
         /// The message of the module, or of the WebAssembly runtime.
@@ -77,39 +77,39 @@ pub enum Error {
         /// The digest of all of the replica's outcomes up to this request.
         state_digest: Digest,
     },
-    /// The session has expired, was closed, or never existed. The outcomes of requests without an answer remain
-    /// unknown. Open another session.
+    /// The session has expired, was closed, or never existed. The outcomes of unacknowledged requests remain unknown.
+    /// Open a new session.
     #[error("the session is gone, expired or closed; open a new one: {message}")]
     SessionExpired {
         /// The node's message.
         message: String,
     },
-    /// The cluster has executed fewer of the session's requests than the client assumed. The request had no effect. The
-    /// client has corrected its numbers: the next request follows `last_sequence`.
+    /// The request's sequence number is ahead of the next number that the cluster expects. The request had no effect.
+    /// The client has resynchronised: the next request gets `last_sequence + 1`.
     #[error("request {sequence} came too early: the session's last executed request is {last_sequence}")]
     SequenceGap {
-        /// The number of the refused request.
+        /// The sequence number of the rejected request.
         sequence: Sequence,
-        /// The number of the session's last executed request.
+        /// The sequence number of the session's last executed request.
         last_sequence: Sequence,
     },
-    /// The outcome of this request was acknowledged earlier and is no longer stored, because somebody else has used the
-    /// session. The client has corrected its numbers.
+    /// The cluster has already discarded the outcome for this sequence number, because another process using the
+    /// session has acknowledged it. The client has resynchronised its sequence numbers.
     #[error("request {sequence} came too late: its outcome is no longer kept, and the session is at {last_sequence}")]
     SequenceStale {
-        /// The number of the refused request.
+        /// The sequence number of the rejected request.
         sequence: Sequence,
-        /// The number of the session's last executed request.
+        /// The sequence number of the session's last executed request.
         last_sequence: Sequence,
     },
-    /// Another request was executed under this number: an earlier user of the session sent more requests than its
-    /// session file shows. The client has corrected its numbers: the next request follows `last_sequence`, or takes the
-    /// next number if that is unknown.
+    /// A different request was executed with this sequence number, because the session was resumed from an outdated
+    /// saved state. The client has resynchronised: the next request gets `last_sequence + 1`, or `sequence + 1` if
+    /// `last_sequence` is unknown.
     #[error("another request was executed as number {sequence} of this session")]
     SequenceReused {
-        /// The number of the refused request.
+        /// The sequence number of the rejected request.
         sequence: Sequence,
-        /// The number of the session's last executed request, if the node says so.
+        /// The sequence number of the session's last executed request, if the node reported it.
         last_sequence: Option<Sequence>,
     },
     /// The session stores the maximum number of outcomes; keep fewer requests in flight.
@@ -143,7 +143,7 @@ pub enum Error {
         /// The node's message.
         message: String,
     },
-    /// The events after the cursor are no longer stored. Subscribe from the present on, and query the state instead.
+    /// The events after the cursor are no longer retained. Subscribe without a cursor, and query the current state.
     #[error("events since the last one seen are no longer kept: {message}")]
     CursorExpired {
         /// The node's message.
@@ -155,14 +155,14 @@ pub enum Error {
         /// How long the call waited for the session.
         waited: Duration,
     },
-    /// An earlier request of the pipeline was refused, so this one is never executed. Open a new session, because a
-    /// number is missing in this one.
+    /// An earlier request of the pipeline was rejected, so this request is never executed. Open a new session, because
+    /// the rejection left a gap in the sequence numbers.
     #[error("an earlier request of the pipeline was refused, so this one was not executed; open a new session")]
     PipelineBroken,
-    /// The answer doesn't follow the protocol.
+    /// The node's response violates the protocol.
     #[error("the node at the other end does not speak this protocol: {message}")]
     Protocol {
-        /// What is wrong with the answer.
+        /// A description of the violation.
         message: String,
     },
     /// Any other gRPC status, unchanged. Whether the request took effect is unknown.
@@ -170,7 +170,7 @@ pub enum Error {
     Rpc(#[source] Box<Status>),
 }
 
-/// The attempts before the final failure, as the beginning of a message. Empty if there was only one attempt.
+/// Formats the prefix of an error message that summarises the attempts. Empty for fewer than two attempts.
 fn attempts_made(waited: Duration, attempts: u32, endpoints: &str) -> String {
     if attempts < 2 {
         return String::new();
@@ -227,20 +227,20 @@ impl Error {
         )
     }
 
-    /// Whether this is a refusal by a limit, which another copy of the same request may not meet.
+    /// Whether a limit rejected this attempt, so that another in-flight attempt of the same request may still succeed.
     pub(crate) const fn may_pass(&self) -> bool {
         matches!(self, Self::WindowFull { .. } | Self::RequestTooLarge { .. })
     }
 
-    /// Whether the request was refused because of its number, and the client has corrected the session's numbers since.
-    /// The same request can then be sent again at once.
+    /// Whether the request was rejected for its sequence number, and the client has since resynchronised the session.
+    /// The request can then be submitted again immediately.
     #[must_use]
     pub fn is_resynchronised(&self) -> bool {
         matches!(self, Self::SequenceGap { .. } | Self::SequenceStale { .. } | Self::SequenceReused { .. })
     }
 }
 
-/// Returns a node's message about a trap without its first words, if these only say that the module trapped.
+/// Strips a redundant prefix such as "the module trapped: " from a node's error message.
 fn trap_reason(message: &str) -> &str {
     let prefixes = ["the module trapped, and left no effect: ", "the module trapped: "];
     prefixes.iter().find_map(|prefix| message.strip_prefix(prefix)).unwrap_or(message)

@@ -1,14 +1,14 @@
-//! A stream to a node that many calls share: requests that are ready at the same time travel in one message, and so do
-//! their results. A unary call costs ten times as much.
+//! A *lane* is a gRPC stream that multiplexes many calls to one node. Requests that are ready at the same time are
+//! batched into one message, and so are their results. A unary call costs ten times as much.
 //!
-//! All sessions and queries of a client share one stream per node, if [`crate::ClientBuilder::streams`] is on, or if
-//! [`optional`] chooses so. A pipeline has a stream of its own. A call adds its request to the [`Ledger`] and waits. The transport's task takes
-//! requests from there as fast as the node reads them ([`stream::Outgoing`]). One task per stream delivers the results
-//! and the timeouts ([`stream::run`]). Calls have neither a task nor a timer of their own, as a timer per call would
-//! make calls half as expensive again.
+//! All sessions and queries of a client share the lanes to a node, if [`crate::ClientBuilder::streams`] is on or
+//! [`optional`] chooses so. A pipeline has its own lane. A call adds its request to the [`Ledger`] and waits. The
+//! transport's task drains the queued requests as flow control permits ([`stream::Outgoing`]). One task per stream
+//! delivers results and timeouts ([`stream::run`]). Calls have no task or timer of their own, because a timer would add
+//! 50% to their cost.
 //!
-//! *Invariant:* a call only gets the node's result for its own request. Two calls with the same key are never on a
-//! stream at once, and the key of an abandoned call stays in use until the node has answered it.
+//! *Invariant:* a call only gets the result of its own request. Two calls with the same key are never on a stream at
+//! once, and the key of an abandoned call stays reserved until the node has responded.
 
 mod ledger;
 #[cfg(test)]
@@ -42,23 +42,23 @@ pub(crate) use self::{
     optional::OptionalLane,
     traffic::{Executions, Queries, Traffic},
 };
-use crate::{channel::CallChannel, race::PendingAnswer};
+use crate::{channel::CallChannel, race::PendingResponse};
 
-/// The largest payload on a shared stream. A larger request uses a unary call, so that others neither wait for it nor
-/// fail with it.
+/// The largest payload on a multiplexed stream. Larger requests use unary RPCs, to avoid head-of-line blocking and
+/// shared failures.
 pub(crate) const SHARED_BYTES_MAX: usize = 256 << 10;
 
-/// Why a call has no result.
+/// The reason why an attempt failed.
 #[derive(Debug)]
 pub(crate) enum CallFailure {
     /// A unary call failed with this status.
     Status(Status),
-    /// A unary call failed with this status, after its request may have reached the node on a stream.
+    /// The unary retry of a request failed with this status. The original may have reached the node on a stream.
     RepeatStatus(Status),
-    /// The node answered on the stream with an error. It is converted to a gRPC status later, when the stream's ledger
-    /// is no longer locked.
+    /// The node sent an error for this request on the stream. It is converted to a gRPC status later, outside the
+    /// stream's lock.
     Refused(Box<pb::Error>),
-    /// The node's answer on the stream is neither a response nor an error.
+    /// The node's result on the stream contains neither a response nor an error.
     Malformed,
     /// The stream ended before the result came.
     Ended {
@@ -79,11 +79,11 @@ pub(crate) enum CallFailure {
 #[derive(Debug, Clone)]
 pub(crate) struct StreamEnd {
     pub(crate) status: Status,
-    /// Whether the stream was open. If not, the status applies to each call on it.
+    /// Whether the node had accepted the stream. If not, `status` applies to each call on it.
     pub(crate) begun: bool,
 }
 
-/// A stream that calls share. Dropping this closes the stream.
+/// A gRPC stream that multiplexes many calls to one node. Dropping the lane closes the stream.
 pub(crate) struct Lane<T: Traffic> {
     shared: Arc<Shared<T>>,
     reader: AbortHandle,
@@ -107,7 +107,7 @@ impl<T: Traffic> Drop for Lane<T> {
 }
 
 impl<T: Traffic> Lane<T> {
-    /// Opens the stream in the background. Calls can begin at once. The stream ends when no call has waited for
+    /// Opens the stream in the background. Calls can be queued immediately. The stream closes after being idle for
     /// `idle_max`.
     pub(crate) fn open(channel: CallChannel, idle_max: Duration) -> Self {
         let shared = Arc::new(Shared::new());
@@ -135,14 +135,14 @@ impl<T: Traffic> Lane<T> {
 /// The pending result of a call on a stream. If this is dropped, the result is discarded.
 pub(crate) struct PendingCall<T: Traffic> {
     shared: Arc<Shared<T>>,
-    /// The call's number in the ledger. None once the result has arrived.
+    /// The call's id in the stream's [`Ledger`]. `None` once the final result has arrived.
     number: Option<u64>,
-    result: oneshot::Receiver<Result<T::Answer, CallFailure>>,
+    result: oneshot::Receiver<Result<T::Response, CallFailure>>,
 }
 
 impl<T: Traffic> PendingCall<T> {
-    /// The result that is still to come for a call that has timed out after its request was sent.
-    pub(crate) fn late_result(mut self) -> Option<PendingAnswer<T::Answer>> {
+    /// Returns a future for the response to a call that timed out after its request was sent. `None` for other calls.
+    pub(crate) fn late_result(mut self) -> Option<PendingResponse<T::Response>> {
         let number = self.number?;
         self.result = self.shared.ledger().late_results.remove(&number)?;
         Some(Box::pin(self))
@@ -150,7 +150,7 @@ impl<T: Traffic> PendingCall<T> {
 }
 
 impl<T: Traffic> Future for PendingCall<T> {
-    type Output = Result<T::Answer, CallFailure>;
+    type Output = Result<T::Response, CallFailure>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let result = ready!(Pin::new(&mut self.result).poll(context));
@@ -181,7 +181,7 @@ impl<T: Traffic> Shared<T> {
         self.ledger.lock().expect("no code panics while it holds the ledger")
     }
 
-    /// Ends the stream, and all its calls with the error `end`. Does nothing if the stream has ended already.
+    /// Closes the stream and fails all its pending calls with `end`. Idempotent.
     fn close(&self, end: StreamEnd) {
         self.usable.store(false, Ordering::Release);
         let missed = self.ledger().close(end);

@@ -1,14 +1,14 @@
 //! Client of a replicator cluster.
 //!
-//! A [`Client`] knows the nodes' addresses and finds one that answers. Writes go through a [`Session`], which numbers
-//! its requests, so that each is executed **exactly once**, whatever fails on the way: a request whose answer is lost
-//! is sent again under its number, at another node if need be, and the cluster answers with the first execution's
-//! outcome. A [`Pipeline`] does the same with many requests in flight. [`Client::query`] reads, and [`Client::watch`]
-//! reads again after each change. [`Client::subscribe`] streams what the module pushes, going on after the last event
-//! seen. A [`Service`] calls the methods of a service with arguments and results of their own types.
-//! [`Session::execute_vote`] and [`Client::query_vote`] ask every replica, and show how far they agree.
+//! A [`Client`] knows the nodes' addresses and finds a node that responds. Writes go through a [`Session`], which gives
+//! each request a sequence number, so that it is executed **exactly once**: a request whose response is lost is resent
+//! with the same number, at another node if necessary, and the cluster returns the outcome of the first execution. A
+//! [`Pipeline`] does the same with many requests in flight. [`Client::query`] reads, and [`Client::watch`] reads again
+//! after each change. [`Client::subscribe`] streams the events that the module pushes, and resumes after the last event
+//! seen. A [`Service`] calls a service's methods with typed arguments and results. [`Session::execute_vote`] and
+//! [`Client::query_vote`] contact every replica, and compare the responses.
 //!
-//! While several calls are in progress at once, they share a stream, on which a request costs a tenth of a separate call
+//! Concurrent calls are multiplexed on a stream, where a request costs a tenth of a unary call
 //! ([`ClientBuilder::streams`]).
 //!
 //! ```no_run
@@ -29,8 +29,8 @@
 //! ```
 //!
 //! *Invariants.* A session never uses a sequence number for two payloads. A payload never gets a second number, unless
-//! the cluster has said that it wasn't executed under the first. No number is left out. `docs/reference/sessions.md` explains why
-//! each request is therefore executed exactly once.
+//! the cluster has confirmed that it wasn't executed with the first. No number is skipped. `docs/reference/sessions.md`
+//! explains why each request is therefore executed exactly once.
 #![warn(missing_docs)]
 
 mod attempts;

@@ -9,14 +9,14 @@ use crate::{
     lane::{Executions, Lane, OptionalLane, Queries},
 };
 
-/// Size from which a request is sent on a connection for uploads.
+/// Minimum size of a request that uses the separate connection for uploads.
 const UPLOAD_BYTES_MIN: usize = 64 << 10;
 
-/// What a connection carries. A client has at most one current connection of each kind to a node.
+/// The class of traffic on a connection. A client has at most one current connection per class and node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkKind {
     General,
-    /// Large requests. On a thin link, other calls and pings would wait behind them for seconds.
+    /// Large requests, which on a low-bandwidth link would block other calls and pings for seconds.
     Uploads,
 }
 
@@ -27,8 +27,8 @@ impl LinkKind {
     }
 }
 
-/// A connection. The streams `executions` and `queries` are opened on first use, and never again: after one has ended,
-/// the client opens another connection.
+/// A connection to a node. The streams `executions` and `queries` are opened on first use and never reopened: if either
+/// ends, the client opens a new connection.
 pub(crate) struct Link {
     channel: CallChannel,
     pub(crate) address: String,

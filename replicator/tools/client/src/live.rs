@@ -16,7 +16,7 @@ use crate::{
     channel::CallChannel,
     client::{Answer, Client, service},
     error::{Error, Result},
-    race::PendingAnswer,
+    race::PendingResponse,
     resumed::{Progress, Resumed},
     retry,
     subscription::Cursor,
@@ -24,8 +24,8 @@ use crate::{
 
 /// The results of a query. Made by [`Client::watch`].
 ///
-/// If the node fails, the results continue at another one. A result never comes after a newer one, and is never equal
-/// to the one before. Results that follow each other quickly may be skipped, but never the latest one.
+/// If the node fails, the query resumes at another node. Results never go back in time, and consecutive results always
+/// differ. Intermediate results may be skipped, but never the latest result.
 ///
 /// ```no_run
 /// # async fn example(client: replicator_client::Client) -> replicator_client::Result<()> {
@@ -39,8 +39,8 @@ use crate::{
 pub struct LiveQuery {
     client: Client,
     cursor: Option<Cursor>,
-    /// The results. The search for a node is part of this stream, so it goes on if the future of [`LiveQuery::next`] is
-    /// dropped and `next` is called again. The mutex is never locked; it only makes the type `Sync`.
+    /// Reconnecting is part of this stream, so it survives the cancellation of [`LiveQuery::next`]. The mutex is never
+    /// locked; it only makes the type `Sync`.
     results: Mutex<BoxStream<'static, Result<LiveResult>>>,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Debug for LiveQuery {
     }
 }
 
-/// An answer with the history that it belongs to, or an error of the query.
+/// A query's response with the lineage of the node's log, or the query's error.
 type LiveResult = Result<(Answer, Lineage)>;
 
 impl LiveQuery {
@@ -59,22 +59,21 @@ impl LiveQuery {
         let results = stream::unfold(Some(Resumed::new(client.clone(), query)), async |results| {
             let mut results = results?;
             let result = results.next().await;
-            // After any error but [`Error::Unavailable`], no further attempt can succeed.
+            // Only `Error::Unavailable` is retryable. Other errors end the stream.
             let goes_on = matches!(result, Ok(_) | Err(Error::Unavailable { .. }));
             Some((result, goes_on.then_some(results)))
         });
         Self { client, cursor: None, results: Mutex::new(results.fuse().boxed()) }
     }
 
-    /// Waits for the first result, or for the next one that differs from the last. None after an error that no further
-    /// attempt can resolve.
+    /// Waits for the first result, or for the next changed result. Returns `None` after a fatal error.
     ///
-    /// Can be dropped before it returns, as in `select!`, without losing a result.
+    /// Cancel safe: dropping the future, as in `select!`, loses no result.
     ///
     /// # Errors
-    /// An error of the query itself, such as [`Error::ModuleTrapped`], is a result too, and others follow.
-    /// [`Error::Unavailable`] if no node serves the query until the client's deadline; the next call tries again. Other
-    /// refusals, such as [`Error::SessionExpired`], end the results.
+    /// An error of the query itself, such as [`Error::ModuleTrapped`], doesn't end the stream. [`Error::Unavailable`]
+    /// if no node serves the query before the client's deadline; the next call retries. Other errors, such as
+    /// [`Error::SessionExpired`], are fatal.
     pub async fn next(&mut self) -> Option<Result<Answer>> {
         let result = self.results.get_mut().expect("nobody locks it").next().await?;
         Some(result.flatten().map(|(answer, lineage)| {
@@ -84,7 +83,7 @@ impl LiveQuery {
         }))
     }
 
-    /// The position of the last answer. Give it to [`Client::subscribe`] to get the events after it.
+    /// The log position of the last result. Pass it to [`Client::subscribe`] to get the events after that result.
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         self.cursor
@@ -100,12 +99,12 @@ impl Progress for pb::WatchedQuery {
     type Message = pb::WatchResponse;
     type Item = LiveResult;
 
-    fn open(&self, channel: CallChannel) -> PendingAnswer<Streaming<pb::WatchResponse>> {
+    fn open(&self, channel: CallChannel) -> PendingResponse<Streaming<pb::WatchResponse>> {
         let request = pb::WatchRequest { queries: vec![self.clone()] };
         unary(async move { service(channel).watch(request).await })
     }
 
-    /// Handles a message, and remembers its tag. None if the message only says that nothing has changed.
+    /// Converts a message to a result, and saves its tag for reconnecting. `None` if the result is unchanged.
     fn take(&mut self, message: pb::WatchResponse) -> Option<LiveResult> {
         let reply = message.result?;
         self.known_tag = message.tag;

@@ -1,9 +1,8 @@
 //! Keeps many requests of one session in flight.
 //!
-//! While the pipeline lives, a driver task owns the session's sequence numbers. It sends requests in order over a
-//! [`Lane`] of its own. If that stream breaks, the driver opens one to another node, and sends all requests without an
-//! outcome again, in order and under their numbers. The cluster answers those that it has executed with their stored
-//! outcomes.
+//! While the pipeline lives, a driver task owns the session's sequence numbers. It sends requests in order over its own
+//! [`Lane`]. If that stream breaks, the driver opens a stream to another node, and resends all pending requests, in
+//! order and with the same numbers. For requests that it has already executed, the cluster returns the stored outcomes.
 //!
 //! [`Lane`]: crate::lane::Lane
 
@@ -86,11 +85,11 @@ impl Pipeline {
         Self { client, window, permits: Arc::new(Semaphore::new(window)), submissions, failure, driver }
     }
 
-    /// Submits `request`, as soon as fewer than `window` requests are in flight. The client's deadline covers both the
-    /// wait for room and the outcome.
+    /// Submits `request` as soon as fewer than `window` requests are in flight. The client's deadline covers both this
+    /// wait and the wait for the outcome.
     ///
     /// # Errors
-    /// [`Error::SessionBusy`] if there is no room before the deadline; the request was not sent. Or the error that
+    /// [`Error::SessionBusy`] if the window stays full until the deadline; the request was not sent. Or the error that
     /// ended the pipeline.
     pub async fn submit(&self, request: impl Into<Bytes>) -> Result<Outcome> {
         let began = Instant::now();
@@ -114,8 +113,7 @@ impl Pipeline {
     /// Waits until no request is in flight, and releases the session.
     ///
     /// # Errors
-    /// The error that ended the pipeline. [`Error::PipelineBroken`] if the session's numbers have a gap, so that no
-    /// request can follow.
+    /// The error that ended the pipeline. [`Error::PipelineBroken`] if a rejection left a gap in the sequence numbers.
     pub async fn close(self) -> Result<()> {
         let Self { submissions, failure, driver, .. } = self;
         drop(submissions);

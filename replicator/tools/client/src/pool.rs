@@ -27,16 +27,16 @@ use crate::{
 
 /// How many addresses the client learns from nodes, in addition to the configured ones.
 const LEARNED_MAX: usize = 16;
-/// Period of HTTP/2 pings on a connection that receives nothing. The connections of a suspended process stay open, so
-/// only a ping or the timeout of an attempt detects that it doesn't answer.
+/// Interval of HTTP/2 keep-alive pings. A suspended process keeps its connections open, so only a ping or an attempt's
+/// timeout detects it.
 const PING_INTERVAL: Duration = Duration::from_secs(3);
-/// How long the answer to a ping may take. It needs one round trip and no disk, and this is nearly four of the longest
-/// on earth.
+/// Timeout of an HTTP/2 ping. A ping needs one round trip and no disk I/O, and this is nearly four times the longest
+/// round trip on earth.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
-/// [`PING_TIMEOUT`] of a connection for uploads, where a ping waits behind the data. Nodes allow their own pings as
-/// much. Calls leave a silent node long before.
+/// Ping timeout on a connection for uploads, where a ping queues behind the data. Nodes use the same timeout. Calls
+/// fail over from an unresponsive node much sooner.
 const UPLOAD_PING_TIMEOUT: Duration = Duration::from_secs(60);
-/// The round trips that opening a connection may need, each with the connect timeout: for the name, TCP and TLS.
+/// Round trips needed to open a connection (DNS, TCP and TLS). Each is allowed one connect timeout.
 const CONNECT_ROUND_TRIPS: u32 = 3;
 
 /// Opens a connection. Tests and simulations supply their own function.
@@ -70,15 +70,15 @@ const NOBODY: usize = usize::MAX;
 /// All known nodes. All clones of a client share one pool.
 pub(crate) struct Pool {
     nodes: Arc<Mutex<Vec<Node>>>,
-    /// The node that answered last, or [`NOBODY`].
+    /// Index of the node that responded last, or [`NOBODY`].
     preferred: AtomicUsize,
     configured: usize,
     /// Maximum number of nodes in the pool.
     nodes_max: usize,
-    /// Has one permit, for the call that may send copies of a large request.
+    /// A single permit, so that only one call at a time sends duplicates of a large request.
     pub(crate) large_copies: Semaphore,
     pub(crate) connect_timeout: Duration,
-    /// Time until a call's first attempt is overdue.
+    /// Timeout of a call's first attempt.
     pub(crate) attempt_timeout: Duration,
     connector: Connector,
 }
@@ -128,13 +128,13 @@ impl Pool {
         self.nodes()[..self.configured].iter().map(|node| node.address.clone()).collect()
     }
 
-    /// The addresses of all nodes known, the configured ones first.
+    /// The addresses of all known nodes: configured nodes first, then learned nodes.
     pub(crate) fn known(&self) -> Vec<String> {
         self.nodes().iter().map(|node| node.address.clone()).collect()
     }
 
-    /// Returns the node at `address`. An unknown node replaces a learned one for which `has_left` is true, or is added
-    /// if there is room. None if there is no room, or if the address is invalid.
+    /// Finds or adds the node at `address`. A new node replaces a learned node for which `has_left` is true, or else is
+    /// appended. `None` if the pool is full or the address is invalid.
     fn learn(&self, address: &str, has_left: impl Fn(&str) -> bool) -> Option<NodeRef> {
         let node = Node::new(address, self.connect_timeout).ok()?;
         let mut nodes = self.nodes();
@@ -153,7 +153,7 @@ impl Pool {
         Some(NodeRef(at))
     }
 
-    /// Learns the addresses of all nodes of the cluster. Other learned addresses may be replaced.
+    /// Adds the cluster's current member `addresses`, reusing the slots of learned nodes that are no longer members.
     pub(crate) fn learn_all(&self, addresses: &[String]) {
         for address in addresses {
             self.learn(address, |known| addresses.iter().all(|address| address != known));
@@ -178,7 +178,7 @@ impl Pool {
         let connecting = async move {
             let made = made.await.map(|channel| Arc::new(Link::new(channel, address.clone(), kind)));
             let entry = &mut lock(&shared)[node.0];
-            // Another node may have replaced this one in the pool.
+            // The slot may have been reused for another node while connecting.
             if entry.address == address {
                 entry.slots[kind as usize] = Slot { link: made.as_ref().ok().cloned(), connecting: None };
             }
@@ -198,7 +198,7 @@ impl Pool {
         })
     }
 
-    /// Makes `node` the first choice of later calls, because it has answered.
+    /// Makes `node` the first choice of later calls, because it has responded.
     pub(crate) fn answered(&self, node: NodeRef) {
         if self.preferred.load(Ordering::Relaxed) != node.0 {
             self.preferred.store(node.0, Ordering::Relaxed);
@@ -219,7 +219,7 @@ impl Pool {
         }
     }
 
-    /// Uses `link` again after it has answered late, unless there is a newer connection.
+    /// Puts a timed-out `link` back into the pool after a late response, unless there is a newer connection.
     pub(crate) fn restore(&self, node: NodeRef, link: &Arc<Link>) {
         let entry = &mut self.nodes()[node.0];
         if entry.address == link.address {
@@ -227,7 +227,7 @@ impl Pool {
         }
     }
 
-    /// The node that answered last, unless it has failed since.
+    /// The node that responded last, unless it has failed since.
     pub(crate) fn preferred(&self) -> Option<NodeRef> {
         Some(self.preferred.load(Ordering::Relaxed)).filter(|&node| node != NOBODY).map(NodeRef)
     }
@@ -266,11 +266,11 @@ impl Node {
     }
 }
 
-/// The order in which one call tries the nodes. Each round visits all nodes and begins with the one that answered last.
-/// If a node says where the primary is, the primary is next.
+/// The order in which one call tries the nodes. Each round visits all nodes, starting with the node that responded
+/// last. A redirect to the primary takes precedence.
 #[derive(Debug)]
 pub(crate) struct Route {
-    /// The primary, if the last node named one that hasn't been tried since.
+    /// The node to try next: initially the pool's preferred node, later the primary from a redirect.
     next: Option<NodeRef>,
     /// The nodes already tried in this round.
     tried: Vec<NodeRef>,
@@ -302,15 +302,13 @@ impl Route {
         (0..pool.nodes().len()).any(|node| !self.tried.contains(&NodeRef(node)))
     }
 
-    /// Makes the primary at `address` the next node to try, as the node `failed` said. Does nothing if this is the node
-    /// that has just failed.
+    /// Follows a redirect from the node `failed`: the primary at `address` is tried next, unless it is `failed` itself.
     pub(crate) fn hint(&mut self, pool: &Pool, failed: NodeRef, address: &str) {
         self.next = pool.learn(address, |_| false).filter(|&primary| primary != failed);
     }
 }
 
-/// A random number for jitter and shuffling, which needn't be secret: the hash of nothing, under the random key of a
-/// new hasher.
+/// Returns a non-cryptographic random number for jitter and shuffling, by hashing `()` with a fresh `RandomState`.
 pub(crate) fn random() -> u64 {
     RandomState::new().hash_one(())
 }

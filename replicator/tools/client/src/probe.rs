@@ -1,8 +1,8 @@
-//! Tells a large request that is still on its way from one whose node has failed.
+//! Distinguishes a large request that is still in transit from a request whose node has failed.
 //!
-//! A large request crosses several links: to the node, to the primary, and along a chain. Each copy would cross them
-//! again, and delay everybody's writes. A question on another connection costs nearly nothing, so the client asks the
-//! node whether it serves clients, and sends no copy while it does.
+//! A large request crosses several links: to the node, to the primary, and along a chain. Each retry would cross them
+//! again and delay all writes. A health probe on another connection is nearly free, so the client probes the node, and
+//! postpones the retry while the node is healthy.
 
 use std::time::Duration;
 
@@ -17,14 +17,15 @@ use crate::{
     pool::{NodeRef, Pool},
 };
 
-/// The longest delay of a copy, in crossings of a slow link. The request's connection may be dead although its node
-/// works.
+/// A retry is postponed by at most this multiple of the request's transmission time on a low-bandwidth link, because
+/// the request's connection may be dead although the node is healthy.
 const CROSSINGS_MAX: u32 = 16;
-/// Pause between two questions.
-const PAUSE: Duration = Duration::from_millis(500);
+/// Interval between health probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns a future that ends when a request of `bytes`, whose answer from `node` is `due`, may be copied. That is
-/// early enough for one more attempt before `deadline`. None if the copy needn't wait.
+/// Returns a future that completes when a request of `bytes`, which times out at `due`, may be retried: when `node`
+/// fails a health probe, or at the latest in time for one more attempt before `deadline`. `None` if the retry needn't
+/// wait.
 pub(crate) fn delay_copy(
     pool: &Pool,
     node: NodeRef,
@@ -37,12 +38,12 @@ pub(crate) fn delay_copy(
     }
     let (limit, crossing) = (pool.attempt_timeout, crossing_time(bytes));
     let last_start = deadline.checked_sub(limit.saturating_add(crossing)).filter(|&start| start > due)?;
-    // The questions begin early, so that a frozen node is known when the answer is due.
+    // Start probing early, so that a frozen node has been detected by the time the attempt times out.
     let first = due.checked_sub(limit)?;
     let probe = async move {
         sleep_until(first).await;
         while timeout(limit, serves_clients(pool, node)).await.unwrap_or(false) {
-            sleep(PAUSE).await;
+            sleep(PROBE_INTERVAL).await;
         }
     };
     let end = last_start.min(due + crossing * CROSSINGS_MAX);
@@ -56,6 +57,6 @@ async fn serves_clients(pool: &Pool, node: NodeRef) -> bool {
     };
     let Ok(link) = link else { return false };
     let described = service(link.channel().separate()).describe_application(pb::DescribeApplicationRequest {}).await;
-    // A node names its lineage only while it serves clients.
+    // A node reports a nonzero lineage only while it serves clients.
     described.is_ok_and(|described| described.get_ref().lineage != 0)
 }

@@ -1,14 +1,14 @@
-//! The attempts of one call race each other, and the first answer counts.
+//! Hedged requests: the attempts of one call race each other, and the first response wins.
 //!
-//! A client can't tell a slow node from a frozen one. So an attempt that has no answer in time becomes *overdue*: the
-//! next node gets a copy of the request, but the attempt stays open until the call ends. All copies have the same
+//! A client can't distinguish a slow node from a frozen node. So an attempt that times out becomes *overdue*: the next
+//! node gets a duplicate of the request, but the attempt stays open until the call ends. All duplicates have the same
 //! sequence number, so the request is executed once.
 //!
-//! On a thin link a copy would take bandwidth from the attempt that is about to succeed. So no copy is sent while a
-//! long answer arrives. A large request is copied late if its node works ([`crate::probe`]), and by one call of a
-//! client at a time, until another node proves faster.
+//! On a low-bandwidth link, a duplicate would slow the attempt that is about to succeed. So no duplicate is sent while
+//! a large response is arriving. Duplicates of a large request are postponed while its node is healthy
+//! ([`crate::probe`]), and sent by only one call per client at a time, unless another node has proved responsive.
 //!
-//! *Invariant:* a call that ends while an attempt is open never reports that its request wasn't sent or had no room.
+//! *Invariant:* a call that ends with an attempt still open never reports its request as unsent or rejected by a limit.
 
 use std::{
     future::Future,
@@ -31,25 +31,25 @@ use crate::{
     probe::delay_copy,
 };
 
-/// The most overdue attempts of a call or streams of a pipeline. Beyond it the oldest is closed, which by default is
-/// two minutes old by then, so its node has given it up.
+/// Maximum number of timed-out attempts per call, or streams per pipeline, that stay open. Beyond it the oldest is
+/// closed. With default timeouts it is two minutes old by then, so its node has abandoned it.
 pub(crate) const OVERDUE_MAX: usize = 7;
-/// Period of the check whether a copy that is held back may be sent.
+/// Interval for checking whether a postponed retry may be sent.
 pub(crate) const HOLD_PERIOD: Duration = Duration::from_millis(50);
 
-/// The result that an open attempt will have.
-pub(crate) type PendingAnswer<T> = BoxFuture<'static, Result<T, CallFailure>>;
+/// The future result of an in-flight attempt.
+pub(crate) type PendingResponse<T> = BoxFuture<'static, Result<T, CallFailure>>;
 
-/// The state of an attempt at the time when its answer is due, or earlier if it has ended.
+/// The state of an attempt once it has ended or timed out.
 pub(crate) enum Attempt<T> {
     Ended(Result<T, CallFailure>),
-    /// The request may have reached the node, which may still answer.
-    Overdue(PendingAnswer<T>),
+    /// The attempt timed out, but the request may have reached the node, which may still respond.
+    Overdue(PendingResponse<T>),
 }
 
 impl<T> Attempt<T> {
     /// Waits for `answer` until `due`.
-    pub(crate) async fn wait(due: Instant, mut answer: PendingAnswer<T>) -> Self {
+    pub(crate) async fn wait(due: Instant, mut answer: PendingResponse<T>) -> Self {
         match timeout_at(due, &mut answer).await {
             Ok(result) => Self::Ended(result),
             Err(_) => Self::Overdue(answer),
@@ -57,53 +57,53 @@ impl<T> Attempt<T> {
     }
 }
 
-/// What a race needs to know about its call.
+/// The deadline, retry policy and request properties of a call.
 #[derive(Clone, Copy)]
-pub(crate) struct Terms<'a> {
+pub(crate) struct CallOptions<'a> {
     pub(crate) deadline: Instant,
-    /// The request's number, 0 for a change without a number, or None if the caller needn't know whether a lost call
-    /// took effect.
+    /// The request's sequence number; 0 for an unnumbered write. `None` if the caller needn't know whether a failed
+    /// call took effect.
     pub(crate) sequence: Option<u64>,
     /// Size of the request.
     pub(crate) bytes: usize,
     pub(crate) retries: Retries<'a>,
 }
 
-/// How long further attempts begin.
+/// The retry policy: until when new attempts may start.
 #[derive(Clone, Copy)]
 pub(crate) enum Retries<'a> {
     UntilDeadline,
-    /// There is one attempt, whose answer is awaited until the deadline.
+    /// A single attempt, whose response is awaited until the deadline.
     Never,
-    /// Until this time, once it is set. Overdue attempts are then given up too.
+    /// Retry until this time, or until the deadline while it is unset. Timed-out attempts are then abandoned too.
     Until(&'a OnceLock<Instant>),
 }
 
-impl Terms<'_> {
-    /// The terms of a small request that is repeated until `deadline`.
+impl CallOptions<'_> {
+    /// Options for a small request that is retried until `deadline`.
     pub(crate) const fn new(deadline: Instant, sequence: Option<u64>) -> Self {
         Self { deadline, sequence, bytes: 0, retries: Retries::UntilDeadline }
     }
 }
 
-/// Runs `operation` at one node after another, and returns the first answer. `operation` gets a connection, and the
-/// time at which its answer is due. It keeps that time itself, so that calls on a stream need no timer.
+/// Runs `operation` at one node after another, and returns the first response. `operation` gets a connection and the
+/// time at which the attempt times out. It enforces that timeout itself, so that calls on a stream need no timer.
 pub(crate) async fn race<T, F, Fut>(
     attempts: &mut Attempts<'_>,
-    terms: Terms<'_>,
+    options: CallOptions<'_>,
     mut operation: F,
 ) -> Result<(Target, T)>
 where
     F: FnMut(Arc<Link>, Instant) -> Fut,
     Fut: Future<Output = Attempt<T>>,
 {
-    // Nearly every call is small, has a connection, and ends with its first attempt. Nothing races with that one.
+    // Fast path: nearly every call is small, has an open connection, and succeeds with its first attempt.
     let mut first = None;
-    if LinkKind::of(terms.bytes) == LinkKind::General
+    if LinkKind::of(options.bytes) == LinkKind::General
         && let Some(target) = attempts.begin_at_once()
     {
-        let due = attempts.due(terms.bytes);
-        match operation(Arc::clone(&target.link), due.min(terms.deadline)).await {
+        let due = attempts.due(options.bytes);
+        match operation(Arc::clone(&target.link), due.min(options.deadline)).await {
             Attempt::Ended(Ok(answer)) => {
                 attempts.answered(&target);
                 return Ok((target, answer));
@@ -111,13 +111,13 @@ where
             attempt => first = Some(Box::new((target, due, attempt))),
         }
     }
-    Box::pin(continue_race(attempts, terms, first, operation)).await
+    Box::pin(continue_race(attempts, options, first, operation)).await
 }
 
-/// The rest of a [`race`], after a `first` attempt without an answer, which was due at the given time.
+/// The slow path of [`race`]. `first` is the fast path's failed or timed-out attempt, if any, with its timeout.
 async fn continue_race<T, F, Fut>(
     attempts: &mut Attempts<'_>,
-    terms: Terms<'_>,
+    options: CallOptions<'_>,
     first: Option<Box<(Target, Instant, Attempt<T>)>>,
     mut operation: F,
 ) -> Result<(Target, T)>
@@ -125,7 +125,7 @@ where
     F: FnMut(Arc<Link>, Instant) -> Fut,
     Fut: Future<Output = Attempt<T>>,
 {
-    let mut race = Race { terms, newest: None, overdue: Vec::new(), refusal: None, copy_permit: None };
+    let mut race = Race { options, newest: None, overdue: Vec::new(), refusal: None, copy_permit: None };
     if let Some((target, due, attempt)) = first.map(|first| *first) {
         race.newest = Some((target, due));
         if let Some((target, Err(failure))) = race.end_newest(attempts, attempt) {
@@ -152,11 +152,11 @@ where
                     None => continue,
                 }
             }
-            target = attempts.connect_next(LinkKind::of(terms.bytes), last_start), if is_idle && !is_held => {
+            target = attempts.connect_next(LinkKind::of(options.bytes), last_start), if is_idle && !is_held => {
                 if let Some(target) = target {
-                    let due = attempts.due(terms.bytes);
-                    newest.set(Some(operation(Arc::clone(&target.link), due.min(terms.deadline))));
-                    probe = delay_copy(attempts.pool, target.node, terms.bytes, due, terms.deadline);
+                    let due = attempts.due(options.bytes);
+                    newest.set(Some(operation(Arc::clone(&target.link), due.min(options.deadline))));
+                    probe = delay_copy(attempts.pool, target.node, options.bytes, due, options.deadline);
                     race.newest = Some((target, due));
                 }
                 continue;
@@ -183,21 +183,21 @@ where
 }
 
 struct Race<'a, T> {
-    terms: Terms<'a>,
-    /// Where the attempt runs that isn't overdue yet, and when its answer is due.
+    options: CallOptions<'a>,
+    /// The target and timeout of the attempt that hasn't timed out yet.
     newest: Option<(Target, Instant)>,
-    /// The overdue attempts, the oldest first.
-    overdue: Vec<(Target, PendingAnswer<T>)>,
-    /// A refusal by a limit, which an open attempt may yet pass. No attempt begins after it.
+    /// Timed-out attempts that are still open, oldest first.
+    overdue: Vec<(Target, PendingResponse<T>)>,
+    /// A rejection by a limit. No new attempt starts after it, but an open attempt may still succeed.
     refusal: Option<Error>,
-    /// Held by the one call of the client that may copy a large request.
+    /// Held while this call is the client's only call that may send duplicates of a large request.
     copy_permit: Option<SemaphorePermit<'a>>,
 }
 
 impl<'a, T> Race<'a, T> {
-    /// Returns the time after which no further attempt begins, and the time at which the call is given up.
+    /// Returns the latest start time of a new attempt, and the time at which the call fails.
     fn limits(&self, attempts: &Attempts<'_>) -> (Instant, Instant) {
-        let Terms { deadline, retries, .. } = self.terms;
+        let CallOptions { deadline, retries, .. } = self.options;
         let is_last = self.refusal.is_some() || matches!(retries, Retries::Never);
         let end = match retries {
             _ if is_last && self.overdue.is_empty() => attempts.began,
@@ -208,7 +208,8 @@ impl<'a, T> Race<'a, T> {
         (last_start, end.max(attempts.connecting_until().unwrap_or(end)).min(deadline))
     }
 
-    /// Whether the next attempt must wait, because it would compete with an overdue one for the link.
+    /// Whether the next attempt must wait, because it would compete for bandwidth with a timed-out attempt that is
+    /// still open.
     fn holds_copy_back(&mut self, attempts: &Attempts<'a>) -> bool {
         let pool = attempts.pool;
         let mut targets = self.overdue.iter().map(|(target, _)| target);
@@ -216,7 +217,7 @@ impl<'a, T> Race<'a, T> {
             return true;
         }
         if self.overdue.is_empty()
-            || LinkKind::of(self.terms.bytes) == LinkKind::General
+            || LinkKind::of(self.options.bytes) == LinkKind::General
             || pool.preferred().is_some_and(|answering| targets.all(|target| target.node != answering))
         {
             return false;
@@ -225,7 +226,7 @@ impl<'a, T> Race<'a, T> {
         self.copy_permit.is_none()
     }
 
-    /// Handles the newest attempt when it has ended or is due. Returns its result, unless it has timed out.
+    /// Handles the newest attempt's completion or timeout. Returns its result, or `None` after a timeout.
     fn end_newest(
         &mut self,
         attempts: &mut Attempts<'_>,
@@ -241,13 +242,13 @@ impl<'a, T> Race<'a, T> {
             drop(self.overdue.remove(0));
             attempts.unknown = true;
         }
-        attempts.timed_out(&target, due <= self.terms.deadline);
+        attempts.timed_out(&target, due <= self.options.deadline);
         None
     }
 
     /// Records a failed attempt. Returns the error if it ends the call.
     fn handle_failure(&mut self, attempts: &mut Attempts<'_>, target: &Target, failure: CallFailure) -> Result<()> {
-        let sequence = self.terms.sequence.unwrap_or(0);
+        let sequence = self.options.sequence.unwrap_or(0);
         match attempts.handle_call_failure(target, failure, sequence) {
             Err(refusal) if sequence > 0 && refusal.may_pass() => self.refusal = Some(refusal),
             handled => handled?,
@@ -255,10 +256,10 @@ impl<'a, T> Race<'a, T> {
         Ok(())
     }
 
-    /// Returns the error of a call without an answer.
+    /// Returns the error for a call in which no attempt succeeded.
     fn give_up(&mut self, attempts: &mut Attempts<'_>) -> Error {
         attempts.unknown |= !self.overdue.is_empty();
-        match (self.refusal.take(), self.terms.sequence) {
+        match (self.refusal.take(), self.options.sequence) {
             (Some(refusal), Some(sequence)) if attempts.unknown => attempts.unknown_despite(&refusal, sequence),
             (Some(refusal), _) => refusal,
             (None, sequence) => attempts.exhausted(sequence),

@@ -1,4 +1,4 @@
-//! Streams from a node that continue at another one when it fails, for subscriptions and live queries.
+//! Server streams that resume at another node after a failure, for subscriptions and live queries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,29 +10,29 @@ use crate::{
     client::Client,
     error::{Error, Result},
     link::Link,
-    race::{Attempt, PendingAnswer, Terms, race},
+    race::{Attempt, CallOptions, PendingResponse, race},
     retry,
 };
 
-/// If the search for a node failed, and its deadline passed at least this long ago, the caller hasn't polled the stream
-/// for a while. The failure then says nothing about the nodes, so the search gets a new deadline.
-const UNWATCHED: Duration = Duration::from_secs(1);
+/// If reconnecting fails this long or more after its deadline, the caller wasn't polling the stream. The failure then
+/// says nothing about the nodes, so reconnecting gets a new deadline.
+const UNPOLLED_MIN: Duration = Duration::from_secs(1);
 
-/// What a stream asks nodes for, and up to where it has been received.
+/// The request of a resumable stream, and the position up to which it has been received.
 pub(crate) trait Progress: Send + Sync + 'static {
     /// A message from a node.
     type Message: Send + 'static;
-    /// What the caller gets from a message.
+    /// The value that a message yields to the caller.
     type Item: Send;
 
-    /// Asks a node for everything after the last item received.
-    fn open(&self, channel: CallChannel) -> PendingAnswer<Streaming<Self::Message>>;
+    /// Opens the stream at a node, starting after the last item received.
+    fn open(&self, channel: CallChannel) -> PendingResponse<Streaming<Self::Message>>;
 
     /// Handles a message. None if it has nothing for the caller, such as a repeated event.
     fn take(&mut self, message: Self::Message) -> Option<Self::Item>;
 }
 
-/// Connects to one node after the other, and reads their messages.
+/// A server stream that reconnects to another node when its node fails.
 pub(crate) struct Resumed<P: Progress> {
     client: Client,
     pub(crate) progress: P,
@@ -51,7 +51,7 @@ impl<P: Progress> Resumed<P> {
         Self { client, progress, stream: None }
     }
 
-    /// Waits for the next item, on the present stream or a new one.
+    /// Waits for the next item, reconnecting if necessary.
     pub(crate) async fn next(&mut self) -> Result<P::Item> {
         let client = self.client.clone();
         let mut deadline = after(client.deadline());
@@ -60,9 +60,9 @@ impl<P: Progress> Resumed<P> {
             if self.stream.is_none() {
                 let progress = &self.progress;
                 let open = |link: Arc<Link>, due| Attempt::wait(due, progress.open(link.channel().separate()));
-                match race(&mut attempts, Terms::new(deadline, None), open).await {
+                match race(&mut attempts, CallOptions::new(deadline, None), open).await {
                     Ok((target, messages)) => self.stream = Some(Inbound { target, messages, served: false }),
-                    Err(Error::Unavailable { .. }) if deadline.elapsed() >= UNWATCHED => {
+                    Err(Error::Unavailable { .. }) if deadline.elapsed() >= UNPOLLED_MIN => {
                         deadline = after(client.deadline())
                     }
                     Err(error) => return Err(error),
@@ -81,7 +81,7 @@ impl<P: Progress> Resumed<P> {
                     Err(status) => retry::of_status(status, 0),
                 };
                 if *served {
-                    // The stream may have served for hours, so the time limit for finding another node begins now.
+                    // The stream may have been open for hours, so the deadline for reconnecting starts now.
                     attempts.succeeded(target);
                     deadline = after(client.deadline());
                 }

@@ -1,4 +1,4 @@
-//! Decides after a failed attempt whether another one may succeed, and whether the request may have been executed.
+//! Classifies a failed attempt: whether it is retryable, and whether the request may have been executed.
 
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::{Digest, LogIndex, Sequence};
@@ -9,14 +9,14 @@ use crate::{
     lane::{CallFailure, StreamEnd},
 };
 
-/// Another attempt may succeed, possibly at another node.
+/// A retryable failure.
 #[derive(Debug)]
 pub(crate) struct Retry {
     /// Whether the request may have been executed.
     pub(crate) unknown: bool,
     /// The primary's address, if the node named it.
     pub(crate) primary: Option<String>,
-    /// The failure. If it has no reason in its details, the connection broke.
+    /// The failure. A status without an [`ErrorReason`] is treated as a broken connection.
     pub(crate) cause: Box<Status>,
 }
 
@@ -25,8 +25,7 @@ pub(crate) fn reason_of(status: &Status) -> Option<ErrorReason> {
     pb::Error::of(status).map(|error| error.reason())
 }
 
-/// Decides whether a failed call may be repeated, like [`of_status`]. Also handles calls of a stream that several
-/// sessions share.
+/// Like [`of_status`], but also classifies the failures of calls on a multiplexed stream.
 pub(crate) fn of_call_failure(failure: CallFailure, sequence: u64) -> Result<Retry> {
     let again = |unknown, status| Ok(Retry { unknown, primary: None, cause: Box::new(status) });
     match failure {
@@ -42,11 +41,11 @@ pub(crate) fn of_call_failure(failure: CallFailure, sequence: u64) -> Result<Ret
     }
 }
 
-/// Decides whether a call may be repeated after its stream has ended, like [`of_status`]. `sent` says whether the
-/// request may have reached the node.
+/// Classifies the failure of a call whose stream has ended, like [`of_status`]. `sent` is true if the request may have
+/// reached the node.
 ///
-/// The status describes the stream, so it isn't a final answer for the call, unless the node doesn't support such calls
-/// at all.
+/// The status describes the stream rather than the call, so the call is retryable, unless the RPC is unimplemented or
+/// access is denied.
 fn of_ended(StreamEnd { status, begun }: StreamEnd, sent: bool) -> Result<Retry> {
     let code = status.code();
     match of_status(status.clone(), 0) {
@@ -59,8 +58,7 @@ fn of_ended(StreamEnd { status, begun }: StreamEnd, sent: bool) -> Result<Retry>
     }
 }
 
-/// Decides whether a call may be repeated after a status without an [`ErrorReason`]. Such a status comes from the
-/// transport, a proxy, or a bug in the node.
+/// Classifies a status without an [`ErrorReason`], which comes from the transport, a proxy, or a bug in the node.
 fn of_bare_status(status: Status) -> Result<Retry> {
     let unknown = match status.code() {
         // The transport uses these codes for a broken connection, before or after the node has read the request.
@@ -82,8 +80,8 @@ fn is_connect_error(status: &Status) -> bool {
     std::iter::successors(source, |error| error.source()).any(|error| error.is::<tonic::ConnectError>())
 }
 
-/// Decides whether a call that failed with `status` may be repeated. `sequence` is the number of its request, or 0 if
-/// it has none. An error is final, and goes to the caller.
+/// Classifies a failure with `status`: `Ok` is retryable, `Err` is final. `sequence` is the request's sequence number,
+/// or 0 if it has none.
 pub(crate) fn of_status(status: Status, sequence: u64) -> Result<Retry> {
     let Some(error) = pb::Error::of(&status) else { return of_bare_status(status) };
     let (reason, sequence, last_sequence) = (error.reason(), Sequence(sequence), Sequence(error.last_sequence));

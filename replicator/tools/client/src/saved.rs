@@ -5,18 +5,18 @@ use std::{fmt::Display, str::FromStr, time::Duration};
 use replicator_types::{Lineage, LogIndex, Sequence, SessionId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-/// What another process needs to continue a session. The id is a secret: whoever knows it can act in the session.
+/// The state that another process needs to resume a session. The id is a bearer secret: it grants use of the session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSession {
     /// The session's id.
     #[serde(rename = "session_id", serialize_with = "print", deserialize_with = "parse")]
     pub id: SessionId,
-    /// The cluster's history that the session belongs to.
+    /// The id of the cluster history that the session belongs to. A restore or recovery changes it.
     #[serde(serialize_with = "print", deserialize_with = "parse")]
     pub lineage: Lineage,
     /// The lowest sequence number whose request has no outcome yet. The next request uses it.
     pub next_sequence: Sequence,
-    /// The granted time to live after the last request, in log time.
+    /// The granted time to live after the last request, measured by the timestamps in the log.
     #[serde(rename = "ttl_ms", serialize_with = "to_milliseconds", deserialize_with = "of_milliseconds")]
     pub ttl: Duration,
     /// How many requests may be in flight.

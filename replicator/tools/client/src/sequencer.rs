@@ -1,5 +1,5 @@
-//! Numbers the requests of a session, and keeps those without an outcome. No I/O. [`crate::Session`] and
-//! [`crate::Pipeline`] share one sequencer, and never use it at the same time.
+//! Assigns a session's sequence numbers, and keeps the *unsettled* requests, whose outcome is unknown. No I/O.
+//! [`crate::Session`] and [`crate::Pipeline`] share one sequencer, and never use it at the same time.
 //!
 //! *Invariants* after every step: the unsettled numbers are contiguous and end at `next - 1`. A number never gets
 //! another payload while an attempt to execute it may be in flight.
@@ -26,7 +26,7 @@ use crate::{
     session::Executed,
 };
 
-/// Size limit of the outcomes that are kept until somebody asks for them. One outcome is kept whatever its size.
+/// Size limit of the unclaimed outcomes kept for `Session::resolve`. The oldest outcome doesn't count towards it.
 const FOUND_BYTES_MAX: usize = 8 << 20;
 
 /// The caller that waits for an outcome.
@@ -43,18 +43,18 @@ pub(crate) struct Unsettled {
     pub(crate) request: Bytes,
     /// The caller that waits for the outcome. None if it has gone or its deadline has passed.
     pub(crate) reply: Option<Reply>,
-    /// Whether this request has its outcome, while an earlier one hasn't.
+    /// True if this request has completed, but stays queued behind an earlier pending request.
     settled: bool,
-    /// The request's place in the pipeline's window.
+    /// The request's slot in the pipeline's window.
     permit: Option<OwnedSemaphorePermit>,
 }
 
-/// What a session or pipeline does after a node has answered a request.
+/// The next action of a session or pipeline after a node has responded to a request.
 #[derive(Debug)]
 pub(crate) enum Step {
     /// Continue. Contains the outcome if no caller waited for it.
     Settled(Option<Result<Executed>>),
-    /// Send all unsettled requests again, in order.
+    /// Resend all pending requests, in order.
     Resend,
     /// Stop, because no further request can succeed.
     Failed(Error),
@@ -68,9 +68,9 @@ pub(crate) struct Sequencer {
     found: VecDeque<(Sequence, Result<Executed>)>,
     /// Limit on the number of `found` outcomes.
     found_max: usize,
-    /// The error that every further request gets, if the session can't go on.
+    /// Set if the session has failed permanently. Every further request gets this error.
     broken: Option<Error>,
-    /// All requests below this number have their outcomes. Can be read while the sequencer is locked.
+    /// All requests with a lower sequence number have completed. Readable without the sequencer's lock.
     settled_below: Arc<AtomicU64>,
 }
 
@@ -94,7 +94,7 @@ impl Sequencer {
         self.broken.clone().map_or(Ok(()), Err)
     }
 
-    /// Adds a request with the next number.
+    /// Queues a request, and returns its sequence number.
     pub(crate) fn push(&mut self, request: Bytes, reply: Option<Reply>, permit: Option<OwnedSemaphorePermit>) -> u64 {
         let sequence = self.next;
         self.next += 1;
@@ -102,7 +102,7 @@ impl Sequencer {
         sequence
     }
 
-    /// Removes the last request, none of whose attempts has reached a node. Its number is free again.
+    /// Removes the last request and frees its sequence number. No attempt may have executed the request.
     pub(crate) fn withdraw(&mut self, sequence: u64) {
         let last = self.unsettled.pop_back().expect("a withdrawn request is the last unsettled one");
         assert_eq!(last.sequence, sequence, "only the last request can be withdrawn");
@@ -110,7 +110,7 @@ impl Sequencer {
         self.tidy();
     }
 
-    /// The lowest number without an outcome, which requests send as `acked_below`.
+    /// The lowest sequence number without an outcome, which requests carry as `acked_below`.
     pub(crate) fn floor(&self) -> u64 {
         self.unsettled.front().map_or(self.next, |first| first.sequence)
     }
@@ -133,7 +133,7 @@ impl Sequencer {
         self.unsettled.iter().filter(|one| !one.settled).map(|one| (one.sequence, &one.request))
     }
 
-    /// The first request without an outcome, for a caller that resolves it. Its former caller has gone.
+    /// Returns the oldest pending request so that it can be resent, and detaches its original caller.
     pub(crate) fn take_over(&mut self) -> Option<(u64, Bytes)> {
         let first = self.unsettled.iter_mut().find(|one| !one.settled)?;
         first.reply = None;
@@ -178,8 +178,8 @@ impl Sequencer {
         expired.filter_map(|one| Some((one.sequence, one.reply.take()?))).collect()
     }
 
-    /// Sends this error to all callers, and frees their places in the pipeline's window. Their requests stay, to be
-    /// resolved later.
+    /// Fails all waiting callers with `error`, and frees their slots in the pipeline's window. The requests stay
+    /// pending, to be resolved later.
     pub(crate) fn abandon(&mut self, error: &Error) {
         for one in &mut self.unsettled {
             drop(one.permit.take());
@@ -189,17 +189,18 @@ impl Sequencer {
         }
     }
 
-    /// Handles a node's answer to request `sequence`. `first`: whether it was the first or only request of its stream.
+    /// Handles a node's response to request `sequence`. `first` is true if it was the first or only request on its
+    /// stream.
     pub(crate) fn settle(&mut self, sequence: u64, result: Result<Executed>, first: bool) -> Step {
         let Some(at) = self.unsettled.iter().position(|one| one.sequence == sequence && !one.settled) else {
-            return Step::Settled(None); // A repeated answer.
+            return Step::Settled(None); // A duplicate response.
         };
         let last = at + 1 == self.unsettled.len();
         let unclaimed = match result {
             // The cluster has executed a request under this number, so the number can't be used again.
             Ok(_) | Err(Error::ModuleTrapped { .. }) => self.finish(at, result),
-            // The transport returns this code for a message that is too long. Most likely this is the response, so a
-            // repeated request would fail too.
+            // tonic returns `OutOfRange` for an oversized message. That is most likely the response, so a retry would
+            // fail too.
             Err(Error::Rpc(ref status)) if status.code() == Code::OutOfRange => self.finish(at, result),
             Err(Error::SequenceStale { last_sequence, .. }) => {
                 self.follow(last, Some(last_sequence));
@@ -209,7 +210,7 @@ impl Sequencer {
                 self.follow(last, last_sequence);
                 self.finish(at, result)
             }
-            // In a stream, an earlier request may have been refused, and will be sent again.
+            // An earlier request on the same stream may have been rejected, and must be resent first.
             Err(Error::SequenceGap { .. } | Error::WindowFull { .. }) if !first => return Step::Resend,
             Err(Error::SequenceGap { last_sequence, .. }) if self.unsettled.len() == 1 => {
                 let unclaimed = self.refuse_last(result);
@@ -238,8 +239,8 @@ impl Sequencer {
         Step::Settled(unclaimed)
     }
 
-    /// Skips the sequence numbers up to `reached`, which another process has used in the same session. Does nothing
-    /// unless `last`: the settled request was the last one that this sequencer has numbered.
+    /// Skips the sequence numbers up to `reached`, which another process has used in this session. Does nothing unless
+    /// `last`, meaning that no later request is pending.
     fn follow(&mut self, last: bool, reached: Option<Sequence>) {
         if let (true, Some(reached)) = (last, reached) {
             self.next = self.next.max(reached.0.saturating_add(1));
@@ -260,7 +261,7 @@ impl Sequencer {
         }
     }
 
-    /// Handles a refusal of the last request: its number is free again.
+    /// Completes the last request with a rejection, and frees its sequence number.
     fn refuse_last(&mut self, result: Result<Executed>) -> Option<Result<Executed>> {
         let unclaimed = self.finish(self.unsettled.len() - 1, result);
         let refused = self.unsettled.pop_back().expect("the refused request is the last one");
@@ -268,9 +269,9 @@ impl Sequencer {
         unclaimed
     }
 
-    /// Handles the refusal of a request while later ones are in flight. The cluster can't execute these as long as the
-    /// refused number is unused, so their callers are told that they failed. If another request used the number, they
-    /// would be executed after all. So the session sends nothing more.
+    /// Handles the rejection of a request while later requests are in flight, and fails those too: the gap in the
+    /// sequence numbers keeps the cluster from executing them. Reusing the rejected number would close the gap, so the
+    /// session sends nothing more.
     fn break_at(&mut self, at: usize, result: Result<Executed>) -> Option<Result<Executed>> {
         let unclaimed = self.finish(at, result);
         for later in self.unsettled.split_off(at).into_iter().skip(1).filter(|later| !later.settled) {

@@ -1,5 +1,5 @@
 //! Calls the methods of services that are written with the crate `service`. `replicator module client --grpc` generates
-//! a function for each method.
+//! a typed wrapper for each method.
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
@@ -27,7 +27,7 @@ use crate::{Client, Consistency, Cursor, Error, Executed, KeepAlive, LiveQuery, 
 #[derive(Debug, Clone)]
 pub struct Service {
     client: Client,
-    /// The key for requests, if [`Service::with_key`] has set one.
+    /// The idempotency key for requests, if set by [`Service::with_key`].
     key: Option<Arc<str>>,
     /// None before the first request, and after the session was lost.
     requests: Arc<Mutex<Option<Arc<Requests>>>>,
@@ -40,16 +40,17 @@ struct Requests {
     _keep_alive: KeepAlive,
 }
 
-/// Why a call of a service has no result.
+/// The error of a call to a service's method.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CallError<E: fmt::Debug> {
     /// The method has returned this error. Nothing has changed.
     #[error("refused: {0:?}")]
     Refused(E),
-    /// The service doesn't understand the call, or this program doesn't understand the answer.
+    /// The service rejected the call as malformed, or JSON encoding or decoding failed in the client.
     #[error("{0}")]
     Invalid(String),
-    /// The cluster hasn't answered. [`Error::is_outcome_unknown`] says whether the call may have been executed.
+    /// The call failed in the cluster or in transit. [`Error::is_outcome_unknown`] says whether it may have been
+    /// executed.
     #[error(transparent)]
     Failed(#[from] Error),
 }
@@ -72,24 +73,24 @@ impl<A: Serialize> Serialize for Call<'_, A> {
     }
 }
 
-/// A service's answer.
+/// A service's JSON reply: `{"ok": …}`, `{"error": …}` or `{"invalid": "…"}`.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Answer<T, E> {
+enum ServiceReply<T, E> {
     Ok(T),
     Error(E),
     Invalid(String),
 }
 
 impl Service {
-    /// Takes a client of the cluster.
+    /// Creates a handle for the service on `client`'s cluster. Sends nothing.
     #[must_use]
     pub fn new(client: Client) -> Self {
         Self { client, key: None, requests: Arc::default() }
     }
 
-    /// Returns the same service, for one request with this key. If the request is repeated with the same key, within a
-    /// day, it gets the first answer, and isn't executed again. So it can be repeated after an unknown outcome.
+    /// Returns a handle with the idempotency key `key`, for one request. Repeating the request with that key within a
+    /// day returns the first result without executing it again, so it is safe after an unknown outcome.
     #[must_use]
     pub fn with_key(&self, key: &str) -> Self {
         Self { key: Some(key.into()), ..self.clone() }
@@ -104,7 +105,7 @@ impl Service {
     /// Executes a request exactly once.
     ///
     /// # Errors
-    /// The method's own error, or the reason why there is no answer.
+    /// The method's own error, or a failure to execute the call.
     pub async fn call<T, E>(&self, method: &str, arguments: &impl Serialize) -> Result<T, CallError<E>>
     where
         T: DeserializeOwned,
@@ -133,13 +134,13 @@ impl Service {
     /// while.
     #[must_use]
     pub fn watch<T, E>(&self, method: &str, arguments: &impl Serialize) -> LiveResults<T, E> {
-        // The service refuses a query that couldn't be encoded.
+        // If encoding fails, send an empty query, which the service rejects.
         let query = encode::<()>(None, method, arguments).unwrap_or_default();
         LiveResults { query: self.client.watch(query, None), method: method.to_owned(), kind: PhantomData }
     }
 
-    /// Listens to a topic: to the events after the cursor `after`, or only to new ones. The events are an enum with a
-    /// variant for each type of event.
+    /// Subscribes to `topic`, starting after the cursor `after`, or with new events if that is `None`. `T` is an enum
+    /// with a variant for each event type.
     #[must_use]
     pub fn subscribe<T>(&self, topic: &str, after: Option<Cursor>) -> ServiceEvents<T> {
         ServiceEvents { subscription: self.client.subscribe(None, [topic], after), kind: PhantomData }
@@ -149,12 +150,12 @@ impl Service {
         let requests = self.requests().await?;
         match requests.pipeline.submit(request.clone()).await {
             Ok(outcome) => match outcome.await {
-                // Another request of the session was refused, so this one was not executed, and never will be.
+                // An earlier request was rejected, so this request never executes. Retry in a new session.
                 Err(Error::PipelineBroken) => {}
                 outcome => return outcome,
             },
             Err(error @ Error::SessionBusy { .. }) => return Err(error),
-            // The session was lost before it has taken the request, for example because the cluster was restored.
+            // The session ended before it accepted the request, for example because the cluster was restored.
             Err(_) => {}
         }
         self.forget(&requests).await;
@@ -191,17 +192,17 @@ pub struct LiveResults<T, E> {
 }
 
 impl<T: DeserializeOwned, E: DeserializeOwned + fmt::Debug> LiveResults<T, E> {
-    /// Waits for the first result, or for the next one that differs from the last. None after an error that no further
-    /// attempt can resolve.
+    /// Waits for the first result, or for the next changed result. Returns `None` after a fatal error.
     ///
     /// # Errors
-    /// An error of the query is a result too, and others follow.
+    /// An error of the query itself doesn't end the stream.
     pub async fn next(&mut self) -> Option<Result<T, CallError<E>>> {
         let answer = self.query.next().await?;
         Some(answer.map_err(CallError::Failed).and_then(|answer| decode(&self.method, &answer.response)))
     }
 
-    /// Returns the position of the last result. Give it to [`Service::subscribe`] to get the events after it.
+    /// Returns the log position of the last result. Pass it to [`Service::subscribe`] to get the events after that
+    /// result.
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         self.query.cursor()
@@ -215,7 +216,7 @@ pub struct ServiceEvents<T> {
 }
 
 impl<T: DeserializeOwned> ServiceEvents<T> {
-    /// Waits for the next event. None after an error that no further attempt can resolve.
+    /// Waits for the next event. Returns `None` after a fatal error.
     ///
     /// # Errors
     /// As [`Subscription::next`], or [`CallError::Invalid`] if this program doesn't know the event.
@@ -253,9 +254,9 @@ fn decode<T: DeserializeOwned, E: DeserializeOwned + fmt::Debug>(
     answer: &[u8],
 ) -> Result<T, CallError<E>> {
     match serde_json::from_slice(answer) {
-        Ok(Answer::Ok(result)) => Ok(result),
-        Ok(Answer::Error(error)) => Err(CallError::Refused(error)),
-        Ok(Answer::Invalid(why)) => Err(CallError::Invalid(why)),
+        Ok(ServiceReply::Ok(result)) => Ok(result),
+        Ok(ServiceReply::Error(error)) => Err(CallError::Refused(error)),
+        Ok(ServiceReply::Invalid(why)) => Err(CallError::Invalid(why)),
         Err(error) => Err(CallError::Invalid(format!("{method}: {error}: {}", String::from_utf8_lossy(answer)))),
     }
 }

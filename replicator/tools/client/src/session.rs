@@ -26,15 +26,15 @@ use crate::{
     error::{Error, Result},
     lane::Executions,
     pipeline::Pipeline,
-    race::{Retries, Terms},
+    race::{CallOptions, Retries},
     saved::SavedSession,
     sequencer::{Sequencer, Step},
 };
 
-/// The outcome of a request. It is always that of the first execution, however often the request was sent.
+/// The outcome of a request's only execution. Retries of the request return the same outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Executed {
-    /// The request's number in its session.
+    /// The request's sequence number in its session.
     pub sequence: Sequence,
     /// The module's reply.
     pub response: Bytes,
@@ -95,9 +95,8 @@ pub struct Session {
 impl Session {
     /// Continues a saved session. Sends nothing.
     ///
-    /// If the earlier process was killed after a request and before it saved again, the next request uses a number that
-    /// is taken. It then gets [`Error::SequenceReused`], as the earlier request was executed. If it is the same
-    /// request, it gets the earlier outcome.
+    /// If the previous process died between a request and the next save, the next request reuses a sequence number. A
+    /// different request then gets [`Error::SequenceReused`]. An identical request gets the stored outcome.
     #[must_use]
     pub fn resume(client: &Client, saved: SavedSession) -> Self {
         client.saw(saved.lineage, saved.log_index, false);
@@ -112,7 +111,7 @@ impl Session {
         }
     }
 
-    /// What another process needs to continue the session. Save it after each outcome.
+    /// Returns the state that another process needs to resume the session. Save it after each outcome.
     #[must_use]
     pub fn saved(&self) -> SavedSession {
         let log_index = self.client.seen_of(self.opened.lineage).unwrap_or(self.opened.log_index);
@@ -125,9 +124,9 @@ impl Session {
     /// dropped before it returns, its outcome is unknown, and the next call resolves it first.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] at the deadline if the request may have reached a node; the next call then first sends
-    /// it again under its number. [`Error::Unavailable`] if it hasn't reached one. [`Error::ModuleTrapped`],
-    /// [`Error::SessionExpired`], [`Error::RequestTooLarge`] and other refusals.
+    /// [`Error::OutcomeUnknown`] at the deadline if the request may have been executed; the next call then first
+    /// resends it with the same sequence number. [`Error::Unavailable`] if it certainly wasn't executed.
+    /// [`Error::ModuleTrapped`], [`Error::SessionExpired`], [`Error::RequestTooLarge`] and other rejections.
     pub async fn execute(&self, request: impl Into<Bytes>) -> Result<Executed> {
         self.execute_within(request, self.client.deadline()).await
     }
@@ -154,20 +153,20 @@ impl Session {
         })
     }
 
-    /// Resolves requests with unknown outcomes, by sending them again under their numbers.
+    /// Resolves requests with unknown outcomes, by resending them with their original sequence numbers.
     ///
-    /// Also returns outcomes that the session or a pipeline has learned meanwhile. At most `window` outcomes and some
-    /// megabytes are kept.
+    /// Also returns outcomes that arrived after their callers had given up. At most `window` such outcomes, of about 8
+    /// MiB in total, are kept.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if an outcome is still unknown at the deadline; the next call returns those that were
-    /// found. [`Error::SessionExpired`] and [`Error::LineageMismatch`] if the remaining outcomes stay unknown for ever;
-    /// outcomes that were found before are returned first, and this error by the next call.
+    /// [`Error::OutcomeUnknown`] if an outcome is still unknown at the deadline; the next call returns the outcomes
+    /// resolved so far. [`Error::SessionExpired`] or [`Error::LineageMismatch`] if the remaining outcomes can never be
+    /// resolved; resolved outcomes are returned first, and this error by the next call.
     pub async fn resolve(&self) -> Result<Vec<(Sequence, Result<Executed>)>> {
         let deadline = after(self.client.deadline());
         let mut sequencer = self.lock(deadline).await?;
         let resolved = self.resolve_all(&mut sequencer, deadline).await;
-        // The error of an ended session would come again and again, and hide the outcomes that were found.
+        // An ended session fails every call, which would hide the resolved outcomes. So return those first.
         let is_over = matches!(resolved, Err(Error::SessionExpired { .. } | Error::LineageMismatch { .. }));
         if !(is_over && sequencer.has_found()) {
             resolved?;
@@ -199,14 +198,14 @@ impl Session {
             let request = pb::KeepAliveRequest { session_id: self.id_bytes() };
             async move { service(channel).keep_alive(request).await }
         };
-        let terms = Terms { retries, ..Terms::new(after(self.client.deadline()), None) };
-        let response = call_in(self.client.pool(), terms, ask).await?;
+        let options = CallOptions { retries, ..CallOptions::new(after(self.client.deadline()), None) };
+        let response = call_in(self.client.pool(), options, ask).await?;
         self.client.pool().learn_all(&response.node_addresses);
         Ok(self.saw(response.log_index))
     }
 
-    /// Keeps the session alive in the background, until the returned guard is dropped or the session is gone. Sends
-    /// three requests per time to live, and at least one every ten minutes. A failed one is repeated soon.
+    /// Keeps the session alive in the background, until the returned guard is dropped or the session ends. Sends a
+    /// keep-alive every `ttl / 3`, and at least every ten minutes. Retries a failed keep-alive after at most 5 s.
     #[must_use = "the session is kept alive only while this is held"]
     pub fn keep_alive_in_background(&self) -> KeepAlive {
         let period = (self.opened.ttl / 3).clamp(Duration::from_millis(100), KEEP_ALIVE_PERIOD_MAX);
@@ -214,8 +213,8 @@ impl Session {
         KeepAlive(tokio::spawn(async move {
             let mut failed = false;
             loop {
-                // An outage may last longer than the deadline, and the session may expire soon after it. So a failed
-                // request is repeated soon, but with a single attempt, as there may be many sessions.
+                // An outage may outlast the deadline, and the session may expire soon afterwards. So retry a failed
+                // keep-alive soon, but with a single attempt, as there may be many sessions.
                 let (pause, retries) = if failed {
                     (period.min(KEEP_ALIVE_RETRY), Retries::Never)
                 } else {
@@ -256,7 +255,7 @@ impl Session {
         self.opened.id
     }
 
-    /// The cluster's history that the session belongs to.
+    /// The id of the cluster history that the session belongs to. A restore or recovery changes it.
     #[must_use]
     pub fn lineage(&self) -> Lineage {
         self.opened.lineage
@@ -281,7 +280,7 @@ impl Session {
         self.opened.request_bytes_max
     }
 
-    /// The lowest number without an outcome. Can be read while requests are in flight.
+    /// The lowest sequence number without an outcome. Doesn't block while requests are in flight.
     #[must_use]
     pub fn next_sequence(&self) -> Sequence {
         Sequence(self.settled_below.load(Ordering::Acquire))
@@ -312,7 +311,7 @@ impl Session {
         timeout_at(deadline, lock).await.map_err(|_| Error::SessionBusy { waited: began.elapsed() })
     }
 
-    /// Resolves all earlier requests, and gives `request` its number.
+    /// Locks the session, resolves earlier requests with unknown outcomes, and assigns `request` its sequence number.
     pub(crate) async fn begin(
         &self,
         request: Bytes,
@@ -322,7 +321,7 @@ impl Session {
         let deadline = after(limit);
         let mut sequencer = self.lock(deadline).await?;
         if !sequencer.is_settled() {
-            // Boxed because it is rare and large, so that not every call has to reserve its size.
+            // Boxed, because this rarely needed future is large and would inflate every call's future.
             Box::pin(self.resolve_all(&mut sequencer, deadline)).await.map_err(|error| match error {
                 Error::OutcomeUnknown { waited, cause, .. } => {
                     Error::Unavailable { waited, attempts: 1, endpoints: self.client.endpoints().join(","), cause }
@@ -362,7 +361,7 @@ impl Session {
         }
     }
 
-    /// Refuses requests that are too large for the cluster.
+    /// Rejects requests that exceed the cluster's size limit.
     pub(crate) fn check_length(&self, request: &Bytes) -> Result<()> {
         let (bytes, max) = (request.len() as u64, self.opened.request_bytes_max);
         if bytes > max && max > 0 {
@@ -375,12 +374,13 @@ impl Session {
         pb::ExecuteRequest { session_id: self.id_bytes(), sequence, acked_below: sequencer.floor(), request }
     }
 
-    /// Sends a request to which an earlier call has got no answer.
+    /// Resends a request whose outcome is unknown.
     async fn resend(&self, deadline: Instant, message: &pb::ExecuteRequest) -> Result<pb::ExecuteResponse> {
         let began = Instant::now();
         loop {
             let answer = send::<Executions>(&self.client, deadline, Some(message.sequence), message).await;
-            // The earlier copy may still find room, so only room ends the doubt. Each attempt is a log entry.
+            // `WindowFull` doesn't resolve the outcome, because the earlier attempt may still execute. Retry, but
+            // slowly, as each attempt adds a log entry.
             let Err(full @ Error::WindowFull { .. }) = answer else { return answer };
             sleep_until(deadline.min(after_longest_pause())).await;
             if Instant::now() >= deadline {
@@ -389,7 +389,8 @@ impl Session {
         }
     }
 
-    /// Records the answer to the first unsettled request, if the answer is an outcome.
+    /// Records the response to the oldest pending request. After a timeout or unavailability, the request stays
+    /// pending.
     fn settle(
         &self,
         sequencer: &mut Sequencer,
@@ -421,7 +422,7 @@ impl Session {
         }
     }
 
-    /// Records the log index of an outcome, so that later reads see it.
+    /// Records the log index of an outcome, so that later reads with session consistency reflect the write.
     pub(crate) fn saw_outcome(&self, outcome: &Result<Executed>) {
         if let Ok(Executed { log_index, .. }) | Err(Error::ModuleTrapped { log_index, .. }) = outcome {
             self.client.saw(self.opened.lineage, *log_index, true);
@@ -429,10 +430,9 @@ impl Session {
     }
 }
 
-/// Maximum time between two keep-alives. If the cluster needs room, it closes sessions that have been silent for half
-/// an hour.
+/// Maximum keep-alive interval. A cluster at its session limit evicts sessions that have been idle for half an hour.
 const KEEP_ALIVE_PERIOD_MAX: Duration = Duration::from_secs(600);
-/// Time until a failed keep-alive is repeated.
+/// Delay before a failed keep-alive is retried.
 const KEEP_ALIVE_RETRY: Duration = Duration::from_secs(5);
 
 /// Keeps a session alive until it is dropped. Made by [`Session::keep_alive_in_background`].

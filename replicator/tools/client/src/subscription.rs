@@ -1,4 +1,4 @@
-//! Subscriptions to events that the module pushes: in order and without repetitions, from whichever node serves them.
+//! Subscriptions to the events that the module pushes: ordered, deduplicated, and resumed across nodes.
 
 use std::{fmt, sync::Mutex};
 
@@ -16,18 +16,18 @@ use crate::{
     channel::CallChannel,
     client::{Client, service},
     error::{Error, Result},
-    race::PendingAnswer,
+    race::PendingResponse,
     resumed::{Progress, Resumed},
 };
 
 /// A position in the events of a cluster's history, such as that of the last event seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Cursor {
-    /// The cluster's history that the event belongs to.
+    /// The id of the cluster history that the event belongs to. A restore or recovery changes it.
     pub lineage: Lineage,
     /// The log index of the event.
     pub log_index: LogIndex,
-    /// The event's ordinal among those of this log index.
+    /// The event's position among the events of the same log entry.
     pub ordinal: u32,
 }
 
@@ -59,8 +59,8 @@ pub struct Push {
 pub enum Event {
     /// An event from the log. These events are kept, and delivered in order and at least once.
     Push(Push),
-    /// An event that the module pushed while it answered a query. It is delivered at most once, to those who are
-    /// listening at that moment, and in no particular order. It has no position, so it doesn't change the cursor.
+    /// An event that the module pushed during a query. It is delivered at most once, only to current subscribers, and
+    /// in no particular order. It has no log position, so it doesn't advance the cursor.
     Ephemeral {
         /// The topic to which the event was pushed; empty if it was pushed to the session.
         topic: String,
@@ -71,9 +71,9 @@ pub enum Event {
 
 /// The events of a session and of topics. Made by [`Client::subscribe`].
 ///
-/// If the node fails, the subscription continues at another one after the last event returned. So each event is
-/// returned once and in order, as long as the cluster keeps it. After a restart, a process continues from the last
-/// cursor that it has saved, and may get events again that it handled before: at least once.
+/// If the node fails, the subscription resumes at another node after the last event returned. So each event is returned
+/// once and in order, as long as the cluster retains it. A restarted process resumes from its last saved cursor, so
+/// across restarts delivery is at least once.
 ///
 /// ```no_run
 /// # async fn example(client: replicator_client::Client) -> replicator_client::Result<()> {
@@ -106,9 +106,8 @@ pub struct Subscription {
     cursor: Option<Cursor>,
     /// Whether a node has confirmed the subscription's start.
     established: bool,
-    /// The events, each with the cursor after it. The search for a node is part of this stream, so it goes on if the
-    /// future of [`Subscription::next`] is dropped and `next` is called again. The mutex is never locked; it only makes
-    /// the type `Sync`.
+    /// The events, each with the cursor after it. Reconnecting is part of this stream, so it survives the cancellation
+    /// of [`Subscription::next`]. The mutex is never locked; it only makes the type `Sync`.
     arrivals: Mutex<BoxStream<'static, (Result<Arrival>, Option<Cursor>)>>,
 }
 
@@ -118,7 +117,7 @@ impl fmt::Debug for Subscription {
     }
 }
 
-/// What a subscription asks nodes for, and the cursor after the last event received.
+/// A subscription's parameters, and the cursor after the last event received.
 struct Events {
     session_id: Bytes,
     topics: Vec<String>,
@@ -136,22 +135,20 @@ impl Subscription {
         let arrivals = stream::unfold(Some(events), async |events| {
             let mut events = events?;
             let arrival = events.next().await;
-            // After any error but [`Error::Unavailable`], no further attempt can succeed.
+            // Only `Error::Unavailable` is retryable. Other errors end the stream.
             let goes_on = matches!(arrival, Ok(_) | Err(Error::Unavailable { .. }));
             Some(((arrival, events.progress.cursor), goes_on.then_some(events)))
         });
         Self { cursor, established: false, arrivals: Mutex::new(arrivals.fuse().boxed()) }
     }
 
-    /// Waits for the next event of the log, and skips ephemeral ones. None after an error that no further attempt can
-    /// resolve.
+    /// Waits for the next event from the log, skipping ephemeral events. Returns `None` after a fatal error.
     ///
-    /// Can be dropped before it returns, as in `select!`, without losing an event.
+    /// Cancel safe: dropping the future, as in `select!`, loses no event.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if no node serves the subscription until the client's deadline; the next call tries
-    /// again. [`Error::CursorExpired`], [`Error::SessionExpired`], [`Error::LineageMismatch`] and other refusals end
-    /// it.
+    /// [`Error::Unavailable`] if no node serves the subscription before the client's deadline; the next call retries.
+    /// [`Error::CursorExpired`], [`Error::SessionExpired`], [`Error::LineageMismatch`] and other errors are fatal.
     pub async fn next(&mut self) -> Option<Result<Push>> {
         loop {
             match self.next_event().await? {
@@ -162,9 +159,9 @@ impl Subscription {
         }
     }
 
-    /// Waits for the next event, from the log or ephemeral. None after an error that no further attempt can resolve.
+    /// Waits for the next event, from the log or ephemeral. Returns `None` after a fatal error.
     ///
-    /// Can be dropped before it returns, as in `select!`, without losing an event.
+    /// Cancel safe: dropping the future, as in `select!`, loses no event.
     ///
     /// # Errors
     /// As [`Subscription::next`].
@@ -226,7 +223,7 @@ impl Progress for Events {
     type Message = pb::SubscribeResponse;
     type Item = Arrival;
 
-    fn open(&self, channel: CallChannel) -> PendingAnswer<Streaming<pb::SubscribeResponse>> {
+    fn open(&self, channel: CallChannel) -> PendingResponse<Streaming<pb::SubscribeResponse>> {
         let request = pb::SubscribeRequest {
             session_id: self.session_id.clone(),
             topics: self.topics.clone(),

@@ -1,5 +1,5 @@
-//! Votes: sends one request to every replica, and compares their answers. A replica that computes, stores or reports
-//! something wrong is outvoted, and its ballot shows it.
+//! Client-side voting: sends one request to every replica, and compares the responses. A faulty replica is outvoted,
+//! and its [`Ballot`] identifies it.
 
 mod calls;
 mod poll;
@@ -13,7 +13,7 @@ use self::{
 };
 use crate::error::{Error, Result};
 
-/// The replicas' answers to one request.
+/// The replicas' responses to one request, and the result of comparing them.
 ///
 /// ```no_run
 /// # async fn example(session: replicator_client::Session) -> replicator_client::Result<()> {
@@ -31,23 +31,24 @@ use crate::error::{Error, Result};
 /// ```
 #[derive(Debug, Clone)]
 pub struct Vote<T> {
-    /// The majority's answer, or the first ballot's if there is no majority. Its only error is
-    /// [`Error::ModuleTrapped`](crate::Error::ModuleTrapped), which is an outcome like any other.
+    /// The majority's response, or without a majority the first reply or trap among the ballots. The only possible
+    /// error is [`Error::ModuleTrapped`](crate::Error::ModuleTrapped), which is a regular outcome.
     pub answer: Result<T>,
-    /// How far the replicas agree.
+    /// How many replicas agree.
     pub verdict: Verdict,
     /// One ballot for each replica.
     pub ballots: Vec<Ballot<T>>,
 }
 
-/// One replica's answer.
+/// One replica's response in a [`Vote`].
 #[derive(Debug, Clone)]
 pub struct Ballot<T> {
     /// The replica's name, or empty if it isn't known.
     pub node_id: String,
     /// The replica's address.
     pub endpoint: String,
-    /// The answer, or the reason why there is none. A trap and a refusal such as [`Error::SessionExpired`] are answers.
+    /// The replica's response, or the failure to get one. Traps and rejections such as [`Error::SessionExpired`] count
+    /// as responses.
     pub answer: Result<T>,
 }
 
@@ -57,14 +58,15 @@ impl<T> Ballot<T> {
     pub fn is_answered(&self) -> bool {
         match &self.answer {
             Ok(_) => true,
-            // These errors aren't answers: if they contain a reason, it only says why the replica could not serve.
+            // A reason in these errors only says why the replica couldn't serve, so it isn't a response.
             Err(Error::Unavailable { .. } | Error::OutcomeUnknown { .. }) => false,
             Err(error) => error.reason().is_some(),
         }
     }
 }
 
-/// How far the replicas agree. Displayed as `AGREED 3/3`, `MAJORITY 2/3`, `DISAGREE` or `UNCONFIRMED 1/3`.
+/// The level of agreement among the replicas. Displayed as `AGREED 3/3`, `MAJORITY 2/3`, `DISAGREE` or
+/// `UNCONFIRMED 1/3`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// All replicas gave the same answer.
@@ -72,7 +74,7 @@ pub enum Verdict {
         /// Number of replicas.
         asked: usize,
     },
-    /// More than half of the replicas gave the same answer. The others gave another one or none.
+    /// More than half of the replicas gave the same response. The others differed or didn't respond.
     Majority {
         /// How many replicas gave the majority's answer.
         agreeing: usize,

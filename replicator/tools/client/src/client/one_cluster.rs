@@ -1,5 +1,4 @@
-//! Refuses configured addresses that lead to several clusters, since a client would write to one or the other at
-//! random.
+//! Rejects endpoint lists that span several clusters, because writes would go to a random cluster.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
@@ -10,12 +9,13 @@ use tokio::time::timeout;
 use super::Client;
 use crate::error::{Error, Result};
 
-/// How long a node may take to name its cluster's history. A slower node isn't compared with the others. No call
-/// fails by this limit, and a longer one would delay the first call of each client while a node is frozen.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// Timeout for asking a node for its lineage (the id of its cluster's history). A slower node is left out of the check.
+/// A longer timeout would delay each client's first call while a node is frozen.
+const LINEAGE_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Client {
-    /// Checks that all configured nodes which serve clients share one history. Does nothing after a successful check.
+    /// Checks that all configured nodes that serve clients report the same lineage. Does nothing after a successful
+    /// check.
     ///
     /// # Errors
     /// [`Error::SeveralClusters`].
@@ -39,14 +39,14 @@ impl Client {
         Err(Error::SeveralClusters { clusters })
     }
 
-    /// Returns the lineage of the history that the node at `address` serves. None if the node serves none, doesn't
-    /// answer in time, or is of an older release.
+    /// Returns the lineage of the node at `address`. `None` if the node isn't serving clients, times out, or is of an
+    /// older release.
     async fn lineage_at(&self, address: &str) -> Option<u64> {
         let ask = async {
             let mut node = self.node(address).await.ok()?;
             let described = node.describe_application(pb::DescribeApplicationRequest {}).await.ok()?;
             Some(described.into_inner().lineage)
         };
-        timeout(PATIENCE, ask).await.ok().flatten().filter(|lineage| *lineage != 0)
+        timeout(LINEAGE_TIMEOUT, ask).await.ok().flatten().filter(|lineage| *lineage != 0)
     }
 }

@@ -1,8 +1,8 @@
-//! The calls on a stream that have no result yet. No I/O.
+//! Bookkeeping for the pending calls on a multiplexed stream. No I/O.
 //!
-//! *Invariants:* the queue is sorted by call number, and each of its requests has a waiter. Requests below
-//! `taken_below` have been given to the transport. So the ledger has no more entries than there are calls in flight,
-//! plus the abandoned calls. Once these are [`CALLS_MAX`] together, the stream is replaced.
+//! *Invariants:* the queue is sorted by call number, and each queued request has a waiter. Calls numbered below
+//! `taken_below` have left the queue. So the ledger holds only in-flight and abandoned calls. When these total
+//! [`CALLS_MAX`], the stream is replaced.
 
 use std::collections::{HashMap, VecDeque, hash_map::Entry};
 
@@ -14,30 +14,29 @@ use super::{CallFailure, StreamEnd, Traffic};
 pub(super) const MESSAGE_REQUESTS_MAX: usize = 256;
 /// Size limit of a message with more than one request.
 pub(super) const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// Limit on the calls without a result. Beyond it, the stream is replaced, because the node may never answer the
-/// abandoned calls.
+/// Number of pending calls at which the stream is replaced, because the node may never respond to abandoned calls.
 pub(super) const CALLS_MAX: usize = 65_536;
 
 /// Identifies a request on a stream: its session and sequence number, or the number of a query.
 pub(super) type Key = ([u8; 16], u64);
 
 /// The channel through which a call gets its result.
-pub(super) type Reply<T> = oneshot::Sender<Result<<T as Traffic>::Answer, CallFailure>>;
+pub(super) type Reply<T> = oneshot::Sender<Result<<T as Traffic>::Response, CallFailure>>;
 
 /// A result, and the channel of the call that waits for it.
-pub(super) type ReadyResult<T> = (Reply<T>, Result<<T as Traffic>::Answer, CallFailure>);
+pub(super) type ReadyResult<T> = (Reply<T>, Result<<T as Traffic>::Response, CallFailure>);
 
 struct Waiter<T: Traffic> {
     number: u64,
     limit: Instant,
-    /// The caller's channel. None after the call has timed out.
+    /// The caller's result channel. `None` after the call has timed out.
     reply: Option<Reply<T>>,
-    /// The channel for a result after the timeout.
+    /// The channel for a result that arrives after the timeout.
     late_reply: Option<Reply<T>>,
 }
 
 impl<T: Traffic> Waiter<T> {
-    /// The channel on which the caller waits, if it does.
+    /// Returns the channel on which the caller is waiting, if any.
     fn into_reply(self) -> Option<Reply<T>> {
         self.reply.or(self.late_reply)
     }
@@ -46,15 +45,16 @@ impl<T: Traffic> Waiter<T> {
 pub(super) struct Ledger<T: Traffic> {
     /// Requests that wait to be sent.
     pub(super) queue: VecDeque<(u64, T::Request)>,
-    /// Calls without a result, including those abandoned after their request was sent.
+    /// Pending calls, including calls that were abandoned after their request was sent.
     waiters: HashMap<Key, Waiter<T>>,
-    /// The receivers of late results by call number, from a call's timeout until its caller fetches the receiver.
-    pub(super) late_results: HashMap<u64, oneshot::Receiver<Result<T::Answer, CallFailure>>>,
+    /// Receivers for results that arrive after a timeout, by call number. Each stays here until the caller takes it.
+    pub(super) late_results: HashMap<u64, oneshot::Receiver<Result<T::Response, CallFailure>>>,
     /// When to call [`Ledger::expired`] next. None if no call waits.
     pub(super) expiry: Option<Instant>,
     next: u64,
+    /// Calls with a lower number have been handed to the transport, unless they were abandoned first.
     taken_below: u64,
-    /// How many calls the node's last message answered.
+    /// Number of calls that the node's last message completed.
     answered_last: usize,
     /// Key of the first request that was sent on this stream.
     first: Option<Key>,
@@ -76,8 +76,8 @@ impl<T: Traffic> Ledger<T> {
         }
     }
 
-    /// Adds a call whose result is awaited until `limit`. Returns its number, and whether its deadline is the earliest
-    /// of all calls.
+    /// Queues a call that times out at `limit`. Returns its call number, and whether `limit` is now the earliest
+    /// deadline.
     pub(super) fn submit(
         &mut self,
         request: T::Request,
@@ -100,8 +100,8 @@ impl<T: Traffic> Ledger<T> {
         Ok((number, is_earliest))
     }
 
-    /// Removes an abandoned call, unless its request may have reached the node. In that case its result is still to
-    /// come, and must not be delivered to the next call with the same key.
+    /// Removes an abandoned call if its request is still queued. A sent request keeps its key reserved, so that its
+    /// result isn't delivered to a later call with the same key.
     pub(super) fn give_up(&mut self, number: u64) {
         self.late_results.remove(&number);
         let unsent = self.queue.binary_search_by_key(&number, |&(number, _)| number);
@@ -110,8 +110,8 @@ impl<T: Traffic> Ledger<T> {
         }
     }
 
-    /// Returns the channels of the callers whose limit has passed at `now`, each with a timeout error. Abandons their
-    /// calls if they haven't been sent.
+    /// Returns a timeout error, with the caller's channel, for each call whose deadline is at or before `now`.
+    /// Timed-out calls that are still queued are removed.
     pub(super) fn expired(&mut self, now: Instant) -> Vec<ReadyResult<T>> {
         let (mut missed, mut unsent) = (Vec::new(), Vec::new());
         self.expiry = self.waiters.values().map(|waiter| waiter.limit).filter(|&limit| limit > now).min();
@@ -137,18 +137,18 @@ impl<T: Traffic> Ledger<T> {
         self.waiters.values().filter_map(|waiter| waiter.late_reply.as_ref()).any(|reply| !reply.is_closed())
     }
 
-    /// Whether there are so many calls without a result that the stream must be replaced.
+    /// Whether `CALLS_MAX` calls are pending, so that the stream must be replaced.
     pub(super) fn is_full(&self) -> bool {
         self.waiters.len() >= CALLS_MAX
     }
 
-    /// Whether more requests are likely to come in a moment, because several calls were just answered or are in flight.
+    /// Whether more requests are likely to follow shortly: the last message completed several calls, or a call is in
+    /// flight.
     pub(super) fn is_busy(&self) -> bool {
         self.answered_last > 1 || self.waiters.len() > self.queue.len()
     }
 
-    /// Removes the requests for the next message from the queue, which must not be empty. From now on they may have
-    /// reached the node.
+    /// Dequeues the batch of requests for the next message, and marks them as sent. The queue must not be empty.
     pub(super) fn take(&mut self) -> Vec<(u64, T::Request)> {
         let (mut count, mut bytes) = (0, 0);
         for (_, request) in self.queue.iter().take(MESSAGE_REQUESTS_MAX) {
@@ -166,20 +166,21 @@ impl<T: Traffic> Ledger<T> {
         batch
     }
 
-    /// Handles a message from the node. Adds its results to `ready`, with their channels.
+    /// Matches the results in a node's message to pending calls, and appends each result and its caller's channel to
+    /// `ready`.
     pub(super) fn settle(&mut self, reply: T::Reply, ready: &mut Vec<ReadyResult<T>>) {
         self.answered_last = 0;
         for (key, result) in T::results(reply, self.first) {
             let Entry::Occupied(waiter) = self.waiters.entry(key) else { continue }; // A repeated result.
             if waiter.get().number >= self.taken_below {
-                continue; // The result is for an earlier call with this key: the present one hasn't been sent.
+                continue; // The result is for an earlier call with this key; the current call is unsent.
             }
             self.answered_last += 1;
             ready.extend(waiter.remove().into_reply().map(|reply| (reply, result)));
         }
     }
 
-    /// Ends the stream. Returns the channels of all waiting calls.
+    /// Marks the stream as ended. Returns an error, with the caller's channel, for each pending call.
     pub(super) fn close(&mut self, end: StreamEnd) -> Vec<ReadyResult<T>> {
         let end = self.end.get_or_insert(end).clone();
         self.queue.clear();

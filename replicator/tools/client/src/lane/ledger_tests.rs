@@ -24,7 +24,7 @@ use super::{
     traffic::{Executions, Queries},
 };
 
-type Waiting<T> = oneshot::Receiver<Result<<T as Traffic>::Answer, CallFailure>>;
+type Waiting<T> = oneshot::Receiver<Result<<T as Traffic>::Response, CallFailure>>;
 
 fn execution(session: u8, sequence: u64) -> pb::ExecuteRequest {
     let session_id = Bytes::copy_from_slice(&[session; 16]);

@@ -1,9 +1,9 @@
 //! Chooses between a stream and unary calls, unless the program has chosen with [`crate::ClientBuilder::streams`].
 //!
-//! A stream costs less than separate calls, but some proxies cut long streams or hold back their answers, and public
-//! nodes refuse them to anonymous callers. So a stream is only opened when several calls are in progress at once, and
-//! the first call on it is a trial. The other calls follow after its answer. Whenever a stream fails, its calls continue
-//! as unary calls, so no call fails because of the choice.
+//! A stream is cheaper than unary calls, but some proxies cut or buffer long-lived streams, and public nodes deny them
+//! to anonymous callers. So a stream is opened only for concurrent calls, and its first call is a *trial*. Other calls
+//! use the stream once the trial has succeeded. When a stream fails, its calls fall back to unary RPCs, so the choice
+//! never fails a call.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard},
@@ -16,22 +16,22 @@ use tokio::time::Instant;
 use super::{CallFailure, Lane, PendingCall, Traffic};
 use crate::link::Link;
 
-/// A stream without calls ends after this time. Nodes close idle connections when they have too many, and a connection
-/// with a stream isn't idle.
+/// Idle timeout of the stream. A node with too many connections closes idle ones, and an open stream would prevent
+/// that.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// Pause between a failed trial and the next one.
-const RETRY: Duration = Duration::from_secs(30);
+/// Delay before a new stream is tried, after a stream has failed its first call.
+const TRIAL_BACKOFF: Duration = Duration::from_secs(30);
 
-/// A stream that is opened only while it saves work.
+/// A multiplexed stream that is opened only when there are concurrent calls.
 pub(crate) struct OptionalLane<T: Traffic>(Mutex<State<T>>);
 
 struct State<T: Traffic> {
     /// The calls in progress, on the stream or unary.
     calls: usize,
     lane: Option<Arc<Lane<T>>>,
-    /// Whether the stream has answered its first call.
+    /// Whether the stream's first call has got a response.
     is_proven: bool,
-    /// When the next stream may be opened, if the last one has failed its trial.
+    /// The earliest time to open a new stream, if the previous stream failed its first call.
     retry_at: Option<Instant>,
 }
 
@@ -41,7 +41,7 @@ impl<T: Traffic> Default for OptionalLane<T> {
     }
 }
 
-/// A call in progress, with the way that was chosen for it.
+/// A guard that counts a call as in progress, and records whether it uses the stream.
 pub(crate) struct TrackedCall<'a, T: Traffic> {
     optional: &'a OptionalLane<T>,
     /// The stream for the call. None for a unary call.
@@ -54,13 +54,13 @@ impl<T: Traffic> OptionalLane<T> {
         self.0.lock().expect("no code panics while it holds this")
     }
 
-    /// Records that the stream has answered its trial after all.
+    /// Marks the stream as working, after a late response to its first call.
     pub(crate) fn pass_trial(&self) {
         let mut state = self.state();
         (state.is_proven, state.retry_at) = (true, None);
     }
 
-    /// Begins a call on the connection `link`.
+    /// Registers a new call on `link`, and decides whether it uses the stream. Opens the stream if needed.
     pub(crate) fn begin(&self, link: &Link) -> TrackedCall<'_, T> {
         let mut state = self.state();
         state.calls += 1;
@@ -82,14 +82,14 @@ impl<T: Traffic> TrackedCall<'_, T> {
     pub(crate) fn submit(&self, request: &T::Request, limit: Instant) -> Option<Result<PendingCall<T>, CallFailure>> {
         let lane = self.lane.as_ref()?;
         let now = Instant::now();
-        // The rest of the time is for the unary call, if the trial fails.
+        // The stream's first call gets only a quarter of the time, leaving the rest for the unary fallback.
         let trial_end = || now + limit.saturating_duration_since(now) / 4 + crossing_time(T::bytes(request));
         let limit = if self.is_trial { limit.min(trial_end()) } else { limit };
         Some(lane.call(request.clone(), limit))
     }
 
-    /// Records the result of the call on the stream. Returns whether the call should continue as a unary call.
-    pub(crate) fn record(&self, result: &Result<T::Answer, CallFailure>) -> bool {
+    /// Records the call's result from the stream. Returns true if the call should fall back to a unary RPC.
+    pub(crate) fn record(&self, result: &Result<T::Response, CallFailure>) -> bool {
         let has_failed = match result {
             Err(CallFailure::Ended { .. }) => true,
             Err(CallFailure::TimedOut { .. }) => self.is_trial,
@@ -98,7 +98,7 @@ impl<T: Traffic> TrackedCall<'_, T> {
         if self.is_trial {
             let mut state = self.optional.state();
             state.is_proven = !has_failed;
-            state.retry_at = has_failed.then(|| Instant::now() + RETRY);
+            state.retry_at = has_failed.then(|| Instant::now() + TRIAL_BACKOFF);
         }
         has_failed
     }

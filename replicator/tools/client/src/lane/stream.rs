@@ -14,10 +14,10 @@ use tonic::Status;
 use super::{Shared, StreamEnd, Traffic};
 use crate::channel::CallChannel;
 
-/// The stream of outgoing messages. The transport polls it when the node has room for more.
+/// The stream of outgoing request batches. The transport polls it when flow control allows another message.
 pub(crate) struct Outgoing<T: Traffic> {
     shared: Arc<Shared<T>>,
-    /// Whether other tasks have run since this one was woken.
+    /// Whether this task has already yielded since the queue was last empty.
     yielded: bool,
 }
 
@@ -42,8 +42,8 @@ impl<T: Traffic> Stream for Outgoing<T> {
             shared.writer.register(context.waker());
             return Poll::Pending;
         }
-        // A woken task may run before others that were woken at the same time. Yield to them once, so that their
-        // requests share the message. A single call never waits.
+        // Other callers may be runnable but not have queued their requests yet. Yield once, so that their requests join
+        // this batch. A lone call is never delayed.
         if !*yielded && ledger.is_busy() {
             *yielded = true;
             drop(ledger);
@@ -54,7 +54,7 @@ impl<T: Traffic> Stream for Outgoing<T> {
     }
 }
 
-/// Closes the stream when its task ends, even by a panic or the end of the runtime.
+/// Drop guard that closes the stream when its task ends, including by a panic or runtime shutdown.
 struct Closing<T: Traffic> {
     shared: Arc<Shared<T>>,
     end: StreamEnd,
@@ -97,7 +97,7 @@ async fn read<T: Traffic>(shared: &Arc<Shared<T>>, channel: CallChannel, begun: 
     }
 }
 
-/// Ends calls whose deadline has passed, with a timeout error. Returns when no call has waited for `idle_max`.
+/// Fails calls whose deadline has passed with a timeout error. Returns once the stream has been idle for `idle_max`.
 async fn expire<T: Traffic>(shared: &Shared<T>, idle_max: Duration) {
     loop {
         let expiry = shared.ledger().expiry;

@@ -9,19 +9,20 @@ use tonic::{Response, Status, Streaming};
 use super::{CallFailure, Lane, OptionalLane, ledger::Key, stream::Outgoing};
 use crate::{channel::CallChannel, client::service, link::Link};
 
+/// A kind of RPC that can be multiplexed on a stream: writes or queries.
 pub(crate) trait Traffic: Sized + Send + Sync + 'static {
     type Request: Clone + Send + Sync + 'static;
-    type Answer: Send + 'static;
+    type Response: Send + 'static;
     /// A message from the node, with results of several requests.
     type Reply: Send + 'static;
 
-    /// The stream of this kind on a connection. Opened on first use.
+    /// Returns the connection's permanent stream for this kind of RPC, opening it on first use.
     fn lane(link: &Link) -> &Lane<Self>;
 
-    /// The stream of this kind for clients that use one only while it saves work.
+    /// Returns the connection's on-demand stream for this kind of RPC, which is used only for concurrent calls.
     fn optional_lane(link: &Link) -> &OptionalLane<Self>;
 
-    /// The key of a request. `number` is its position on the stream.
+    /// Returns the key that matches a result to `request`. `number` is the call's number on the stream.
     fn key(request: &Self::Request, number: u64) -> Key;
 
     /// The size of the request's payload.
@@ -37,20 +38,20 @@ pub(crate) trait Traffic: Sized + Send + Sync + 'static {
     fn results(
         reply: Self::Reply,
         first: Option<Key>,
-    ) -> impl Iterator<Item = (Key, Result<Self::Answer, CallFailure>)>;
+    ) -> impl Iterator<Item = (Key, Result<Self::Response, CallFailure>)>;
 
     /// Sends the request as a unary call.
     fn call_unary(
         channel: CallChannel,
         request: Self::Request,
-    ) -> impl Future<Output = Result<Response<Self::Answer>, Status>> + Send + 'static;
+    ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send + 'static;
 }
 
 pub(crate) enum Executions {}
 
 impl Traffic for Executions {
     type Request = pb::ExecuteRequest;
-    type Answer = pb::ExecuteResponse;
+    type Response = pb::ExecuteResponse;
     type Reply = pb::ExecuteStreamResponse;
 
     fn lane(link: &Link) -> &Lane<Self> {
@@ -79,7 +80,7 @@ impl Traffic for Executions {
     fn results(
         reply: Self::Reply,
         first: Option<Key>,
-    ) -> impl Iterator<Item = (Key, Result<Self::Answer, CallFailure>)> {
+    ) -> impl Iterator<Item = (Key, Result<Self::Response, CallFailure>)> {
         reply.results.into_iter().filter_map(move |pb::ExecuteResult { session_id, sequence, result }| {
             // A malformed id matches no call.
             let session = if session_id.is_empty() { first?.0 } else { session_id[..].try_into().ok()? };
@@ -92,7 +93,7 @@ impl Traffic for Executions {
         })
     }
 
-    async fn call_unary(channel: CallChannel, request: Self::Request) -> Result<Response<Self::Answer>, Status> {
+    async fn call_unary(channel: CallChannel, request: Self::Request) -> Result<Response<Self::Response>, Status> {
         service(channel).execute(request).await
     }
 }
@@ -101,7 +102,7 @@ pub(crate) enum Queries {}
 
 impl Traffic for Queries {
     type Request = pb::QueryRequest;
-    type Answer = pb::QueryResponse;
+    type Response = pb::QueryResponse;
     type Reply = pb::QueryStreamResponse;
 
     fn lane(link: &Link) -> &Lane<Self> {
@@ -127,7 +128,7 @@ impl Traffic for Queries {
         service(channel).query_stream(messages).await
     }
 
-    fn results(reply: Self::Reply, _: Option<Key>) -> impl Iterator<Item = (Key, Result<Self::Answer, CallFailure>)> {
+    fn results(reply: Self::Reply, _: Option<Key>) -> impl Iterator<Item = (Key, Result<Self::Response, CallFailure>)> {
         reply.results.into_iter().map(|pb::QueryResult { number, result }| {
             let result = match result {
                 Some(query_result::Result::Response(response)) => Ok(response),
@@ -138,7 +139,7 @@ impl Traffic for Queries {
         })
     }
 
-    async fn call_unary(channel: CallChannel, request: Self::Request) -> Result<Response<Self::Answer>, Status> {
+    async fn call_unary(channel: CallChannel, request: Self::Request) -> Result<Response<Self::Response>, Status> {
         service(channel).query(request).await
     }
 }

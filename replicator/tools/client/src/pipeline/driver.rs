@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{
     Submission,
-    streams::{Answer, Arrival, Stream, Streams},
+    streams::{Arrival, CallResult, Stream, Streams},
 };
 use crate::{
     attempts::{Attempts, Target, after},
@@ -33,7 +33,7 @@ pub(super) struct Driver {
     pub(super) queue: mpsc::Receiver<Submission>,
     /// Whether the pipeline still accepts requests.
     pub(super) open: bool,
-    /// Requests below this number were sent on a failed or overdue stream, which may still execute them.
+    /// Requests with a lower sequence number were sent on a failed or timed-out stream, which may still execute them.
     pub(super) in_doubt_below: u64,
     pub(super) failure: Arc<OnceLock<Error>>,
 }
@@ -49,8 +49,8 @@ impl Driver {
         }
     }
 
-    /// Opens one stream after the other until all requests have their outcomes or no caller waits. Unsettled requests
-    /// then stay with the session.
+    /// The event loop: sends requests, and fails over to new streams, until the pipeline is closed and no caller is
+    /// waiting. Requests that still have no outcome remain pending in the session.
     async fn serve(&mut self) -> Result<()> {
         let client = self.session.client().clone();
         let mut attempts = Attempts::new(client.pool());
@@ -121,12 +121,12 @@ impl Driver {
         }
     }
 
-    /// The kind of connection for the requests without an outcome.
+    /// Chooses the class of connection by the total size of the pending requests.
     fn link_kind(&self) -> LinkKind {
         LinkKind::of(self.sequencer.to_send().map(|(_, request)| request.len()).sum())
     }
 
-    /// Sends the requests without an outcome that `stream` doesn't have yet.
+    /// Sends the pending requests that haven't been sent on `stream` yet.
     fn send_unsent(&self, stream: &mut Stream) {
         let unsent = std::mem::replace(&mut stream.unsent, self.sequencer.next());
         for (sequence, request) in self.sequencer.to_send().filter(|&(sequence, _)| sequence >= unsent) {
@@ -134,7 +134,7 @@ impl Driver {
         }
     }
 
-    /// Handles all answers that have arrived on a stream, and returns the stream to `streams` if it is still of use.
+    /// Handles all responses that are ready on a stream, and puts the stream back into `streams` if it is still usable.
     fn handle_arrival(&mut self, attempts: &mut Attempts<'_>, streams: &mut Streams, arrival: Arrival) -> Result<()> {
         let Arrival { mut stream, was_current, answered } = arrival;
         if !was_current {
@@ -146,7 +146,8 @@ impl Driver {
                 let next = self.sequencer.next();
                 is_usable &= self.settle(attempts, &stream.target, sequence, answer, sequence == stream.first)?;
                 has_won = true;
-                // A refusal has freed a number. Its next request must not get the answer to a copy of the refused one.
+                // A rejection has freed a sequence number. Drop all streams, so that the number's next request can't
+                // get the response to a duplicate of the rejected request.
                 if self.sequencer.next() < next {
                     *streams = Streams::default();
                 }
@@ -165,29 +166,30 @@ impl Driver {
         Ok(())
     }
 
-    /// Returns the time at which the current stream is overdue, unless an answer arrives before.
+    /// Returns the time at which the current stream times out, unless a response arrives first.
     fn next_answer(&self, attempts: &Attempts<'_>) -> Instant {
         attempts.due(self.next_bytes())
     }
 
-    /// The size of the request whose answer is expected next.
+    /// The size of the oldest pending request.
     fn next_bytes(&self) -> usize {
         self.sequencer.to_send().next().map_or(0, |(_, request)| request.len())
     }
 
-    /// Handles a node's answer to a request. Returns whether the stream can still be used. An error ends the pipeline.
+    /// Handles a node's response to request `sequence`. Returns whether the stream is still usable. An error ends the
+    /// pipeline.
     fn settle(
         &mut self,
         attempts: &mut Attempts<'_>,
         target: &Target,
         sequence: u64,
-        answer: Answer,
+        answer: CallResult,
         first: bool,
     ) -> Result<bool> {
         let outcome = match answer.map_err(|failure| retry::of_call_failure(failure, sequence)) {
             Ok(response) => Ok(Executed::new(sequence, response)),
             Err(Err(error)) => Err(error),
-            // The request stays unsettled, and later ones can't be executed on this stream.
+            // Retryable failure: the request stays pending, and its successors can't execute on this stream.
             Err(retry) => return attempts.handle_failure(target, retry).map(|()| false),
         };
         self.session.saw_outcome(&outcome);

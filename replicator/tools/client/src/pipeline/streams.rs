@@ -1,5 +1,5 @@
-//! The streams of a pipeline: the current one, which gets new requests, and overdue ones, whose answers still count
-//! (see [`crate::race`]).
+//! The streams of a pipeline: the current stream, which gets new requests, and timed-out (*overdue*) streams, whose
+//! responses are still accepted (see [`crate::race`]).
 
 use std::{future::poll_fn, task::Poll, time::Duration};
 
@@ -17,18 +17,19 @@ use crate::{
     race::OVERDUE_MAX,
 };
 
-pub(super) type Answer = Result<pb::ExecuteResponse, CallFailure>;
+pub(super) type CallResult = Result<pb::ExecuteResponse, CallFailure>;
 
-/// Yields the sequence number of a request and its answer.
-type InFlight = Join<Ready<u64>, Either<PendingCall<Executions>, Ready<Answer>>>;
+/// Yields a request's sequence number and result.
+type InFlight = Join<Ready<u64>, Either<PendingCall<Executions>, Ready<CallResult>>>;
 
-/// A stream to one node. It carries all requests from `first` up to `unsent` that had no outcome at their turn.
+/// A pipeline's stream to one node. It carries the requests in `first..unsent` that were still pending when due to be
+/// sent.
 pub(super) struct Stream {
     pub(super) target: Target,
-    /// All requests before this number had their outcomes when the stream was opened. So if the node reports that such
-    /// a number is missing, it really is, and doesn't belong to a request that failed on this stream.
+    /// The lowest pending sequence number when the stream was opened. A sequence gap reported for this request is real,
+    /// and not caused by an earlier request failing on this stream.
     pub(super) first: u64,
-    /// Requests from this number on haven't been sent on this stream.
+    /// The first sequence number that hasn't been sent on this stream.
     pub(super) unsent: u64,
     channel: CallChannel,
     in_flight: FuturesUnordered<InFlight>,
@@ -52,8 +53,8 @@ impl Stream {
         self.in_flight.push(join(ready(sequence), answer));
     }
 
-    /// Returns an answer that has arrived already, with the number of its request.
-    pub(super) fn take_answer(&mut self) -> Option<(u64, Answer)> {
+    /// Returns a result that is already available, with its request's sequence number.
+    pub(super) fn take_answer(&mut self) -> Option<(u64, CallResult)> {
         self.in_flight.next().now_or_never().flatten()
     }
 }
@@ -61,19 +62,19 @@ impl Stream {
 #[derive(Default)]
 pub(super) struct Streams {
     pub(super) current: Option<Stream>,
-    /// The oldest comes first.
+    /// Timed-out streams whose responses are still accepted, oldest first.
     pub(super) overdue: Vec<Stream>,
 }
 
-/// An answer, with the stream on which it has arrived.
+/// A request's result, with the stream that delivered it.
 pub(super) struct Arrival {
     pub(super) stream: Stream,
     pub(super) was_current: bool,
-    pub(super) answered: (u64, Answer),
+    pub(super) answered: (u64, CallResult),
 }
 
 impl Streams {
-    /// Waits for an answer on any stream, and removes that stream.
+    /// Waits for a result on any stream. Removes that stream, and returns it with the result.
     pub(super) async fn next_arrival(&mut self) -> Arrival {
         poll_fn(|context| {
             let mut streams = self.overdue.iter_mut().chain(&mut self.current).enumerate();
@@ -97,15 +98,15 @@ impl Streams {
         }
     }
 
-    /// Continues on `stream`, which was the first to answer a request. Closes the streams that carry nothing but copies
-    /// of its requests, so that they don't compete with it for the link.
+    /// Makes `stream` current again, because it delivered a result first. Closes the streams that carry only duplicates
+    /// of its requests, so that they don't compete for bandwidth.
     pub(super) fn return_to(&mut self, stream: Stream) {
         self.retire_current();
         self.overdue.retain(|other| other.unsent > stream.unsent);
         self.current = Some(stream);
     }
 
-    /// Whether a part of a long answer has arrived within the last `period`.
+    /// Whether any stream has received a frame of a large response within the last `period`.
     pub(super) fn is_receiving(&self, period: Duration) -> bool {
         self.overdue.iter().chain(&self.current).any(|stream| stream.channel.is_receiving(period))
     }

@@ -12,17 +12,17 @@ use crate::{
 };
 
 impl Session {
-    /// Executes `request` by sending it to every replica, under one number, and compares their answers. It is executed
-    /// once, and each replica answers with its own result of that execution.
+    /// Sends `request` to every replica with the same sequence number, and compares the responses. The request is
+    /// logged once, and each replica returns its own result of applying that entry.
     ///
-    /// The replicas are the voters in the cluster's status, or the configured endpoints if no node answers. Each is
-    /// tried until the client's deadline. After a majority agrees, attempts begin for one more second only. Answers are
-    /// compared by response or trap, log index, epoch and digest. The winning answer is the session's outcome.
+    /// The replicas are the voters in the cluster's status, or the configured endpoints if no node responds. Each is
+    /// retried until the client's deadline, or for one more second once a majority agrees. Responses are compared by
+    /// reply or trap, log index, epoch and digest. The winning response is the session's outcome.
     ///
     /// # Errors
     /// As [`Session::execute`], if the majority returns the error. [`Error::OutcomeUnknown`] or [`Error::Unavailable`]
-    /// if no replica answers. [`Error::OutcomeUnknown`] if only a minority answers, with refusals, while others may
-    /// have executed the request. A trap is in [`Vote::answer`].
+    /// if no replica responds. [`Error::OutcomeUnknown`] if only a minority responds, with rejections, while others may
+    /// have executed the request. A trap is returned in [`Vote::answer`].
     pub async fn execute_vote(&self, request: impl Into<Bytes>) -> Result<Vote<Executed>> {
         let (mut sequencer, deadline, message) = self.begin(request.into(), self.client().deadline()).await?;
         let sequence = message.sequence;
@@ -38,8 +38,8 @@ impl Session {
             }
             return Err(silence);
         };
-        // A refusal by one replica says nothing about the others, which may have executed the request. So its number
-        // must not be used again.
+        // A minority's rejection says nothing about the unresponsive replicas, which may have executed the request. So
+        // its sequence number must not be reused.
         if silence.is_outcome_unknown() && !verdict.is_majority() && !is_outcome(&ballots[winner].answer) {
             return Err(silence);
         }
@@ -53,9 +53,9 @@ impl Session {
 impl Client {
     /// Runs [`Client::query`] at every replica, each of which answers from its own state, and compares the answers.
     ///
-    /// The replicas are the voters in the cluster's status, or the configured endpoints if no node answers. Each is
-    /// tried until the client's deadline. After a majority agrees, attempts begin for one more second only. Answers are
-    /// compared by their responses. If somebody writes at the same time, correct replicas may differ.
+    /// The replicas are the voters in the cluster's status, or the configured endpoints if no node responds. Each is
+    /// retried until the client's deadline, or for one more second once a majority agrees. Only the module's replies
+    /// are compared. Concurrent writes can make correct replicas differ.
     ///
     /// ```no_run
     /// # async fn example(client: replicator_client::Client) -> replicator_client::Result<()> {
@@ -83,7 +83,8 @@ impl Client {
         };
         let deadline = after(self.deadline());
         let mut ballots = ask_all(self, deadline, None, query.request.len(), &ask).await;
-        // In an idle cluster, the query itself makes each replica advance the log's time.
+        // The replicas may have read different log indexes even in an idle cluster, where the query itself triggers
+        // entries that advance the log's time. So ask once more.
         if has_answers_of_different_states(&ballots) {
             let again = ask_all(self, deadline, None, query.request.len(), &ask).await;
             let answered = |ballots: &[Ballot<_>]| ballots.iter().filter(|ballot| ballot.is_answered()).count();
@@ -107,14 +108,14 @@ impl Client {
     }
 }
 
-/// Whether the responses differ, and the replicas' log indexes can explain that.
+/// Whether two replicas returned different responses from different log indexes, so that lag may explain the
+/// difference.
 fn has_answers_of_different_states(ballots: &[Ballot<QueryResponse>]) -> bool {
     let answers = || ballots.iter().filter_map(|ballot| ballot.answer.as_ref().ok());
     answers().any(|one| answers().any(|other| one.log_index != other.log_index && one.response != other.response))
 }
 
-/// The error for a vote without a result, from the replicas that did not answer: an unknown outcome, if the request may
-/// have reached one of them.
+/// Picks the error to report from the replicas that didn't respond, preferring an error with an unknown outcome.
 fn unanswered<T>(ballots: &[Ballot<T>]) -> Error {
     let silent = || ballots.iter().filter(|ballot| !ballot.is_answered());
     let errors = || silent().filter_map(|ballot| ballot.answer.as_ref().err());

@@ -15,16 +15,15 @@ use crate::{
     channel::CallChannel,
     client::{Client, administration},
     error::{Error, Result},
-    race::{Retries, Terms},
+    race::{CallOptions, Retries},
 };
 
-/// How long replicas without an answer are retried after a majority agrees. The result no longer depends on
-/// them. An attempt in flight is awaited until it is overdue.
+/// How long unresponsive replicas are retried after a majority agrees. An attempt in flight is awaited until it times
+/// out.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Runs `operation` at every replica, and retries at those that can't serve, until the deadline. Once a majority
-/// agrees, attempts begin for one more second only, and those in flight may finish. `sequence` is the request's number,
-/// if any, as in [`Terms`], and `bytes` is its size.
+/// Runs `operation` at every replica, with retries until `deadline`, or for [`GRACE`] once a majority agrees.
+/// `sequence` is as in [`CallOptions`], and `bytes` is the request's size.
 pub(super) async fn ask_all<T, F, Fut>(
     client: &Client,
     deadline: Instant,
@@ -40,14 +39,18 @@ where
     let mut ballots = replicas(client, deadline).await;
     let addresses: Vec<String> = ballots.iter().map(|ballot| ballot.endpoint.clone()).collect();
     // The time after which no attempt begins. Set once a majority agrees.
-    let patience = OnceLock::new();
+    let retry_until = OnceLock::new();
     let ask = async |at: usize| {
         let answer = async {
             let voter = client.voter(&addresses[at])?;
-            // The requests to all replicas share the client's link.
-            let terms =
-                Terms { deadline, sequence, bytes: bytes * addresses.len(), retries: Retries::Until(&patience) };
-            call_in(&voter, terms, &operation).await
+            // The requests to all replicas share the client's uplink, so size the timeout for their total.
+            let options = CallOptions {
+                deadline,
+                sequence,
+                bytes: bytes * addresses.len(),
+                retries: Retries::Until(&retry_until),
+            };
+            call_in(&voter, options, &operation).await
         };
         (at, answer.await)
     };
@@ -67,33 +70,35 @@ where
             voters.remove(at);
         }
         if count(&ballots).is_some_and(|(verdict, _)| verdict.is_majority()) {
-            patience.get_or_init(|| deadline.min(Instant::now() + GRACE));
+            retry_until.get_or_init(|| deadline.min(Instant::now() + GRACE));
         }
     }
     drop(asked);
     ballots
 }
 
-/// Whether two addresses lead to the same node, which then has only one vote. If two replicas use the same name and
-/// give different answers, both count: otherwise a malicious node could take another's vote.
+/// Whether two ballots come from the same node, reached at two addresses. Ballots with the same node name but different
+/// responses both count; otherwise a malicious node could suppress another's vote.
 fn is_duplicate<T: Comparable>(one: &Ballot<T>, other: &Ballot<T>) -> bool {
     !one.node_id.is_empty() && one.node_id == other.node_id && is_same(one, other)
 }
 
-/// Creates a ballot without an answer for each voter. The voters come from the first known node that answers, because
-/// all configured nodes may have left. If no node answers, the configured nodes vote.
+/// Creates an empty ballot for each voter. All known nodes are asked for the membership, because the configured nodes
+/// may have left, and the first response wins. If no node responds, the configured nodes vote.
 async fn replicas<T>(client: &Client, deadline: Instant) -> Vec<Ballot<T>> {
     let ballot = |node_id, endpoint| {
         let answer = Err(Error::InvalidEndpoint { endpoint: String::new() });
         Ballot { node_id, endpoint, answer }
     };
-    // The other half of the time is for the vote.
+    // Use at most half of the remaining time for the membership lookup, leaving the rest for the vote.
     let halfway = after(deadline.saturating_duration_since(Instant::now()) / 2);
     let ask = async |address: String| {
         let voter = client.voter(&address).ok()?;
         let request = pb::StatusRequest { state_hash: false };
         let ask = |channel| async move { administration(channel).status(request).await };
-        let status = call_in(&voter, Terms { retries: Retries::Never, ..Terms::new(halfway, None) }, ask).await.ok()?;
+        let status = call_in(&voter, CallOptions { retries: Retries::Never, ..CallOptions::new(halfway, None) }, ask)
+            .await
+            .ok()?;
         let voters = status.members.into_iter().filter(|member| member.voter && !member.witness);
         let voters: Vec<_> = voters.map(|member| ballot(member.node_id, member.client_address)).collect();
         (!voters.is_empty()).then_some(voters)

@@ -8,7 +8,7 @@ use crate::{
     session::Executed,
 };
 
-/// Answers that can be compared.
+/// A response that can be compared across replicas.
 pub(super) trait Comparable {
     /// Whether two replicas agree if they give these answers.
     fn is_same(&self, other: &Self) -> bool;
@@ -16,7 +16,7 @@ pub(super) trait Comparable {
     fn node_id(&self) -> &str;
 }
 
-/// All replicas return the result of the request's first execution, so everything must be equal.
+/// All replicas report the result of the same log entry, so all fields but the node's name must match.
 impl Comparable for Executed {
     fn is_same(&self, other: &Self) -> bool {
         self.response == other.response
@@ -39,7 +39,7 @@ impl Comparable for QueryResponse {
     }
 }
 
-/// Whether two replicas gave the same answer. A ballot without an answer is never the same as another one.
+/// Whether two replicas gave the same response. A ballot without a response matches nothing.
 pub(super) fn is_same<T: Comparable>(one: &Ballot<T>, other: &Ballot<T>) -> bool {
     match (&one.answer, &other.answer) {
         (Ok(one), Ok(other)) => one.is_same(other),
@@ -52,7 +52,7 @@ pub(super) fn is_same<T: Comparable>(one: &Ballot<T>, other: &Ballot<T>) -> bool
     }
 }
 
-/// Whether the answer is a reply or a trap, and not a refusal.
+/// Whether the module ran, and replied or trapped, as opposed to the request being rejected.
 pub(super) fn is_outcome<T>(answer: &Result<T>) -> bool {
     matches!(answer, Ok(_) | Err(Error::ModuleTrapped { .. }))
 }
