@@ -1,6 +1,8 @@
-//! A base: a saved snapshot in parts, so that neither much memory nor a multipart upload is needed.
+//! A *base* is a full snapshot in a backup store. It is split into parts, so that it needs neither much memory nor a
+//! multipart upload.
 //!
-//! The parts are uploaded in order. So a base without its last part is unfinished, and one that lacks another is damaged.
+//! Parts are uploaded in order. So a base without its last part is unfinished, and a base that lacks any other part is
+//! corrupt.
 
 use std::{collections::BTreeSet, io::Write as _};
 
@@ -17,16 +19,16 @@ use crate::{
 
 const PART_BYTES: u64 = 4 << 20;
 
-/// What a listing shows of a base.
+/// A base snapshot, as far as a listing of the store describes it.
 #[derive(Debug, Clone)]
 pub(crate) struct Base {
     pub(crate) name: BaseName,
     /// The numbers of the parts that exist.
     pub(crate) parts: BTreeSet<u32>,
     pub(crate) bytes: u64,
-    /// The number of a part that is archived.
+    /// The number of a part that is in cold storage, if any.
     pub(crate) archived_part: Option<u32>,
-    /// The number of a part that has no bytes, as a crash or a full disk may leave it.
+    /// The number of a zero-length part, if any. A crash or a full disk can leave such a part.
     pub(crate) empty_part: Option<u32>,
 }
 
@@ -47,7 +49,7 @@ impl BaseName {
         let info = &saved.head().manifest.info;
         Ok(Self {
             index: info.position.index.0,
-            // The backup goes on if the nodes were upgraded first, and write a newer format.
+            // Fall back to the creation time, so that backups continue if upgraded nodes write a newer image format.
             time_us: image_time_us(&mut saved.image()?).unwrap_or(info.created_us).max(0),
             digest: info.digest as u64,
             engine: engine_id(&info.engine),
@@ -64,7 +66,7 @@ impl BaseName {
         ObjectName::Part(self, self.parts)
     }
 
-    /// Reads all parts, and fails if one is damaged.
+    /// Reads all parts of the base snapshot, and fails if any is missing or corrupt.
     pub(crate) async fn check(self, store: &Store, history: HistoryId) -> Result<(), BackupError> {
         for part in 1..=self.parts {
             store.get(history, ObjectName::Part(self, part)).await?;
@@ -72,7 +74,7 @@ impl BaseName {
         Ok(())
     }
 
-    /// Downloads the base into a temporary file. `received` gets the size of each part.
+    /// Downloads the base snapshot into a temporary file. Calls `received` with the size of each part.
     pub(crate) async fn get(
         self,
         store: &Store,

@@ -1,7 +1,7 @@
-//! What the names of a history's objects say: which states can be restored, and which objects are missing.
+//! Derives from the object names of a backup history which states can be restored, and which objects are missing.
 //!
-//! A history begins at its oldest whole base. It makes no difference whether pruning, a lifecycle rule or an archive has
-//! taken the older objects, or some of them. Only the cluster knows whether they should be there.
+//! A history starts at its oldest complete base snapshot, whether pruning, a lifecycle rule or archiving removed the
+//! older objects. Only the cluster knows whether they should still exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,16 +20,16 @@ use crate::{
     store::{IS_ARCHIVED, Listed},
 };
 
-/// The state after a log entry.
+/// A point in the log: identifies the state after the entry `log_index`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Moment {
     pub log_index: u64,
-    /// Log time, in microseconds since 1970.
+    /// The log's timestamp at that entry, in microseconds since the Unix epoch.
     pub time_us: i64,
 }
 
 impl Moment {
-    /// Returns the time with all its digits, so that `--until` finds this state by it.
+    /// Formats the time in RFC 3339 with microseconds, so that passing it to `--until` selects this state.
     #[must_use]
     pub fn time(self) -> String {
         format!("{}.{:06}Z", date_time(self.time_us).replace(' ', "T"), self.time_us.rem_euclid(1_000_000))
@@ -47,7 +47,7 @@ impl fmt::Display for Moment {
 pub struct Span {
     pub first: Moment,
     pub last: Moment,
-    /// Whether that takes a program with another wasm engine than this one.
+    /// True if restoring needs a `replicator` binary with a different wasm engine than this binary.
     pub needs_other_engine: bool,
 }
 
@@ -56,7 +56,8 @@ impl Span {
         (self.first.log_index..=self.last.log_index).contains(&index)
     }
 
-    /// Adds the states from a base until `last` to the spans of older bases.
+    /// Adds the period from `base` to `last` to `spans`, merging it into the last span if they touch and need the same
+    /// wasm engine. Bases must be added oldest first.
     pub(crate) fn add(spans: &mut Vec<Self>, base: BaseName, last: Moment) {
         let needs_other_engine = base.engine != engine_id(&engine_fingerprint());
         match spans.last_mut() {
@@ -68,7 +69,7 @@ impl Span {
     }
 }
 
-/// A missing or damaged object.
+/// A missing or corrupt object in a backup store.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fault {
     /// The fault no longer matters once the store is pruned beyond this index.
@@ -76,20 +77,20 @@ pub struct Fault {
     pub message: String,
 }
 
-/// The listed objects of one history.
+/// An index of the objects of one backup history, built from listings of the store.
 #[derive(Debug, Default)]
 pub struct Catalog {
     pub history: HistoryId,
-    /// Paths of files that are no objects of a backup. Nothing reads or deletes them.
+    /// Paths of files whose names aren't valid backup object names. They are never read or deleted.
     pub strangers: BTreeSet<String>,
     pub(crate) bases: BTreeMap<BaseName, Base>,
     pub(crate) gaps: BTreeSet<Gap>,
-    /// The pieces that can be read, with their sizes, ordered by their first entries.
+    /// The readable log pieces with their sizes, sorted by first log index.
     pub(crate) pieces: Vec<(PieceName, u64)>,
-    /// The pieces without any bytes, as a crash or a full disk may leave them.
+    /// Zero-length log pieces, which a crash or a full disk can leave.
     pub(crate) empty_pieces: BTreeSet<PieceName>,
     archived_pieces: BTreeMap<PieceName, u64>,
-    /// Those of `gaps` that are archived. They still count, as their names say everything.
+    /// The subset of `gaps` in cold storage. They still count, because a gap marker's name holds all its information.
     archived_gaps: BTreeSet<Gap>,
 }
 
@@ -108,19 +109,20 @@ impl Catalog {
         Self { history, ..Self::default() }
     }
 
-    /// Lists only the bases and gaps. The log may have a million pieces.
+    /// Lists only the base snapshots and gap markers, because the log may have a million pieces.
     pub(crate) async fn without_log(store: &Store, history: HistoryId) -> Result<Self, BackupError> {
         let mut catalog = Self::empty(history);
         catalog.list_bases(store).await?;
         Ok(catalog)
     }
 
-    /// Lists the bases and gaps again, and the pieces that end at the entry `from` or later.
+    /// Lists the base snapshots and gap markers again, and the log pieces that end at index `from` or later.
     pub(crate) async fn refresh(&mut self, store: &Store, from: u64) -> Result<(), BackupError> {
         self.pieces.retain(|(piece, _)| piece.last < from);
         self.empty_pieces.retain(|piece| piece.last < from);
         self.archived_pieces.retain(|piece, _| piece.last < from);
-        // A writer stores a base, then its gap, then the next piece. The opposite order never sees one without the other.
+        // A writer stores a base, then its gap marker, then the next piece. Listing in reverse order never sees an
+        // object without its predecessors.
         self.list_log(store, from).await?;
         self.list_bases(store).await
     }
@@ -131,10 +133,11 @@ impl Catalog {
         self.list(store, "base", 0, u64::MAX).await
     }
 
-    /// Adds the pieces that end at the entry `from` or later.
+    /// Lists and adds the log pieces that end at index `from` or later.
     pub(crate) async fn list_log(&mut self, store: &Store, from: u64) -> Result<(), BackupError> {
         self.list(store, "log", from, u64::MAX).await?;
-        // A folder is listed in no order. Of two pieces that are written meanwhile, only the later one may appear.
+        // A directory listing is unordered, so of two concurrently written pieces it may show only the later. If there
+        // is a hole, list that range again.
         let holes = self.pieces.windows(2).filter(|pair| pair[0].0.last + 1 < pair[1].0.first);
         let hole = holes.filter(|pair| pair[1].0.first > from).map(|pair| pair[0].0.last.max(from)).next();
         match hole.zip(self.pieces.last()) {
@@ -166,7 +169,8 @@ impl Catalog {
                 base.empty_part = base.empty_part.or((bytes == 0).then_some(part));
                 base.archived_part = base.archived_part.or(is_archived.then_some(part));
             }
-            // Release 0.6 marked the beginning with a gap from 0, which would hide holes in a copy that never deletes.
+            // Ignore the gap marker from index 0 with which release 0.6 marked a history's start. It would hide holes
+            // in a mirror of the store that never deletes.
             Some(ObjectName::Gap(Gap { first: 0, .. })) => {}
             Some(ObjectName::Gap(gap)) => {
                 self.gaps.insert(gap);
@@ -180,7 +184,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the bases whose upload has ended, whether or not they can still be read, oldest first.
+    /// Returns the base snapshots whose last part exists, even if other parts are unreadable, oldest first.
     pub(crate) fn finished_bases(&self) -> Vec<BaseName> {
         self.bases.values().filter(|base| base.is_finished()).map(|base| base.name).collect()
     }
@@ -191,13 +195,14 @@ impl Catalog {
         self.bases.values().filter(is_whole).map(|base| base.name).collect()
     }
 
-    /// Returns the pieces that have entries after `after`, and begin by `until`.
+    /// Returns the log pieces, with their sizes, for which `last > after && first <= until`.
     pub(crate) fn pieces_within(&self, after: u64, until: u64) -> impl Iterator<Item = (PieceName, u64)> {
         let begun = self.pieces.partition_point(|(piece, _)| piece.first <= until);
         self.pieces[..begun].iter().copied().filter(move |(piece, _)| piece.last > after)
     }
 
-    /// Returns the last piece of those that follow the entry `after` without a hole, and begin by `until`.
+    /// Returns the last piece of the contiguous run that continues the log after index `after`. Ignores pieces that
+    /// start after `until`.
     pub(crate) fn last_piece_after(&self, after: u64, until: u64) -> Option<PieceName> {
         self.pieces_within(after, until).fold(None, |last: Option<PieceName>, (piece, _)| {
             let next = last.map_or(after, |last| last.last) + 1;
@@ -205,7 +210,7 @@ impl Catalog {
         })
     }
 
-    /// Returns the index of the newest state that the store has had, whether or not it can still be restored.
+    /// Returns the highest log index that any piece, base or gap marker covers, whether or not it is restorable.
     pub(crate) fn last_index(&self) -> u64 {
         self.gaps.iter().map(|gap| gap.last).chain(self.last_moment().map(|last| last.log_index)).max().unwrap_or(0)
     }
@@ -227,7 +232,7 @@ impl Catalog {
             .chain(self.gaps.iter().map(|gap| (gap.first, gap.last)))
     }
 
-    /// Returns the index at which the history begins: that of its oldest whole base, or 0 if it has none.
+    /// Returns the log index of the oldest complete base snapshot, where the history starts, or 0 if there is none.
     pub(crate) fn first_index(&self) -> u64 {
         self.complete_bases().first().map_or(0, |base| base.index)
     }
@@ -238,7 +243,7 @@ impl Catalog {
         parts.chain(self.archived_pieces.keys().copied().map(ObjectName::Piece))
     }
 
-    /// Whether an object is archived, or belongs to a base that is.
+    /// Whether an object is in cold storage. A base's part counts as archived if any of that base's parts is.
     pub(crate) fn is_archived(&self, name: ObjectName) -> bool {
         match name {
             ObjectName::Part(base, _) => self.bases.get(&base).is_some_and(|base| base.archived_part.is_some()),
@@ -247,13 +252,13 @@ impl Catalog {
         }
     }
 
-    /// Whether some objects can be read only after the provider has thawed them.
+    /// Whether some objects are in cold storage, and must be restored by the provider before they can be read.
     #[must_use]
     pub fn has_archived(&self) -> bool {
         self.archived().next().is_some()
     }
 
-    /// Names the oldest archived object that matters for the states in `indexes`.
+    /// Returns a fault for the oldest archived object whose `needed_until` is in `indexes`.
     pub(crate) fn find_archived(&self, indexes: Range<u64>) -> Option<Fault> {
         let within = self.archived().filter(|name| indexes.contains(&name.needed_until()));
         let name = within.min_by_key(|name| name.needed_until())?;
@@ -280,7 +285,8 @@ impl Catalog {
         self.bases.values().map(|base| &base.bytes).chain(pieces).sum()
     }
 
-    /// Returns the periods that can be restored, oldest first. Names don't show damage, nor where an engine was upgraded.
+    /// Returns the restorable periods, oldest first. Uses only object names, so it detects neither corruption nor the
+    /// exact index of a wasm engine upgrade.
     #[must_use]
     pub fn spans(&self) -> Vec<Span> {
         let (bases, mut spans) = (self.complete_bases(), Vec::new());
@@ -292,7 +298,8 @@ impl Catalog {
         spans
     }
 
-    /// Names the objects that are missing since the history's beginning, or archived although its newest state needs them.
+    /// Returns a fault for each object that is missing since the history's start, and for an archived object that
+    /// blocks restoring the newest state.
     #[must_use]
     pub fn missing(&self) -> Vec<Fault> {
         let end = self.spans().last().map(|span| span.last.log_index);
@@ -306,7 +313,7 @@ impl Catalog {
         faults
     }
 
-    /// Names the objects that are missing from the base at `base_index` on.
+    /// Returns a fault for each missing object that is needed from the base snapshot at `base_index` onwards.
     pub(crate) fn missing_after(&self, base_index: u64) -> Vec<Fault> {
         let mut faults = self.missing_bases();
         let (mut ranges, mut next) = (Vec::from_iter(self.ranges()), base_index + 1);
@@ -329,7 +336,8 @@ impl Catalog {
         faults
     }
 
-    /// Names the missing parts of finished bases, and the missing bases of gaps, unless a gap has given them up.
+    /// Returns faults for finished bases that lack a part, and for gap markers that lack their base. Ignores bases
+    /// inside a gap.
     fn missing_bases(&self) -> Vec<Fault> {
         let parts = self.bases.values().filter(|base| base.is_finished()).filter_map(Base::missing_part);
         let parts = parts.map(|part| self.fault(part.needed_until(), &format!("{part} is missing or empty")));
@@ -338,7 +346,7 @@ impl Catalog {
         parts.chain(lost).filter(|fault| !self.is_in_gap(fault.needed_until)).collect()
     }
 
-    /// Whether the state after the entry `index` is absent on purpose.
+    /// Whether a gap marker declares the state at `index` as intentionally absent.
     pub(crate) fn is_in_gap(&self, index: u64) -> bool {
         self.gaps.iter().any(|gap| (gap.first..gap.last).contains(&index))
     }

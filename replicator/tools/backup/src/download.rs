@@ -1,9 +1,10 @@
-//! Downloads a base and the log after it, up to a wanted state, as a history for the offline engine.
+//! Downloads a base snapshot and the log after it, up to a target state, for offline replay.
 //!
-//! A damaged object is passed over if others replace it: an older base, or the piece of a second writer. Otherwise the
-//! download fails. It never settles for an earlier state than the wanted one.
+//! A corrupt object is skipped if an older base or a second writer's log piece can replace it. Otherwise the download
+//! fails. It never falls back to an earlier state than the target.
 //!
-//! Only some entries have a digest. Each one covers all earlier entries, so a state between two is checked by the later one.
+//! Only some entries have a digest. A digest covers all earlier entries, so a state is verified by the next digest at
+//! or after it.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use replicator_machine::{Command, Entry, with_apply_stack};
@@ -19,19 +20,20 @@ use crate::{
     piece::{Piece, find_difference, time_after},
 };
 
-/// How many pieces are downloaded at once. Most are small, so the store's latency limits the rate.
+/// Maximum number of concurrent downloads of log pieces. Most pieces are small, so the store's latency limits
+/// throughput.
 const PIECES_AT_ONCE_MAX: u64 = 64;
-/// About how many bytes these pieces may have together.
+/// Approximate limit on the total size of the log pieces being downloaded concurrently.
 const BYTES_AT_ONCE: u64 = 16 << 20;
 
-/// Gets the number of bytes so far, and their expected total.
+/// A progress callback, called with the bytes received so far and the expected total.
 pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
 
-/// The wanted state.
+/// The target state of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
     Newest,
-    /// The last state whose log time isn't later than this, in microseconds since 1970.
+    /// The last state whose log timestamp is at or before this time, in microseconds since the Unix epoch.
     Time(i64),
     /// The state after this entry.
     Index(u64),
@@ -47,41 +49,41 @@ impl Goal {
     }
 }
 
-/// A base, and the entries after it.
+/// A downloaded base snapshot, and the log entries after it.
 pub struct Download {
-    /// Has the cluster's digests, and may go on after `end`.
+    /// The snapshot, the log and the cluster's recorded digests. The log may extend beyond `end`.
     pub history: DownloadedHistory,
     /// The history in the store that was read.
     pub source: HistoryId,
     pub origin: SavedOrigin,
-    /// The last state that the goal includes.
+    /// The last downloaded state at or before the restore target.
     pub end: Moment,
     /// The objects that couldn't be used.
     pub faults: Vec<Fault>,
     /// The pieces that were read.
     pub(crate) read: Vec<ObjectName>,
-    /// The states for which the history has a digest, oldest first.
+    /// The log positions that have a recorded digest, oldest first.
     pub(crate) recorded: Vec<Moment>,
-    /// The last state of the history.
+    /// The position of the last downloaded entry.
     last: Moment,
-    /// The time of the entry after `end`, if the history has it.
+    /// The log timestamp of the entry after `end`, if that entry was downloaded.
     next_us: Option<i64>,
-    /// Whether the history ends with an upgrade of the wasm engine, after which only a later base helps.
+    /// Whether the log ends at a wasm engine upgrade. Replay can't cross an upgrade, so later states need a later base.
     pub(crate) is_upgraded: bool,
     /// Whether the last appended entry has the timestamp 0, as when the nodes' clocks disagree after a restart.
     has_no_time: bool,
     /// Whether the real time of the last appended entry is unknown: its timestamp is 0, or it is a tick right after such
     /// an entry.
     is_unstamped: bool,
-    /// Whether entries without a time follow `end`, and may have been written before the wanted time.
+    /// Whether entries without a timestamp follow `end`. They may have been written before the target time.
     pub omits_unstamped: bool,
 }
 
-/// Downloads what is needed for the state at `goal`.
+/// Downloads the base snapshot and log entries that are needed to restore the state at `goal`.
 ///
 /// # Errors
-/// [`BackupError::Damaged`] if an object for it is lost, and [`BackupError::Usage`] if the store has never had that
-/// state. Both name the last state before it that can be restored.
+/// [`BackupError::Damaged`] if a required object is missing or corrupt, and [`BackupError::Usage`] if that state was
+/// never backed up. The message names the nearest restorable state, if any.
 pub async fn download(
     store: &Store,
     history: HistoryId,
@@ -119,7 +121,8 @@ pub async fn download(
 }
 
 impl Download {
-    /// Downloads `base`, and the log until the goal or the first hole. Only a damaged base is an error.
+    /// Downloads `base`, and the log up to `goal` or the first hole. A corrupt base is an error, whereas corrupt log
+    /// pieces are recorded in `faults`.
     pub(crate) async fn from_base(
         store: &Store,
         catalog: &Catalog,
@@ -131,7 +134,7 @@ impl Download {
             Goal::Newest => u64::MAX,
             Goal::Index(index) => index,
             Goal::Time(time_us) => {
-                // Log time may have been set back, so later times can come before the wanted one.
+                // The log's clock may have been set back, so earlier pieces can have timestamps after the target.
                 let included =
                     catalog.pieces_within(base.index, u64::MAX).filter(|(piece, _)| piece.time_us <= time_us);
                 included.map(|(piece, _)| piece.last).max().unwrap_or(base.index) + 1
@@ -149,7 +152,8 @@ impl Download {
         let get =
             |(name, bytes)| store.get(history, ObjectName::Piece(name)).map(move |content| (name, bytes, content));
         let mut contents = stream::iter(catalog.pieces_within(base.index, u64::MAX)).map(get).buffered(at_once);
-        // The entries of the piece that has reached furthest. Pieces come by their first entries, so it has all overlaps.
+        // The entries of the piece with the highest last index so far. Pieces arrive sorted by first index, so this
+        // piece contains every overlap with the next.
         let mut furthest = Vec::new();
         while let Some((name, bytes, content)) = contents.next().await {
             if download.is_upgraded || name.first > until && download.next_digest().is_some() {
@@ -200,7 +204,7 @@ impl Download {
         })
     }
 
-    /// Appends the entries of a piece that are new, and moves `end` as far as the goal includes them.
+    /// Appends a piece's new entries, and advances `end` over the entries at or before `goal`.
     fn append(
         &mut self,
         Piece { mut entries, digests, module }: Piece,
@@ -238,7 +242,7 @@ impl Download {
         self.history.append(&entries)
     }
 
-    /// Takes back the states from the entry `index` on, except for the base, because of the fault `message`.
+    /// Marks the states from `index` onwards, except the base, as unusable, and records `message` as a fault.
     fn end_before(&mut self, index: u64, message: String) {
         self.recorded.truncate(self.recorded.partition_point(|moment| moment.log_index < index).max(1));
         if self.end.log_index + 1 >= index {
@@ -247,14 +251,16 @@ impl Download {
         self.faults.push(Fault { needed_until: self.end.log_index, message });
     }
 
-    /// Returns the index of the first digest that covers `end`. None if the replica no longer had one.
+    /// Returns the index of the first recorded digest at or after `end`. `None` if the replica had already discarded
+    /// it.
     #[must_use]
     pub fn next_digest(&self) -> Option<u64> {
         let earlier = self.recorded.partition_point(|moment| moment.log_index < self.end.log_index);
         self.recorded.get(earlier).map(|moment| moment.log_index)
     }
 
-    /// Replays up to the digest after `end`, unless `end` has one, which the caller's own replay compares.
+    /// Verifies `end` by replaying up to the next recorded digest. Skipped if `end` itself has a digest, which the
+    /// caller's replay checks.
     fn compare_next_digest(&self) -> anyhow::Result<()> {
         let Some(index) = self.next_digest().filter(|index| *index > self.end.log_index).map(LogIndex) else {
             return Ok(());
@@ -270,7 +276,7 @@ impl Download {
         }
     }
 
-    /// Fails unless `end` is the state that `goal` means.
+    /// Fails, with the reason, unless the download has reached exactly the state at `goal`.
     fn check_goal(&self, catalog: &Catalog, base: BaseName, goal: Goal) -> Result<(), BackupError> {
         let end = self.end;
         let connected = catalog.last_piece_after(base.index, u64::MAX).map_or(0, |piece| piece.last);
@@ -280,7 +286,7 @@ impl Download {
             Goal::Newest => (end.log_index >= catalog.last_index(), "the newest state".to_owned()),
             Goal::Index(index) => (end.log_index == index, format!("the state after entry {index}")),
             Goal::Time(time_us) => {
-                // Entries without a time don't show that the log has passed the goal.
+                // Entries without a timestamp don't prove that the log has passed the target time.
                 let is_passed = self.next_us.is_some() && (!self.omits_unstamped || self.last.time_us > time_us);
                 (is_passed && !is_time_unknown || end.time_us == time_us, format!("the state of {}", utc(time_us)))
             }

@@ -1,7 +1,7 @@
 //! Wraps the content of each object in a checksum, and with a key also encrypts it (`docs/formats.md`).
 //!
-//! Both cover the object's name, so an object from another place is never accepted. The checksum is outside of the
-//! encryption, which tells a damaged object from a wrong key.
+//! The checksum and the encryption both cover the object's name, so a moved object is rejected. The checksum is
+//! computed over the ciphertext, which distinguishes corruption from a wrong key.
 
 use std::{io::ErrorKind, path::Path};
 
@@ -16,14 +16,14 @@ use ring::{
 
 use crate::BackupError;
 
-/// The first bytes of an object. The last one is the version.
+/// The magic number that starts each object. Its last byte is the format version.
 const MAGIC: &[u8; 8] = b"RPLBKUP\x01";
 const PLAIN: u8 = 0;
 const ENCRYPTED: u8 = 1;
 const SALT_AT: usize = MAGIC.len() + 1;
 const HEAD_BYTES: usize = SALT_AT + 32;
 
-/// The operator's secret, from which each object gets a key of its own.
+/// The operator's master key, from which each object's key is derived.
 pub(crate) struct Key([u8; 32]);
 
 impl Key {
@@ -58,7 +58,7 @@ impl Key {
     }
 }
 
-/// Returns the object that stores `content` under `name`. `salt` must be random.
+/// Encodes `content` as the object `name`: header, optionally encrypted content, and checksum. `salt` must be random.
 pub(crate) fn seal(name: &str, content: &[u8], key: Option<&Key>, salt: [u8; 32]) -> Bytes {
     let mut object = Vec::with_capacity(HEAD_BYTES + content.len() + MAX_TAG_LEN + SHA256_OUTPUT_LEN);
     for bytes in [&MAGIC[..], &[if key.is_some() { ENCRYPTED } else { PLAIN }], &salt, content] {
@@ -73,7 +73,7 @@ pub(crate) fn seal(name: &str, content: &[u8], key: Option<&Key>, salt: [u8; 32]
     object.into()
 }
 
-/// Returns the content of the object that was read under `name`.
+/// Verifies and decrypts the object that was read under `name`, and returns its content.
 pub(crate) fn open(name: &str, mut object: Bytes, key: Option<&Key>) -> Result<Bytes, BackupError> {
     let stored = object.split_off(object.len().saturating_sub(SHA256_OUTPUT_LEN));
     if object.len() < HEAD_BYTES || checksum(name, &object).as_ref() != stored {

@@ -1,28 +1,29 @@
-//! The errors on which callers act differently.
+//! Errors of a backup store, classified by how callers should react.
 
 use std::{error::Error, iter};
 
-/// Why a store can't be used as asked.
+/// The reason why an operation on a backup store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The store doesn't answer, or fails. Another attempt may succeed.
+    /// The store is unreachable or has failed. A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The store refuses the credentials, or has no such bucket.
+    /// The store rejected the request permanently, for example for wrong credentials or a missing bucket.
     #[error("{0}")]
     Refused(String),
-    /// An object is missing, or isn't what its name says.
+    /// An object is missing or corrupt, or its content doesn't match its name.
     #[error("{0}")]
     Damaged(String),
-    /// An object is intact, but needs another key, or none.
+    /// An object is intact, but the encryption key is wrong, missing or unexpected.
     #[error("{0}")]
     Key(String),
-    /// The settings are wrong, or the store has never had the wanted state.
+    /// The settings are wrong, or the requested state was never backed up.
     #[error("{0}")]
     Usage(String),
 }
 
-/// Separates the faults of a single object, which a reader may work around, from errors that end the command.
+/// Moves errors that affect a single object, which a reader may work around, into the inner `Result`. Fatal errors stay
+/// in the outer `Result`.
 pub(crate) fn fault_of<T>(result: Result<T, impl Into<anyhow::Error>>) -> anyhow::Result<Result<T, String>> {
     match result.map_err(Into::into) {
         Ok(value) => Ok(Ok(value)),
@@ -33,7 +34,7 @@ pub(crate) fn fault_of<T>(result: Result<T, impl Into<anyhow::Error>>) -> anyhow
     }
 }
 
-/// Describes an error of a node or a library by its innermost cause. The outer ones mostly repeat it.
+/// Describes an error by its gRPC status or innermost cause, because the outer errors mostly repeat that.
 pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
     match (replicator_terminal::status(error), error.source()) {
         (Some(status), _) if status.code() == tonic::Code::Unimplemented => {

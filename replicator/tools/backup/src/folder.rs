@@ -1,4 +1,4 @@
-//! What a store in a folder needs beyond `object_store`, which reads, writes and deletes its files.
+//! File system operations that a directory-backed store needs in addition to those of `object_store`.
 
 use std::{
     fs::{self, File, ReadDir},
@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 
 use crate::store::Listed;
 
-/// How many files one blocking task looks at.
+/// Number of directory entries read per blocking task.
 const CHUNK: usize = 4096;
 
 /// Creates a folder and its parents. Durable on return.
@@ -20,8 +20,8 @@ pub(crate) fn create(folder: &Path) -> io::Result<()> {
     folder.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
-/// Lists the files in `history`/`kind` whose names come after `offset`. `object_store` would make a URL of each path
-/// first, which is too slow for finding the last few of a million.
+/// Lists the files in `history`/`kind` whose names sort after `offset`. `object_store` would convert each path to a URL
+/// first, which is too slow for finding the last few files of a million.
 pub(crate) async fn list(history: &Path, kind: &str, offset: &str, mut each: impl FnMut(Listed)) -> io::Result<()> {
     let folder = history.join(kind);
     let mut unread = unless_missing(spawn_blocking(|| fs::read_dir(folder)).await?)?;
@@ -33,7 +33,7 @@ pub(crate) async fn list(history: &Path, kind: &str, offset: &str, mut each: imp
     Ok(())
 }
 
-/// Lists the next files, and returns `entries` unless they have ended.
+/// Reads up to `CHUNK` directory entries. Also returns the iterator, unless it is exhausted.
 fn read_chunk(mut entries: ReadDir, kind: &str, offset: &str) -> io::Result<(Vec<Listed>, Option<ReadDir>)> {
     let mut listed = Vec::new();
     for _ in 0..CHUNK {
@@ -50,7 +50,7 @@ fn read_chunk(mut entries: ReadDir, kind: &str, offset: &str) -> io::Result<(Vec
     Ok((listed, Some(entries)))
 }
 
-/// Removes the unfinished files of the objects in `history`/`kind` that `is_old` selects.
+/// Removes the temporary files of interrupted writes in `history`/`kind`, for objects that `is_old` selects.
 pub(crate) fn remove_unfinished(history: &Path, kind: &str, is_old: impl Fn(&str) -> bool) -> io::Result<()> {
     for entry in fs::read_dir(history.join(kind)).into_iter().flatten().flatten() {
         if unfinished(&entry.file_name().to_string_lossy()).is_some_and(|name| is_old(&format!("{kind}/{name}"))) {
@@ -60,7 +60,8 @@ pub(crate) fn remove_unfinished(history: &Path, kind: &str, is_old: impl Fn(&str
     Ok(())
 }
 
-/// Returns NAME for a file `NAME#1`, which `object_store` renames when it is whole. A killed writer leaves it behind.
+/// Returns `NAME` for a temporary file such as `NAME#1`. `object_store` renames the file when complete, but a killed
+/// writer leaves it behind.
 fn unfinished(file: &str) -> Option<&str> {
     file.rsplit_once('#').filter(|(_, number)| number.parse::<u64>().is_ok()).map(|(name, _)| name)
 }

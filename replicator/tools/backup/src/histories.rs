@@ -1,7 +1,8 @@
-//! How the histories of one store relate to each other, and which one a restore means.
+//! How the backup histories in one store are related, and which history a restore uses.
 //!
-//! After a restore, the old history has ended before the new one began, so the new one is meant. After a machine was
-//! cloned, two histories go on side by side. Nothing in the store tells the original from the clone, so a person must.
+//! After a restore, the old history ended before the new history began, so the new history is used. After a VM was
+//! cloned, two histories run concurrently. The store can't distinguish the original from the clone, so the operator
+//! must choose.
 
 use std::fmt;
 
@@ -9,12 +10,12 @@ use replicator_terminal::utc;
 
 use crate::{BackupError, Catalog, Goal, HistoryId, Moment, Store, label::Label};
 
-/// The beginning and the end of a history, by the names of its objects.
+/// A summary of a backup history: its label and its first and last states, derived from object names.
 #[derive(Debug, Clone, Copy)]
 pub struct Outline {
     pub history: HistoryId,
     pub(crate) label: Option<Label>,
-    /// The state of the oldest whole base.
+    /// The state of the oldest complete base snapshot.
     pub(crate) first: Option<Moment>,
     /// The newest state that was stored, whether or not it can still be restored.
     last: Option<Moment>,
@@ -31,7 +32,7 @@ impl Outline {
         Self::of(store, &catalog).await
     }
 
-    /// Like [`Self::read`], for a history that is listed already.
+    /// Like [`Self::read`], but uses an existing `catalog`.
     ///
     /// # Errors
     /// If the store fails.
@@ -57,10 +58,11 @@ impl Outline {
         self.last.map(|last| last.time_us).max(self.label.map(|label| label.written_us)).unwrap_or(0)
     }
 
-    /// Returns the history that has the state at `goal`. None if that is for a person to say.
+    /// Returns the history to restore `goal` from. `None` if that is ambiguous, so that the operator must choose.
     #[must_use]
     pub fn choose(all: &[Self], goal: Goal) -> Option<&Self> {
-        // A history with only a label may have lost its objects, so an older one is never taken in its place.
+        // Keep histories that have only a label: they may have lost their objects, and must not be silently replaced by
+        // an older history.
         let mut candidates =
             Vec::from_iter(all.iter().filter(|outline| outline.last.is_some() || outline.label.is_some()));
         candidates.sort_by_key(|outline| outline.began_us());
@@ -73,7 +75,7 @@ impl Outline {
             Goal::Index(_) => return older.is_empty().then_some(youngest),
             Goal::Time(time_us) => {
                 let begun = candidates.partition_point(|outline| outline.began_us() <= time_us).max(1);
-                // The log time of a history's first base may be earlier than its label.
+                // A history's first base snapshot may have an earlier timestamp than its label's start time.
                 let is_reached = candidates[..begun].iter().any(|it| it.last.is_some_and(|at| at.time_us >= time_us));
                 let next = candidates.get(begun).and_then(|next| next.first);
                 begun + usize::from(!is_reached && next.is_some_and(|first| first.time_us <= time_us))
@@ -84,7 +86,8 @@ impl Outline {
         earlier.iter().all(|other| is_settled && other.seen_us() <= chosen.began_us()).then_some(chosen)
     }
 
-    /// Whether `other` goes back to the same first cluster. One without a label does if a related history names it.
+    /// Whether `other` descends from the same original cluster. An unlabelled history counts if a related history names
+    /// it as parent.
     fn is_related_to(&self, other: &Self, all: &[Self]) -> bool {
         let Some(Label { root, .. }) = self.label else { return false };
         let mut family = all.iter().filter(|outline| outline.label.is_some_and(|label| label.root == root));
@@ -107,10 +110,10 @@ impl fmt::Display for Outline {
     }
 }
 
-/// Checks that the store's key is the one that `history` was written with, by the newest objects that can be read.
+/// Checks that the configured encryption key matches `history`, by reading its newest intact label or base.
 ///
 /// # Errors
-/// [`BackupError::Key`] if it isn't, or if the store fails.
+/// [`BackupError::Key`] if the key doesn't match. Other errors if the store fails.
 pub async fn check_key(store: &Store, history: HistoryId) -> Result<(), BackupError> {
     let label = Label::read(store, history).await?.map(|label| label.to_string());
     let bases = Catalog::without_log(store, history).await?.bases.into_keys().rev();

@@ -1,7 +1,8 @@
-//! The label of a history: where it comes from, and when its cluster was last seen running.
+//! A *label* is a backup history's metadata object: its origin, and when its cluster was last seen running.
 //!
-//! A label's name says all that, so it can be read without a key, and when it is archived. Its content lists the
-//! cluster's stores. `follow` writes a new label at least daily, so a lifecycle rule never takes the last one.
+//! These fields are encoded in the object's name, so they are readable without the key, even in cold storage. The
+//! content lists the cluster's stores. `follow` writes a new label at least daily, so a lifecycle rule never deletes
+//! the last label.
 
 use std::{fmt, time::Duration};
 
@@ -10,14 +11,15 @@ use replicator_types::{Lineage, codec};
 
 use crate::{BackupError, HistoryId, Store};
 
-/// The newest of a history's labels describes it. Times are by a node's clock, in microseconds since 1970.
+/// Metadata of a backup history. Only the newest label counts. Times are from a node's clock, in microseconds since the
+/// Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Label {
     pub(crate) written_us: i64,
     pub(crate) began_us: i64,
-    /// The cluster's lineage. The folder of a fork has another one in its name.
+    /// The cluster's real lineage. A forked history has a different lineage in its folder name.
     pub(crate) lineage: Lineage,
-    /// The first lineage of the cluster's state, which all its restores, recoveries and clones have in common.
+    /// The cluster's original lineage, which all its restores, recoveries and clones share.
     pub(crate) root: Lineage,
     /// The writer's `--keep` in milliseconds. None if it keeps everything.
     pub(crate) keep_ms: Option<u64>,
@@ -34,7 +36,7 @@ impl Label {
         Ok(newest)
     }
 
-    /// Returns None for any name that this program wouldn't write.
+    /// Parses a label's object name. Returns `None` unless the name is in canonical form.
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let fields = Vec::from_iter(name.strip_prefix("label/")?.splitn(7, '-'));
         let [written, began, lineage, root, keep, standing, parent] = fields[..] else { return None };
@@ -55,13 +57,14 @@ impl Label {
         self.keep_ms.map_or(Duration::MAX, Duration::from_millis)
     }
 
-    /// Returns the label with the `--keep` that is in force, if one is.
+    /// Returns the label with its retention period set to `keep`.
     pub(crate) fn keeping(self, keep: Option<Duration>) -> Self {
         Self { keep_ms: keep.and_then(|keep| keep.as_millis().try_into().ok()), ..self }
     }
 }
 
-/// Returns the stores that the cluster of `history` had last. Empty if the newest label is missing or can't be read.
+/// Returns the backup stores of `history`'s cluster, as listed in its newest label. Empty if that label is missing or
+/// corrupt.
 ///
 /// # Errors
 /// If the store fails.

@@ -1,15 +1,18 @@
 //! Continuous backups: a copy of a cluster's state and log in S3-compatible storage or a folder.
 //!
-//! A [`Store`] has *bases*, which are saved snapshots, and *pieces* of the log with the digests that the cluster had.
-//! [`follow`] writes them, outside of the nodes. A [`Catalog`] reads from their names what can be restored. [`download`]
-//! makes a history for the offline engine, whose replay must reproduce the digests, and [`verify`] replays everything.
+//! A [`Store`] holds *bases*, which are full snapshots, and *pieces*, which are log segments with the cluster's
+//! digests. [`follow`] writes them, from outside the nodes. A [`Catalog`] derives from their names which states are
+//! restorable. [`download`] fetches a base and log for an offline replay, which must reproduce the digests, and
+//! [`verify`] replays everything.
 //!
-//! *Invariant:* no object is ever changed, and there is no index, lock or conditional write. Pieces may overlap, which
-//! makes a crash or a second writer harmless. A writer whose cluster has other entries begins a new history.
+//! *Invariant:* objects are immutable, and there is no index, lock or conditional write. Pieces may overlap, which
+//! makes a crash or a second writer harmless. A writer whose cluster has diverged starts a new *history*, a separate
+//! folder.
 //!
-//! *Invariant:* every entry from the oldest whole base to the last piece is in a piece, or in a *gap*: an object that says
-//! that these entries were never stored, or given up. A gap ends at a base. So the store shows a loss in its middle, and
-//! the [cluster's record](replicator_node::backup_stores) shows one at either end.
+//! *Invariant:* every entry from the oldest complete base to the last piece is in a piece, or in a *gap*: a marker
+//! object that declares the entries as never stored or as written off. A gap ends at a base. So the store itself
+//! reveals a loss in the middle, and the [cluster's record](replicator_node::backup_stores) reveals a loss at either
+//! end.
 
 mod base;
 mod catalog;

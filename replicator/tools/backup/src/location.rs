@@ -1,4 +1,4 @@
-//! Reads where a store is. All spellings of a place give one text: `S3://bucket/shop/` is `s3://bucket/shop`.
+//! Parses and normalises a store's location. For example, `S3://bucket/shop/` becomes `s3://bucket/shop`.
 
 use std::{
     fmt, io,
@@ -47,7 +47,8 @@ impl fmt::Display for Location {
     }
 }
 
-/// Makes a path absolute. Links stay unless `..` follows, so the result is the same while their disk isn't mounted.
+/// Makes a path absolute. Symlinks are resolved only before `..`, so the result doesn't depend on whether their target
+/// is mounted.
 fn normalize(folder: &Path) -> io::Result<PathBuf> {
     path::absolute(folder)?.components().try_fold(PathBuf::new(), |path, part| match part {
         Component::ParentDir => path.join(part).canonicalize(),

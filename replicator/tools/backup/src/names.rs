@@ -1,4 +1,4 @@
-//! The names of objects (`docs/formats.md`). They say enough to plan a restore without reading any object.
+//! Object names (`docs/formats.md`). They hold enough metadata to plan a restore without reading any object.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ use ring::digest::{SHA256, digest};
 
 use crate::Moment;
 
-/// One history of one cluster. Each has its own folder in a store, so a restored cluster can't spoil its backup.
-/// A clone has the id and lineage of its original, so a fork gets a random `lineage` here.
+/// Identifies a backup history. Each history has its own folder in a store, so a restored cluster can't overwrite the
+/// backup it came from. A clone shares its original's id and lineage, so a forked history gets a random `lineage` here.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HistoryId {
     pub cluster: ClusterId,
@@ -33,23 +33,24 @@ impl fmt::Display for HistoryId {
 pub(crate) struct BaseName {
     /// Index of the last entry that the state includes.
     pub(crate) index: u64,
-    /// Log time of the state.
+    /// The log's timestamp at `index`, in microseconds since the Unix epoch.
     pub(crate) time_us: i64,
     /// The running digest of the state.
     pub(crate) digest: u64,
-    /// The [`engine_id`] of the programs that can load the state.
+    /// The [`engine_id`] of the wasm engine that can load the snapshot.
     pub(crate) engine: u32,
-    /// The beginning of the file's seal. Two snapshots of one state are different files, whose parts must not mix.
+    /// The first 8 bytes of the snapshot file's checksum. Two snapshots of one state are different files, whose parts
+    /// must not mix.
     pub(crate) seal: u64,
     pub(crate) parts: u32,
 }
 
-/// Identifies the log entries from `first` to `last`.
+/// The name of a log piece: the object that holds the entries `first..=last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PieceName {
     pub(crate) first: u64,
     pub(crate) last: u64,
-    /// Log time after the last entry.
+    /// The log's timestamp at `last`, in microseconds since the Unix epoch.
     pub(crate) time_us: i64,
 }
 
@@ -60,7 +61,7 @@ impl PieceName {
     }
 }
 
-/// Says that the entries from `first` to `last` are absent on purpose, and that there is a base at `last`.
+/// A marker that the entries `first..=last` are intentionally absent, and that a base snapshot exists at `last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Gap {
     pub(crate) first: u64,
@@ -70,14 +71,14 @@ pub(crate) struct Gap {
 /// The name of an object below the folder of its history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ObjectName {
-    /// A part of a base, counted from 1.
+    /// A part of a base snapshot, numbered from 1.
     Part(BaseName, u32),
     Piece(PieceName),
     Gap(Gap),
 }
 
 impl ObjectName {
-    /// Returns None for any name that this program wouldn't write.
+    /// Parses an object name. Returns `None` unless the name is in canonical form.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let index = |digits: &str| digits.parse::<i64>().ok().map(i64::unsigned_abs);
         let name = match text.split(['/', '-']).collect::<Vec<_>>()[..] {
@@ -100,7 +101,8 @@ impl ObjectName {
         (is_possible && name.to_string() == text).then_some(name)
     }
 
-    /// Returns the highest index at which a store's first base may be while this object is still needed.
+    /// Returns the index up to which this object is needed: it can be deleted once the oldest base snapshot has a
+    /// higher index.
     pub(crate) const fn needed_until(self) -> u64 {
         match self {
             Self::Part(base, _) => base.index,
@@ -111,7 +113,7 @@ impl ObjectName {
 }
 
 impl fmt::Display for ObjectName {
-    /// Writes the last index first, so that a listing can begin at the piece that has a certain entry.
+    /// Writes the last index first, zero-padded, so that a listing can start at the piece that contains a given entry.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Part(BaseName { index, time_us, digest, engine, seal, parts }, part) => {

@@ -15,9 +15,9 @@ use crate::{
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Piece {
     pub(crate) entries: Vec<HistoryEntry>,
-    /// What the replica had computed after some of the entries, in their order.
+    /// The replica's digests after some of the entries, in log order.
     pub(crate) digests: Vec<RecordedDigest>,
-    /// The module that the first entry activates. No other entry is an activation.
+    /// The wasm module, if the first entry activates one. No other entry of a piece is an activation.
     pub(crate) module: Option<Bytes>,
 }
 
@@ -56,14 +56,14 @@ impl Piece {
     }
 }
 
-/// Returns the first index at which two runs of consecutive entries both have an entry, but not the same.
+/// Returns the first index at which two overlapping runs of consecutive entries differ.
 pub(crate) fn find_difference(one: &[HistoryEntry], other: &[HistoryEntry]) -> Option<u64> {
     let first = one.first()?.position.index.max(other.first()?.position.index);
     let [one, other] = [one, other].map(|run| &run[run.partition_point(|entry| entry.position.index < first)..]);
     one.iter().zip(other).find(|(one, other)| one != other).map(|(entry, _)| entry.position.index.0)
 }
 
-/// Returns the log time after an entry, as a machine computes it from the time before.
+/// Returns the log's timestamp after `entry`, given the timestamp `before_us`. Mirrors the state machine's computation.
 pub(crate) fn time_after(before_us: i64, entry: Option<&Entry>) -> i64 {
     match entry {
         Some(&Entry { time_us, command: Command::SetBack { from_us }, .. })

@@ -1,13 +1,13 @@
-//! Deletes what no kept time needs.
+//! Deletes the objects that no state within the retention period needs.
 //!
-//! A history begins at its oldest whole base, so bases go first. A reader then finds no fault while the other objects
-//! go, or if pruning is interrupted.
+//! A history starts at its oldest complete base snapshot, so bases are deleted first. Readers then see no missing
+//! objects while the rest is deleted, or if pruning is interrupted.
 
 use crate::{BackupError, Catalog, HistoryId, Moment, Store, label::Label, names::ObjectName};
 
-/// Prunes a history so that all states since `since_us` stay. Returns its new beginning, if that has moved.
+/// Prunes a history, keeping all states since `since_us` restorable. Returns the new oldest state, if it has changed.
 ///
-/// Otherwise the long list of pieces is read only with `sweeps_log`, for what an interrupted attempt has left.
+/// If no base has expired, the long list of log pieces is scanned only if `sweeps_log`, to finish an interrupted prune.
 pub(crate) async fn prune(
     store: &Store,
     history: HistoryId,
@@ -20,27 +20,27 @@ pub(crate) async fn prune(
     };
     let has_older = catalog.bases.keys().any(|older| older.index < base.index);
     if has_older {
-        // If this base is damaged, the older objects are the only way to the kept states.
+        // Verify the base first: if it is corrupt, the retained states depend on the older objects.
         base.check(store, history).await?;
     }
     if has_older || sweeps_log {
         delete_before(store, history, base.index).await?;
     }
-    // A label stays for `--keep` like any other object, as a bucket may lock it for that long.
+    // Keep old labels for `--keep` too, because Object Lock may forbid deleting them earlier.
     let newest = Label::read(store, history).await?;
     let is_old = move |label: Label| Some(label) < newest && label.written_us <= since_us;
     store.delete(history, "label", move |name| Label::parse(name).is_some_and(is_old)).await?;
     Ok(has_older.then_some(base.moment()))
 }
 
-/// Deletes a whole history. The labels go last, as they show the next attempt whose the other objects are.
+/// Deletes a whole history. Labels are deleted last, because a retry needs them to recognise the history as related.
 pub(crate) async fn delete_history(store: &Store, history: HistoryId) -> Result<(), BackupError> {
     delete_before(store, history, u64::MAX).await?;
     store.delete(history, "label", |name| Label::parse(name).is_some()).await?;
     store.remove_folder(history).await
 }
 
-/// Deletes the objects that no state from the base at `first_index` on needs.
+/// Deletes the objects that aren't needed to restore from the base snapshot at `first_index` or later.
 async fn delete_before(store: &Store, history: HistoryId, first_index: u64) -> Result<(), BackupError> {
     let is_old = move |name: &str| ObjectName::parse(name).is_some_and(|name| name.needed_until() < first_index);
     for kind in ["base", "log", "gap"] {

@@ -25,14 +25,14 @@ use crate::{
     s3,
 };
 
-/// How long a patient reader repeats one request.
-const PATIENCE: Duration = Duration::from_hours(1);
-/// How long a patient reader waits for the store's first answer.
-const FIRST_PATIENCE: Duration = Duration::from_secs(20);
+/// How long a failing read or listing is retried, if [`Store::patient`] has enabled retries.
+const RETRY_TIMEOUT: Duration = Duration::from_hours(1);
+/// How long a command's first request is retried. A persistent failure there suggests a wrong endpoint.
+const FIRST_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
-/// More than any object or its content has: a full piece, one more entry, and a module.
+/// Upper bound on an object's size, compressed or not. It exceeds a full log piece plus one entry and a wasm module.
 pub(crate) const OBJECT_BYTES_MAX: usize = 64 << 20;
-/// Follows the name of an archived object in a message.
+/// The error text that follows the name of an archived object.
 pub(crate) const IS_ARCHIVED: &str = "is archived, and must be thawed with the provider's tools first";
 
 /// The secrets for a store.
@@ -46,15 +46,15 @@ pub struct Access {
     pub uses_metadata_service: bool,
 }
 
-/// A place with the backups of one or more histories. Clones share their connections.
+/// A bucket or directory that holds one or more backup histories. Clones share their connections.
 #[derive(Clone)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
-    /// The URL or the absolute path, in one spelling for all that an operator may use.
+    /// The normalised URL or absolute path.
     location: String,
     folder: Option<PathBuf>,
     key: Option<Arc<Key>>,
-    /// Gets the failures of a patient reader. None if requests aren't repeated.
+    /// Callback that logs retried failures. `None` if retries are disabled.
     retry_notes: Option<Notes>,
 }
 
@@ -63,12 +63,12 @@ pub(crate) struct Listed {
     /// The path below the history's folder.
     pub(crate) name: String,
     pub(crate) bytes: u64,
-    /// Whether the provider must thaw the object before it can be read.
+    /// Whether the object is in cold storage, and must be restored by the provider before it can be read.
     pub(crate) is_archived: bool,
 }
 
 impl Store {
-    /// Whether `location` means a store, and not a saved snapshot or a node's folder.
+    /// Whether `location` is a backup store, as opposed to a snapshot file or a node's data directory.
     #[must_use]
     pub fn is_at(location: &Path) -> bool {
         let is_history = |entry: fs::DirEntry| HistoryId::parse(&entry.file_name().to_string_lossy()).is_some();
@@ -99,7 +99,7 @@ impl Store {
         }
     }
 
-    /// Returns the one spelling of `location` by which a cluster remembers its store.
+    /// Returns the normalised form of `location`, which identifies the store in the cluster's records.
     ///
     /// # Errors
     /// If `location` is neither a bucket nor a folder.
@@ -111,7 +111,8 @@ impl Store {
         Self { objects: Arc::new(objects), location, folder: None, key: None, retry_notes: None }
     }
 
-    /// Repeats reads and listings while the provider fails, so that a bad minute doesn't end a long restore.
+    /// Enables retries of reads and listings in a bucket, so that a brief outage doesn't abort a long restore. `notes`
+    /// logs each retry.
     #[must_use]
     pub fn patient(self, notes: Notes) -> Self {
         Self { retry_notes: Some(notes).filter(|_| !self.is_folder()), ..self }
@@ -130,8 +131,8 @@ impl Store {
         let listed = loop {
             match self.objects.list_with_delimiter(None).await {
                 Ok(listed) => break listed,
-                // This is a command's first request, so a lasting failure may well mean a wrong endpoint.
-                Err(error) if failing_since.is_some_and(|since: Instant| since.elapsed() >= FIRST_PATIENCE) => {
+                // This is a command's first request, so a persistent failure probably means a wrong endpoint.
+                Err(error) if failing_since.is_some_and(|since: Instant| since.elapsed() >= FIRST_RETRY_TIMEOUT) => {
                     return Err(self.failed("list", &error));
                 }
                 Err(error) => self.wait_to_retry(self.failed("list", &error), &mut failing_since).await?,
@@ -143,7 +144,8 @@ impl Store {
         Ok(histories)
     }
 
-    /// Lists the objects of one `kind` whose last index is at least `from`, in any order, and some perhaps twice.
+    /// Calls `each` for the objects of one `kind` whose last index is at least `from`, in any order and possibly more
+    /// than once.
     pub(crate) async fn list(
         &self,
         history: HistoryId,
@@ -182,7 +184,8 @@ impl Store {
         Ok(())
     }
 
-    /// Prepares the store for a new history. Only this creates a store's folder, so a mount point stays empty.
+    /// Creates the directory of a new history. No other operation creates the store's directory, so an unmounted mount
+    /// point stays empty.
     pub(crate) async fn create_folder(&self, history: HistoryId) -> Result<(), BackupError> {
         self.in_folder(history, "write to", folder::create).await
     }
@@ -198,7 +201,7 @@ impl Store {
         self.in_folder(history, "delete from", remove).await
     }
 
-    /// Stores an object, whole or not at all. Durable on return. A missing folder is [`BackupError::Damaged`].
+    /// Stores an object atomically. Durable on return. A missing history directory is [`BackupError::Damaged`].
     pub(crate) async fn put(&self, history: HistoryId, name: impl ToString, content: &[u8]) -> Result<(), BackupError> {
         let path = path_of(history, &name.to_string());
         let is_missing = self.in_folder(history, "write to", |folder| Ok(!fs::exists(folder)?)).await?;
@@ -209,7 +212,7 @@ impl Store {
         self.objects.put(&path, object.into()).await.map(drop).map_err(|error| self.failed("write to", &error))
     }
 
-    /// Returns the checked content of an object.
+    /// Reads an object, verifies its checksum, and returns its decrypted content.
     pub(crate) async fn get(&self, history: HistoryId, name: impl ToString) -> Result<Bytes, BackupError> {
         let (path, mut failing_since) = (path_of(history, &name.to_string()), None);
         loop {
@@ -247,7 +250,7 @@ impl Store {
         let mut deleted = self.objects.delete_stream(paths.boxed());
         while let Some(result) = deleted.next().await {
             match result {
-                Ok(_) | Err(object_store::Error::NotFound { .. }) => {} // A second command may prune too.
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {} // Another process may be pruning too.
                 Err(error) => return Err(self.failed("delete from", &error)),
             }
         }
@@ -258,7 +261,7 @@ impl Store {
         self.folder.as_ref().map(|folder| folder.join(history.to_string()))
     }
 
-    /// Runs `work` with the folder of `history`. For a bucket, returns the default.
+    /// Runs `work` on a blocking thread with the directory of `history`. For a bucket, returns `T::default()` instead.
     async fn in_folder<T: Default + Send + 'static>(
         &self,
         history: HistoryId,
@@ -270,10 +273,11 @@ impl Store {
         done.unwrap_or_else(|error| Err(error.into())).map_err(|error| self.failed(action, &error))
     }
 
-    /// Pauses if the request that has failed with `error` is to be repeated, and otherwise returns the error.
+    /// Sleeps before a retry if `error` is transient and retries are enabled and not exhausted. Otherwise returns
+    /// `error`.
     async fn wait_to_retry(&self, error: BackupError, failing_since: &mut Option<Instant>) -> Result<(), BackupError> {
         let (BackupError::Unavailable(why), Some(notes)) = (&error, &self.retry_notes) else { return Err(error) };
-        if failing_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE {
+        if failing_since.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIMEOUT {
             return Err(error);
         }
         notes(&format!("{why}; trying again"));

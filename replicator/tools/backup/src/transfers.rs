@@ -18,7 +18,7 @@ type Admin = AdminServiceClient<Channel>;
 /// Downloads a module from one node.
 ///
 /// # Errors
-/// The node's. If the bytes don't match the hash, the error is UNAVAILABLE, so that the next node is asked.
+/// The node's error, or `UNAVAILABLE` if the bytes don't match `hash`, so that the caller tries the next node.
 pub async fn download_module(admin: &mut Admin, hash: &[u8]) -> Result<Bytes, Status> {
     let request = pb::DownloadModuleRequest { sha256: hash.to_vec().into() };
     let mut chunks = admin.download_module(request).await?.into_inner();

@@ -1,7 +1,7 @@
-//! Proves that a backup gives the states that the cluster had.
+//! Verifies that a backup reproduces the cluster's states.
 //!
-//! Every object since the history's beginning is read, unless it is archived. The log is replayed from each base to the
-//! next one. The replay must reproduce each stored digest, and end with exactly the state of the next base.
+//! Reads every object since the history's start, except archived objects. The log is replayed from each base snapshot
+//! to the next. The replay must reproduce each stored digest, and end with exactly the next base's state.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::{
 /// The result of a verification.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    /// The periods that can be restored. Of those for another engine, only the checksums were verified.
+    /// The restorable periods. For periods that need another wasm engine, only the checksums were verified.
     pub spans: Vec<Span>,
     pub faults: BTreeSet<Fault>,
     pub replayed_entries: u64,
@@ -29,12 +29,12 @@ pub struct Verdict {
 /// Verifies the objects in `catalog`. Blocks its thread while it replays.
 ///
 /// # Errors
-/// If the store or this machine fails. Damage is part of the verdict.
+/// If the store or the local computer fails. Corruption is reported in the [`Verdict`] instead.
 pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) -> anyhow::Result<Verdict> {
     let (history, bases, total) = (catalog.history, catalog.complete_bases(), catalog.bytes());
     let mut verdict = Verdict { faults: catalog.missing().into_iter().collect(), ..Verdict::default() };
     let (mut read, mut ends, mut done) = (Vec::new(), Vec::new(), 0);
-    // The newest base comes first. If one is damaged, the replay from the base before it goes on in its place.
+    // Go from the newest base to the oldest, so that the replay from an older base can continue across a corrupt base.
     let mut next: Option<(BaseName, Option<Digest>)> = None;
     for base in bases.into_iter().rev() {
         let until = next.map_or(u64::MAX, |(next, _)| next.index);
@@ -91,7 +91,8 @@ pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) ->
 }
 
 impl Verdict {
-    /// Counts a replay. If it has stopped early, moves the download's end back to the last state that was equal.
+    /// Adds a replay's result to the verdict. If the replay diverged, records a fault, and moves `download.end` back to
+    /// the last matching digest.
     fn record_replay(
         &mut self,
         catalog: &Catalog,
@@ -114,7 +115,8 @@ impl Verdict {
     }
 }
 
-/// Replays a download. Sets `base_hash` to the hash of its whole first state, and compares the last one with `end_hash`.
+/// Replays a download. Sets `base_hash` to the hash of the initial state, and compares the final state's hash with
+/// `end_hash`.
 fn replay(
     download: &Download,
     base: BaseName,

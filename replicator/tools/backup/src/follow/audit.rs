@@ -1,7 +1,7 @@
-//! Keeps comparing the store with what the cluster remembers of it, in a task beside the uploads.
+//! A background task that keeps checking the backup store against the cluster's record of that store.
 //!
-//! Providers charge for each page of a listing. So the task keeps a [`Catalog`], and mostly lists only the newest pieces
-//! again. A store of up to 1,000 objects is listed whole each time, and a larger one as much more rarely as it is larger.
+//! Providers charge per page of a listing. So the task caches a [`Catalog`], and usually relists only the newest log
+//! pieces. The whole store is listed every `1 + objects / PAGE` rounds.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -24,22 +24,22 @@ use crate::{
     read_stores,
 };
 
-/// The time between two rounds. A bucket without new uploads is listed only after [`IDLE_PERIOD`].
+/// Interval between audit rounds. A bucket without new uploads is listed only every [`IDLE_PERIOD`].
 const PERIOD: Duration = Duration::from_secs(10);
-/// How many objects one page of a listing has.
+/// Number of objects per page of an S3 listing.
 const PAGE: usize = 1_000;
-/// How often the pieces since the newest base are listed, at least.
+/// Maximum interval between listings of all log pieces since the newest base snapshot.
 const SINCE_BASE_PERIOD: Duration = Duration::from_mins(10);
 
-/// Why the follower must not go on at its tail.
+/// The reason why the backup must stop appending to the stored log.
 pub(super) enum Doubt {
-    /// The store can't restore the tail's state.
+    /// Objects were lost, so the state at the end of the stored log can't be restored.
     Lost,
-    /// The history has entries that the cluster doesn't.
+    /// The stored log has diverged from the cluster's log.
     Forked,
 }
 
-/// The follower's side of the audit. Dropping it ends the task.
+/// Handle of the background task that audits the store. Dropping it aborts the task.
 pub(super) struct Audit {
     progress: watch::Sender<Progress>,
     task: JoinSet<Doubt>,
@@ -49,12 +49,13 @@ pub(super) struct Audit {
 struct Progress {
     offers: Offers,
     tail: Tail,
-    /// The follower's own pieces that no round has passed yet.
+    /// Log pieces that this process has uploaded, and that no audit round has covered yet.
     written: BTreeSet<PieceName>,
 }
 
 impl Audit {
-    /// Starts the task. `bases` were in the store when the history's end was compared with the cluster.
+    /// Starts the audit task. `bases` are the base snapshots that existed when the stored log was last compared with
+    /// the cluster's.
     pub(super) fn start(job: Arc<Job>, offers: &Offers, tail: &Tail, label: Label, bases: Vec<BaseName>) -> Self {
         let progress = watch::Sender::new(Progress { offers: offers.clone(), tail: tail.clone(), written: [].into() });
         let auditor = Auditor {
@@ -72,7 +73,8 @@ impl Audit {
         Self { progress, task: JoinSet::from_iter([auditor.run()]) }
     }
 
-    /// Tells the task that the cluster runs, and how far the store is. `written` is the piece that was just uploaded.
+    /// Passes the replicas' latest responses and the end of the stored log to the audit task. `written` is the piece
+    /// just uploaded, if any.
     pub(super) fn update(&self, offers: &Offers, tail: &Tail, written: Option<PieceName>) {
         self.progress.send_modify(|progress| {
             (progress.offers, progress.tail) = (offers.clone(), tail.clone());
@@ -91,16 +93,16 @@ struct Auditor {
     catalog: Catalog,
     /// The history's newest label.
     label: Label,
-    /// The content of the newest label. None until it was read.
+    /// The list of stores in the newest label object. `None` until it has been read.
     labelled_stores: Option<StoreHistories>,
-    /// The pieces that end at this index or earlier are known to be the cluster's.
+    /// Log pieces that end at or before this index have been checked against the cluster's log.
     compared_until: u64,
     compared_bases: Vec<BaseName>,
     /// The other histories that the store had in the last round.
     others: BTreeSet<HistoryId>,
-    /// After how many rounds the whole log is listed again.
+    /// Number of audit rounds until the next full listing of the log.
     rounds_until_whole: usize,
-    /// When the pieces since the newest base were last listed.
+    /// When the log pieces since the newest base snapshot were last listed.
     since_base_at: Instant,
 }
 
@@ -122,7 +124,7 @@ impl Auditor {
                     break;
                 }
             }
-            // A label says that the cluster runs, so each round waits for a fresh answer.
+            // A round may write a label, which attests that the cluster is alive. So wait for a fresh poll first.
             let _ = progress.changed().await;
         }
     }
@@ -152,7 +154,7 @@ impl Auditor {
 
         join_early_bases(&job, &mut self.catalog, &offers, terms.first_index.unwrap_or(0)).await?;
         let spans = self.catalog.spans();
-        // Meanwhile, the tail may have moved on, and its old place may have been pruned.
+        // During this round, the stored log may have grown, and its previous end may have been pruned.
         let (has_end, first_index) = (spans.iter().any(|span| span.includes(end)), self.catalog.first_index());
         if !has_end && !(end + 1..=self.progress.borrow().tail.end.log_index).contains(&first_index) {
             return Ok(Some(Doubt::Lost));
@@ -171,7 +173,8 @@ impl Auditor {
         Ok(None)
     }
 
-    /// Stores a gap for each hole that the operator has accepted, so that `list` and `verify` accept it too.
+    /// Writes a gap marker for each data loss that the operator has accepted, so that `backup list` and `backup verify`
+    /// stop reporting it.
     async fn store_accepted_holes(&mut self, terms: &Terms) -> Result<(), BackupError> {
         for &(first, last) in &terms.accepted_holes {
             self.job.store.put(self.catalog.history, ObjectName::Gap(Gap { first, last }), &[]).await?;
@@ -198,7 +201,8 @@ impl Auditor {
         Ok(())
     }
 
-    /// Reports `junk` and the histories that the terms don't allow, and writes a label if one is due.
+    /// Raises a fault for histories in the store that the operator hasn't accepted, or else for the invalid object
+    /// `junk`. Then refreshes the label if needed.
     async fn check_others(&mut self, terms: &Terms, offers: &Offers, junk: Option<String>) -> Result<(), BackupError> {
         let (Job { store, ledger, .. }, own) = (&*self.job, self.catalog.history);
         let others = BTreeSet::from_iter(store.histories().await?.into_iter().filter(|other| *other != own));
@@ -220,14 +224,15 @@ impl Auditor {
             Some(junk) => ledger.raise(FaultKind::Foreign, &format!("{junk}; delete that object"), None),
             None => ledger.resolve(FaultKind::Foreign),
         }
-        // A restore learns from a new label that this history is alive beside a new one, even without writes.
+        // When a new history appears, write a fresh label, so that a restore can tell that this history is still alive
+        // even without writes.
         let label = Label { is_disputed: !foreign.is_empty(), root: offers.root(), ..self.label }.keeping(terms.keep);
         self.relabel(label, offers, !others.is_subset(&self.others)).await?;
         self.others = others;
         Ok(())
     }
 
-    /// Writes `label` if it `is_due`, or if the stored one is different or old.
+    /// Writes `label` if `is_due`, or if the stored label differs or is old.
     async fn relabel(&mut self, label: Label, offers: &Offers, is_due: bool) -> Result<(), BackupError> {
         let (store, history) = (&self.job.store, self.catalog.history);
         if self.labelled_stores.is_none() {

@@ -1,8 +1,8 @@
-//! Uploads new bases, in a task beside the one that uploads the log.
+//! Uploads base snapshots, concurrently with the upload of the log.
 //!
-//! A new base bounds the time of a restore, and lets older objects expire. It is first copied to a temporary file and
-//! checked there, so a slow store keeps no node busy. Its last part waits for the log to reach it: if all machines were
-//! lost in between, the backup would have a gap before the base.
+//! A new base bounds the duration of a restore, and lets older objects expire. It is first copied to a temporary file
+//! and verified, so a slow store doesn't tie up a node. Its last part is uploaded only once the stored log has reached
+//! the base; otherwise losing the whole cluster in between would leave a gap before the base.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,15 +27,16 @@ use crate::{
 
 const HOUR: Duration = Duration::from_hours(1);
 const DAY: Duration = Duration::from_hours(24);
-/// A base is due when the pieces since the last one are larger than this, and than that base.
+/// A new base snapshot is due when the log since the last base exceeds `max(LOG_BYTES_MIN, size of that base)`.
 const LOG_BYTES_MIN: u64 = 128 << 20;
-/// The longest pause after a failed base. Each attempt costs a node an image.
+/// Cap on the backoff after a failed base upload. Each attempt makes a node take a snapshot.
 const BACKOFF_MAX: Duration = Duration::from_mins(10);
 
-/// How long a base waits for the log. If the log lags further, the newer state is worth more than the times before it.
+/// How long a base upload waits for the stored log to reach its index. After that, securing the newer state matters
+/// more than avoiding a gap.
 const LOG_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The index up to which a base waits for the log to be stored.
+/// The log index that the stored log must reach before the current base upload completes.
 type AwaitedLog = watch::Sender<Option<u64>>;
 
 pub(super) struct Bases {
@@ -47,7 +48,7 @@ pub(super) struct Bases {
     began_at: Instant,
     backoff: Duration,
     upload_not_before: Instant,
-    /// The last failed verification that has led to a new base.
+    /// The last failed verification for which a new base snapshot was requested.
     failed_verification: Option<(u64, String)>,
 }
 
@@ -64,22 +65,22 @@ impl Bases {
         }
     }
 
-    /// Abandons the running upload, because the tail is looked for again.
+    /// Cancels the running base upload. Called when the end of the stored log must be determined again.
     pub(super) fn abandon(&mut self) {
         (self.uploading, self.awaited_log) = Default::default();
     }
 
-    /// Whether a base waits for entries after `stored`.
+    /// Whether a base upload is waiting for log entries after index `stored`.
     pub(super) fn awaits_log_after(&self, stored: u64) -> bool {
         *self.awaited_log.borrow() > Some(stored)
     }
 
-    /// Lets a base finish if the store has the log up to it.
+    /// Unblocks a waiting base upload if the log is stored up to the base's index.
     pub(super) fn record_stored(&self, stored: u64) {
         self.awaited_log.send_if_modified(|awaited| awaited.take_if(|index| *index <= stored).is_some());
     }
 
-    /// Takes the result of a finished upload, and starts one that is due.
+    /// Collects the result of a finished base upload, and starts a new upload if one is due.
     pub(super) fn advance(&mut self, tail: &mut Tail, offers: &Offers) {
         if let Some(Ok(uploaded)) = self.uploading.try_join_next() {
             match self.back_off(uploaded) {
@@ -89,7 +90,7 @@ impl Bases {
         }
         let failed = self.job.ledger.terms().failed_verification;
         if failed.is_some() && failed != self.failed_verification {
-            // From a new base on, no state needs the damaged object.
+            // Request a new base, so that later states don't depend on the corrupt object.
             tail.wanted_base = Some(offers.applied());
         }
         self.failed_verification = failed;
@@ -106,10 +107,10 @@ impl Bases {
         }
     }
 
-    /// Returns the index that a new base must at least have. None if no base is due.
+    /// Returns the minimum log index of the next base snapshot, or `None` if no base is due.
     fn due_base(&self, tail: &Tail, replica: &pb::ReportBackupResponse) -> Option<u64> {
         if tail.base.engine != engine_id(&replica.engine) {
-            return Some(tail.base.index + 1); // A higher index would rule out the image of the upgrade.
+            return Some(tail.base.index + 1); // A higher index would exclude the snapshot taken at the upgrade.
         }
         let age = Duration::from_micros(tail.end.time_us.abs_diff(tail.base.time_us));
         let is_outdated = age >= self.job.ledger.terms().keep.unwrap_or(DAY).clamp(HOUR, DAY)
@@ -120,7 +121,7 @@ impl Bases {
         after_base.max(after_erasure).max(tail.wanted_base)
     }
 
-    /// Uploads a base now, for a log that can't go on without it.
+    /// Uploads a base snapshot in the foreground, when the stored log can't be continued without one.
     pub(super) async fn upload_now(
         &mut self,
         history: HistoryId,
@@ -142,7 +143,7 @@ impl Bases {
     }
 }
 
-/// Returns an intact base with at least the entry `index_min`, and its size. Uploads one if the store has none.
+/// Returns an intact base snapshot at `index_min` or later, and its size. Uploads a new base if the store has none.
 async fn ensure_base(
     job: Arc<Job>,
     history: HistoryId,
@@ -159,12 +160,13 @@ async fn ensure_base(
             checked => return Ok(checked.map(|()| (base, catalog.bases[&base].bytes))?),
         }
     }
-    // The least advanced of the ready replicas is rarely the primary.
+    // Prefer the ready replica that lags most, because it is rarely the primary.
     let mut replicas = offers.all.clone();
     replicas.sort_by_key(|offer| (!offer.log.ready, offer.log.applied_log_index));
     let mut failures = Vec::new();
     for offer in replicas {
-        // No program can replay across an upgrade of the engine. The image that nodes take there leaves no time out.
+        // Replay can't cross a wasm engine upgrade. Prefer the snapshot that nodes take at the upgrade, which leaves no
+        // gap.
         let at_barrier = if is_upgraded { save(&offers, &offer.endpoint, index_min, true).await.ok() } else { None };
         let saved = match at_barrier.filter(|saved| engine_id(&saved.head().manifest.info.engine) == engine) {
             Some(saved) => Ok(saved),
@@ -189,7 +191,7 @@ async fn ensure_base(
     bail!("can't get a new base from {}", failures.join("; "))
 }
 
-/// Repeats the upload of a part until the store takes it, as beginning again would cost a node another image.
+/// Retries a part's upload until it succeeds, because starting over would make a node take another snapshot.
 async fn put_part(job: &Job, history: HistoryId, name: ObjectName, content: &[u8]) -> Result<(), BackupError> {
     let mut has_failed = false;
     while let Err(error) = job.store.put(history, name, content).await {
@@ -204,7 +206,7 @@ async fn put_part(job: &Job, history: HistoryId, name: ObjectName, content: &[u8
     Ok(())
 }
 
-/// Copies and checks the current state of a replica, or its `newest` image.
+/// Downloads and verifies a snapshot of a replica's current state, or its newest existing snapshot if `newest`.
 async fn save(offers: &Offers, node: &str, index_min: u64, newest: bool) -> anyhow::Result<SavedSnapshot> {
     let (saved, history) = (offers.cluster.save(node, newest).await?, offers.history);
     let info = &saved.head().manifest.info;

@@ -1,7 +1,7 @@
-//! Decides which history of the store a cluster continues, and begins a new one if it can continue none.
+//! Chooses the backup history (a folder in the store) that the cluster continues, or starts a new history.
 //!
-//! A history is continued only if its end is known to be this cluster's. Anything else begins a new one, which costs a
-//! base and spoils nothing. So after a restore, a recovery or the start of a clone, the old history stays as it was.
+//! A history is continued only if its end is known to match this cluster's log. Starting a new history only costs a
+//! base snapshot. So a restore, a recovery or a clone leaves the old history untouched.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -17,8 +17,9 @@ use crate::{BackupError, Catalog, HistoryId, Moment, Store, label::Label};
 /// A history of the store, and its label.
 type Labelled = (HistoryId, Option<Label>);
 
-/// Returns the history to write to, with the label that it should have, and puts it into the terms. `taken` is one that
-/// a copy of the cluster has written to. None if the store has lost its backup, and the operator must decide.
+/// Returns the history to write to and its label, and records the choice in the store's [`Terms`]. `taken` is a history
+/// that a clone of the cluster has written to. Returns `None` if the store has lost its backup, and the operator must
+/// decide.
 pub(super) async fn choose_history(
     job: &Job,
     offers: &Offers,
@@ -42,8 +43,9 @@ pub(super) async fn choose_history(
         false => it.0.cluster == offers.history.cluster && lineage_of(it) == offers.history.lineage,
     };
     let candidates = Vec::from_iter(family.iter().copied().filter(is_candidate));
-    // After `accept` or `forget`, the cluster no longer knows what is wrong with any stored history, so it continues
-    // none. The new one gets a new name even in an empty store, as the disk with the old one may come back.
+    // After `backup accept` or `backup forget`, the cluster has no record of the stored histories' faults, so it
+    // continues none. The new history gets a new name even in an empty store, because the old disk may be mounted
+    // again.
     let begins_anew = remembered.is_none() && ledger.terms().revision > 0;
     let fresh = if begins_anew { name_anew(offers.history, ledger.terms().revision) } else { offers.history };
     let open = Vec::from_iter(candidates.iter().copied().filter(|(history, _)| !begins_anew || *history == fresh));
@@ -55,7 +57,7 @@ pub(super) async fn choose_history(
         None if open.is_empty() => fresh,
         None => HistoryId { lineage: Lineage(u64::from_le_bytes(job.environment.random())), ..offers.history },
     };
-    // A `--keep` that has been in force for this data needs no confirmation, nor does one for an empty store.
+    // `--keep` needs no confirmation if it was already in force for this data, or if the store has no related history.
     let inherited = own.or(parent).and_then(|(_, label)| label).map(Label::keep);
     let in_force = ledger.terms().keep.filter(|_| !begins_anew);
     let keep = in_force.or(if family.is_empty() { job.settings.keep.time() } else { inherited });
@@ -76,7 +78,7 @@ pub(super) async fn choose_history(
     }
     if Some(history) != remembered {
         let is_store_new = family.is_empty();
-        // The operator has made a restore or a recovery, and so knows of the histories before it.
+        // A new lineage means that the operator ran a restore or recovery, and so knows about the earlier histories.
         let known = if is_same_lineage { candidates } else { family }.into_iter().map(|(other, _)| other);
         let known = known.filter(|other| *other != history && !rivals.contains(other));
         ledger.amend(|terms: &mut Terms| {
@@ -90,12 +92,14 @@ pub(super) async fn choose_history(
     Ok(Some((history, label)))
 }
 
-/// Names the history that begins anew under a `revision` of the terms. Two followers of one store get the same name.
+/// Derives a new history's id from the `revision` of the store's [`Terms`], so that two backup processes choose the
+/// same id.
 fn name_anew(cluster: HistoryId, revision: u64) -> HistoryId {
     HistoryId { lineage: Lineage(cluster.lineage.0.wrapping_add(revision)), ..cluster }
 }
 
-/// Returns the first of `candidates` that the cluster can continue, and those before it that have other entries.
+/// Returns the first of `candidates` that the cluster can continue, and the earlier candidates that have diverged from
+/// its log.
 async fn find_own(
     job: &Job,
     offers: &Offers,
@@ -113,7 +117,7 @@ async fn find_own(
     Ok((None, rivals))
 }
 
-/// Returns a label for a history that has none: a new one, or one of release 0.6, which began with its oldest base.
+/// Builds the first label of a history. A history from release 0.6 has no label, and is dated by its oldest base.
 async fn first_label(store: &Store, history: HistoryId, offers: &Offers) -> Result<Label, BackupError> {
     let (oldest, now_us) = (Catalog::without_log(store, history).await?.bases.into_keys().next(), offers.now_us());
     Ok(Label {
@@ -127,12 +131,12 @@ async fn first_label(store: &Store, history: HistoryId, offers: &Offers) -> Resu
     })
 }
 
-/// Whether a history has neither a label nor any part of a base. Pieces alone restore nothing.
+/// Whether a history has neither a label nor any part of a base snapshot. Log pieces alone can't be restored.
 pub(super) async fn is_empty(store: &Store, history: HistoryId) -> Result<bool, BackupError> {
     Ok(Label::read(store, history).await?.is_none() && Catalog::without_log(store, history).await?.bases.is_empty())
 }
 
-/// Lists the histories that go back to the same first cluster as this one, the youngest first.
+/// Lists the histories that descend from the same original cluster as this cluster, newest first.
 async fn list_family(store: &Store, offers: &Offers) -> Result<Vec<Labelled>, BackupError> {
     let mut family = Vec::new();
     for history in check_keys(store).await? {
@@ -147,8 +151,8 @@ fn lineage_of((history, label): &Labelled) -> Lineage {
     label.map_or(history.lineage, |label| label.lineage)
 }
 
-/// Finds the history from which the cluster was restored or recovered. Forks have the same lineage, so among them the
-/// cluster must remember which one it was.
+/// Finds the history from which the cluster was restored or recovered. If several forks share that lineage, the
+/// cluster's own records must identify the source.
 fn find_source(family: &[Labelled], offers: &Offers, remembered: Option<HistoryId>) -> Option<Labelled> {
     let of_lineage = |lineage: &u64| Vec::from_iter(family.iter().copied().filter(|it| lineage_of(it).0 == *lineage));
     let earlier = offers.best().lineages.iter().rev().filter(|lineage| **lineage != offers.history.lineage.0);
@@ -158,14 +162,15 @@ fn find_source(family: &[Labelled], offers: &Offers, remembered: Option<HistoryI
     named(restored).or(named(remembered)).or(sources.first().filter(|_| sources.len() == 1)).copied()
 }
 
-/// Compares the end of a history with the cluster's log, or else with what the cluster remembers of the store.
+/// Compares the end of a stored history with the cluster's log or, if that is inconclusive, with the cluster's record
+/// of the store.
 async fn judge(job: &Job, history: HistoryId, offers: &Offers) -> anyhow::Result<Likeness> {
     let Some((end, likeness)) = compare_end(&job.store, history, offers).await? else { return Ok(Likeness::Same) };
     let is_own = if job.ledger.last_stored().is_some() && job.ledger.history() == Some(history) {
         let includes_end = |last: Moment| end == last || end.log_index < last.log_index && end.time_us <= last.time_us;
         job.ledger.last_vouched().is_some_and(includes_end)
     } else {
-        likeness == Likeness::SameDigest // Release 0.6 has remembered nothing.
+        likeness == Likeness::SameDigest // Release 0.6 kept no record of its stores.
     };
     Ok(if is_own && likeness != Likeness::Other { Likeness::Same } else { likeness })
 }

@@ -1,4 +1,4 @@
-//! The calls that a follower makes to nodes. Tests answer them without a network.
+//! The RPCs that the backup process makes to nodes, as a trait that tests implement without a network.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::BoxStream};
@@ -14,7 +14,7 @@ pub(crate) type LogBatches = BoxStream<'static, Result<pb::ReadLogResponse, Stat
 /// The nodes of a cluster, by their client addresses.
 #[tonic::async_trait]
 pub(crate) trait Cluster: Send + Sync {
-    /// Returns the addresses that the operator has given.
+    /// Returns the node addresses that the operator has configured.
     fn endpoints(&self) -> Vec<String>;
 
     async fn report(&self, node: &str, report: pb::ReportBackupRequest) -> anyhow::Result<pb::ReportBackupResponse>;
@@ -24,7 +24,7 @@ pub(crate) trait Cluster: Send + Sync {
 
     async fn read_module(&self, node: &str, hash: ModuleHash) -> Result<Bytes, Status>;
 
-    /// Copies the node's current state, or its `newest` image.
+    /// Downloads a snapshot of the node's current state, or its newest existing snapshot if `newest`.
     async fn save(&self, node: &str, newest: bool) -> anyhow::Result<SavedSnapshot>;
 }
 

@@ -1,8 +1,9 @@
-//! Tells whether objects in a store are this cluster's, or those of a copy of it.
+//! Determines whether the objects in a store were written by this cluster or by a clone of it.
 //!
-//! A clone has the id and the lineage of its original. It may even have the same epochs and running digests, as those
-//! cover answers and not requests. But the primary gives each entry a time and a random seed. So two logs that have the
-//! same such entry at one index are equal up to there. The last one of these entries is a log's [`Anchor`].
+//! A clone has its original's cluster id and lineage. It may even have the same epochs and running digests, because
+//! digests cover responses and not requests. But the primary gives each application entry a timestamp and a random
+//! seed, so two logs with an identical seeded entry at one index are equal up to that index. A log's last seeded entry
+//! is its [`Anchor`].
 
 use anyhow::bail;
 use replicator_machine::Entry;
@@ -15,12 +16,13 @@ use crate::{
     piece::{Piece, find_difference},
 };
 
-/// The last entry of a log that has a seed, and the replication's own entries after it.
+/// A log's last entry with a random seed, followed by any later entries of the replication protocol. Two logs with
+/// equal anchors are equal.
 #[derive(Clone, Default)]
 pub(super) struct Anchor(pub(super) Vec<HistoryEntry>);
 
 impl Anchor {
-    /// Moves the anchor to the end of `entries`, which follow it.
+    /// Updates the anchor for `entries`, which are appended to the log.
     pub(super) fn extend(&mut self, entries: &[HistoryEntry]) {
         match entries.iter().rposition(|logged| logged.entry.is_some()) {
             Some(seeded) => self.0 = entries[seeded..].to_vec(),
@@ -28,8 +30,8 @@ impl Anchor {
         }
     }
 
-    /// Reads the anchor of the stored log up to the entry `last`, and the digest there if a piece ends with it. The
-    /// anchor is incomplete where no intact piece has the entries.
+    /// Reads the anchor of the stored log up to index `last`, and the digest at `last` if a piece ends there. The
+    /// anchor is incomplete if its entries are in missing or corrupt pieces.
     pub(super) async fn read(store: &Store, catalog: &Catalog, last: u64) -> Result<(Self, Option<u64>), BackupError> {
         let (mut anchor, mut digest) = (Self::default(), None);
         for (name, _) in catalog.pieces.iter().rev() {
@@ -55,7 +57,7 @@ impl Anchor {
         self.0.first().is_some_and(|logged| logged.entry.is_some())
     }
 
-    /// Compares the stored log, which has this anchor and `digest` at the entry `last`, with the cluster's.
+    /// Compares the cluster's log with the stored log, which has this anchor and `digest` at index `last`.
     pub(super) async fn compare(&self, offers: &Offers, last: u64, digest: Option<u64>) -> anyhow::Result<Likeness> {
         let (offers, by_digest) = compare_digest(offers, last, digest).await?;
         let Some(first) = self.0.first().filter(|_| by_digest > Likeness::Ahead) else { return Ok(by_digest) };
@@ -67,22 +69,22 @@ impl Anchor {
     }
 }
 
-/// What is known of a stored state, from the worst to the best.
+/// The result of comparing a stored state with the cluster's log, ordered from mismatch to match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Likeness {
     /// The cluster has never had this state.
     Other,
-    /// The state is later than the logs of the replicas that answer. Another replica may have it.
+    /// The state is ahead of all responding replicas. An unreachable replica may have it.
     Ahead,
     /// No replica has the entry or its digest any more.
     Unknown,
-    /// The running digest is the cluster's, which a clone's may be too.
+    /// The running digest matches the cluster's, but a clone's digest could match too.
     SameDigest,
     Same,
 }
 
 impl Likeness {
-    /// Fails if only a replica that doesn't answer can judge the state at `index`.
+    /// Returns an error for [`Self::Ahead`], where only an unreachable replica could decide about the state at `index`.
     pub(super) fn decided(self, index: u64) -> anyhow::Result<Self> {
         if self == Self::Ahead {
             bail!("the store has the entries up to {index}, and the replicas that answer have fewer");
@@ -91,7 +93,7 @@ impl Likeness {
     }
 }
 
-/// Asks the replicas for their digest at `index`, and returns their fresh offers too.
+/// Compares `digest` with the replicas' digests at `index`. Also returns the replicas' fresh responses.
 async fn compare_digest(offers: &Offers, index: u64, digest: Option<u64>) -> anyhow::Result<(Offers, Likeness)> {
     let offers = offers.ask_about(index).await?;
     let likeness = match offers.has_digest(index, digest) {
@@ -104,7 +106,8 @@ async fn compare_digest(offers: &Offers, index: u64, digest: Option<u64>) -> any
     Ok((offers, likeness))
 }
 
-/// Compares a base by its name. Its log time is that of its last entry, unless the primary's clock was behind.
+/// Compares a base snapshot with the cluster's log, by the digest and timestamp in its name. That timestamp equals the
+/// last entry's, unless the primary's clock was behind.
 async fn compare_base(offers: &Offers, base: BaseName) -> anyhow::Result<Likeness> {
     let (offers, by_digest) = compare_digest(offers, base.index, Some(base.digest)).await?;
     if by_digest <= Likeness::Ahead {
@@ -119,7 +122,8 @@ async fn compare_base(offers: &Offers, base: BaseName) -> anyhow::Result<Likenes
     })
 }
 
-/// Lists the bases and gaps, without junk whose name would send a follower ahead of the cluster. The audit reports that.
+/// Lists base snapshots and gap markers, omitting invalid objects whose names claim an index beyond the cluster's log.
+/// The audit reports those objects.
 pub(super) async fn list_bases(store: &Store, history: HistoryId, offers: &Offers) -> Result<Catalog, BackupError> {
     let mut catalog = Catalog::without_log(store, history).await?;
     for base in catalog.finished_bases().into_iter().rev().take_while(|base| base.index > offers.applied()) {
@@ -131,7 +135,7 @@ pub(super) async fn list_bases(store: &Store, history: HistoryId, offers: &Offer
     Ok(catalog)
 }
 
-/// Says why the last part of `base` is no object of a backup. None if it is one.
+/// Returns a description of the problem if the last part of `base` isn't a valid backup object.
 async fn find_junk(store: &Store, history: HistoryId, base: BaseName) -> Result<Option<String>, BackupError> {
     match store.get(history, base.last_part()).await {
         Err(BackupError::Damaged(fault)) => Ok(Some(fault)),
@@ -170,18 +174,18 @@ pub(super) async fn compare_end(
     Ok(Some((end, likeness.decided(end.log_index)?)))
 }
 
-/// What a follower has found among the objects of other writers.
+/// A problem found among objects that this process didn't write.
 pub(super) enum Intrusion {
-    /// A copy of the cluster has written to the history.
+    /// A clone of the cluster has written to this history.
     Fork,
-    /// A file has the name of an object, and isn't one. The text names it.
+    /// A file has the name of a backup object, but invalid content. Holds the error message.
     Junk(String),
 }
 
-/// How many of the oldest and of the newest pieces of other writers are compared at a time.
+/// Of the log pieces from other writers, only this many of the oldest and of the newest are compared per check.
 const SAMPLES: usize = 4;
 
-/// Compares `bases` and `pieces`, which somebody else may have written, with the cluster.
+/// Compares `bases` and `pieces`, which another writer may have uploaded, with the cluster's log.
 pub(super) async fn find_intrusion(
     store: &Store,
     history: HistoryId,
@@ -207,7 +211,7 @@ pub(super) async fn find_intrusion(
             }
             piece => piece?,
         };
-        // If the piece's end is ahead of the replicas that answer, an earlier entry may still tell.
+        // If the piece ends beyond the responding replicas' logs, an earlier entry may still reveal a fork.
         for last in [name.last, offers.applied().clamp(name.first, name.last)] {
             let mut anchor = Anchor::default();
             anchor.extend(&piece.entries[..=(last - name.first) as usize]);

@@ -1,8 +1,8 @@
-//! Joins a base to a history that has begun after it.
+//! Fills in the log between a late-arriving, older base snapshot and the start of its history.
 //!
-//! Two followers may both find a store empty. The quicker one stores a base at entry 40, say, and the log after that.
-//! Then the slower one's base arrives, which is at entry 12. The entries 13 to 40 would now look lost, so whoever sees
-//! the early base stores them.
+//! Two backup processes may both find a store empty. Say the faster process stores a base at index 40 and the log after
+//! it. Then the slower process's base arrives, at index 12. Entries 13 to 40 would now look lost, so any process that
+//! sees the early base uploads them.
 
 use super::{
     Job, Offers, Tail,
@@ -13,8 +13,8 @@ use crate::{
     names::{Gap, ObjectName},
 };
 
-/// Stores the log between the bases up to the entry `beginning`, where it doesn't reach the later one, and adds it to
-/// `catalog`. Stores a gap where no replica has the entries any more.
+/// Uploads the missing log between consecutive base snapshots up to index `beginning`, and updates `catalog`. Writes a
+/// gap marker if all replicas have purged the entries.
 pub(super) async fn join_early_bases(
     job: &Job,
     catalog: &mut Catalog,

@@ -1,6 +1,7 @@
-//! The follower's copy of the store's [record](replicator_node::backup_stores), which each poll sends to the replicas.
+//! The backup process's copy of the store's [record](replicator_node::backup_stores), which each poll sends to the
+//! replicas.
 //!
-//! All tasks put their faults here. So whatever the command's log says is wrong, `status` says too.
+//! All tasks report their faults here, so `replicator status` shows the same faults as the process's log.
 
 use std::{
     collections::BTreeMap,
@@ -20,9 +21,9 @@ use tokio::{
 use super::{Notes, Offers, Settings};
 use crate::{HistoryId, Moment};
 
-/// How often a lasting fault is mentioned in the log.
+/// Interval at which a persistent fault is logged again.
 const REMINDER_PERIOD: Duration = Duration::from_mins(1);
-/// A longer message is cut, as it may quote a server's whole answer.
+/// Fault messages are truncated to this length, because they may quote a server's whole response.
 const MESSAGE_CHARS_MAX: usize = 1_000;
 
 pub(super) struct Ledger {
@@ -30,9 +31,9 @@ pub(super) struct Ledger {
     notes: Notes,
     /// When each fault was last mentioned in the log.
     noted_at: Mutex<BTreeMap<FaultKind, Instant>>,
-    /// The history, and the index of its end, that the replicas have remembered in the last poll.
+    /// The history name and last stored log index that the replicas reported in the last poll.
     heard_end: Mutex<Option<(String, u64)>>,
-    /// Whether the replicas have forgotten an end since the last upload, as they do when their disks are set back.
+    /// Whether the replicas' last stored index has regressed since the last upload, as after a rollback of their disks.
     was_forgotten: AtomicBool,
 }
 
@@ -56,7 +57,7 @@ impl Ledger {
         self.record.borrow().terms.clone()
     }
 
-    /// Returns the history that the terms name.
+    /// Returns the backup history that the store's [`Terms`] designate.
     pub(super) fn history(&self) -> Option<HistoryId> {
         HistoryId::parse(&self.record.borrow().terms.history.as_ref()?.0)
     }
@@ -66,12 +67,14 @@ impl Ledger {
         self.record.borrow().span.map(|span| Moment { log_index: span.last_index, time_us: span.last_us })
     }
 
-    /// Returns [`Self::last_stored`], unless the replicas may only know it because this follower has told them again.
+    /// Like [`Self::last_stored`], but `None` if the replicas lost that position and may only have relearned it from
+    /// this process.
     pub(super) fn last_vouched(&self) -> Option<Moment> {
         self.last_stored().filter(|_| !self.was_forgotten.load(Relaxed))
     }
 
-    /// Takes what the replicas remember. Faults that take a while to find again outlast a restart of the command.
+    /// Merges the replicas' record of the store into the local copy. The first merge also restores faults that are slow
+    /// to detect, so that they survive a restart of this process.
     pub(super) fn hear(&self, offers: &Offers) {
         use FaultKind::{Foreign, Keep, Loss, Prune};
         self.record.send_modify(|own| {
@@ -89,7 +92,8 @@ impl Ledger {
         });
     }
 
-    /// Notices if the replicas' `record` has less of the history in `terms` than in the last poll.
+    /// Sets `was_forgotten` if the replicas' `record` shows a lower last index for the current history than in the last
+    /// poll.
     fn hear_end(&self, terms: &Terms, record: Option<&StoreRecord>) {
         let end = record.and_then(|it| Some((it.terms.history.clone()?.0, it.span?.last_index)));
         let own_index = |end: &Option<(String, u64)>| {
@@ -113,7 +117,7 @@ impl Ledger {
         });
     }
 
-    /// Moves the beginning that the terms demand of `history` up to `index`.
+    /// Raises the first log index that `history` must be able to restore to at least `index`.
     pub(super) fn begin_at(&self, history: HistoryId, index: u64) {
         self.amend(|terms| {
             if terms.history.as_ref().is_some_and(|(name, _)| *name == history.to_string()) {
@@ -122,12 +126,12 @@ impl Ledger {
         });
     }
 
-    /// Waits for `period`, or until the terms differ from `seen`, as after `backup accept`.
+    /// Waits for `period`, or until the store's [`Terms`] differ from `seen`, as after `backup accept`.
     pub(super) async fn wait(&self, period: Duration, seen: &Terms) {
         drop(timeout(period, self.record.subscribe().wait_for(|own| own.terms != *seen)).await);
     }
 
-    /// Records that the store has the state `last`, which is known to be the cluster's.
+    /// Records that the store is backed up to `last`, which is known to match the cluster's log.
     pub(super) fn record_end(&self, last: Moment) {
         self.was_forgotten.store(false, Relaxed);
         self.record.send_modify(|own| {
@@ -146,7 +150,7 @@ impl Ledger {
         self.record.borrow().faults.contains_key(&kind)
     }
 
-    /// Records a fault. With a `consent`, the operator can accept it.
+    /// Records and logs a fault. If `consent` is given, the operator can clear the fault with `backup accept`.
     pub(super) fn raise(&self, kind: FaultKind, message: &str, consent: Option<Consent>) {
         let mut noted_at = self.noted_at.lock().unwrap_or_else(PoisonError::into_inner);
         if noted_at.get(&kind).is_none_or(|at| at.elapsed() >= REMINDER_PERIOD) {
@@ -157,7 +161,7 @@ impl Ledger {
         self.record.send_modify(|own| drop(own.faults.insert(kind, StoreFault { message, consent })));
     }
 
-    /// Ends a fault, if there is one.
+    /// Clears the fault of this `kind`, if it is raised.
     pub(super) fn resolve(&self, kind: FaultKind) {
         self.record.send_if_modified(|own| own.faults.remove(&kind).is_some());
         if self.noted_at.lock().unwrap_or_else(PoisonError::into_inner).remove(&kind).is_some() {

@@ -1,7 +1,8 @@
-//! Finds the states that a store has had, must still have, and lacks.
+//! Detects data loss: states that were backed up and must be retained, but can no longer be restored.
 //!
-//! A loss is at the end, in the middle or at the beginning. For example, with bases at the entries 10 and 50, a deleted
-//! piece with the entries 21 to 25 leaves a *hole* from 21 to 50. If the operator accepts that, it becomes a gap.
+//! A loss is at the end, in the middle or at the start. For example, with base snapshots at indexes 10 and 50, deleting
+//! the piece with entries 21 to 25 leaves a *hole* from 21 to 50. If the operator accepts the loss, a gap marker
+//! records it.
 
 use std::time::Duration;
 
@@ -10,11 +11,11 @@ use replicator_node::backup_stores::{Consent, Terms};
 use super::pruning::before;
 use crate::{Catalog, Moment, Span};
 
-/// How many holes one fault covers, as each report to the replicas has them all.
+/// Maximum number of unrestorable index ranges in one fault, because every report to the replicas includes them all.
 const HOLES_MAX: usize = 100;
 
-/// Finds the newest states that `terms` demand, and that `spans` lack. `last` is the newest state that was stored.
-/// Returns the fault's message, and how an operator can accept it.
+/// Finds the newest states that `terms` require but the restorable `spans` lack. `last` is the newest state ever
+/// stored. Returns the fault's message, and the consent with which an operator can accept the loss.
 pub(super) fn find_loss(
     catalog: &Catalog,
     spans: &[Span],
@@ -30,7 +31,8 @@ pub(super) fn find_loss(
         |next: Moment| terms.first_index.is_some_and(|first| first < next.log_index) && next.time_us > kept_since_us;
     let is_hole = |end: Moment, next: Moment| {
         let is_gap = catalog.gaps.iter().any(|gap| gap.first <= end.log_index + 1 && gap.last >= next.log_index);
-        // A base alone doesn't show that the state before it lasted until its time.
+        // Without the entry at a base's index, nothing proves that the preceding state lasted until the base's
+        // timestamp.
         let is_linked = || catalog.ranges().any(|(first, last)| (first..=last).contains(&next.log_index));
         let lacks_entries = end.log_index + 1 < next.log_index || end.log_index < next.log_index && !is_linked();
         lacks_entries && end.log_index < last.log_index && !is_gap
@@ -56,7 +58,7 @@ pub(super) fn find_loss(
     Some((message, Some(consent)))
 }
 
-/// Describes a store that ends before `last`, the newest state that it has had.
+/// Formats the fault message for a store that no longer reaches `last`, the newest state ever stored.
 pub(super) fn describe_lost_end(last: Moment) -> String {
     format!("the store has lost its newest state, of {last}; `follow` stores again what the nodes still have")
 }

@@ -1,11 +1,14 @@
-//! Keeps a store up to date with a running cluster.
+//! `backup follow`: continuously backs up a running cluster to a store. This *follower* is a client, not a Raft
+//! follower.
 //!
-//! Each second, the follower asks all [replicas] how far they are, [reads](reading) the new entries from the most
-//! advanced one, and uploads them as a piece. New [bases], [pruning] and an [audit] of the store run beside that.
+//! Each second, it polls all [replicas] for their progress, [reads](reading) the new entries from the most advanced
+//! replica, and uploads them as a log piece. Uploads of [bases], [pruning] and an [audit] of the store run
+//! concurrently.
 //!
-//! The follower keeps nothing on its own disk. At its start and after any doubt, it [resumes](resuming): it
-//! [chooses](choosing) a history by what the cluster remembers, and finds the *tail*, the end of the stored log, from the
-//! names in the store. What it finds goes through the [ledger] to the replicas, and from there to `status`.
+//! The follower keeps no local state. At startup and after any inconsistency, it [resumes](resuming): it
+//! [chooses](choosing) a history using the cluster's record of the store, and finds the *tail*, the end of the stored
+//! log, from the object names. Its progress and faults go through the [ledger] to the replicas, and from there to
+//! `status`.
 
 mod audit;
 mod bases;
@@ -47,34 +50,36 @@ use self::{
 };
 use crate::{BackupError, HistoryId, Store, check_key, names::engine_id};
 
-/// The time between two polls, and the shortest one between two pieces.
+/// Interval between polls of the replicas, and the minimum interval between log uploads once caught up.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The time between two pieces without writes, as providers charge for each upload.
+/// Interval between log uploads while the cluster has no writes. It is long because providers charge per upload.
 const IDLE_PERIOD: Duration = Duration::from_mins(1);
-/// No copy of a machine boots and uploads this quickly. So a tail with a younger entry can't have been continued by one.
+/// Lower bound on the time for a cloned VM to boot and upload. If the last stored entry is more recent, no clone can
+/// have appended to the stored log.
 const CLONING_MIN: Duration = Duration::from_millis(2_500);
-/// How long the last upload may take when the follower is stopped.
-const STOP_MAX: Duration = Duration::from_secs(5);
+/// Timeout of the final upload at shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Gets what the operator should know, as one sentence each.
+/// A callback for log messages to the operator, one sentence each.
 pub type Notes = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// The operator's choices for a continuous backup.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The name by which the cluster remembers the store.
+    /// The name that identifies the store in the cluster's records.
     pub name: String,
     pub keep: Keep,
-    /// Whether the follower deletes what `keep` doesn't need. Otherwise something else may, such as a lifecycle rule.
+    /// Whether this process deletes objects older than `keep`. If false, a bucket lifecycle rule may do so.
     pub prunes: bool,
-    /// The time between two pieces while there are writes.
+    /// The interval between log uploads while there are writes.
     pub interval: Duration,
 }
 
 /// Backs up the cluster until `stop` completes.
 ///
 /// # Errors
-/// If the store has another key, or refuses the first request. All other errors are faults, and the work is repeated.
+/// If the encryption key is wrong, or the store rejects the first request. All other errors are reported as faults and
+/// retried.
 pub async fn follow(
     client: Client,
     store: Store,
@@ -85,7 +90,7 @@ pub async fn follow(
     Follower::new(Arc::new(client), store, settings, notes, Environment::real()).run_until(stop).await
 }
 
-/// What the tasks of a follower share.
+/// State shared by the tasks of a backup process.
 struct Job {
     store: Store,
     settings: Settings,
@@ -94,7 +99,7 @@ struct Job {
 }
 
 impl Job {
-    /// Lists the cluster's stores, for a label of `history`.
+    /// Returns the current history of each of the cluster's stores, to be saved in a label of `history`.
     fn store_histories(&self, offers: &Offers, history: HistoryId) -> StoreHistories {
         let names = offers.all.iter().flat_map(|offer| offer.stores.expected()).map(|store| &store.record.name);
         let remembered = names.filter_map(|name| Some((name.clone(), offers.record_of(name)?.terms.history.clone()?)));
@@ -108,7 +113,7 @@ impl Job {
 enum Next {
     AtOnce,
     AfterPeriod,
-    /// After the period too, but nothing can be stored before an operator has acted.
+    /// Like `AfterPeriod`, but nothing can be uploaded until an operator intervenes.
     Blocked,
 }
 
@@ -118,19 +123,20 @@ pub(crate) struct Follower {
     bases: Bases,
     /// The history that is written to, and the task that prunes it.
     pruning: Option<(HistoryId, JoinSet<()>)>,
-    /// None until the tail was found in the store, and whenever it is in doubt.
+    /// The end of the stored log, and the task that audits it. `None` until found, and again after an inconsistency.
     tail: Option<(Tail, Audit)>,
-    /// A history that has other entries than the cluster, and must be left.
+    /// A stored history that has diverged from the cluster's log, and must not be continued.
     taken: Option<HistoryId>,
-    /// What the replicas are told with the next poll.
+    /// The backup progress to send to the replicas in the next poll.
     report: Report,
-    /// An earlier moment, and the index that was committed then, which the store hasn't reached yet.
+    /// The time and commit index of an earlier poll that the stored log hasn't reached yet. Used to compute the
+    /// backup's lag.
     awaited: Option<(Instant, u64)>,
-    /// When the step began that last uploaded all entries that a replica had. None if entries are waiting.
+    /// When the last poll started whose entries were all uploaded. `None` if there is a backlog.
     caught_up_at: Option<Instant>,
-    /// Since when the store has taken nothing.
+    /// Start of the current run of store failures, if any.
     failing_since: Option<Instant>,
-    /// When the store was last found without its backup, and the revision of the terms then.
+    /// When the bucket was last found to have lost its backup, and the revision of the store's `Terms` at that time.
     blocked: Option<(Instant, u64)>,
 }
 
@@ -168,7 +174,7 @@ impl Follower {
             while self.tail.is_some() && self.step(true).await? == Next::AtOnce {}
             anyhow::Ok(self.tail.is_some())
         };
-        match timeout(STOP_MAX, last_upload).await {
+        match timeout(STOP_TIMEOUT, last_upload).await {
             Ok(Ok(true)) => drop(timeout(PERIOD, self.replicas.poll(self.report, false)).await),
             _ => self.job.ledger.note("stopped without a last upload, so the store may lack the newest writes"),
         }
@@ -176,7 +182,7 @@ impl Follower {
     }
 
     async fn run(&mut self) -> anyhow::Error {
-        // Wrong settings end the command at once, even while no node answers.
+        // Check the store first, so that wrong settings fail immediately, even if no node is reachable.
         match check_keys(&self.job.store).await {
             Ok(_) | Err(BackupError::Unavailable(_)) => {}
             Err(error) => return error.into(),
@@ -195,7 +201,7 @@ impl Follower {
         }
     }
 
-    /// Reports to the replicas, and uploads at most one piece. The future may be dropped at any point.
+    /// Polls the replicas, and uploads at most one log piece. Cancel safe.
     async fn step(&mut self, is_last: bool) -> anyhow::Result<Next> {
         let report = self.replicas.limit_reservation(self.report, self.failing_since);
         let offers = self.replicas.poll(report, false).await?;
@@ -214,7 +220,7 @@ impl Follower {
         }
         audit.update(&offers, tail, None);
         if offers.committed().is_some_and(|committed| committed < stored) {
-            return Ok(Next::AfterPeriod); // Only replicas that lag have answered.
+            return Ok(Next::AfterPeriod); // Only lagging replicas have responded.
         }
         if !is_last {
             self.bases.advance(tail, &offers);
@@ -227,18 +233,19 @@ impl Follower {
         Ok(Next::AfterPeriod)
     }
 
-    /// Whether the last piece is about `interval` old.
+    /// Whether about `interval` has passed since the last log upload, or there is a backlog.
     fn is_due(&self, interval: Duration) -> bool {
         self.caught_up_at.is_none_or(|at| at.elapsed() + PERIOD / 2 >= interval)
     }
 
-    /// Reads the entries after the tail, and uploads them if they have writes or can't wait.
+    /// Reads the entries after the stored log, and uploads them if they include writes, are part of a backlog, or
+    /// `is_urgent`.
     async fn upload(&mut self, offers: &Offers, is_urgent: bool) -> anyhow::Result<Next> {
         let (is_urgent, has_paused) = (is_urgent || self.is_due(IDLE_PERIOD), self.is_due(2 * PERIOD));
         let Some((tail, audit)) = &mut self.tail else { return Ok(Next::AtOnce) };
         let mut reading = read_from_any(offers, tail).await?;
         if matches!(reading, Reading::Purged) {
-            // A replica that answers late may still have the entries.
+            // A slow replica may still have the entries, so wait for all replicas.
             let all = self.replicas.poll(self.report, true).await?;
             let is_same = all.history == offers.history && self.job.ledger.history() == Some(tail.history);
             ensure!(is_same, "the cluster has begun another history");
@@ -265,11 +272,12 @@ impl Follower {
         Ok(if is_cut { Next::AtOnce } else { Next::AfterPeriod })
     }
 
-    /// Notes that the store has all writes up to the entry `reached`.
+    /// Records that the store has all writes up to index `reached`, which updates the backup's reported lag.
     fn record_progress(&mut self, reached: u64, offers: &Offers) {
         let Some((tail, _)) = &self.tail else { return };
         self.bases.record_stored(tail.end.log_index);
-        // Nodes of release 0.6 show no faults, so the backup ages without a due base.
+        // Nodes of release 0.6 don't display faults. So let the reported lag grow while a required base snapshot is
+        // missing.
         if self.job.ledger.has_fault(FaultKind::Base) || tail.base.engine != engine_id(&offers.best().engine) {
             return;
         }

@@ -1,8 +1,9 @@
-//! Decides what `--keep` deletes, in a task beside the uploads. It runs while those fail too, which may make room.
+//! A background task that enforces the `--keep` retention period. It runs even while uploads fail, which may free
+//! space.
 //!
-//! Nothing is deleted by a `--keep` that may be a mistake. Of the cluster's own history, the times before `--keep` go.
-//! Another history of the same data goes as a whole, once it has been over for that long. That of an unrelated cluster
-//! stays.
+//! A `--keep` that looks like a mistake deletes nothing until confirmed. In the cluster's own history, states older
+//! than `--keep` are deleted. A related history is deleted as a whole once it has been inactive for that long.
+//! Histories of unrelated clusters stay.
 
 use std::{str::FromStr, sync::Arc, time::Duration};
 
@@ -17,16 +18,17 @@ use crate::{
     prune::{delete_history, prune},
 };
 
-/// How long a history that has run beside this one must be silent, at least. Its labels may be two minutes apart.
-const RIVAL_SILENCE_MIN: Duration = Duration::from_mins(5);
+/// Minimum inactivity before a history that ran concurrently with this cluster's is deleted. A live history's labels
+/// may be two minutes apart.
+const RIVAL_INACTIVITY_MIN: Duration = Duration::from_mins(5);
 
-/// How far back times stay restorable.
+/// The retention period: how far back states stay restorable.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Keep {
     #[default]
     Everything,
     For(Duration),
-    /// A text with the unit `m`, which means minutes in our other settings, and months in restic and Borg.
+    /// A value with the unit `m`, which means minutes in our other settings, but months in restic and Borg.
     Ambiguous(String),
 }
 
@@ -41,7 +43,7 @@ impl FromStr for Keep {
 }
 
 impl Keep {
-    /// Returns the time in the form of [`Terms::keep`].
+    /// Returns the retention period as stored in [`Terms::keep`]. `None` if it is ambiguous.
     pub(super) const fn time(&self) -> Option<Duration> {
         match self {
             Self::Everything => Some(Duration::MAX),
@@ -51,12 +53,12 @@ impl Keep {
     }
 }
 
-/// Returns the time that is `age` earlier than `time_us`.
+/// Returns `time_us - age` in microseconds, saturating.
 pub(super) fn before(time_us: i64, age: Duration) -> i64 {
     time_us.saturating_sub(age.as_micros().try_into().unwrap_or(i64::MAX))
 }
 
-/// Prunes the store of `history` for ever.
+/// Periodically prunes `history` and expired related histories. Returns immediately if `--keep` sets no valid limit.
 pub(super) async fn keep_pruning(job: Arc<Job>, offers: Offers, history: HistoryId, label: Label) {
     let ledger = &job.ledger;
     let keep = match &job.settings.keep {
@@ -95,9 +97,9 @@ struct Pruner<'a> {
     history: HistoryId,
     label: Label,
     keep: Duration,
-    /// Whether this pruner has put `keep` into the terms.
+    /// Whether this pruner has recorded `keep` in the store's [`Terms`].
     is_in_force: bool,
-    /// Whether an earlier attempt may have left old pieces behind.
+    /// Whether an interrupted prune may have left expired log pieces behind.
     sweeps_log: bool,
 }
 
@@ -108,7 +110,7 @@ impl Pruner<'_> {
         let now_us = environment.clock.now_us().min(self.offers.now_us());
         let (since_us, relatives) = (before(now_us, self.keep), self.list_relatives(terms).await?);
         let catalog = Catalog::without_log(store, self.history).await?;
-        // Without a base, the store may be away, and nothing can be said about it.
+        // Without a base snapshot, the store's disk may be unmounted, so don't draw conclusions.
         let Some(newest) = catalog.complete_bases().pop() else { return Ok(()) };
         let bases = catalog.finished_bases();
         let oldest_us = relatives.iter().filter_map(|it| Some(it.first?.time_us)).fold(bases[0].time_us, i64::min);
@@ -124,7 +126,7 @@ impl Pruner<'_> {
             ledger.raise(FaultKind::Keep, &message, Some(Consent::Keep(self.keep)));
             return Ok(());
         }
-        // Of two commands with different values, the one that has started last sets the terms.
+        // Record `keep` only once, so that of two processes with different values, the later process wins.
         if !std::mem::replace(&mut self.is_in_force, true) {
             ledger.amend(|terms| terms.keep = Some(self.keep));
         }
@@ -141,7 +143,8 @@ impl Pruner<'_> {
         self.delete_histories(ended.map(|other| other.history).collect(), newest).await
     }
 
-    /// Deletes `histories`, provided that the cluster's own one has no loss or rival, and its `newest` base is intact.
+    /// Deletes `histories`, but only if the cluster's own history has no loss or foreign-writer fault, and its `newest`
+    /// base is intact.
     async fn delete_histories(&self, histories: Vec<HistoryId>, newest: BaseName) -> Result<(), BackupError> {
         let Job { store, ledger, .. } = self.job;
         if histories.is_empty() || ledger.has_fault(FaultKind::Loss) || ledger.has_fault(FaultKind::Foreign) {
@@ -156,7 +159,8 @@ impl Pruner<'_> {
         Ok(())
     }
 
-    /// Lists the other histories of the same data that the terms know of.
+    /// Lists the store's other histories that the operator has accepted, and that descend from the same original
+    /// cluster.
     async fn list_relatives(&self, terms: &Terms) -> Result<Vec<Outline>, BackupError> {
         let (store, mut relatives) = (&self.job.store, Vec::new());
         for other in store.histories().await? {
@@ -172,16 +176,17 @@ impl Pruner<'_> {
         Ok(relatives)
     }
 
-    /// Whether the history `other` has been over for long enough to be deleted.
+    /// Whether the history `other` has been inactive for long enough to be deleted.
     fn is_over(&self, other: &Outline, relatives: &[Outline], now_us: i64) -> bool {
         if other.seen_us() <= self.label.began_us {
-            // The time counts from the last restore of `other`, which may have been late, or to the wrong time.
+            // Count retention from the last restore of `other`, which may have happened late or picked the wrong point
+            // in time.
             let labels = relatives.iter().filter_map(|relative| relative.label).chain([self.label]);
             let heirs = labels.filter(|label| label.parent == Some(other.history) && label.began_us >= other.seen_us());
             return heirs.map(|heir| heir.began_us).max().unwrap_or(self.label.began_us) <= before(now_us, self.keep);
         }
-        // This cluster may be the clone, so the `--keep` with which `other` was written holds too.
+        // `other` ran concurrently, and this cluster may be the clone. So honour the `--keep` of `other` too.
         let its_keep = other.label.map_or(Duration::MAX, Label::keep);
-        other.seen_us() <= before(now_us, self.keep.max(its_keep).max(RIVAL_SILENCE_MIN))
+        other.seen_us() <= before(now_us, self.keep.max(its_keep).max(RIVAL_INACTIVITY_MIN))
     }
 }

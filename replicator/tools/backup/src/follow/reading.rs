@@ -19,29 +19,29 @@ use crate::{
     piece::{Piece, find_difference, time_after},
 };
 
-/// A piece ends once its entries take this much memory.
+/// A log piece is cut once its entries use this much memory.
 const PIECE_BYTES: usize = 4 << 20;
-/// After this time without entries, the next replica is asked too.
+/// If no entries arrive for this long, a hedged read is sent to the next replica.
 const HEDGE_AFTER: Duration = Duration::from_millis(400);
-/// How long a replica may take for the next entries, if its connection is alive: its disk may hang.
-const BATCH_MAX: Duration = Duration::from_secs(60);
+/// Timeout for the next batch of entries. It catches a replica whose connection is alive but whose disk hangs.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The entries that follow the store's tail. There may be none.
+/// The entries that follow the stored log, possibly none.
 pub(super) struct NewEntries {
     pub(super) piece: Piece,
     pub(super) name: PieceName,
-    /// Whether any entry does more than an idle cluster's ticks and keep-alives.
+    /// Whether any entry is more than a tick, a keep-alive or an entry of the replication protocol.
     pub(super) has_writes: bool,
     /// Whether the replica has further entries, for the next piece.
     pub(super) is_cut: bool,
 }
 
-/// What the replicas have after the store's tail.
+/// The result of reading the entries after the stored log from the replicas.
 pub(super) enum Reading {
     Entries(NewEntries),
     /// No replica has the next entries, or their module.
     Purged,
-    /// The replica's log doesn't lead to the tail.
+    /// The replica's log has diverged from the stored log.
     OtherLog,
 }
 
@@ -55,7 +55,7 @@ pub(super) async fn read_from_any(offers: &Offers, tail: &Tail) -> anyhow::Resul
     Ok(read.await?.unwrap_or(Reading::Purged))
 }
 
-/// Reads the few entries from `first` to `last`. None if no replica has them.
+/// Reads the short range of entries `first..=last`. `None` if no replica has them.
 pub(super) async fn read_entries(offers: &Offers, first: u64, last: u64) -> anyhow::Result<Option<Vec<HistoryEntry>>> {
     let read = |node| async move {
         let (mut batches, mut entries) = (offers.cluster.read_log(node, offers.history, first).await?, Vec::new());
@@ -68,8 +68,8 @@ pub(super) async fn read_entries(offers: &Offers, first: u64, last: u64) -> anyh
     ask_any(offers, last, &Notify::new(), |node| read(node).boxed()).await
 }
 
-/// Runs `read` at the replicas that have applied the entry `index`, until one succeeds. A further replica is asked
-/// whenever nothing is `heard` for a while. None if no replica has what is wanted.
+/// Runs `read` at the replicas that have applied `index`, until one succeeds. Hedges to another replica whenever
+/// `heard` isn't notified for `HEDGE_AFTER`. `None` if no replica has the data.
 async fn ask_any<'a, T>(
     offers: &'a Offers,
     index: u64,
@@ -104,7 +104,7 @@ async fn ask_any<'a, T>(
 }
 
 async fn next_batch(batches: &mut LogBatches) -> Result<Option<pb::ReadLogResponse>, Status> {
-    timeout(BATCH_MAX, batches.next()).await.map_err(|_| Status::unavailable("no entries in time"))?.transpose()
+    timeout(BATCH_TIMEOUT, batches.next()).await.map_err(|_| Status::unavailable("no entries in time"))?.transpose()
 }
 
 fn entry_of(logged: pb::LoggedEntry) -> HistoryEntry {
@@ -112,8 +112,8 @@ fn entry_of(logged: pb::LoggedEntry) -> HistoryEntry {
     HistoryEntry { position, entry: (!logged.own).then_some(logged.entry) }
 }
 
-/// Reads from one replica, and tells `heard` whenever entries arrive. Begins at the tail's anchor if the replica still
-/// has that, so the new entries are known to continue the stored ones.
+/// Reads the next log piece from one replica, notifying `heard` for each batch. Rereads the last stored entries (the
+/// anchor) if the replica still has them, to verify that the logs match.
 async fn read(offers: &Offers, node: &str, tail: &Tail, heard: &Notify) -> Result<Reading, Status> {
     let mut new = NewEntries::after(tail.end);
     let read_from = |index| offers.cluster.read_log(node, offers.history, index);
@@ -124,7 +124,7 @@ async fn read(offers: &Offers, node: &str, tail: &Tail, heard: &Notify) -> Resul
     let (mut bytes, mut activated) = (0, None::<ModuleHash>);
     while !new.is_cut {
         let batch = match next_batch(&mut batches).await {
-            // Perhaps only the anchor was purged, which the next attempt shows.
+            // Perhaps only the already stored entries were purged, so retry instead of reporting a gap.
             Err(status) if status.code() == Code::OutOfRange => Err(Status::unavailable(status.message())),
             batch => batch,
         };
@@ -139,7 +139,7 @@ async fn read(offers: &Offers, node: &str, tail: &Tail, heard: &Notify) -> Resul
                 return Err(Status::internal("the node sent entries out of order"));
             }
             let encoded = &logged.entry;
-            // An entry of a newer release is stored without being understood.
+            // An entry from a newer release may not decode. It is stored as opaque bytes.
             let entry = encoded.as_ref().and_then(|encoded| Entry::decode(encoded).ok());
             match entry.as_ref().map(|entry| &entry.command) {
                 Some(Command::Activate { .. }) if !new.piece.entries.is_empty() => {

@@ -1,7 +1,7 @@
-//! Tells all replicas how far the backup is, and learns from their answers where to read.
+//! Reports the backup's progress to all replicas, and learns from their responses where to read the log.
 //!
-//! A node acknowledges only what it has applied, so the most advanced replica has all acknowledged writes. Asking all of
-//! them each time means that a dead, frozen or cut-off node is passed over at once.
+//! A node acknowledges only writes that it has applied, so the most advanced replica has all acknowledged writes.
+//! Polling all replicas each time means that a dead, frozen or partitioned node causes no delay.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -15,11 +15,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::{Cluster, Job};
 use crate::{HistoryId, error::describe, label::Label};
 
-/// How long a replica may take to answer, with a new connection across the world.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// How long a poll waits for the other replicas once it has a useful answer.
-const STRAGGLERS_MAX: Duration = Duration::from_millis(100);
-/// How long the replicas keep their logs for a store that fails. Afterwards they purge them as usual.
+/// Timeout of a replica's response, allowing for a new intercontinental connection.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a poll waits for the remaining replicas after the first useful response.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long the replicas retain log entries for a failing store. Afterwards they purge their logs as usual.
 const RESERVATION_MAX: Duration = Duration::from_mins(1);
 
 /// The progress of the backup.
@@ -33,29 +33,29 @@ pub(super) struct Report {
     pub(super) complete_at: Option<Instant>,
 }
 
-/// The answer of one replica.
+/// One replica's response to a poll: its log position and its records of the backup stores.
 #[derive(Clone)]
 pub(super) struct Offer {
     pub(super) endpoint: String,
     pub(super) log: pb::ReportBackupResponse,
-    /// The stores that the replica has remembered before the report.
+    /// The replica's records of the backup stores, from before it processed this poll.
     pub(super) stores: BackupStores,
     history: HistoryId,
 }
 
-/// The answers of the replicas of one history.
+/// The responses to one poll, from replicas with the same cluster id and lineage.
 #[derive(Clone)]
 pub(super) struct Offers {
     pub(super) cluster: Arc<dyn Cluster>,
     pub(super) asked_at: Instant,
     answered_at: Instant,
-    /// The index for which the replicas have given their digests.
+    /// The log index for which the replicas were asked for their digests.
     asked_index: u64,
     /// The addresses that were asked.
     endpoints: BTreeSet<String>,
     /// The cluster's id and lineage. After a fork, its history in the store has another name.
     pub(super) history: HistoryId,
-    /// At least one answer, that of the most advanced replica first.
+    /// The responses, in descending order of applied index. Never empty.
     pub(super) all: Vec<Offer>,
 }
 
@@ -68,7 +68,7 @@ impl Offers {
         self.best().applied_log_index
     }
 
-    /// Returns the cluster's commit index. None if no replica is in touch with a primary.
+    /// Returns the highest commit index reported. `None` if no replica is ready, i.e. in contact with a primary.
     pub(super) fn committed(&self) -> Option<u64> {
         let is_known = self.all.iter().any(|offer| offer.log.ready);
         self.all.iter().map(|offer| offer.log.committed_log_index).max().filter(|_| is_known)
@@ -79,13 +79,13 @@ impl Offers {
         self.best().time_us.saturating_add(self.answered_at.elapsed().as_micros() as i64)
     }
 
-    /// Returns the first lineage of the cluster's state.
+    /// Returns the cluster's original lineage, from before any restore or recovery.
     pub(super) fn root(&self) -> Lineage {
         let first = self.all.iter().find_map(|offer| offer.log.lineages.first());
         first.map_or(self.history.lineage, |lineage| Lineage(*lineage))
     }
 
-    /// Whether a stored history goes back to the same first cluster as this one.
+    /// Whether a stored history descends from the same original cluster as this cluster.
     pub(super) fn is_related_to(&self, history: HistoryId, label: Option<Label>) -> bool {
         history.cluster == self.history.cluster
             || label.is_some_and(|label| label.root == self.root())
@@ -98,50 +98,51 @@ impl Offers {
         records.max_by_key(|record| (&record.terms, record.span.map(|span| span.last_index)))
     }
 
-    /// Whether all replicas are ready, and none has the entry `index`.
+    /// Whether `index` is certainly uncommitted: all replicas are ready, and report a lower commit index.
     pub(super) fn never_had(&self, index: u64) -> bool {
         let is_ready = |address: &String| self.all.iter().any(|offer| offer.endpoint == *address && offer.log.ready);
         let addresses = &self.best().replica_addresses;
-        // A single node may be reached under another address than the one that it knows.
+        // A single node may be reached at a different address than it advertises.
         self.committed().is_some_and(|committed| committed < index)
             && (addresses.len() == 1 || addresses.iter().all(is_ready))
     }
 
-    /// Whether a replica has `digest` after the entry `index`. None if either side has no digest there.
+    /// Whether any replica has the digest `digest` at `index`. `None` if there is nothing to compare.
     pub(super) fn has_digest(&self, index: u64, digest: Option<u64>) -> Option<bool> {
         let digest = digest.filter(|_| index == self.asked_index)?;
         self.all.iter().filter_map(|offer| Some(offer.log.stored_digest? == digest)).max()
     }
 
-    /// Asks the replicas again, for their digests after the entry `index`. Reports nothing to them.
+    /// Polls the replicas for their digests at `index`, without reporting progress.
     pub(super) async fn ask_about(&self, index: u64) -> anyhow::Result<Self> {
         let request = pb::ReportBackupRequest { stored_log_index: index, ..Default::default() };
         let endpoints = self.endpoints.iter().chain(&self.best().replica_addresses).cloned().collect();
-        let patience = |offer: &Offer| match offer.history == self.history && offer.log.applied_log_index >= index {
-            true if offer.log.stored_digest.is_some() => STRAGGLERS_MAX,
-            true => super::PERIOD,
-            false => ANSWER_MAX,
-        };
-        let (offers, failures) = Self::collect(self.cluster.clone(), endpoints, request, patience).await;
+        let straggler_timeout =
+            |offer: &Offer| match offer.history == self.history && offer.log.applied_log_index >= index {
+                true if offer.log.stored_digest.is_some() => STRAGGLER_TIMEOUT,
+                true => super::PERIOD,
+                false => REPORT_TIMEOUT,
+            };
+        let (offers, failures) = Self::collect(self.cluster.clone(), endpoints, request, straggler_timeout).await;
         offers.of_history(self.history, failures)
     }
 
-    /// Sends `request` to all `endpoints`. After each answer, waits for the others as long as `patience` says. Returns
-    /// the offers of any history, and the errors.
+    /// Sends `request` to all `endpoints`. Each response limits the remaining wait to `straggler_timeout(response)`.
+    /// Returns the responses of any lineage, and the errors.
     async fn collect(
         cluster: Arc<dyn Cluster>,
         endpoints: BTreeSet<String>,
         request: pb::ReportBackupRequest,
-        patience: impl Fn(&Offer) -> Duration,
+        straggler_timeout: impl Fn(&Offer) -> Duration,
     ) -> (Self, BTreeSet<String>) {
-        // Each call is a task, so that a far replica gets its report although nobody waits for the answer.
+        // Spawn each call, so that a distant replica still gets the report after the poll has stopped waiting.
         let call = |endpoint: &String| tokio::spawn(ask(cluster.clone(), endpoint.clone(), request.clone()));
         let (asked_at, mut calls) = (Instant::now(), FuturesUnordered::from_iter(endpoints.iter().map(call)));
-        let (mut all, mut failures, mut deadline) = (Vec::new(), BTreeSet::new(), asked_at + 2 * ANSWER_MAX);
+        let (mut all, mut failures, mut deadline) = (Vec::new(), BTreeSet::new(), asked_at + 2 * REPORT_TIMEOUT);
         while let Ok(Some(answer)) = timeout_at(deadline, calls.next()).await {
             match answer.unwrap_or_else(|error| Err(error.to_string())) {
                 Ok(offer) => {
-                    deadline = deadline.min(Instant::now() + patience(&offer));
+                    deadline = deadline.min(Instant::now() + straggler_timeout(&offer));
                     all.push(offer);
                 }
                 Err(failure) => drop(failures.insert(failure)),
@@ -151,7 +152,7 @@ impl Offers {
         (Self { cluster, asked_at, answered_at: Instant::now(), asked_index, endpoints, history, all }, failures)
     }
 
-    /// Keeps the offers of `history`. If there are none, fails with the `failures` of the other endpoints.
+    /// Keeps only the responses from replicas of `history`. If none remain, fails with the other endpoints' `failures`.
     fn of_history(mut self, history: HistoryId, failures: BTreeSet<String>) -> anyhow::Result<Self> {
         self.all.retain(|offer| offer.history == history);
         self.all.sort_by_key(|offer| Reverse(offer.log.applied_log_index));
@@ -165,13 +166,14 @@ impl Offers {
 pub(super) struct Replicas {
     cluster: Arc<dyn Cluster>,
     job: Arc<Job>,
-    /// The operator's endpoints. Only these decide which history is followed.
+    /// The configured endpoints. Only these decide which cluster and lineage is backed up.
     configured: Vec<String>,
     /// The addresses of the history's replicas.
     members: Vec<String>,
     reader_id: u64,
-    /// How long a poll waits after an answer that isn't useful. It grows while none is, as the ready replicas may be far.
-    patience: Duration,
+    /// How long a poll keeps waiting after a response from a replica that isn't ready. It doubles while no ready
+    /// replica responds, as those may be distant.
+    straggler_timeout: Duration,
     /// The highest applied index in the last poll.
     applied: u64,
 }
@@ -179,17 +181,18 @@ pub(super) struct Replicas {
 impl Replicas {
     pub(super) fn new(cluster: Arc<dyn Cluster>, job: Arc<Job>) -> Self {
         let (reader_id, configured) = (u64::from_le_bytes(job.environment.random()), cluster.endpoints());
-        Self { cluster, job, configured, members: Vec::new(), reader_id, patience: super::PERIOD, applied: 0 }
+        Self { cluster, job, configured, members: Vec::new(), reader_id, straggler_timeout: super::PERIOD, applied: 0 }
     }
 
-    /// Changes `report` so that the replicas keep no log for a store that has been failing for too long.
+    /// If the store has been failing for `RESERVATION_MAX`, reports the applied index as stored, so that replicas can
+    /// purge their logs.
     pub(super) fn limit_reservation(&self, report: Report, failing_since: Option<Instant>) -> Report {
         let reserves = failing_since.is_none_or(|since| since.elapsed() < RESERVATION_MAX);
         Report { stored: if reserves { report.stored } else { self.applied }, ..report }
     }
 
-    /// Sends `report` and the ledger to all replicas, and puts what they remember into the ledger. The offers are of
-    /// another history if the cluster was recovered or restored.
+    /// Sends `report` and the store's record to all replicas, and merges their records into the local copy. The
+    /// responses have a new lineage if the cluster was recovered or restored.
     pub(super) async fn poll(&mut self, report: Report, waits_for_all: bool) -> anyhow::Result<Offers> {
         let request = pb::ReportBackupRequest {
             cluster_id: report.history.cluster.0.to_vec().into(),
@@ -200,17 +203,20 @@ impl Replicas {
             store: codec::encode(&self.job.ledger.record()).into(),
         };
         let endpoints = BTreeSet::from_iter(self.configured.iter().chain(&self.members).cloned());
-        let patience = |offer: &Offer| match offer.history == report.history && offer.log.ready {
-            _ if waits_for_all => ANSWER_MAX,
-            true => STRAGGLERS_MAX,
-            false => self.patience,
+        let straggler_timeout = |offer: &Offer| match offer.history == report.history && offer.log.ready {
+            _ if waits_for_all => REPORT_TIMEOUT,
+            true => STRAGGLER_TIMEOUT,
+            false => self.straggler_timeout,
         };
-        let (offers, failures) = Offers::collect(self.cluster.clone(), endpoints, request.clone(), patience).await;
+        let (offers, failures) =
+            Offers::collect(self.cluster.clone(), endpoints, request.clone(), straggler_timeout).await;
         let history = self.choose_history(report.history, &offers.all)?;
         let is_ready = offers.all.iter().any(|offer| offer.history == history && offer.log.ready);
-        self.patience = if is_ready { 2 * STRAGGLERS_MAX } else { ANSWER_MAX.min(2 * self.patience) };
+        self.straggler_timeout =
+            if is_ready { 2 * STRAGGLER_TIMEOUT } else { REPORT_TIMEOUT.min(2 * self.straggler_timeout) };
         let offers = offers.of_history(history, failures)?;
-        // A clone names the original's address for a moment. The original must not keep itself in the list.
+        // A fresh clone briefly lists its original's address. Prefer a configured node's member list, so that the
+        // original can't keep itself listed.
         let configured = offers.all.iter().find(|offer| offer.log.ready && self.configured.contains(&offer.endpoint));
         self.members.clone_from(&configured.unwrap_or(&offers.all[0]).log.replica_addresses);
         self.applied = offers.applied();
@@ -222,14 +228,16 @@ impl Replicas {
         Ok(offers)
     }
 
-    /// Tells new replicas of the cluster's other stores, so that they report a store whose follower doesn't run.
+    /// Forwards the records of the cluster's other stores to new replicas, so that they can report a store whose backup
+    /// process is down.
     fn pass_on_other_stores(&self, offers: &Offers, report: &pb::ReportBackupRequest) {
         for known in offers.all.iter().flat_map(|offer| offer.stores.expected()) {
             let (record, name) = (&known.record, &known.record.name);
             if name.is_empty() || *name == self.job.settings.name || offers.record_of(name) != Some(record) {
                 continue;
             }
-            // A node of release 0.6 sends no list of stores, and would take the age for that of this follower's store.
+            // Skip nodes of release 0.6, which send no list of stores and would attribute `age_ms` to this process's
+            // store.
             for new in offers.all.iter().filter(|it| !it.log.stores.is_empty() && it.stores.get(name).is_none()) {
                 let age_ms = known.age(offers.now_us()).map(|age| age.as_millis() as u64);
                 let report = pb::ReportBackupRequest { store: codec::encode(record).into(), age_ms, ..report.clone() };
@@ -238,7 +246,7 @@ impl Replicas {
         }
     }
 
-    /// Returns the history of the ready nodes among the operator's endpoints, or else the `current` one.
+    /// Returns the cluster id and lineage of the ready nodes among the configured endpoints, or else `current`.
     fn choose_history(&self, current: HistoryId, offers: &[Offer]) -> anyhow::Result<HistoryId> {
         let ready = offers.iter().filter(|offer| offer.log.ready && self.configured.contains(&offer.endpoint));
         let histories: BTreeSet<_> = ready.map(|offer| offer.history).collect();
@@ -255,10 +263,10 @@ impl Replicas {
 async fn ask(cluster: Arc<dyn Cluster>, endpoint: String, request: pb::ReportBackupRequest) -> Result<Offer, String> {
     let asking = async {
         let log = cluster.report(&endpoint, request).await?;
-        let stores = codec::decode(&log.stores).unwrap_or_default(); // Release 0.6 remembers none.
+        let stores = codec::decode(&log.stores).unwrap_or_default(); // Release 0.6 sends no stores.
         let history = HistoryId { cluster: log.cluster_id[..].try_into()?, lineage: Lineage(log.lineage) };
         anyhow::Ok(Offer { endpoint: endpoint.clone(), log, stores, history })
     };
-    let answer = timeout(ANSWER_MAX, asking).await.map_err(|_| format!("{endpoint}: no answer in time"))?;
+    let answer = timeout(REPORT_TIMEOUT, asking).await.map_err(|_| format!("{endpoint}: no answer in time"))?;
     answer.map_err(|error| format!("{endpoint}: {}", describe(&*error)))
 }

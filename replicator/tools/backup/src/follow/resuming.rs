@@ -1,4 +1,5 @@
-//! Gives a follower its tail: at its start, after a doubt, and when no replica has the next entries any more.
+//! Finds the position at which to continue the stored log: at startup, after an inconsistency, and when all replicas
+//! have purged the next entries.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::{
 const BLOCKED_PERIOD: Duration = Duration::from_secs(10);
 
 impl Follower {
-    /// Drops the tail, so that the next step looks for it again.
+    /// Forgets the end of the stored log, so that the next step determines it again.
     pub(super) fn leave_tail(&mut self, doubt: &Doubt) -> Next {
         let history = self.tail.take().map(|(tail, _)| tail.history);
         match doubt {
@@ -41,8 +42,8 @@ impl Follower {
         self.bases.abandon();
     }
 
-    /// Finds the tail in the store. If there is none, or it is no further than `lost_after`, after which no replica has
-    /// the log, continues at a later base.
+    /// Finds the end of the stored log, and continues there. Continues at a later base snapshot instead if the store is
+    /// empty, or if its log ends at or before `lost_after`, the index after which the replicas have purged their logs.
     pub(super) async fn resume(&mut self, offers: &Offers, mut lost_after: Option<u64>) -> anyhow::Result<Next> {
         let (job, ledger) = (self.job.clone(), &self.job.clone().ledger);
         let revision = ledger.terms().revision;
@@ -53,7 +54,7 @@ impl Follower {
         self.bases.abandon();
         ledger.resolve(FaultKind::Audit);
         if ledger.history().is_none() {
-            // The replicas that have answered so far may be new, and know nothing of the store.
+            // The replicas that responded so far may be new and have no record of the store, so wait for all.
             let all = self.replicas.poll(self.report, true).await?;
             ensure!(all.history == offers.history, "the cluster has begun another history");
         }
@@ -98,7 +99,7 @@ impl Follower {
                 }
                 continue;
             };
-            // The gap leaves out the entries that the store has lost, so that their loss stays visible.
+            // The gap marker excludes entries that the store had and lost, so that their loss is still reported.
             let first = next.max(remembered.map_or(0, |last| last.log_index + 1)).min(base.index);
             job.store.put(history, ObjectName::Gap(Gap { first, last: base.index }), &[]).await?;
             let base = base.moment();
@@ -108,7 +109,8 @@ impl Follower {
         }
     }
 
-    /// Uploads a base with at least the entry `index_min`. Meanwhile the replicas keep the log after it, unless it fails.
+    /// Uploads a base snapshot at `index_min` or later. Keeps polling meanwhile, so that the replicas retain the log
+    /// after it.
     async fn upload_base(&mut self, history: HistoryId, offers: &Offers, index_min: u64) -> anyhow::Result<()> {
         let keep_reporting = async {
             let mut failing_since = None;
@@ -116,7 +118,7 @@ impl Follower {
                 let is_failing = self.job.ledger.has_fault(FaultKind::Base);
                 failing_since = is_failing.then(|| failing_since.unwrap_or_else(Instant::now));
                 let report = Report { stored: offers.applied(), ..self.report };
-                // Without the reservation, another gap may follow.
+                // Errors are ignored: if the replicas purge their logs, the backup only gets another gap.
                 let _ = self.replicas.poll(self.replicas.limit_reservation(report, failing_since), false).await;
                 ensure!(self.job.ledger.history() == Some(history), "the backup has moved to another history");
                 sleep(PERIOD).await;

@@ -1,4 +1,4 @@
-//! The place at which a follower continues a history.
+//! The *tail*: the position at which the backup appends to the stored log.
 
 use super::{
     Job, Offers,
@@ -18,26 +18,27 @@ pub(super) struct Tail {
     pub(super) end: Moment,
     /// The running digest at `end`, if the last piece has it.
     pub(super) digest: Option<u64>,
-    /// The last entries up to `end`, as far as the store or a replica has them.
+    /// The last entries up to `end`, used to detect divergence from the cluster's log. May be incomplete.
     pub(super) anchor: Anchor,
-    /// The newest base. The log may not have reached it yet.
+    /// The newest base snapshot. It may be ahead of `end`.
     pub(super) base: BaseName,
     pub(super) base_bytes: u64,
     /// Size of the pieces since `base`.
     pub(super) log_bytes: u64,
-    /// An index from which on the store must be shown to have an intact base.
+    /// If set, an intact base snapshot at this index or later must be verified or uploaded.
     pub(super) wanted_base: Option<u64>,
 }
 
 impl Tail {
-    /// Returns the place right after `base`, whatever the store has after that.
+    /// Returns the position directly after `base`, ignoring any later log pieces.
     pub(super) fn at_base(history: HistoryId, base: BaseName) -> Self {
         let (end, digest, anchor) = (base.moment(), Some(base.digest), Anchor::default());
         Self { history, end, digest, anchor, base, base_bytes: 0, log_bytes: 0, wanted_base: None }
     }
 
-    /// Follows the pieces from the newest base that the log has reached, or else from the oldest one. Stops before a
-    /// missing piece or a damaged last one, so that these entries are uploaded again. None if there is no whole base.
+    /// Finds the end of the contiguous log, starting from the newest base that the log has reached, or else the oldest
+    /// base. Stops before a missing piece or a corrupt last piece, so that its entries are uploaded again. `None` if
+    /// there is no complete base.
     pub(super) async fn find(job: &Job, catalog: &mut Catalog, offers: &Offers) -> anyhow::Result<Option<Self>> {
         let (store, history, bases) = (&job.store, catalog.history, catalog.complete_bases());
         let Some(&newest) = bases.last() else { return Ok(None) };
@@ -74,7 +75,7 @@ impl Tail {
         }))
     }
 
-    /// Uploads the next piece, and moves behind it.
+    /// Uploads the next log piece, and advances `end` past it.
     pub(super) async fn append(&mut self, store: &Store, name: PieceName, piece: Piece) -> Result<(), BackupError> {
         let mut anchor = self.anchor.clone();
         anchor.extend(&piece.entries);
@@ -92,7 +93,7 @@ impl Tail {
         }
     }
 
-    /// Whether a copy of the cluster has continued the history after this tail.
+    /// Whether a clone of the cluster has appended different entries after `end`.
     pub(super) async fn is_taken(&self, store: &Store, offers: &Offers) -> anyhow::Result<bool> {
         let (mut log, mut bases, from) =
             (Catalog::empty(self.history), Catalog::empty(self.history), self.end.log_index + 1);

@@ -1,4 +1,4 @@
-//! Sorts the errors that a server reports into transient and lasting ones.
+//! Classifies S3 error responses as transient or permanent.
 
 use std::{error::Error, io};
 
@@ -9,9 +9,9 @@ use serde::Deserialize;
 
 use super::{Archived, Refusal};
 
-/// Codes of errors that pass by themselves, whatever the status of their answer is.
+/// S3 error codes that are retryable regardless of the HTTP status.
 const TRANSIENT_CODES: &[&str] = &[
-    // The request was delayed or damaged on its way.
+    // The request was delayed or corrupted in transit.
     "BadDigest",
     "IncompleteBody",
     "RequestTimeout",
@@ -30,7 +30,7 @@ const TRANSIENT_CODES: &[&str] = &[
     "ThrottlingException",
 ];
 
-/// An answer to a batch delete in which `object_store` finds no error. It can't parse one without entries.
+/// A substitute for a successful batch delete response, because `object_store` can't parse a response without entries.
 const ALL_DELETED: &str = "<DeleteResult><Deleted><Key>all</Key></Deleted></DeleteResult>";
 
 /// The kinds of requests that need special treatment.
@@ -54,7 +54,7 @@ impl Operation {
     }
 }
 
-/// An element `Error`, or an element that contains some, as in the answers to a batch delete and those of STS.
+/// An XML `Error` element, or a parent of such elements, as in batch delete and STS responses.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct ErrorElement {
@@ -76,7 +76,7 @@ impl ErrorElement {
     }
 }
 
-/// Wraps an error after which `object_store` repeats the request. All our requests can be repeated.
+/// Wraps an error so that `object_store` retries the request. All our requests are idempotent.
 pub(super) fn transient(error: impl Error + Send + Sync + 'static) -> HttpError {
     HttpError::new(HttpErrorKind::Request, error)
 }
@@ -107,19 +107,19 @@ pub(super) fn check(operation: Operation, response: Response<Bytes>) -> Result<R
         (_, "NoSuchBucket", _) => String::new(),
         (304 | 412, ..) => return Ok(response),
         (404, ..) if operation == Operation::Other => return Ok(response),
-        // If the URL has the bucket twice, the server takes the second one for the name of an object.
+        // If the URL contains the bucket twice, the server interprets the second as an object name.
         (404, ..) if operation == Operation::List => {
             " (the endpoint, such as AWS_ENDPOINT_URL, must name only the S3 server, without the bucket)".to_owned()
         }
         (301 | 400, _, Some(region)) => format!(" AWS_REGION must be {region}"),
         _ => String::new(),
     };
-    // 501 says that the server lacks a feature.
+    // 501 Not Implemented is the only permanent 5xx status.
     let is_transient = error.is_transient() || matches!(status.as_u16(), 408 | 429 | 499 | 500 | 502..);
     Err(to_error(text + &advice, is_transient))
 }
 
-/// Fails if a batch delete has left an object. Its answer has the status 200 even then.
+/// Fails if a batch delete didn't delete every object. The response has status 200 even then.
 fn check_deleted(response: Response<Bytes>) -> Result<Response<Bytes>, HttpError> {
     let errors = ErrorElement::parse_all(response.body()).map_err(transient)?;
     match errors.iter().filter(|error| error.code != "NoSuchKey").min_by_key(|error| error.is_transient()) {

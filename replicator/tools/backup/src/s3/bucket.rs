@@ -24,13 +24,13 @@ use super::{
 };
 use crate::error::has_cause;
 
-/// How many archived objects are tried at once, to find the thawed ones.
+/// Maximum number of concurrent reads that test whether archived objects have been restored.
 const PROBES_AT_ONCE: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct BucketService {
     pub(super) transport: Transport,
-    /// A client for the same bucket, whose requests don't pass this service.
+    /// A client for the same bucket that bypasses this service.
     pub(super) direct: AmazonS3,
     pub(super) region: String,
 }
@@ -57,10 +57,10 @@ impl BucketService {
         self.send_with_header(Request::from_parts(head, body.into()), "content-md5", &checksum).await
     }
 
-    /// Returns a page of a listing, in which the objects that can't be read now are marked.
+    /// Returns a page of a listing, with the objects in cold storage marked.
     ///
-    /// A thawed object keeps its storage class. Amazon's listings tell on request which objects are thawed. Other
-    /// servers may ignore that request, so there each archived object is tried.
+    /// An object restored from an archive keeps its storage class. Amazon's listings report the restore status on
+    /// request. Other servers may ignore that request, so there each archived object is probed.
     async fn list(&self, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
         let mut response = self.transport.send(request.clone()).await?;
         let mut archived = find_archived(response.body()).map_err(transient)?;
@@ -77,10 +77,10 @@ impl BucketService {
         Ok(response.map(|listing| mark_archived(&listing, archived)))
     }
 
-    /// Reads the first byte of `object`. Returns the object if the server answers that it is archived.
+    /// Reads the first byte of `object`. Returns the object if the server reports it as archived.
     async fn keep_if_archived(&self, object: ListedObject) -> Result<Option<ListedObject>, HttpError> {
         if object.size == 0 {
-            return Ok(Some(object)); // A server would refuse the range.
+            return Ok(Some(object)); // A range request for an empty object would fail.
         }
         let path = ObjectPath::parse(&object.key).map_err(without_retry)?;
         match self.direct.get_range(&path, 0..1).await {

@@ -1,7 +1,7 @@
-//! Takes rotated keys from their file, without a restart.
+//! Reloads rotated S3 credentials from their file, without a restart.
 //!
-//! Only the file that had the keys at the start is read again, and only for its keys. So a file that is missing for a
-//! moment never leads to the identity of another source, and an edit never moves a running backup to another server.
+//! Only the file that supplied the initial keys is reread, and only for its keys. So a briefly missing file never
+//! causes a fallback to another identity, and an edit never redirects a running backup to another server.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -14,10 +14,10 @@ use tokio::{sync::Mutex, task::spawn_blocking, time::sleep};
 
 use super::profile::Profile;
 
-/// How long new keys must stay the same before they are used. Half of a secret looks like a whole one.
+/// How long new keys must stay unchanged before they are used, because a partially written secret looks valid.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 
-/// A file with keys, and the name of their profile.
+/// An S3 credentials file, and the profile to read from it.
 #[derive(Debug, Clone)]
 pub(super) struct KeysFile {
     pub(super) path: PathBuf,
@@ -44,7 +44,7 @@ pub(super) fn collect_keys(value_of: impl Fn(&Setting) -> Option<String>) -> Opt
     })
 }
 
-/// Provides the last complete keys that a file has had. Reads the file for each request.
+/// Provides the last complete credentials seen in a file. Rereads the file for each request.
 #[derive(Debug)]
 pub(super) struct RotatingKeys {
     file: KeysFile,

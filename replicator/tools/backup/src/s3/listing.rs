@@ -25,11 +25,11 @@ pub(super) struct ListedObject {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct RestoreStatus {
-    /// None if nobody has asked to thaw the object, or the listing doesn't tell.
+    /// `None` if no restore from the archive was requested, or the listing omits the status.
     is_restore_in_progress: Option<bool>,
 }
 
-/// Returns the objects that have the storage class of an archive, except those that `listing` shows as thawed.
+/// Returns the objects with an archive storage class, except those that `listing` reports as restored.
 pub(super) fn find_archived(listing: &[u8]) -> Result<Vec<ListedObject>, DeError> {
     let listing = without_bom(listing);
     let (mut reader, mut archived) = (Reader::from_reader(listing), Vec::new());

@@ -1,7 +1,7 @@
-//! Connects to S3-compatible storage. `object_store` speaks the protocol, through the HTTP client that nodes use too.
+//! Connects to S3-compatible storage. `object_store` implements the protocol, over the same HTTP client that nodes use.
 //!
-//! A request passes `object_store`, then [`bucket`], which adds what that crate lacks, and then [`transport`]. It is
-//! repeated only a few times here. Callers may repeat every error without [`Refusal`] or [`Archived`] among its causes.
+//! A request passes through `object_store`, then [`bucket`], which adds missing features, and then [`transport`]. This
+//! layer retries only a few times. Callers may retry any error that isn't caused by [`Refusal`] or [`Archived`].
 
 mod answers;
 mod bucket;
@@ -35,20 +35,20 @@ use crate::{Access, BackupError, error::describe};
 pub(crate) const ARCHIVED_TAG: &str = "archived";
 
 const RETRIES_MAX: usize = 3;
-/// A request that has taken longer isn't repeated here, so the caller learns of the first timeout.
+/// A request isn't retried in this layer after this long, so that the caller sees the first timeout.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// An answer that another attempt would get too, as with wrong credentials, or a wrong region, endpoint or bucket.
+/// A permanent S3 error, such as wrong credentials or a wrong region, endpoint or bucket.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Refusal(String);
 
-/// The answer to a read of an object in a storage class such as GLACIER.
+/// The error for reading an object in an archive storage class such as GLACIER.
 #[derive(Debug, thiserror::Error)]
 #[error("the object is archived; thaw it first, as with `aws s3api restore-object`")]
 pub(crate) struct Archived;
 
-/// Reads the settings, and warns of those that have no effect. Sends no request yet.
+/// Builds an S3 client from the settings, and warns about settings that have no effect. Sends no request.
 pub(crate) fn connect(bucket: &str, access: &Access) -> Result<AmazonS3, BackupError> {
     let variables =
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));

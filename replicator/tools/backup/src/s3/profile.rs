@@ -1,4 +1,4 @@
-//! Parses the files of AWS's command line, and files with shell variables. No parser of INI files reads both.
+//! Parses both AWS CLI configuration files and files of shell variables, which no INI parser does.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use replicator_terminal::unquoted;
 
 use super::settings::Settings;
 
-/// What one file, or the environment, says about the chosen profile.
+/// The settings of the chosen AWS profile from one file, or from the environment.
 #[derive(Default)]
 pub(super) struct Profile {
     /// Names in lower case, with values that aren't empty. A later value overrides an earlier one.

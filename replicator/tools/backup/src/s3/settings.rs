@@ -1,10 +1,10 @@
-//! Finds the credentials, the region and the endpoint: in `--credentials-file`, else in the variables `AWS_*`, else in
-//! the files of AWS's command line.
+//! Resolves the S3 credentials, region and endpoint: from `--credentials-file`, else from `AWS_*` variables, else from
+//! the AWS CLI's files.
 //!
 //! Without keys, `object_store` would ask the cloud's metadata service. This module allows that only with a flag.
 //!
-//! A setting of AWS's tools that would change the identity or the endpoint, and that isn't supported here, is named: in
-//! the error if there are no other credentials, and else in a warning, so that an upgrade stops no working backup.
+//! Unsupported AWS settings that would change the identity or the endpoint are reported: as an error if there are no
+//! other credentials, and otherwise as a warning, so that an upgrade doesn't stop a working backup.
 
 use std::{collections::BTreeMap, io::ErrorKind, path::Path};
 
@@ -22,7 +22,7 @@ const ENDPOINTS: &[Setting] = &[Setting::Endpoint, Setting::S3Endpoint];
 /// Settings by which AWS's tools get an identity without keys, or exchange the keys for another identity.
 const IDENTITY_SETTINGS: [&str; 5] =
     ["role_arn", "credential_process", "sso_session", "sso_start_url", "login_session"];
-/// Settings and values by which AWS's tools choose another endpoint, each with what to do instead.
+/// Unsupported AWS settings that select another endpoint, as `(name, value, advice)`.
 const ENDPOINT_SWITCHES: [(&str, &str, &str); 4] = [
     ("use_fips_endpoint", "true", "name the server in AWS_ENDPOINT_URL"),
     ("use_accelerate_endpoint", "true", "name the server in AWS_ENDPOINT_URL"),
@@ -36,17 +36,17 @@ pub(super) struct Setup {
     pub(super) builder: AmazonS3Builder,
     /// The file that the keys have come from, if any.
     pub(super) keys_file: Option<KeysFile>,
-    /// The path of a PEM file with further authorities to trust.
+    /// The path of a PEM file with additional trusted certificate authorities.
     pub(super) ca_bundle: Option<String>,
-    /// A sentence for each setting that has no effect here.
+    /// A warning for each setting that is ignored.
     pub(super) warnings: Vec<String>,
 }
 
-/// A file with settings, or the variables.
+/// A source of AWS settings: a file, or the environment variables.
 struct Source {
     file: Option<KeysFile>,
     profile: Profile,
-    /// Whether this is one of the two files of AWS's tools, which describe a profile together.
+    /// Whether this is the AWS CLI's `config` or `credentials` file, which together define a profile.
     is_shared: bool,
 }
 
@@ -133,8 +133,8 @@ fn read_sources(access: &Access, variables: &BTreeMap<String, String>) -> Result
     Ok(sources)
 }
 
-/// Describes a setting that asks for an identity which we can't take. `keys_at` is the index of the source of the keys,
-/// which overrides the identity of earlier sources.
+/// Describes a setting that selects an unsupported kind of identity, such as SSO. `keys_at` is the index of the source
+/// with the access keys, which overrides the identity of earlier sources.
 fn find_unsupported_identity(sources: &[Source], keys_at: Option<usize>) -> Option<String> {
     let has_token = sources.iter().any(|source| source.profile.get("web_identity_token_file").is_some());
     // `object_store` assumes a role only by a web identity.
@@ -149,7 +149,8 @@ fn find_unsupported_identity(sources: &[Source], keys_at: Option<usize>) -> Opti
 fn add_service_endpoint(profile: &Profile, settings: &mut Settings) -> Result<(), String> {
     let Some(endpoint) = profile.service_endpoint()? else { return Ok(()) };
     match settings.iter().rfind(|(name, _)| ENDPOINTS.contains(name)) {
-        // AWS's tools prefer `services`, but earlier releases have put the backup at the profile's own endpoint.
+        // AWS's tools prefer `services`, but earlier releases used the profile's `endpoint_url`, so existing backups
+        // are there.
         Some((_, own)) if own != endpoint => {
             return Err(format!("the profile's `endpoint_url` overrides {endpoint} of its `services`; keep only one"));
         }

@@ -1,4 +1,4 @@
-//! Sends single requests, and gives up on those that stall.
+//! Sends single HTTP requests to S3, with an adaptive idle timeout.
 
 use std::{
     fmt,
@@ -21,35 +21,35 @@ use replicator_web::client::WebClient;
 use super::answers::{self, Operation, transient};
 use crate::store::OBJECT_BYTES_MAX;
 
-/// How long a request may go without sending or receiving anything.
-const SILENCE_MAX_S: u64 = 20;
+/// Default idle timeout: how long a request may go without sending or receiving data.
+const IDLE_TIMEOUT_S: u64 = 20;
 /// The speed of the slowest link over which uploads must succeed.
 const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
-/// The least size of an upload whose duration says something about the speed of the link.
+/// Minimum size of an upload whose duration is a meaningful measure of the link's bandwidth.
 const LARGE_UPLOAD_BYTES: u64 = 1 << 20;
 
 #[derive(Clone)]
 pub(super) struct Transport {
     client: Arc<WebClient>,
-    silence: Arc<SilenceLimit>,
+    idle_timeout: Arc<IdleTimeout>,
 }
 
 impl Transport {
     pub(super) fn new(trust: WebTrust) -> Self {
         let client = WebClient::with_trust(Environment::real().network, Proxy::FromEnvironment, trust, |_| true);
-        Self { client: Arc::new(client), silence: Arc::default() }
+        Self { client: Arc::new(client), idle_timeout: Arc::default() }
     }
 
-    /// Returns the whole answer, or the error that it reports.
+    /// Sends `request`, and returns the buffered response, or the S3 error that it contains.
     pub(super) async fn send(&self, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
         let operation = Operation::of(&request);
         let (mut head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         head.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let (bytes, began) = (body.len() as u64, Instant::now());
-        let silence_max = Duration::from_secs(self.silence.seconds_for(bytes));
-        let response = self.client.transfer(Request::from_parts(head, body), silence_max, OBJECT_BYTES_MAX).await;
-        self.silence.adapt(bytes, began.elapsed().as_secs(), response.is_ok());
+        let timeout = Duration::from_secs(self.idle_timeout.seconds_for(bytes));
+        let response = self.client.transfer(Request::from_parts(head, body), timeout, OBJECT_BYTES_MAX).await;
+        self.idle_timeout.adapt(bytes, began.elapsed().as_secs(), response.is_ok());
         answers::check(operation, response.map_err(transient)?)
     }
 }
@@ -67,19 +67,20 @@ impl HttpService for Transport {
     }
 }
 
-/// How long a request may be silent.
+/// The adaptive idle timeout of S3 requests.
 ///
-/// A proxy may take a whole upload at once, and pass it on over a slow link. That looks like silence, and with a fixed
-/// limit the upload would never succeed. So a timeout doubles the limit, up to the time that the bytes may need.
+/// A proxy may buffer a whole upload, and forward it over a slow link. The connection then looks idle, and with a fixed
+/// timeout the upload would never succeed. So each expiry doubles the timeout, up to
+/// `IDLE_TIMEOUT_S + body_bytes / BYTES_PER_SECOND_MIN`.
 #[derive(Default)]
-struct SilenceLimit {
-    /// The limit for large uploads, if it is above [`SILENCE_MAX_S`].
+struct IdleTimeout {
+    /// The timeout for large uploads, if it is above [`IDLE_TIMEOUT_S`].
     raised_s: AtomicU64,
 }
 
-impl SilenceLimit {
+impl IdleTimeout {
     fn seconds_for(&self, body_bytes: u64) -> u64 {
-        self.raised_s.load(Relaxed).clamp(SILENCE_MAX_S, SILENCE_MAX_S + body_bytes / BYTES_PER_SECOND_MIN)
+        self.raised_s.load(Relaxed).clamp(IDLE_TIMEOUT_S, IDLE_TIMEOUT_S + body_bytes / BYTES_PER_SECOND_MIN)
     }
 
     fn adapt(&self, body_bytes: u64, elapsed_s: u64, is_answered: bool) {
@@ -98,7 +99,7 @@ mod tests {
 
     #[test]
     fn only_large_uploads_get_more_time_after_a_timeout() {
-        let (limit, large) = (SilenceLimit::default(), 4 << 20);
+        let (limit, large) = (IdleTimeout::default(), 4 << 20);
         for seconds in [20, 40, 80, 160, 276, 276] {
             assert_eq!((limit.seconds_for(large), limit.seconds_for(200)), (seconds, 20));
             limit.adapt(large, seconds, false);
