@@ -1,7 +1,7 @@
 //! Generates a typed client of a service, in one of four languages.
 //!
-//! `libraries/` has a library for each language, which does everything but the types. It is copied next to the
-//! generated types, so that the client doesn't depend on any package of this project.
+//! `libraries/` has a runtime library for each language, which implements everything but the types. It is copied next
+//! to the generated types, so that the client doesn't depend on any package of this project.
 
 pub mod go;
 pub mod python;
@@ -17,10 +17,11 @@ use std::{
 use anyhow::Context as _;
 use replicator_web::interface::Interface;
 
-/// Returns a file that `files` would overwrite, unless the folder has a generated client.
+/// Returns an existing file in `dir` that writing `files` would overwrite. `None` if there is no such file, or `dir`
+/// already holds a generated client.
 ///
-/// A client is recognised by the mark in `files[0]`, by the files of an earlier release, or by its library. The library
-/// is `files[1]`, except in a gRPC client, which has none.
+/// A client is recognised by the marker text in `files[0]`, by the files of an earlier release, or by its runtime
+/// library. The library is `files[1]`, except in a gRPC client, which has none.
 pub fn foreign_file(dir: &Path, files: &[(String, String)]) -> Option<PathBuf> {
     let is_there = |name: &str| dir.join(name).exists();
     let has_library = files[1].0 != "Cargo.toml" && is_there(&files[1].0);
@@ -76,8 +77,8 @@ pub fn of_page(interface: &Interface) -> Vec<(String, String)> {
     typescript::files(interface)
 }
 
-/// Formats `text` as a comment. Its first line begins with `first`, the others with `next`, and the last one ends with
-/// `end`. Returns nothing for an empty text.
+/// Formats `text` as a comment, prefixing the first line with `first` and the others with `next`, and appending `end`.
+/// Returns an empty string if `text` is empty.
 fn comment(text: &str, first: &str, next: &str, end: &str) -> String {
     if text.is_empty() {
         return String::new();

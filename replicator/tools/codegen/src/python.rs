@@ -9,7 +9,7 @@ use super::types::{
     watch_function_name,
 };
 
-/// Part of the first lines of each generated file.
+/// Marker text in the header of a client's main file, which identifies the file as generated.
 pub(super) const MARK: &str = "Made by `replicator module client`";
 const BASE: &str = include_str!("../libraries/python/replicator_http.py");
 
@@ -19,7 +19,7 @@ const KEYWORDS: [&str; 35] = [
     "finally", "for", "from", "global", "if", "import", "in", "is", "lambda", "nonlocal", "not", "or", "pass", "raise", "return", "try", "while",
     "with", "yield",
 ];
-/// Names that the generated class itself needs, so that a method of the service can't have them.
+/// Member names of the generated class, which the service's methods must not shadow.
 const OURS: [&str; 7] = ["at", "attempt", "deadline", "endpoints", "events", "headers", "tls"];
 
 pub fn files(interface: &Interface) -> Vec<(String, String)> {
@@ -153,7 +153,7 @@ fn type_text(kind: &Type) -> String {
             format!("Literal[{}]", words.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(", "))
         }
         Type::List(items) => format!("list[{}]", type_text(items)),
-        // `json.loads` returns a list, for which Python has no such type.
+        // At run time `json.loads` returns a list, but Python has no type for a list with per-item types.
         Type::Tuple(items) => format!("tuple[{}]", items.iter().map(type_text).collect::<Vec<_>>().join(", ")),
         Type::Map(_, values) => format!("dict[str, {}]", type_text(values)),
         Type::Record(fields) => match enum_map_value(fields) {

@@ -1,4 +1,4 @@
-//! Generates clients in Rust: one that blocks and uses HTTP, and an asynchronous one that uses gRPC.
+//! Generates clients in Rust: a blocking HTTP client and an asynchronous gRPC client.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -58,12 +58,12 @@ pub fn grpc_files(interface: &Interface, library: &str) -> Vec<(String, String)>
 struct Library {
     /// The crate or module that contains the library's types.
     path: &'static str,
-    /// Declares the module with the library, if it is a copy.
+    /// The `mod` declaration of the library, if it is copied into the generated crate.
     declaration: &'static str,
     /// The types that the client re-exports. The first one is the connection to the service.
     exports: &'static [&'static str],
     error: &'static str,
-    /// The lifetime of live results with its comma, if they borrow the connection.
+    /// The lifetime argument `'_, ` if `LiveResults` borrows the connection, otherwise empty.
     borrowed: &'static str,
     is_async: bool,
 }
@@ -132,7 +132,7 @@ fn client(interface: &Interface, library: &Library) -> String {
 }
 
 fn definition(types: &NamedTypes, name: &str, kind: &Type) -> String {
-    // A type that contains itself would have no limit on its size.
+    // Box recursive fields, because the type would otherwise have infinite size.
     let type_text = |kind: &Type| match includes(types, kind, name) {
         true => format!("Box<{}>", type_text(kind)),
         false => type_text(kind),
@@ -161,7 +161,7 @@ fn definition(types: &NamedTypes, name: &str, kind: &Type) -> String {
         Type::OneOf(kinds) => {
             let variants = kinds.iter().map(|kind| match kind {
                 Type::Words(all) => Some(words(all)),
-                // A field that can only have certain values is a tag, as of `#[serde(tag = "type")]`.
+                // A lone field with a fixed set of string values is an internal tag, as with `#[serde(tag = "type")]`.
                 Type::Record(all) if all.len() == 1 && !matches!(all[0].kind, Type::Words(_)) => {
                     let content = match &all[0].kind {
                         Type::Record(inner) => format!(" {{\n{}    }}", fields("        ", "", inner)),

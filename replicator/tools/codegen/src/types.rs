@@ -58,7 +58,7 @@ pub(super) struct Field {
     pub(super) required: bool,
 }
 
-/// The types by their names, with their descriptions.
+/// Maps each type name to its doc comment and definition.
 pub(super) type NamedTypes = BTreeMap<String, (String, Type)>;
 
 /// Returns all named types of the interface, including its events.
@@ -131,8 +131,8 @@ fn plain(kind: &str, schema: &Value) -> Type {
     }
 }
 
-/// Parses the schema of a map. `patternProperties` has the types of the values whose keys match a pattern, and
-/// `additionalProperties` that of all others.
+/// Parses the schema of a map. `patternProperties` gives the value type for keys that match a pattern, and
+/// `additionalProperties` for all other keys.
 fn map(schema: &Value) -> Type {
     let key = |pattern: &String| match pattern.as_str() {
         r"^\d+$" => Type::Integer(Width::U64),
@@ -144,13 +144,12 @@ fn map(schema: &Value) -> Type {
     let others = others.map(|values| (Type::Text, values));
     let mut entries = patterns.map(|(pattern, values)| (key(pattern), values)).chain(others);
     let Some((key, values)) = entries.next() else { return Type::Map(Box::new(Type::Text), Box::new(Type::Any)) };
-    // Only text can represent several kinds of keys.
+    // With several key patterns, only a string can represent every key.
     let key = if entries.next().is_some() { Type::Text } else { key };
     Type::Map(Box::new(key), Box::new(parse_type(values)))
 }
 
-/// Returns the type of all values of a map whose keys are the variants of an enum. Its schema is that of a record
-/// without required fields, all of one type.
+/// Returns the value type if `fields` look like a map keyed by an enum: all are optional and have the same type.
 pub(super) fn enum_map_value(fields: &[Field]) -> Option<&Type> {
     let (first, others) = fields.split_first()?;
     let is_like_first = |field: &Field| !field.required && field.kind == first.kind;
@@ -169,8 +168,8 @@ pub(super) fn is_recursive_alias(types: &NamedTypes, name: &str) -> bool {
     })
 }
 
-/// Whether a value of type `kind` can contain one of the type `name` without a list or map between them. If a type
-/// contains itself like this, Rust needs a `Box`.
+/// Whether a value of type `kind` can contain the type `name` inline, i.e. not through a list or map. A type that
+/// contains itself inline needs a `Box` in Rust.
 pub(super) fn includes(types: &NamedTypes, kind: &Type, name: &str) -> bool {
     leads_to(types, kind, name, |kind| match kind {
         Type::Optional(inner) => vec![&**inner],
@@ -180,8 +179,8 @@ pub(super) fn includes(types: &NamedTypes, kind: &Type, name: &str) -> bool {
     })
 }
 
-/// Whether `kind` refers to the type `name`, directly or through other types. `parts` returns those types within a type
-/// that are searched.
+/// Whether `kind` refers to the type `name`, directly or transitively. `parts` returns the component types to search
+/// within a type.
 fn leads_to(types: &NamedTypes, kind: &Type, name: &str, parts: impl Fn(&Type) -> Vec<&Type>) -> bool {
     let (mut seen, mut next) = (BTreeSet::new(), vec![kind]);
     while let Some(kind) = next.pop() {
@@ -208,10 +207,14 @@ fn one_of(mut types: Vec<Type>) -> Type {
     if optional { Type::Optional(Box::new(kind)) } else { kind }
 }
 
-/// Formats each argument of a method by `one`, which gets its name and type, and joins them with `between`.
-pub(super) fn format_arguments(arguments: &[Argument], between: &str, one: impl Fn(&str, &Type) -> String) -> String {
-    let written = arguments.iter().map(|argument| one(&argument.name, &parse_type(&argument.schema)));
-    written.collect::<Vec<_>>().join(between)
+/// Formats each argument with `format`, which gets its name and type, and joins the results with `separator`.
+pub(super) fn format_arguments(
+    arguments: &[Argument],
+    separator: &str,
+    format: impl Fn(&str, &Type) -> String,
+) -> String {
+    let written = arguments.iter().map(|argument| format(&argument.name, &parse_type(&argument.schema)));
+    written.collect::<Vec<_>>().join(separator)
 }
 
 /// Adds an underscore to `name` if it is `taken`, for example by a reserved word: `from` becomes `from_`.
@@ -219,11 +222,11 @@ pub(super) fn escape_reserved(name: &str, taken: &[&str]) -> String {
     if taken.contains(&name) { format!("{name}_") } else { name.to_owned() }
 }
 
-/// Returns the name of the function that watches a query, such as `watch_seats` for `seats`. `written` converts a name
-/// to the language's style. The result differs from the names of all methods.
-pub(super) fn watch_function_name(interface: &Interface, query: &Method, written: impl Fn(&str) -> String) -> String {
-    let mut name = written(&format!("watch_{}", query.name));
-    while interface.methods.iter().any(|method| written(&method.name) == name) {
+/// Returns the name of the function that watches a query, such as `watch_seats` for `seats`. `to_style` converts a name
+/// to the language's naming style. Underscores are appended to avoid clashes with methods.
+pub(super) fn watch_function_name(interface: &Interface, query: &Method, to_style: impl Fn(&str) -> String) -> String {
+    let mut name = to_style(&format!("watch_{}", query.name));
+    while interface.methods.iter().any(|method| to_style(&method.name) == name) {
         name.push('_');
     }
     name
@@ -234,7 +237,7 @@ pub(super) fn is_plain(name: &str) -> bool {
     name.starts_with(|c: char| c == '_' || c.is_alphabetic()) && name.chars().all(|c| c == '_' || c.is_alphanumeric())
 }
 
-/// Converts a name to camel case: `seat_taken` becomes `SeatTaken`.
+/// Converts a name to upper camel case: `seat_taken` becomes `SeatTaken`.
 pub(super) fn camel(name: &str) -> String {
     let capital =
         |part: &str| part.chars().take(1).flat_map(char::to_uppercase).chain(part.chars().skip(1)).collect::<String>();

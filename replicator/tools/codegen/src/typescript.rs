@@ -9,7 +9,7 @@ use super::{
     types::{Field, Type, Width, camel, escape_reserved, is_plain, named_types, parse_type},
 };
 
-/// Files that are the same in each client. The first one marks a folder that contains a client.
+/// The runtime library, which is the same in each client. The presence of its first file identifies a generated client.
 const LIBRARY: [(&str, &str); 12] = [
     ("replicator.d.ts", include_str!("../libraries/typescript/replicator.d.ts")),
     ("replicator.js", include_str!("../libraries/typescript/replicator.js")),
