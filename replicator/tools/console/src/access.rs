@@ -1,9 +1,9 @@
-//! Decides which requests the console answers.
+//! Access control for the console's HTTP server.
 //!
-//! Any page in the operator's browser, and any user of the machine, can send requests to a loopback port. So the console
-//! answers only requests whose path begins with the secret name of a session. A cookie wouldn't do, because browsers send
-//! cookies to all ports of a host. A browser gets its session for a one-time key: other users may see the key in the
-//! list of processes, when a browser is started with it.
+//! Any page in the operator's browser, and any local user, can send requests to a loopback port. So the console serves
+//! only paths that start with a secret session token. A cookie wouldn't do, because browsers send cookies to all ports
+//! of a host. A browser gets its token in exchange for a one-time key, because other users may see the key in the
+//! browser's command line.
 
 use std::{
     collections::HashSet,
@@ -27,7 +27,7 @@ pub(crate) struct Access {
     opened: Notify,
 }
 
-/// Keys that weren't used yet, and the sessions of browsers. Hash sets, because the time of a look-up doesn't tell how
+/// Unused one-time keys, and the browsers' session tokens. Hash sets are used so that lookup time doesn't reveal how
 /// much of a guess was right.
 #[derive(Debug, Default)]
 struct Secrets {
@@ -35,13 +35,13 @@ struct Secrets {
     sessions: HashSet<String>,
 }
 
-/// What a request may get.
+/// The access decision for an HTTP request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Admission<'a> {
     Nothing,
-    /// The request had a new key: the browser continues at this path.
+    /// Redirect to this session's root path, after a valid one-time key or a session token without a trailing slash.
     Redirect(String),
-    /// The path after the name of the session.
+    /// Access is granted. Holds the rest of the path after the session token.
     Path(&'a str),
 }
 
@@ -50,7 +50,7 @@ impl Access {
         Self { address, secrets: Mutex::default(), opened: Notify::new() }
     }
 
-    /// Returns an address that works once.
+    /// Returns a console URL with a new one-time key.
     pub(crate) fn new_address(&self) -> anyhow::Result<String> {
         let key = new_secret()?;
         let address = format!("http://{}/{key}", self.address);
@@ -58,14 +58,14 @@ impl Access {
         Ok(address)
     }
 
-    /// Waits until a browser has used an address.
+    /// Waits until a browser has redeemed a one-time key.
     pub(crate) async fn wait_opened(&self) {
         self.opened.notified().await;
     }
 
-    /// Admits a request by its headers and its path.
+    /// Checks a request's `Host` and `Origin` headers, and the secret in its path.
     pub(crate) fn admit<'a>(&self, headers: &HeaderMap, path: &'a str) -> Admission<'a> {
-        // Another host name for the loopback address is that of a web page that wants to pass for this one.
+        // Require the exact `Host`, to prevent DNS rebinding attacks.
         let host = self.address.to_string();
         let is_here = headers.get(HOST).is_some_and(|value| value.as_bytes() == host.as_bytes());
         let origin = format!("http://{host}");

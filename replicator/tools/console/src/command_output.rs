@@ -12,7 +12,7 @@ use tokio::{
     process::Command,
 };
 
-/// Starts a command that prints JSON. Dropping the stream ends the command.
+/// Starts a command that prints JSON, and streams its output. Dropping the stream kills the command.
 pub(crate) fn start(mut command: Command) -> io::Result<BoxStream<'static, String>> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
@@ -39,7 +39,8 @@ fn documents(lines: impl Stream<Item = String> + Send + 'static) -> impl Stream<
     lines.scan(String::new(), join).filter_map(std::future::ready)
 }
 
-/// Commands print notes and errors as JSON too, but the system may print other text, such as the reason of a crash.
+/// Converts a line of stderr to a JSON object. Commands print notes and errors as JSON, but a crash may print plain
+/// text.
 fn remark(line: String) -> String {
     match serde_json::from_str(&line) {
         Ok(Value::Object(_)) => line,

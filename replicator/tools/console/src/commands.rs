@@ -1,11 +1,11 @@
-//! The commands that the page may run, and their flags.
+//! The allowlist of commands and flags that the console's web page may run.
 //!
-//! A page shows texts of an application's users. If one of them contained a script that the page runs by mistake, the
-//! script could do no more than these commands. In particular, it can't read or write files of the operator.
+//! The page displays text from an application's users. If such text ever led to cross-site scripting, the script would
+//! be limited to these commands. In particular, it couldn't read or write the operator's files.
 
 use anyhow::{bail, ensure};
 
-/// What the words after a command's flags may be.
+/// The kind of positional arguments that a command accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operands {
     /// Names, numbers and hashes.
@@ -16,7 +16,7 @@ enum Operands {
     Request,
 }
 
-/// Commands with their flags, and their operands.
+/// The allowed commands, as `(command, allowed flags, kind of positional arguments)`.
 const COMMANDS: [(&str, &str, Operands); 31] = [
     ("status", "--watch --verify --connections", Operands::Plain),
     ("metrics", "--last", Operands::Plain),
@@ -81,7 +81,7 @@ pub(crate) fn arguments(words: &[String]) -> anyhow::Result<Vec<String>> {
     Ok([name, &output, rest].concat().into_iter().chain(request).collect())
 }
 
-/// Whether a name stays within the console's folder.
+/// Whether `name` is a plain file name that can't escape the console's temporary directory.
 pub(crate) fn is_file_name(name: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(is_plain)

@@ -1,35 +1,35 @@
-//! The faults that a demo's console can cause. `replicator demo` carries them out.
+//! Fault injection from the console of a demo cluster. `replicator demo` applies the faults.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
-/// What is wrong with the nodes of a demo now, and the load.
+/// The faults currently injected into a demo cluster, and its generated load.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Faults {
-    /// By the nodes' names.
+    /// The injected faults by node name.
     pub nodes: BTreeMap<String, NodeFaults>,
     /// Requests per second that the demo sends, besides those of other clients.
     pub load: u32,
 }
 
-/// What is wrong with one node.
+/// The faults injected into one node.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct NodeFaults {
     /// Whether the process was killed, and hasn't been started again.
     pub is_dead: bool,
     /// Whether the process is suspended.
     pub is_frozen: bool,
-    /// Whether the node can't reach the other nodes, nor they it. Clients still reach it.
+    /// Whether the node is partitioned from the other nodes. Clients can still reach it.
     pub is_disconnected: bool,
-    /// By how much messages from and to other nodes are delayed.
+    /// The latency added to messages from and to other nodes.
     pub delay_ms: u64,
     /// By how much the node's clock is ahead, in seconds.
     pub clock_ahead_s: i64,
 }
 
-/// A change of the faults. The fields that are missing don't change.
+/// A request to change the injected faults. Omitted fields stay unchanged.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FaultOrder {
@@ -39,7 +39,7 @@ pub struct FaultOrder {
     pub kill: Option<bool>,
     /// Suspends the node, or resumes it.
     pub freeze: Option<bool>,
-    /// Cuts the node's links to the other nodes, or mends them.
+    /// Partitions the node from the other nodes, or heals the partition.
     pub disconnect: Option<bool>,
     /// Delays the node's messages from and to other nodes.
     pub delay_ms: Option<u64>,
@@ -49,14 +49,14 @@ pub struct FaultOrder {
     pub load: Option<u32>,
 }
 
-/// An order, and where to send the faults after it, or why it can't be carried out.
+/// A fault injection request, with a reply channel for the resulting faults or an error.
 #[derive(Debug)]
 pub struct FaultCall {
     pub order: FaultOrder,
     pub answer: oneshot::Sender<Result<Faults, String>>,
 }
 
-/// Sends an order to the demo. Returns the faults after it.
+/// Sends a fault injection request to the demo, and returns the resulting faults.
 pub(crate) async fn send(demo: &mpsc::Sender<FaultCall>, order: FaultOrder) -> Result<Faults, String> {
     let (answer, answered) = oneshot::channel();
     let ended = || "the demo has ended".to_owned();

@@ -41,7 +41,7 @@ impl Files {
         fs::write(self.folder().join(name), content).with_context(|| format!("can't store {name}"))
     }
 
-    /// Returns a file in pieces. None if there is none of this name.
+    /// Streams a file in chunks. `None` if the name is invalid or the file can't be opened.
     pub(crate) fn read(&self, name: &str) -> Option<BoxStream<'static, io::Result<Bytes>>> {
         let file = is_file_name(name).then(|| File::open(self.folder().join(name)).ok())??;
         let pieces = stream::try_unfold(file, async |mut file| {

@@ -85,13 +85,13 @@ pub struct ConsoleSettings {
     pub endpoints: Vec<String>,
     /// Path of the operator's certificate, if the nodes require one.
     pub tls: Option<PathBuf>,
-    /// Carries out faults, if this is a demo.
+    /// The channel for injecting faults, if this is a demo cluster.
     pub faults: Option<mpsc::Sender<FaultCall>>,
-    /// The folder with the page's files. None for those in this program.
+    /// A directory to serve the page's files from. `None` serves the files embedded in the binary.
     pub page: Option<PathBuf>,
 }
 
-/// A running console, which ends soon after this is dropped.
+/// A running console server. It stops soon after this handle is dropped.
 #[derive(Debug)]
 pub struct Console {
     access: Arc<Access>,
@@ -118,12 +118,12 @@ impl Console {
         let _ = serving.await;
     }
 
-    /// Returns an address of the page that works once.
+    /// Returns a console URL with a new one-time key.
     pub fn new_address(&self) -> anyhow::Result<String> {
         self.access.new_address()
     }
 
-    /// Prints a new address whenever one was used, because each works for one browser only. Never ends.
+    /// Prints a new URL whenever a browser has used one, because each URL works only once. Returns only on an error.
     pub async fn print_next_addresses(&self, format: Format) -> Result<(), Failure> {
         loop {
             self.access.wait_opened().await;

@@ -1,4 +1,4 @@
-//! The files of the console's web page, which are part of the program.
+//! The static files of the console's web page, which are embedded in the binary.
 
 use std::{fs, path::Path};
 
@@ -7,8 +7,8 @@ use include_dir::{Dir, include_dir};
 
 const PAGE: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/web/generated");
 
-/// Returns the content and the media type of a file. The path of the page itself is empty. With `folder`, the files there
-/// replace those of the program.
+/// Returns the content and media type of a static file. An empty `path` means `index.html`. If `folder` is given, files
+/// are read from there instead of from the binary.
 pub(crate) fn file(folder: Option<&Path>, path: &str) -> Option<(Bytes, &'static str)> {
     let path = if path.is_empty() { "index.html" } else { path };
     let media_type = match path.rsplit('.').next()? {

@@ -1,4 +1,4 @@
-//! Serves the page and its interface over HTTP.
+//! The HTTP server for the console's web page and API.
 
 use std::{convert::Infallible, env, io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -30,16 +30,16 @@ use crate::{
 };
 
 /// Timeout for the headers of a request.
-const HEADER_MAX: Duration = Duration::from_secs(5);
-/// The largest accepted body: more than any module.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Size limit of a request body. It exceeds the size of any wasm module.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// What the page may load and who may embed it. Texts of an application's users can't run scripts in it.
+/// The Content Security Policy. It forbids inline scripts and framing, so that displayed user data can't run scripts.
 const POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data: blob:; frame-ancestors 'none'; base-uri 'none'";
 const JSON: &str = "application/json";
 
-type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
+type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// What all connections of a console share.
+/// State shared by all connections of a console.
 pub(crate) struct Served {
     settings: ConsoleSettings,
     access: Arc<Access>,
@@ -74,7 +74,7 @@ pub(crate) async fn serve(listener: TcpListener, served: Served, mut stopped: on
             let served = &served;
             let answer = service_fn(move |request| async move { Ok::<_, Infallible>(served.answer(request).await) });
             let mut http = http1::Builder::new();
-            http.timer(TokioTimer::new()).header_read_timeout(HEADER_MAX);
+            http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
             // An error is no problem, because the browser may disconnect at any time.
             let _ = http.serve_connection(TokioIo::new(stream), answer).await;
         });
@@ -88,7 +88,7 @@ impl Served {
         Ok(Self { settings, access, files: Files::new()?, tables: Tables::default(), program })
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Answer {
+    async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
         let path = request.uri().path().to_owned();
         let mut answer = match self.access.admit(request.headers(), &path) {
             Admission::Nothing => whole(StatusCode::FORBIDDEN, "text/plain", Bytes::new()),
@@ -99,7 +99,7 @@ impl Served {
             }
             Admission::Path(path) => {
                 let answered = self.answer_page(path, request).await;
-                answered.unwrap_or_else(|error| refusal(StatusCode::BAD_REQUEST, &format!("{error:#}")))
+                answered.unwrap_or_else(|error| error_response(StatusCode::BAD_REQUEST, &format!("{error:#}")))
             }
         };
         let headers = [
@@ -112,8 +112,8 @@ impl Served {
         answer
     }
 
-    /// Answers a request of the page. `path` is relative to the page's address.
-    async fn answer_page(&self, path: &str, request: Request<Incoming>) -> anyhow::Result<Answer> {
+    /// Routes an authorised request. `path` is relative to the session's root.
+    async fn answer_page(&self, path: &str, request: Request<Incoming>) -> anyhow::Result<HttpResponse> {
         let method = request.method().clone();
         let is_read = matches!(method, Method::GET | Method::HEAD);
         Ok(match (&method, path) {
@@ -121,38 +121,38 @@ impl Served {
                 let RunRequest { command } = parse(&body(request).await?)?;
                 match commands::arguments(&command) {
                     Ok(arguments) => self.run(&arguments)?,
-                    Err(error) => refusal(StatusCode::FORBIDDEN, &error.to_string()),
+                    Err(error) => error_response(StatusCode::FORBIDDEN, &error.to_string()),
                 }
             }
             (&Method::POST, "api/state") => {
                 let request = parse(&body(request).await?)?;
-                json_answer(&self.tables.state(request, self.replicator()?, self.files.folder()).await?)
+                json_response(&self.tables.state(request, self.replicator()?, self.files.folder()).await?)
             }
-            (&Method::POST, "api/rows") => json_answer(&self.tables.page(parse(&body(request).await?)?).await?),
+            (&Method::POST, "api/rows") => json_response(&self.tables.page(parse(&body(request).await?)?).await?),
             (&Method::GET, "api/rows") => {
                 let query: Vec<u8> = percent_decode_str(request.uri().query().unwrap_or_default()).collect();
                 streamed("application/octet-stream", self.tables.download(parse(&query)?).await?)
             }
             (&Method::GET, "api/console") => {
                 let faults = self.change_faults(FaultOrder::default()).await.ok();
-                json_answer(&json!({ "faults": faults }))
+                json_response(&json!({ "faults": faults }))
             }
             (&Method::POST, "api/faults") => match self.change_faults(parse(&body(request).await?)?).await {
-                Ok(faults) => json_answer(&faults),
-                Err(why) => refusal(StatusCode::CONFLICT, &why),
+                Ok(faults) => json_response(&faults),
+                Err(why) => error_response(StatusCode::CONFLICT, &why),
             },
             _ => match path.strip_prefix("api/files/") {
                 Some(name) if method == Method::PUT => {
                     self.files.write(name, &body(request).await?)?;
-                    json_answer(&json!({}))
+                    json_response(&json!({}))
                 }
                 Some(name) if is_read => match self.files.read(name) {
                     Some(pieces) => streamed("application/octet-stream", pieces),
-                    None => refusal(StatusCode::NOT_FOUND, &format!("there is no file {name}")),
+                    None => error_response(StatusCode::NOT_FOUND, &format!("there is no file {name}")),
                 },
                 _ => match page::file(self.settings.page.as_deref(), path).filter(|_| is_read) {
                     Some((content, media_type)) => whole(StatusCode::OK, media_type, content),
-                    None => refusal(StatusCode::NOT_FOUND, &format!("the console has nothing at {path}")),
+                    None => error_response(StatusCode::NOT_FOUND, &format!("the console has nothing at {path}")),
                 },
             },
         })
@@ -172,7 +172,7 @@ impl Served {
     }
 
     /// Runs `replicator` with these arguments.
-    fn run(&self, arguments: &[String]) -> anyhow::Result<Answer> {
+    fn run(&self, arguments: &[String]) -> anyhow::Result<HttpResponse> {
         let mut command = self.replicator()?;
         command.args(arguments);
         let again = "can't run `replicator` again; if its file was replaced, start the console again";
@@ -195,22 +195,22 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> anyhow::Result<T> {
     serde_json::from_slice(body).context("the request isn't what the console expects")
 }
 
-fn whole(status: StatusCode, media_type: &'static str, content: Bytes) -> Answer {
+fn whole(status: StatusCode, media_type: &'static str, content: Bytes) -> HttpResponse {
     let answer = Response::builder().status(status).header(CONTENT_TYPE, media_type);
     let body = Full::new(content).map_err(|never| match never {}).boxed_unsync();
     answer.body(body).expect("the header is good")
 }
 
-fn json_answer(value: &Value) -> Answer {
+fn json_response(value: &Value) -> HttpResponse {
     whole(StatusCode::OK, JSON, value.to_string().into())
 }
 
-/// An error, in the form in which commands print theirs.
-fn refusal(status: StatusCode, message: &str) -> Answer {
+/// Builds an error response in the same JSON format as the errors of commands.
+fn error_response(status: StatusCode, message: &str) -> HttpResponse {
     whole(status, JSON, json!({ "error": { "message": message } }).to_string().into())
 }
 
-fn streamed(media_type: &'static str, pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Answer {
+fn streamed(media_type: &'static str, pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> HttpResponse {
     let answer = Response::builder().header(CONTENT_TYPE, media_type);
     answer.body(StreamBody::new(pieces.map_ok(Frame::data)).boxed_unsync()).expect("the header is good")
 }

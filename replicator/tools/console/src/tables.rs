@@ -1,7 +1,7 @@
 //! Shows the collections of a module's state as tables.
 //!
-//! `replicator export` executes the log once, and writes a file of JSON lines for each collection. Pages, orders, filters
-//! and downloads all come from these files. So neither this process nor the browser holds a whole collection.
+//! `replicator export` replays the log once, and writes a JSON Lines file for each collection. Pagination, sorting,
+//! filtering and downloads all use these files, so neither this process nor the browser holds a whole collection.
 
 mod download;
 mod rows;
@@ -32,9 +32,9 @@ use self::{
 
 /// How many exports are kept, so that a second tab can look at another log index.
 const EXPORTS_MAX: usize = 2;
-/// An export of the latest state that has taken less is repeated when the page is opened again.
-const QUICK: Duration = Duration::from_secs(1);
-/// The most rows of a page.
+/// An export that took less than this is redone on each request. Slower exports are reused until the user refreshes.
+const CACHED_EXPORT_TIME_MIN: Duration = Duration::from_secs(1);
+/// Maximum number of rows per page.
 const PAGE_ROWS_MAX: usize = 200;
 
 /// The body of `POST api/state`.
@@ -43,7 +43,7 @@ const PAGE_ROWS_MAX: usize = 200;
 pub(crate) struct StateRequest {
     /// None for the latest state.
     log_index: Option<u64>,
-    /// Whether the state is exported again even if that takes long.
+    /// Forces a new export, even if a cached export was slow to produce.
     refresh: bool,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct StateRequest {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RowsRequest {
-    /// The `id` in the answer to a [`StateRequest`].
+    /// The export's `id`, from the response to a [`StateRequest`].
     state: String,
     collection: String,
     selection: Selection,
@@ -65,7 +65,7 @@ pub(crate) struct RowsRequest {
     format: Format,
 }
 
-/// The exports of a console, the newest one last.
+/// The cached state exports, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Tables(Mutex<VecDeque<Arc<Export>>>);
 
@@ -75,9 +75,9 @@ struct Export {
     /// The log index that was asked for.
     log_index: Option<u64>,
     took: Duration,
-    /// What `replicator export` has printed, and the `id` of this export.
+    /// The JSON output of `replicator export`, with an added `id` field.
     summary: Value,
-    /// The last selection with the name of its collection, so that further pages need no search.
+    /// Cache of the last selection, with its collection's name and matching rows, so that paging needs no rescan.
     selected: Mutex<Option<(String, Selection, Arc<Rows>)>>,
 }
 
@@ -89,7 +89,8 @@ struct Collection {
 }
 
 impl Tables {
-    /// Returns the collections of a state. If the state must be exported, `replicator` does that below `parent`.
+    /// Returns the summary of an exported state. Unless it is cached, runs `replicator export` into a new directory in
+    /// `parent`.
     pub(crate) async fn state(
         &self,
         request: StateRequest,
@@ -98,7 +99,7 @@ impl Tables {
     ) -> anyhow::Result<Value> {
         let StateRequest { log_index, refresh } = request;
         let kept = lock(&self.0).iter().rfind(|export| export.log_index == log_index).cloned();
-        if let Some(kept) = kept.filter(|kept| !refresh && kept.took >= QUICK) {
+        if let Some(kept) = kept.filter(|kept| !refresh && kept.took >= CACHED_EXPORT_TIME_MIN) {
             return Ok(kept.summary.clone());
         }
         let (folder, began) = (TempDir::with_prefix_in("state-", parent)?, Instant::now());
@@ -135,7 +136,7 @@ impl Tables {
         .await?
     }
 
-    /// Returns a file with all selected rows, in pieces.
+    /// Streams all selected rows as a file, in chunks.
     pub(crate) async fn download(
         &self,
         request: RowsRequest,

@@ -15,7 +15,7 @@ use tokio::{sync::mpsc, task::spawn_blocking};
 use super::rows::Rows;
 
 const PIECE_BYTES: usize = 256 << 10;
-/// How many pieces can wait for the browser.
+/// Number of chunks that are buffered for a slow browser.
 const PIECES_MAX: usize = 4;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -33,7 +33,7 @@ pub(super) fn stream(rows: Arc<Rows>, columns: Vec<String>, format: Format) -> i
     spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(PIECE_BYTES, PieceSender(sender.clone()));
         if let Err(error) = write_rows(&rows, &columns, format, &mut out).and_then(|()| Ok(out.flush()?)) {
-            // The error breaks the connection, so that the browser doesn't take the file for complete.
+            // The error aborts the connection, so that the browser doesn't treat the truncated file as complete.
             let _ = sender.blocking_send(Err(io::Error::other(error)));
         }
     });
@@ -52,7 +52,7 @@ fn write_rows(rows: &Rows, columns: &[String], format: Format, out: &mut impl Wr
     Ok(())
 }
 
-/// Passes what is written to the connection. Fails if the browser has gone.
+/// A `Write` adapter that sends chunks to the HTTP response body. Fails if the browser has disconnected.
 struct PieceSender(mpsc::Sender<io::Result<Bytes>>);
 
 impl Write for PieceSender {

@@ -1,4 +1,4 @@
-//! Filters and sorts the rows in a file of JSON lines. Only their places in the file stay in memory.
+//! Filters and sorts the rows of a JSON Lines file. Only the rows' offsets and lengths stay in memory.
 
 use std::{
     fs::File,
@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use super::sort_key::SortKey;
 
-/// About how many bytes of a value the page gets. A download has the whole value.
+/// Approximate size at which a cell's value is truncated for display. Downloads aren't truncated.
 const CELL_BYTES_MAX: usize = 4 << 10;
 /// How much of the file is read per call.
 const READ_BYTES: usize = 256 << 10;
@@ -25,7 +25,7 @@ pub(super) struct Selection {
     filter: String,
     /// The only column in which the filter searches.
     column: Option<String>,
-    /// The column to sort by. Without one, and among equal values, rows have the order of the file.
+    /// The column to sort by. Ties, or all rows if this is `None`, are in file order, which `descending` reverses too.
     sort: Option<String>,
     descending: bool,
 }
@@ -67,7 +67,7 @@ impl Rows {
         self.lines.len()
     }
 
-    /// Reads the lines of the rows after the first `skip` ones.
+    /// Reads the selected rows' lines, skipping the first `skip` rows.
     pub(super) fn read(&self, skip: usize) -> impl Iterator<Item = io::Result<Vec<u8>>> {
         self.lines.iter().skip(skip).map(|&(offset, bytes)| {
             let mut line = vec![0; bytes];
@@ -94,7 +94,7 @@ fn has_words(line: &str, words: &[String], column: Option<&str>) -> serde_json::
     Ok(words.iter().all(|word| text.contains(word)))
 }
 
-/// Appends what a cell shows of a value. The keys of nested objects count, because they may be those of a map.
+/// Appends the searchable text of `value`. Keys of nested objects are included, because they may be a map's keys.
 fn append_text(value: &Value, text: &mut String) {
     match value {
         Value::Null => {}
@@ -140,7 +140,7 @@ fn read_column(line: &str, column: &str) -> serde_json::Result<Value> {
     serde_json::Deserializer::from_str(line).deserialize_map(Column(column))
 }
 
-/// Shortens the long values of a row. A single one may hold most of the state.
+/// Truncates the long values of a row, because a single value may hold most of the state.
 pub(super) fn shorten_row(mut row: Map<String, Value>) -> Map<String, Value> {
     for value in row.values_mut() {
         shorten(value, &mut { CELL_BYTES_MAX });
@@ -148,17 +148,18 @@ pub(super) fn shorten_row(mut row: Map<String, Value>) -> Map<String, Value> {
     row
 }
 
-/// Cuts a value after about `room` bytes, and says in it how much is missing. Subtracts its size from `room`.
-fn shorten(value: &mut Value, room: &mut usize) {
-    /// What a number or the like takes.
+/// Truncates `value` to about `budget` bytes, adding a note on how much was omitted. Subtracts the kept size from
+/// `budget`.
+fn shorten(value: &mut Value, budget: &mut usize) {
+    /// The size charged for each value, in addition to its text.
     const ITEM_BYTES: usize = 8;
-    *room = room.saturating_sub(ITEM_BYTES);
+    *budget = budget.saturating_sub(ITEM_BYTES);
     let mut left_out = 0;
     let mut keep = |key: &str, item: &mut Value| {
-        let fits = *room > key.len();
-        *room = room.saturating_sub(key.len());
+        let fits = *budget > key.len();
+        *budget = budget.saturating_sub(key.len());
         match fits {
-            true => shorten(item, room),
+            true => shorten(item, budget),
             false => left_out += 1,
         }
         fits
@@ -173,8 +174,8 @@ fn shorten(value: &mut Value, room: &mut usize) {
             fields.extend((left_out > 0).then(|| ("…".to_owned(), format!("{left_out} more").into())));
         }
         Value::String(text) => {
-            let rest = text.split_off(text.floor_char_boundary(*room));
-            *room -= text.len();
+            let rest = text.split_off(text.floor_char_boundary(*budget));
+            *budget -= text.len();
             if !rest.is_empty() {
                 *text += &format!("… {} more characters", rest.chars().count());
             }

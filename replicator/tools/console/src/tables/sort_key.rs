@@ -2,17 +2,18 @@
 
 use serde_json::Value;
 
-/// How many characters of a text, and how many items of a list, decide about the order. This bounds the memory for a row.
+/// Only this many characters of a string, and `ITEMS_MAX` items of a list, affect the order. This bounds the memory per
+/// row.
 const CHARACTERS_MAX: usize = 64;
 const ITEMS_MAX: usize = 4;
 
-/// What decides about the place of a value. Values of different types have the order of the variants.
+/// The sort key of a JSON value. Values of different types sort in the order of the variants.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SortKey {
     Null,
     Bool(bool),
-    /// The nearest `f64`, as an integer with the same order, and how far the number is from it. Ids above 2^53 differ only
-    /// in the second part.
+    /// The nearest `f64`, mapped to an integer with the same order, and the rounding error. The error distinguishes
+    /// integers above 2^53.
     Number(i64, i64),
     /// In lower case.
     Text(Box<str>),
