@@ -10,14 +10,14 @@ use syn::{
 pub(crate) struct Arguments {
     pub(crate) app: LitStr,
     pub(crate) schema: u32,
-    /// The types that the state had in other schemas, by the schemas' numbers.
+    /// The `migrate_from` entries: each other schema version, with the state's type in that version.
     pub(crate) migrations: Vec<(u32, Type)>,
     pub(crate) events: Vec<Path>,
     /// The folder with the built files of the service's web page.
     pub(crate) web: Option<LitStr>,
-    /// The field of the state with the application's own accounts.
+    /// The state's field of type `Accounts`, if the application manages its own accounts.
     pub(crate) accounts: Option<Ident>,
-    /// The folder with the migrations of the service's tables.
+    /// The folder with the service's SQL migration files.
     pub(crate) tables: Option<LitStr>,
 }
 
@@ -25,7 +25,7 @@ impl Parse for Arguments {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
         let (mut app, mut schema, mut migrations, mut events) = (None, 1, Vec::new(), Vec::new());
         let (mut web, mut accounts, mut tables) = (None, None, None);
-        let place = input.span();
+        let span = input.span();
         while !input.is_empty() {
             let key: Ident = input.parse()?;
             match key.to_string().as_str() {
@@ -40,12 +40,12 @@ impl Parse for Arguments {
                 "migrate_from" => {
                     let inner;
                     parenthesized!(inner in input);
-                    let one = |input: ParseStream<'_>| {
+                    let parse_entry = |input: ParseStream<'_>| {
                         let schema = input.parse::<LitInt>()?.base10_parse()?;
                         input.parse::<Token![=]>()?;
                         Ok((schema, input.parse()?))
                     };
-                    migrations.extend(inner.parse_terminated(one, Token![,])?);
+                    migrations.extend(inner.parse_terminated(parse_entry, Token![,])?);
                 }
                 "events" => {
                     let inner;
@@ -65,19 +65,19 @@ impl Parse for Arguments {
                     tables = Some(input.parse()?);
                 }
                 other => {
-                    let told =
+                    let message =
                         format!("`{other}` is none of app, schema, migrate_from, events, web, accounts and tables");
-                    return Err(Error::new(key.span(), told));
+                    return Err(Error::new(key.span(), message));
                 }
             }
             if !input.is_empty() {
                 input.parse::<Token![,]>()?;
             }
         }
-        let app = app.ok_or_else(|| Error::new(place, "name the application: #[service(app = \"…\")]"))?;
+        let app = app.ok_or_else(|| Error::new(span, "name the application: #[service(app = \"…\")]"))?;
         let schemas: BTreeSet<u32> = migrations.iter().map(|(schema, _)| *schema).chain([schema]).collect();
         if schemas.len() <= migrations.len() {
-            return Err(Error::new(place, "migrate_from names each other schema once, and not the service's own"));
+            return Err(Error::new(span, "migrate_from names each other schema once, and not the service's own"));
         }
         Ok(Self { app, schema, migrations, events, web, accounts, tables })
     }

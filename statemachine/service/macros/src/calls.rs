@@ -9,8 +9,8 @@ use crate::{
     node_calls,
 };
 
-/// Generates the trait `HallCalls` for a service `Hall`, and implements it for the test harness. Its functions have the
-/// types of the service's methods.
+/// Generates the trait `HallCalls` for a service `Hall`, and implements it for the test harness. The trait has a typed
+/// function for each method that tests can call.
 pub(crate) fn calls(methods: &[Method], state: &Type) -> Option<Tokens> {
     let Type::Path(path) = state else { return None };
     let name = &path.path.segments.last()?.ident;
@@ -27,10 +27,10 @@ pub(crate) fn calls(methods: &[Method], state: &Type) -> Option<Tokens> {
     })
 }
 
-/// Returns the signature of a method's function with its documentation, and the whole function.
+/// Returns the documented signature and the definition of the test function that calls `method`.
 ///
-/// The function needs types that serde can both write and read, but a service may have others. The unused lifetime in
-/// its bounds makes the compiler check them only where the function is called.
+/// The function needs to serialise the arguments and deserialise the result, which a service's types may not support.
+/// The unused `for<'a>` in the bounds defers that check to the function's call sites.
 fn function(method: &Method, state: &Type) -> Option<(Tokens, Tokens)> {
     let (name, doc, text) = (&method.name, &method.doc, method.text());
     let mut returns = method.returns.clone();
@@ -46,13 +46,13 @@ fn function(method: &Method, state: &Type) -> Option<(Tokens, Tokens)> {
     };
     let (names, types): (Vec<_>, Vec<_>) = method.arguments.iter().map(|(name, kind)| (name, kind)).unzip();
     let keys = names.iter().map(|name| methods::unraw(name));
-    // Tests can pass string literals for strings.
+    // Accept `impl Into<String>` for `String` arguments, so that tests can pass string literals.
     let is_text = |kind: &Type| methods::is(kind, "String");
     let accepted =
         types.iter().map(|kind| if is_text(kind) { quote!(impl ::core::convert::Into<#kind>) } else { quote!(#kind) });
     let values =
         method.arguments.iter().map(|(name, kind)| if is_text(kind) { quote!(#name.into()) } else { quote!(#name) });
-    // No argument can have the same name, because this one is only visible in the generated code.
+    // Mixed-site hygiene keeps this name from clashing with a method argument called `caller`.
     let caller = Ident::new("caller", Span::mixed_site());
     let signature = quote! {
         fn #name<'caller>(
@@ -77,7 +77,7 @@ fn function(method: &Method, state: &Type) -> Option<(Tokens, Tokens)> {
     Some((quote!(#[doc = #doc] #signature), function))
 }
 
-/// Replaces references by the owned types that serde can read.
+/// Replaces reference types by owned types that serde can deserialise, such as `&str` by `String`.
 struct Owned;
 
 impl VisitMut for Owned {

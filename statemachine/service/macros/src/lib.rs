@@ -173,18 +173,18 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     })
 }
 
-/// Generates the code that reads a method's arguments and calls the method.
+/// Generates the match arm that deserialises a method's arguments, calls the method, and handles its result.
 fn arm(method: &Method, has_tables: bool) -> Tokens {
     let (text, name, cx) = (method.text(), &method.name, method.context());
     let (names, types): (Vec<_>, Vec<_>) = method.arguments.iter().map(|(name, kind)| (name, kind)).unzip();
-    // With this default, a caller can omit `Option` arguments also from an array of arguments.
+    // `#[serde(default)]` lets callers omit `Option` arguments even when they pass the arguments as an array.
     let defaults = types.iter().map(|kind| methods::is(kind, "Option").then(|| quote!(#[serde(default)])));
     let values: Vec<_> = (0..names.len()).map(|i| format_ident!("value_{i}")).collect();
     let call = quote!(self.#name(#cx #(#values),*));
     let refuse = if method.kind == Kind::Request { quote!(refuse) } else { quote!(fail) };
     let answer =
         method.takes_answer.then(|| quote!(let answer = ::service::Answer::read(cx.fetched().unwrap_or_default());));
-    // A query that can't have read a field depends only on the tables that it has read.
+    // A query that can't read the state's fields depends only on the SQL tables that it reads.
     let uses_self = method.uses_self;
     let follow = (has_tables && matches!(method.kind, Kind::Query | Kind::Topics)).then(|| {
         quote! {
@@ -193,7 +193,7 @@ fn arm(method: &Method, has_tables: bool) -> Tokens {
         }
     });
     let answered = match method.kind {
-        // Nobody gets the result. An error undoes the changes of the timer.
+        // A timer has no caller, so its result is discarded. An error rolls back the timer's changes.
         Kind::Timer => quote! {
             #answer
             if let ::core::result::Result::Err(error) = ::service::__private::Returned(#call).result() {
@@ -220,8 +220,8 @@ fn arm(method: &Method, has_tables: bool) -> Tokens {
     }
 }
 
-/// Generates the match arm for the calls of `accounts.js`. It can't clash with a method, as none can be called
-/// `$account`.
+/// Generates the match arm for calls from the browser library `accounts.js`. The name `$account` can't clash with a
+/// method, as it isn't a Rust identifier.
 fn account_arm(field: &Ident, call: &Tokens, refuse: &Tokens) -> Tokens {
     quote! {
         "$account" => {
@@ -256,7 +256,7 @@ fn begin(methods: &[Method], state: &Type) -> Tokens {
     }
 }
 
-/// Generates the type `Timer`, whose variants are the timers that `Context::after` can call.
+/// Generates the enum `Timer`, with a variant for each `#[timer]` method, to be passed to `Context::after`.
 fn timers(methods: &[Method]) -> Option<Tokens> {
     let timers: Vec<_> = methods.iter().filter(|method| method.kind == Kind::Timer).collect();
     let variants = timers.iter().map(|method| {
@@ -284,7 +284,7 @@ fn camel(name: &str) -> String {
     name.split('_').map(capital).collect()
 }
 
-/// Generates the description of a method for clients.
+/// Generates the code that adds a request or query to the service's `Interface`. None for other kinds of methods.
 fn described(method: &Method) -> Option<Tokens> {
     let (text, doc) = (method.text(), &method.doc);
     let kind = match method.kind {

@@ -12,7 +12,7 @@ use quote::quote;
 pub(crate) enum Kind {
     /// `&mut self`: a request of a client, executed by all replicas.
     Request,
-    /// `&self`: a query of a client, answered by one replica.
+    /// `&self`: a client's read-only query, served by one replica.
     Query,
     /// `#[topics]`: a query that decides whether a user may subscribe to a topic.
     Topics,
@@ -20,11 +20,12 @@ pub(crate) enum Kind {
     Init,
     Connected,
     Disconnected,
-    /// `#[webhook]`: takes an HTTP request of another service. `#[webhook(unsigned)]` needs no checked signature.
+    /// `#[webhook]`: handles an HTTP request from another service. `#[webhook(unsigned)]` also accepts requests without
+    /// a verified signature.
     Webhook {
         unsigned: bool,
     },
-    /// `#[logged_in]`: gets the profile of a user who logs in with a provider.
+    /// `#[logged_in]`: receives the profile of a user who logs in with an OpenID Connect provider.
     LoggedIn,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct Method {
     pub(crate) name: Ident,
     pub(crate) doc: String,
     takes_context: bool,
-    /// Whether the method is a timer that gets the answer to a fetch.
+    /// Whether the method is a timer that takes `&Answer`, the response to an outgoing HTTP request.
     pub(crate) takes_answer: bool,
     pub(crate) arguments: Vec<(Ident, Type)>,
     pub(crate) returns: Type,
@@ -58,7 +59,7 @@ impl Method {
         unraw(&self.name)
     }
 
-    /// Returns the code for the arguments that clients don't give: the context and the answer.
+    /// Returns the leading call arguments that the framework supplies: `cx,` and `&answer,`, if the method takes them.
     pub(crate) fn context(&self) -> proc_macro2::TokenStream {
         let (context, answer) = (self.takes_context.then(|| quote!(cx,)), self.takes_answer.then(|| quote!(&answer,)));
         quote!(#context #answer)
@@ -70,7 +71,7 @@ pub(crate) fn unraw(name: &Ident) -> String {
     name.unraw().to_string()
 }
 
-/// Parses the methods, and removes our attributes from them.
+/// Parses the methods of `item`, and strips the marker attributes (`#[timer]` etc.) from them.
 pub(crate) fn methods(item: &mut ItemImpl) -> Result<Vec<Method>> {
     if !item.generics.params.is_empty() || item.trait_.is_some() {
         return Err(Error::new(item.span(), "a service is a type without parameters, and its methods are its own"));
@@ -129,7 +130,7 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
             (Type::Reference(reference), _) if is(&reference.elem, "Context") && arguments.is_empty() => {
                 takes_context = true
             }
-            // No argument of another method can be a reference, so this is no type of the author with the same name.
+            // Ordinary arguments can't be references, so this can't be the author's own type named `Answer`.
             (Type::Reference(reference), _)
                 if kind == Kind::Timer && is(&reference.elem, "Answer") && arguments.is_empty() =>
             {
@@ -194,7 +195,7 @@ fn returns(output: &ReturnType) -> Type {
     kind
 }
 
-/// Replaces `Self` by the state's type, because the arguments are declared in another type.
+/// Replaces `Self` by the state's type, for generated code in which `Self` means another type.
 pub(crate) struct Named<'a>(pub(crate) &'a Type);
 
 impl VisitMut for Named<'_> {
@@ -206,7 +207,7 @@ impl VisitMut for Named<'_> {
     }
 }
 
-/// Gives references the lifetime `'static`, because types outside of a signature need one.
+/// Sets all lifetimes to `'static`, because lifetimes can't be elided outside of a function signature.
 struct Static;
 
 impl VisitMut for Static {

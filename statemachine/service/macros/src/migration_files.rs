@@ -1,23 +1,23 @@
 //! Lists the migrations in a folder, as goose, dbmate, golang-migrate, sqlx, Flyway, Prisma, Drizzle and Diesel name them.
 //!
-//! What may be a migration and isn't understood is an error: skipping it would silently give other tables. The builder
-//! of services in TypeScript uses this file too, so it needs only the standard library.
+//! An unrecognised file that may be a migration is an error, because skipping it would silently produce a different
+//! schema. The TypeScript service builder includes this source file too, so it may use only the standard library.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-/// The endings of files that are never migrations: notes, and what editors and tools leave behind.
+/// Suffixes of files that are never migrations: notes, configuration, and editor or tool leftovers.
 const IGNORED: [&str; 11] = [".md", ".toml", ".lock", ".sum", ".conf", ".bak", ".orig", ".swp", "~", "#", "thumbs.db"];
-/// The endings of files that are no migrations unless their names begin with a number.
+/// Suffixes of files that are ignored unless their names begin with a version number.
 const IGNORED_WITHOUT_NUMBER: [&str; 9] = [".txt", ".json", ".go", ".rs", ".js", ".ts", ".ini", "readme", "license"];
 /// The file in which Drizzle lists its migrations.
 const JOURNAL: &str = "meta/_journal.json";
 
 #[derive(Debug)]
 pub(crate) struct MigrationFile {
-    /// Identifies the migration in a database. It is the version, or a hash if that has several parts.
+    /// Identifies the migration in a database: its version number, or a hash of a multi-part version such as `V1.2`.
     pub(crate) number: u64,
     /// The path within the folder.
     pub(crate) name: String,
@@ -40,7 +40,8 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<MigrationFile>, String> {
         let unnumbered = || format!("the migration {name} needs a number, as in 001_orders.sql");
         found.push((version(&name).ok_or_else(unnumbered)?, name));
     }
-    // D1 numbers its files like 0007_a.sql, but knows them by their names. So two branches may add the same number.
+    // Cloudflare D1 numbers its files like 0007_a.sql, but identifies them by name, so two branches may add the same
+    // number. Break such ties by appending the name to the version.
     let prefixes = Vec::from_iter(found.iter().filter_map(|(_, name)| Some(name.split_once('_')?.0.to_owned())));
     for (version, name) in &mut found {
         let prefix = format!("{:04}", version[0]);
@@ -64,7 +65,7 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<MigrationFile>, String> {
     Ok(found.into_iter().map(file).collect())
 }
 
-/// Fails if Drizzle would run other `files`, or in another order. It follows its journal.
+/// Fails if Drizzle's journal exists and doesn't list exactly `files`, in this order.
 fn check_journal(folder: &Path, files: &[&str]) -> Result<(), String> {
     let Ok(journal) = fs::read_to_string(folder.join(JOURNAL)) else { return Ok(()) };
     let tags = journal.split("\"tag\"").skip(1).filter_map(|rest| rest.split('"').nth(1));
@@ -96,7 +97,7 @@ fn names(folder: &Path) -> Result<Vec<String>, String> {
     Ok(names.filter(|name| !name.starts_with('.')).collect())
 }
 
-/// Returns the file of a migration that is a folder.
+/// Returns the SQL file of a migration that is a folder: `migration.sql` or `up.sql`.
 fn file_in(folder: &Path, name: &str) -> Result<String, String> {
     match &Vec::from_iter(names(folder)?.into_iter().filter(|file| !is_ignored(file)))[..] {
         [file] if ["migration.sql", "up.sql"].iter().any(|known| file.eq_ignore_ascii_case(known)) => Ok(file.clone()),
@@ -114,7 +115,7 @@ fn is_ignored(name: &str) -> bool {
     goes_back || ends_with(&IGNORED) || (ends_with(&IGNORED_WITHOUT_NUMBER) && version(name).is_none())
 }
 
-/// Returns the parts of a migration's version, without zeros at the end.
+/// Parses the version from a migration's name, without trailing zero parts: `V1.2.0__a.sql` gives `[1, 2]`.
 fn version(name: &str) -> Option<Vec<i64>> {
     let digits = |text: &str| text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
     let shape: String = name.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
@@ -139,7 +140,7 @@ fn version(name: &str) -> Option<Vec<i64>> {
     Some(parts)
 }
 
-/// Databases store the result, so this function must never change.
+/// Maps a version to a [`MigrationFile::number`]. Databases store the result, so this function must never change.
 fn number(version: &[i64]) -> u64 {
     if let [only] = version {
         return *only as u64;

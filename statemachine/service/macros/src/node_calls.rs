@@ -45,7 +45,7 @@ pub(crate) fn arm(method: &Method) -> Option<Tokens> {
     })
 }
 
-/// Generates the description of a method for nodes.
+/// Generates the code that adds a `#[webhook]` or `#[logged_in]` method to the service's `Interface`.
 pub(crate) fn described(method: &Method) -> Option<Tokens> {
     let text = method.text();
     match method.kind {

@@ -13,14 +13,14 @@ use super::decode;
 
 /// Format version: the first byte of the content.
 const FORMAT: u8 = 1;
-/// Maximum depth of nested folders. A link to a parent folder would otherwise never end.
+/// Maximum depth of nested folders. Stops the recursion if symlinks form a cycle.
 const DEPTH_MAX: usize = 32;
 
 /// A packed folder.
 pub(crate) struct Packed {
     /// The content of the custom section `rsm_web`.
     pub(crate) bytes: Vec<u8>,
-    /// The packed files, by their paths on the disk.
+    /// The source paths of the packed files.
     pub(crate) files: Vec<PathBuf>,
 }
 
@@ -64,8 +64,9 @@ fn add_folder(packed: &mut Packed, folder: &Path, prefix: &str, depth: usize) ->
     Ok(())
 }
 
-/// Converts the source files of a page to UTF-8, which nodes declare, and browsers expect of modules and JSON. Other
-/// files, such as downloads, stay unchanged. So do files that are UTF-8 already, as a page may check their hashes.
+/// Converts a page's source files to UTF-8, the charset that nodes declare and that browsers expect of JavaScript
+/// modules and JSON. Other files stay unchanged. So do sources that are already UTF-8, as a page may check their
+/// hashes.
 fn to_utf8(name: &str, content: Vec<u8>) -> Vec<u8> {
     let extension = name.rsplit_once('.').unwrap_or_default().1.to_ascii_lowercase();
     let is_source = ["html", "htm", "js", "mjs", "css", "json", "webmanifest"].contains(&&*extension);
@@ -78,7 +79,7 @@ fn to_utf8(name: &str, content: Vec<u8>) -> Vec<u8> {
     content
 }
 
-/// Adds a file, compressed unless that makes it longer.
+/// Appends a file's entry to `bytes`. The content is gzipped only if that makes it smaller.
 fn add_file(bytes: &mut Vec<u8>, name: &str, content: &[u8]) -> Result<(), String> {
     let too_long = |_| format!("{name} is too long");
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());

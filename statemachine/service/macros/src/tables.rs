@@ -11,8 +11,8 @@ use crate::{
     migration_files::{MigrationFile, list},
 };
 
-/// Generates the constant `TABLES`. The compiler builds the module again when one of the files changes. It can't watch
-/// the folder for new ones: that takes a build script. Also returns whether a file may have the mark for steps.
+/// Generates the constant `TABLES`, and returns whether a migration may contain `-- replicator: in steps`. Editing a
+/// migration triggers a rebuild through `include_bytes!`, but detecting new files takes a build script.
 pub(crate) fn definition(folder: &LitStr) -> Result<(Tokens, bool)> {
     let path = Path::new(&env::var("CARGO_MANIFEST_DIR").unwrap_or_default()).join(folder.value());
     let migrations = list(&path).map_err(|why| Error::new(folder.span(), why))?;
@@ -34,7 +34,8 @@ pub(crate) fn definition(folder: &LitStr) -> Result<(Tokens, bool)> {
     Ok((constant, has_steps))
 }
 
-/// Generates the exports that ask for the fuel of the migrations, and name the statement in which fuel has run out.
+/// Generates the wasm exports `rsm_plan`, which requests fuel for the migrations, and `rsm_where`, which names the SQL
+/// statement that ran out of fuel.
 pub(crate) fn exports(state: &syn::Type) -> Tokens {
     quote! {
         #[cfg(target_arch = "wasm32")]
@@ -53,12 +54,12 @@ pub(crate) fn exports(state: &syn::Type) -> Tokens {
     }
 }
 
-/// Whether code may use `self`. Macros that are defined elsewhere can't, unless they get it as an argument.
+/// Whether `code` may use `self`. By hygiene, a macro defined elsewhere can use `self` only if it is passed in.
 pub(crate) fn mentions_self(code: Tokens) -> bool {
     code.into_iter().any(|token| match token {
         TokenTree::Ident(name) => name == "self",
         TokenTree::Group(group) => mentions_self(group.stream()),
-        // A format string can capture it.
+        // A format string can capture `self`.
         TokenTree::Literal(literal) => literal.to_string().contains("{self"),
         TokenTree::Punct(_) => false,
     })
