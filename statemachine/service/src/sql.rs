@@ -28,7 +28,7 @@
 //!
 //! # Transactions
 //!
-//! Each request or timer is one transaction, which an `Err` undoes. A statement that fails has no effect, unless it
+//! Each request or timer is one transaction, which an `Err` rolls back. A statement that fails has no effect, unless it
 //! says `or fail`, and the method may go on. But if SQLite can't undo the statement alone, the request is refused even
 //! if the method handles the error: after `or rollback`, or if the statement has already changed more than 1 MiB of
 //! pages. A violation of a deferred foreign key refuses the request too. Queries can't write.
@@ -40,7 +40,7 @@
 //!
 //! A node evaluates a live query again only after a change of a table that it has read, if the query can't have read
 //! anything else: its body doesn't use `self`, or the state has no fields. Other queries are evaluated after every log
-//! entry, unless they name what they read of the fields by [`depends_on`](crate::depends_on).
+//! entry, unless they declare their dependencies on fields with [`depends_on`](crate::depends_on).
 
 mod backfill_timer;
 mod backfills;
@@ -121,8 +121,8 @@ pub use self::{
 
 /// Creates a [`Query`](crate::sql::Query) from one statement and its parameters, which are borrowed.
 ///
-/// The module prepares all these statements in advance, and `replicator module check` reports those that don't fit the
-/// schema.
+/// The module prepares all these statements in advance, and `replicator module check` reports statements that are
+/// invalid for the schema.
 #[macro_export]
 macro_rules! sql {
     ($text:expr $(, $parameter:expr)* $(,)?) => {{
@@ -159,7 +159,8 @@ pub struct Definition {
     pub migrations: Vec<Migration>,
     /// The statements to prepare in advance.
     pub statements: Vec<StatementText>,
-    /// Whether all `statements` are this service's. A native test may have several services.
+    /// Whether all `statements` belong to this service. False in native tests, where several services share one
+    /// registry.
     pub owns_statements: bool,
 }
 
@@ -172,7 +173,7 @@ pub struct Migration {
     pub sql: Cow<'static, str>,
 }
 
-/// A statement, and its place in the source as `FILE:LINE`.
+/// A SQL statement, and its source location as `FILE:LINE`.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct StatementText {
@@ -182,7 +183,7 @@ pub struct StatementText {
 }
 
 impl Definition {
-    /// Combines migrations, each with its number, name and text, with all uses of [`sql!`](crate::sql!).
+    /// Builds a definition from `(number, name, sql)` migrations and all registered uses of [`sql!`](crate::sql!).
     #[must_use]
     pub fn embedded(migrations: &[(u64, &str, &'static str)]) -> Self {
         #[cfg(target_arch = "wasm32")]
@@ -209,8 +210,8 @@ impl Definition {
         }
     }
 
-    /// Returns the migrations without empty files at the end. An author is still writing these, and couldn't once they
-    /// were applied.
+    /// Returns the migrations without trailing empty files. The author is still writing those files, and couldn't edit
+    /// them once they were applied.
     fn written_migrations(&self) -> &[Migration] {
         let is_written = |migration: &Migration| !migration_text::MigrationText::of(migration).is_empty();
         &self.migrations[..self.migrations.iter().rposition(is_written).map_or(0, |last| last + 1)]

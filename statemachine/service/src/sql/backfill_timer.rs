@@ -1,8 +1,8 @@
-//! Makes the steps of the migrations' [backfills](super::backfills), whenever no timer of the service is due.
+//! Runs the steps (batches of rows) of the migrations' [backfills](super::backfills) whenever no service timer is due.
 //!
-//! Requests wait while a tick runs, and a module can't measure time. So the steps come in *rounds* with a limited
-//! number of SQLite's instructions: a simple update gets about six steps in a round, and one with triggers perhaps a
-//! single one. Only `rsm_backfills` is saved. After a swap the timer begins afresh, and finds its work there.
+//! Requests wait while a tick runs, and a module can't measure time. So steps run in *rounds* with a budget of SQLite
+//! VM instructions: about six steps of a simple update, or perhaps one step with triggers. Only the table
+//! `rsm_backfills` is persistent. After a swap, the timer starts afresh and resumes from that table.
 
 use serde::Serialize;
 
@@ -13,42 +13,42 @@ use super::{
     losses::Losses,
 };
 
-/// A round ends with the step that reaches this many instructions.
+/// Budget of SQLite VM instructions per round. The step that reaches the budget ends the round.
 const ROUND_INSTRUCTIONS: u64 = 150_000;
-/// The least time between two rounds. Timers run at each tick, but also after each answer to a fetch.
+/// Minimum interval between rounds. Needed because timers run after each fetch response as well as at each tick.
 const ROUND_PAUSE_US: u64 = 250_000;
-/// The time after which a failed step is tried again.
+/// Delay before a failed step is retried.
 const RETRY_US: u64 = 10_000_000;
 
-/// The serialised fields are for operators, and count from the last swap.
+/// Paces the backfill steps. The serialised fields are progress statistics for operators, counted since the last swap.
 #[derive(Default, Serialize)]
 pub(super) struct BackfillTimer {
-    /// How many rows the steps have visited. The last step of a statement counts in full.
+    /// Estimated number of rows visited. A statement's last, partial step counts as a full step.
     visited: u64,
     changes: u64,
-    /// Why the last step has failed.
+    /// The error of the last step, if it failed.
     failure: Option<String>,
     #[serde(skip)]
     is_idle: bool,
-    /// How often the steps of the current statement were halved, for lack of fuel.
+    /// How often the current statement's step size was halved after running out of fuel.
     #[serde(skip)]
     halvings: u32,
-    /// The instructions of the current round.
+    /// SQLite VM instructions executed in the current round.
     #[serde(skip)]
     instructions: u64,
-    /// When the last round has ended.
+    /// Log time at which the last round ended.
     #[serde(skip)]
     ended_us: i64,
 }
 
 impl BackfillTimer {
     pub(super) fn is_due(&self, now_us: i64) -> bool {
-        // The log's time can be set back.
+        // Use `abs_diff`, because the log time can jump backwards.
         !self.is_idle
             && now_us.abs_diff(self.ended_us) >= if self.failure.is_some() { RETRY_US } else { ROUND_PAUSE_US }
     }
 
-    /// Makes a step, and returns the place of its statement. None if all statements have ended.
+    /// Runs one step, and returns the `FILE:LINE` of its statement. None if all backfills have finished.
     pub(super) fn step(&mut self, database: &Database, now_us: i64) -> Result<Option<String>> {
         let Some(backfill) = backfills::unfinished(&database.connection)?.into_iter().next() else {
             self.is_idle = true;
@@ -70,7 +70,8 @@ impl BackfillTimer {
         Ok(Some(backfill.place))
     }
 
-    /// Notes that the host has undone a step. Returns whether the backfill has just come to a stop.
+    /// Records that the host has rolled back a step. After an out-of-fuel trap, halves the step size if possible.
+    /// Returns true if the backfill has newly stalled.
     pub(super) fn fail(&mut self, reason: &str, now_us: i64) -> bool {
         self.ended_us = now_us;
         if reason.contains("out of fuel") && STEP_ROWS >> self.halvings > 1 {
@@ -80,7 +81,8 @@ impl BackfillTimer {
         self.failure.replace(reason.trim_start_matches("refused: ").to_owned()).is_none()
     }
 
-    /// Call this after an operator's request, which may have mended the data, or imported a backfill.
+    /// Resumes an idle or stalled timer. Call this after an operator's request, which may have repaired the data or
+    /// imported a backfill.
     pub(super) fn wake(&mut self) {
         (self.is_idle, self.failure) = (false, None);
     }

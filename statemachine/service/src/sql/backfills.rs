@@ -1,11 +1,12 @@
-//! Keeps the statements that run [in steps](super::steps): those of migrations, and those of operators.
+//! Tracks *backfills*: statements of migrations or operators that run [in steps](super::steps), one batch of rows per
+//! call.
 //!
-//! Each waits in the table `rsm_backfills`, with the keys that it has yet to visit. So it outlasts failovers, swaps and
-//! the operator's tool, and changes of the schema that would alter its result can be refused. The table exists only
-//! meanwhile.
+//! Each unfinished statement is a row of the table `rsm_backfills`, with its remaining key range. So it survives
+//! failovers, swaps and an exit of the operator's CLI, and conflicting schema changes can be rejected. The table exists
+//! only while it has rows.
 //!
-//! A swap makes the first steps of its migrations, which is enough for small tables, and a
-//! [timer](super::backfill_timer) makes the others. The steps of an operator's statement are requests of the tool.
+//! A swap runs the first steps of its migrations, which suffices for small tables, and a [timer](super::backfill_timer)
+//! runs the rest. For an operator's statement, the CLI sends one request per step.
 
 use rusqlite::Connection;
 use serde_json::Value as Json;
@@ -22,12 +23,12 @@ use super::{
 };
 use crate::context::json;
 
-/// How many steps a swap makes for its last migration, besides the last step of each statement.
+/// Number of backfill steps that a swap runs after its last migration, not counting each statement's final step.
 pub(super) const STEPS_IN_SWAP: usize = 2;
 pub(super) const STEP_ROWS: u32 = 2_000;
 
-/// A row's rowid is its negated `id`. A dump or a `vacuum` of an exported file numbers the rowids anew, here as in other
-/// tables, and so an import sees that the rowids in `after` no longer mean the same rows.
+/// Each row has `rowid = -id`. A dump or `vacuum` of an exported file renumbers the rowids of all tables, so an import
+/// can detect from this table that the rowids in `after` are stale.
 const CREATE: &str = "create table if not exists rsm_backfills (id, number, place, sql, parameters, target, after)";
 const INSERT: &str = "insert into rsm_backfills (rowid, id, number, place, sql, parameters, target, after)
     select -id, id, ?, ?, ?, ?, ?, ? from (select ifnull(max(id), 0) + 1 as id from rsm_backfills)";
@@ -35,19 +36,21 @@ const INSERT: &str = "insert into rsm_backfills (rowid, id, number, place, sql, 
 /// An unfinished statement: a row of `rsm_backfills`.
 pub(super) struct Backfill {
     id: i64,
-    /// The number of the statement's migration. None for the statement of an operator.
+    /// The number of the statement's migration. None for an operator's statement.
     number: Option<i64>,
-    /// How messages name the statement: by its file and line, or by its first words.
+    /// The statement's label in messages: `FILE:LINE`, or its first words.
     pub(super) place: String,
     sql: String,
     /// The values of the statement's parameters, as a JSON array.
     parameters: String,
     target: String,
-    /// [`Progress::after`], or None while earlier statements may still add rows that this one must visit.
+    /// The remaining key range ([`Progress::after`]). None until the first step, if earlier backfills may still add
+    /// rows to the table.
     after: Option<String>,
 }
 
-/// Adds the statements in steps of a migration that is listed with this `number`. Returns what each will do.
+/// Registers the backfills of `migration`, whose number in `rsm_migrations` is `number`. Returns the table accesses of
+/// each backfill.
 pub(super) fn add_all(connection: &Connection, number: u64, migration: &Migration) -> Result<Vec<Seen>> {
     let text = MigrationText::of(migration).in_steps;
     let added = script::statements(&text).map(|(start, sql)| {
@@ -94,7 +97,7 @@ impl Backfill {
         Seen::during(|| connection.prepare(&self.sql)).1
     }
 
-    /// Returns an error that says `what` of this statement, and how to finish it or give it up.
+    /// Returns the error `{place} {what}`, followed by advice on how to finish or abandon this statement.
     fn obstacle(&self, what: &str) -> Error {
         let finish = match self.number {
             Some(_) => "wait for it with `replicator sql --write --resume`",
@@ -104,7 +107,8 @@ impl Backfill {
         Error::new(format!("{place} {what}: {finish}, or give it up by `delete from rsm_backfills where id = {id}`"))
     }
 
-    /// Makes the next step, and notes where the one after it begins.
+    /// Runs the next step over up to `rows` rows. Then saves the remaining key range, or removes the finished
+    /// statement.
     pub(super) fn step(&self, database: &Database, rows: u32, losses: Losses) -> Result<Progress> {
         let Self { id, place, sql, after, .. } = self;
         let connection = &*database.connection;
@@ -126,7 +130,7 @@ impl Backfill {
     }
 }
 
-/// Removes the statements with this `value` in a `column`, and the table with the last one.
+/// Deletes the backfills with `column = value`, and drops `rsm_backfills` if that empties it.
 pub(super) fn remove(connection: &Connection, column: &str, value: i64) -> Result<()> {
     let delete = || connection.execute(&format!("delete from rsm_backfills where {column} = ?"), [value]);
     let count = all(connection)?.len();
@@ -150,19 +154,19 @@ fn of_operators(connection: &Connection) -> Result<Vec<Backfill>> {
     Ok(all(connection)?.into_iter().filter(|backfill| backfill.number.is_none()).collect())
 }
 
-/// Describes each unfinished statement of an operator.
+/// Returns a message for each unfinished statement of an operator.
 pub(super) fn describe_interrupted(connection: &Connection) -> Result<Vec<String>> {
     Ok(of_operators(connection)?.iter().map(|backfill| backfill.obstacle("is unfinished").into()).collect())
 }
 
-/// Fails if a migration would see an operator's statement half done.
+/// Fails if an operator's statement is unfinished, because a migration would see its partial result.
 pub(super) fn check_operators_finished(connection: &Connection) -> Result<()> {
     of_operators(connection)?
         .first()
         .map_or(Ok(()), |it| Err(it.obstacle("is unfinished in this database, so no migration can run")))
 }
 
-/// Fails if the file of an unfinished statement no longer has it.
+/// Fails if an unfinished statement was edited in, or removed from, its migration file in `own`.
 pub(super) fn check_unedited(connection: &Connection, own: &[Migration]) -> Result<()> {
     let is_edited = |backfill: &&Backfill| {
         let text = own.iter().find(|it| Some(it.number as i64) == backfill.number).map(MigrationText::of);
@@ -184,7 +188,8 @@ pub(super) fn check_unused(connection: &Connection, table: &str) -> Result<()> {
     reader.map_or(Ok(()), |it| Err(it.obstacle(&format!("is still reading {table}"))))
 }
 
-/// Whether the statement `sql` may read `table`. What SQLite has `seen` of it lacks some joined tables.
+/// Whether the statement `sql` may read `table`. Also searches the text, because the authorizer's record `seen` misses
+/// some joined tables.
 fn reads(sql: &str, seen: &Seen, table: &str) -> bool {
     seen.read.contains(table) || script::has_name(script::tokens(sql), table)
 }
@@ -201,13 +206,13 @@ pub(super) fn check_schema_change(connection: &Connection, sql: &str, seen: &See
     Ok(())
 }
 
-/// Makes a step of the first unfinished statement of the migrations, if there is one.
+/// Runs one step of the migrations' first unfinished statement, if any.
 pub(super) fn step(database: &Database, rows: u32, losses: Losses) -> Result<Progress> {
     let unfinished = unfinished(&database.connection)?;
     unfinished.first().map_or_else(|| Ok(Progress::default()), |first| first.step(database, rows, losses))
 }
 
-/// Makes the first step of an operator's statement, or the next one if the operator `resumes` it.
+/// Runs the first step of an operator's statement, or its next step if `resumes` is true.
 pub(super) fn step_for_operator(
     database: &Database,
     (sql, values): (&str, Vec<Json>),
@@ -243,8 +248,9 @@ pub(super) fn step_for_operator(
     Ok(progress)
 }
 
-/// Fails if a `new` statement and an `unfinished` one would see each other's changes in some rows, and not in others. The
-/// new one may be a correction, which must begin where the other has stopped.
+/// Fails if the `new` statement and the `unfinished` statement conflict on a table, so that one would see the other's
+/// changes in only some rows. For an operator's statement, the error names the remaining key range, where a corrected
+/// statement must resume.
 fn check_apart(connection: &Connection, (sql, new): (&str, &Seen), unfinished: &Backfill) -> Result<()> {
     let old = unfinished.seen(connection);
     let (old_changes, new_changes) = (old.written(), new.written());
@@ -262,7 +268,8 @@ fn check_apart(connection: &Connection, (sql, new): (&str, &Seen), unfinished: &
     })
 }
 
-/// Makes up to `steps` steps between two migrations. They have foreign keys, like the steps after the swap.
+/// Runs up to `steps` backfill steps during a swap, not counting each statement's final step. Foreign keys are
+/// enforced, as in the steps after the swap.
 pub(super) fn advance(database: &Database, mut steps: usize) -> Result<()> {
     while steps > 0 && !unfinished(&database.connection)?.is_empty() {
         database.set_foreign_keys(true)?;

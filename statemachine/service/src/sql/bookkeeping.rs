@@ -1,4 +1,4 @@
-//! Reads the table in which another tool has listed the migrations of an imported file.
+//! Reads the history table in which another migration tool has recorded the migrations of an imported database.
 //!
 //! For example, the versions 1 and 2 in goose's `goose_db_version` stand for `001_a.sql` and `002_b.sql`.
 
@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Migration;
 
-/// What the entries of a tool's table are.
+/// How a tool's history table identifies the applied migrations.
 #[derive(Clone, Copy)]
 enum Entries {
     /// The name or version of each migration.
@@ -18,7 +18,8 @@ enum Entries {
     Hashes,
 }
 
-/// Each table, with the expressions for an entry and for its success, and the condition for the rows that count.
+/// The known history tables: table name, SQL expressions for an entry and for its success, row filter, and kind of
+/// entries.
 const TABLES: [(&str, &str, &str, &str, Entries); 10] = [
     ("_sqlx_migrations", "version", "success", "1", Entries::Each),
     ("_prisma_migrations", "migration_name", "finished_at not null", "rolled_back_at is null", Entries::Each),
@@ -31,30 +32,30 @@ const TABLES: [(&str, &str, &str, &str, Entries); 10] = [
     ("schema_migrations", "version", "not dirty", "1", Entries::Last), // golang-migrate
     ("schema_migrations", "version", "1", "1", Entries::Each),         // dbmate
 ];
-/// goose begins with a version 0, and may note a step back by a further row.
+/// Row filter for goose, which starts with a version 0, and may record a rollback as an additional row.
 const GOOSE_ROWS: &str =
     "version_id and is_applied and id in (select max(id) from goose_db_version group by version_id)";
 
-/// What a tool's table says.
+/// The applied migrations according to one tool's history table.
 pub(super) struct Bookkeeping {
     pub(super) table: &'static str,
-    /// How many of the module's migrations the file has had, or why the table doesn't tell that.
+    /// How many of the module's migrations were applied to the imported file, or why the table is inconclusive.
     pub(super) count: Result<usize, String>,
 }
 
-/// Whether a tool or this crate lists migrations in a table with this name.
+/// Whether `table` is the migration history table of this crate or of a known tool.
 pub(super) fn is_list(table: &str) -> bool {
     table == "rsm_migrations" || TABLES.iter().any(|(name, ..)| *name == table)
 }
 
-/// Reads the known tables that have entries. A file has several if its application has changed its tool.
+/// Reads all known, non-empty history tables. A file has several if its application has switched migration tools.
 pub(super) fn read(file: &Connection, migrations: &[Migration]) -> Vec<Bookkeeping> {
     let mut found = Vec::from_iter(TABLES.iter().filter_map(|&(table, entry, success, rows, kind)| {
         let select = format!("select format('%s', {entry}), ({success}) is true from {table} where {rows}");
         let mut select = file.prepare(&select).ok()?;
         let entries: Vec<(String, bool)> =
             select.query_map([], |row| row.try_into()).and_then(Iterator::collect).ok()?;
-        // After files were edited or squashed, their hashes tell nothing.
+        // Ignore a table of hashes that no longer match, as after migration files were edited or squashed.
         let mut hashes = entries.iter().zip(migrations).map(|((hash, _), file)| (hash, sha256(&file.sql)));
         let is_outdated = matches!(kind, Entries::Hashes) && hashes.any(|(listed, own)| *listed != own);
         (!entries.is_empty() && !is_outdated).then(|| Bookkeeping { table, count: count(&entries, kind, migrations) })
@@ -87,7 +88,8 @@ fn count(entries: &[(String, bool)], kind: Entries, migrations: &[Migration]) ->
     }
 }
 
-/// Returns the place of the last migration with this file, folder or version. Diesel's versions lack their dashes.
+/// Returns the index of the last migration whose file name, folder name or version is `entry`. Diesel records versions
+/// without their dashes.
 pub(super) fn find(migrations: &[Migration], entry: &str) -> Option<usize> {
     let version = entry.parse::<u64>().ok();
     migrations.iter().rposition(|Migration { number, name, .. }| match version {

@@ -1,5 +1,5 @@
-//! The call that is using a database. `sql!` and SQLite's callbacks find it in a variable of the thread, so that native
-//! tests can have any number of databases.
+//! Per-call database state. It is thread-local, so that `sql!` and SQLite's callbacks can find it, and native tests can
+//! have any number of databases.
 
 use std::{
     cell::{Cell, RefCell},
@@ -21,23 +21,25 @@ use crate::context::part;
 pub(super) struct Call {
     database: RefCell<Option<Rc<Database>>>,
     pub(super) is_query: Cell<bool>,
-    /// None in a setup, which asks for the time only if a statement needs it: not every cluster provides it.
+    /// The call's log time. None during an init or restore, which asks the host lazily, because not every cluster
+    /// provides the time there.
     time_us: Cell<Option<i64>>,
-    /// None in a setup, like `time_us`.
+    /// The seed for SQL's `random()`. None during an init or restore, which asks the host lazily.
     seed: Cell<Option<[u8; 32]>>,
-    /// The generator of `random()`, once it was used.
+    /// The generator behind SQL's `random()`, created on first use.
     random: RefCell<Option<ChaCha12Rng>>,
-    /// Who has written the statements that are being prepared.
+    /// The author of the statements being prepared, which selects the authorizer's rules.
     pub(super) author: Cell<Author>,
-    /// Collects what the statements that are being prepared do, if anybody wants to know.
+    /// Collects the table accesses of the statements being prepared, within [`Seen::during`].
     pub(super) seen: RefCell<Option<Seen>>,
-    /// Why the rules have denied the last statement.
+    /// The reason why the authorizer denied the last statement.
     pub(super) denial: Cell<Option<&'static str>>,
     /// Whether a statement may have changed the schema, or anything else that prepared statements depend on.
     pub(super) has_changed_schema: Cell<bool>,
-    /// Whether SQLite has needed a part of the journal that was dropped. Only the host can undo the call then.
+    /// Whether SQLite has tried to read a discarded part of the rollback journal. Only the host can then roll back the
+    /// call.
     pub(super) has_lost_journal: Cell<bool>,
-    /// Whether a script may go back to a savepoint, and so needs the whole journal.
+    /// Whether the running script may roll back to a savepoint, and so needs the whole journal.
     pub(super) keeps_journal: Cell<bool>,
     /// The error after which the transaction must not be committed.
     pub(super) fatal_error: RefCell<Option<Error>>,
@@ -62,11 +64,11 @@ keeps_journal: Cell::new(false),
     };
 }
 
-/// The time during which a call can use the database.
+/// A guard for one call's use of the database. Dropping it deselects the database.
 pub(crate) struct Scope(());
 
 impl Scope {
-    /// Begins the call for a log entry. Its random numbers differ from those of `Context::random`.
+    /// Begins the call for a log entry. The seed differs from the seed of `Context::random`.
     pub(super) fn of_entry(entry: &Entry) -> Self {
         let mut seed = [0; 32];
         seed[..16].copy_from_slice(&entry.seed);
@@ -107,7 +109,8 @@ impl Drop for Scope {
     }
 }
 
-/// Forbids writes until it is dropped. Clients can send a query as a request, and even then it mustn't write.
+/// A guard that forbids writes until it is dropped. A query method must not write even if a client sends it as a
+/// request.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct ReadOnly {
@@ -130,7 +133,7 @@ impl Drop for ReadOnly {
 
 /// Sets the database that the current call uses.
 pub(super) fn select(database: Option<Rc<Database>>) {
-    // Closing a database runs callbacks, so it is dropped only after the variable is released.
+    // Closing a database runs callbacks, so drop the old database only after the `RefCell` borrow has ended.
     drop(CALL.with(|call| call.database.replace(database)));
 }
 
@@ -156,7 +159,7 @@ pub(super) fn is_query() -> bool {
     CALL.with(|call| call.is_query.get())
 }
 
-/// Runs `prepare` under the rules for this author.
+/// Runs `prepare` with the authorizer rules for `author`.
 pub(super) fn written_by<T>(author: Author, prepare: impl FnOnce() -> T) -> T {
     let before = CALL.with(|call| call.author.replace(author));
     let result = prepare();
@@ -173,8 +176,9 @@ pub(super) fn fill_randomly(bytes: &mut [u8]) {
     });
 }
 
-/// Returns a random number that is the same throughout the call. None in a setup.
-pub(super) fn lot() -> Option<u64> {
+/// Returns the first 8 bytes of the call's random seed, without advancing its generator. None during an init or
+/// restore.
+pub(super) fn seed_bits() -> Option<u64> {
     CALL.with(|call| call.seed.get()?.first_chunk().copied()).map(u64::from_le_bytes)
 }
 

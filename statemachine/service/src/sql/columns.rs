@@ -15,12 +15,12 @@ pub enum RowUse {
     Unknown,
     /// Each column becomes a property.
     AllColumns,
-    /// The names of the fields, each with whether it is certainly required.
+    /// Rows are read into a struct. Holds each field's name, and whether the field is known to be required.
     Fields(Vec<(String, bool)>),
 }
 
 impl RowUse {
-    /// Checks that rows with these columns can be read so.
+    /// Checks that rows with these `columns` can be read in this way.
     ///
     /// # Errors
     /// As [`find_column`].
@@ -34,10 +34,11 @@ impl RowUse {
     }
 }
 
-/// Returns the place of the column with a field's name, or else of one with a similar name.
+/// Returns the index of the column for `field`. Tries an exact match, then a case-insensitive match, then
+/// [`is_similar`].
 ///
 /// # Errors
-/// If two columns fit equally, or if a required field has none.
+/// If two columns match equally well, or if no column matches a required field.
 #[doc(hidden)]
 pub fn find_column(columns: &[&str], field: &str, is_required: bool) -> Result<Option<usize>> {
     for fits in [<str as PartialEq>::eq, str::eq_ignore_ascii_case, is_similar] {
@@ -67,7 +68,8 @@ pub fn is_similar(one: &str, other: &str) -> bool {
     leading_underscores(one) == leading_underscores(other) && letters(one).eq(letters(other))
 }
 
-/// Returns the JSON in a text or in a blob with SQLite's JSONB, in a form that serde reads. None for other values.
+/// Returns the JSON text of a text value or JSONB blob, with lone surrogates replaced so that serde accepts it. None
+/// for other values.
 #[doc(hidden)]
 #[must_use]
 pub fn json_text(value: rusqlite::types::ValueRef<'_>) -> Option<Cow<'_, [u8]>> {

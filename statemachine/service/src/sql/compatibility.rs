@@ -1,4 +1,5 @@
-//! Tells whether versions without a migration can still use the database: they can if it has only added something.
+//! Decides whether a migration is backward compatible, that is, purely additive, so that module versions without it can
+//! still use the database.
 //!
 //! Only the tables that the migration touches are compared, so its cost doesn't grow with the schema.
 
@@ -12,9 +13,9 @@ use super::{
     schema::{self, Column},
 };
 
-/// What one migration has done so far. All names are in lower case.
+/// The tables and columns that one migration has changed so far. All names are in lower case.
 pub(super) struct Compatibility {
-    /// The tables and views from before the migration that it hasn't touched.
+    /// The pre-existing tables and views that the migration hasn't touched yet.
     untouched: BTreeSet<String>,
     touched: BTreeMap<String, OldTable>,
     updated: BTreeSet<(String, String)>,
@@ -32,10 +33,10 @@ impl Compatibility {
         Ok(Self { untouched: schema::names(connection)?, touched, updated, deleted })
     }
 
-    /// Call this before a statement runs.
+    /// Records the old columns of the tables that a statement will touch. Call this before the statement runs.
     pub(super) fn expect(&mut self, connection: &Connection, seen: &Seen) -> Result<()> {
         for name in seen.touched().filter_map(|name| self.untouched.take(name)) {
-            // The columns of a view are unknown if a table of it is gone.
+            // A view's columns can't be determined if one of its tables was dropped.
             let columns = schema::columns(connection, &name).unwrap_or_default();
             let is_ordinary = schema::is_ordinary(connection, &name)?;
             self.touched.insert(name, OldTable { columns, is_ordinary });
@@ -45,7 +46,7 @@ impl Compatibility {
         Ok(())
     }
 
-    /// Returns why earlier versions can't use the database any more, if they can't.
+    /// Returns the reason why the migration isn't backward compatible, or None if it is.
     pub(super) fn find_break(&self, connection: &Connection) -> Result<Option<String>> {
         let names = schema::names(connection)?;
         if let Some(name) = self.touched.keys().chain(&self.untouched).find(|name| !names.contains(*name)) {

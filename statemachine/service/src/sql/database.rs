@@ -1,7 +1,7 @@
 //! A connection to a module's database, and its transactions.
 //!
-//! Each call that writes has a transaction. SQLite's own may outlast it, and serve the next calls too. Between calls it is
-//! *idle*: the file has all its changes ([`in_place`]).
+//! Each call that writes has a logical transaction. The underlying SQLite transaction may stay open and serve later
+//! calls too. Between calls, that transaction is *idle*: all its changes are already in the file (see [`in_place`]).
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -23,8 +23,8 @@ use super::{
     vfs::{self, File},
 };
 
-/// With an exclusive lock, a transaction neither checks the file's header nor counts itself in it. Only writes use the
-/// page cache. It is small, so that they touch few pages of the memory.
+/// With an exclusive lock, a transaction neither rereads the file header nor increments its change counter. Only writes
+/// use the page cache, which is small so that they dirty few wasm memory pages.
 const SETTINGS: &str = "pragma locking_mode = exclusive; pragma page_size = 4096; pragma journal_mode = persist;
     pragma synchronous = off; pragma secure_delete = on; pragma cache_size = 100; pragma mmap_size = 4294967296;
     pragma foreign_keys = on;";
@@ -40,11 +40,11 @@ pub(super) struct Database {
     pub(super) file: File,
     /// Whether the current call has a transaction.
     has_begun: Cell<bool>,
-    /// How many rows the connection had changed before the current call.
+    /// The connection's `total_changes` before the current call.
     earlier_changes: Cell<u64>,
     /// Whether a script has asked for a `vacuum`, which must wait for the end of the transaction.
     wants_vacuum: Cell<bool>,
-    /// The argument of the connection's update hook.
+    /// The context pointer of the connection's update hook, kept alive here.
     pub(super) changed_rows: OnceCell<Rc<ChangedRows>>,
 }
 
@@ -57,7 +57,7 @@ impl Database {
         functions::native::remove_virtual_tables(&connection);
         connection.execute_batch(SETTINGS)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
-        // Otherwise a wrong column in double quotes is a string.
+        // Otherwise SQLite treats a misspelt, double-quoted column name as a string literal.
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
         functions::register(&connection)?;
         connection.authorizer(Some(rules::authorize))?;
@@ -102,13 +102,14 @@ impl Database {
         self.has_begun.get()
     }
 
-    /// Commits the call's transaction, if it has one, and SQLite's. After an error, the call must be undone.
+    /// Commits the call's transaction, if any, and SQLite's underlying transaction. After an error, the call must be
+    /// rolled back.
     pub(super) fn commit(&self) -> Result<()> {
         self.commit_call()?;
         self.end_idle_transaction()
     }
 
-    /// Like [`Self::commit`], but may leave SQLite's transaction idle.
+    /// Like [`Self::commit`], but may only flush SQLite's transaction, and leave it open for the next call.
     pub(super) fn commit_call(&self) -> Result<()> {
         fatal_error()?;
         if CALL.with(|call| call.has_lost_journal.get()) {
@@ -126,8 +127,8 @@ impl Database {
         Ok(())
     }
 
-    /// Ends SQLite's transaction if it is idle. Call this before statements that may write without [`Self::begin`]: they
-    /// must commit by themselves, which fails in a query.
+    /// Commits SQLite's transaction if an earlier call left it open. Call this before statements that may write without
+    /// [`Self::begin`]: they then autocommit, which the commit hook rejects in a query.
     pub(super) fn end_idle_transaction(&self) -> Result<()> {
         if !self.has_begun.get() && !self.connection.is_autocommit() {
             let was_query = CALL.with(|call| call.is_query.replace(false));
@@ -138,12 +139,12 @@ impl Database {
         Ok(())
     }
 
-    /// Runs statements of the framework, which the rules don't restrict.
+    /// Runs the framework's own statements, bypassing the authorizer's rules.
     pub(super) fn execute_own(&self, sql: &str) -> Result<()> {
         Ok(call::written_by(Author::Framework, || self.connection.execute_batch(sql))?)
     }
 
-    /// Turns foreign keys off for the rest of the call. The caller checks them with the result.
+    /// Turns foreign keys off for the rest of the call. The caller must check them with the returned [`Orphans`].
     pub(super) fn suspend_foreign_keys(&self) -> Result<Orphans> {
         self.set_foreign_keys(false)?;
         Orphans::new(&self.connection)
@@ -158,8 +159,8 @@ impl Database {
         Ok(())
     }
 
-    /// Returns whether a script's statement is a `vacuum`, which is put off until [`Self::file_for_next_connection`].
-    pub(super) fn puts_off(&self, sql: &str) -> bool {
+    /// If `sql` is a `vacuum` outside a query, defers it until [`Self::file_for_next_connection`], and returns true.
+    pub(super) fn defer_vacuum(&self, sql: &str) -> bool {
         let is_vacuum = script::begins_with(sql, &["vacuum"]) && !script::has_word(sql, "into") && !call::is_query();
         if is_vacuum {
             self.wants_vacuum.set(true);
@@ -168,8 +169,8 @@ impl Database {
         is_vacuum
     }
 
-    /// Returns the file, or a compact copy if a script has asked for that. Unlike a vacuum in place, the copy keeps
-    /// all rowids, and needs no journal.
+    /// Returns the database file, or a compacted copy if a script has requested a `vacuum`. Unlike an in-place vacuum,
+    /// the copy keeps all rowids and needs no journal.
     pub(super) fn file_for_next_connection(&self) -> Result<File> {
         if !self.wants_vacuum.get() {
             return Ok(self.file.clone());
@@ -185,12 +186,13 @@ impl Database {
         })
     }
 
-    /// Runs statements of the application, whose errors it may handle. Notes if the transaction can't go on after them.
+    /// Runs application statements, whose errors the application may handle. If SQLite has rolled back the transaction
+    /// or needed a discarded part of the journal, prevents the call's commit.
     pub(super) fn guard<T>(&self, run: impl FnOnce() -> Result<T>) -> Result<T> {
         let result = run();
         if let Err(error) = &result {
             trap_without_memory(error);
-            // After it has found a damaged page, SQLite refuses all writes until the transaction ends.
+            // After detecting a corrupt page, SQLite rejects all writes until the transaction ends.
             let _ = self.end_idle_transaction();
         }
         if (self.has_begun.get() && self.connection.is_autocommit()) || CALL.with(|call| call.has_lost_journal.get()) {
@@ -200,7 +202,8 @@ impl Database {
         result
     }
 
-    /// Runs one statement. Returns how many rows it has changed itself, without those of triggers and foreign keys.
+    /// Runs one statement. Returns the number of rows that it changed directly, excluding triggers and foreign key
+    /// actions.
     pub(super) fn count_changes(&self, run: impl FnOnce() -> Result<()>) -> Result<u64> {
         let before = self.connection.total_changes();
         run()?;
@@ -223,7 +226,8 @@ pub(super) fn fatal_error() -> Result<()> {
     CALL.with(|call| call.fatal_error.borrow().clone()).map_or(Ok(()), Err)
 }
 
-/// Traps if the memory is full, as after any failed allocation. So the host reports it, and retries a timer later.
+/// Traps if `error` means out of memory, as a failed allocation would. The host then reports the cause, and retries a
+/// timer later.
 pub(super) fn trap_without_memory(error: &Error) {
     if cfg!(target_arch = "wasm32") && error.lacks_memory {
         std::process::abort();

@@ -1,7 +1,7 @@
 //! Names the tables that a statement reads and writes as [parts of the state](statemachine::parts), for live queries.
 //!
-//! The result depends only on the statement and the schema. It is part of a request's output, so it must be the same
-//! after a swap.
+//! The dependencies are part of a request's output, which a swap must not change. So they are a function of only the
+//! statement and the schema.
 
 use std::collections::BTreeSet;
 
@@ -14,26 +14,26 @@ use super::{
     schema::{self, quoted},
 };
 
-/// The part that stands for all tables. It changes if nobody knows which of them have changed.
+/// The dependency key for all tables. It is marked as changed when the written tables are unknown.
 const ALL_TABLES: &str = "$tables";
 /// Table-valued functions that only read their arguments.
 const PURE_FUNCTIONS: [&str; 4] = ["json_each", "json_tree", "jsonb_each", "jsonb_tree"];
-/// Maximum depth of full-text indexes that have other ones as their content.
+/// Maximum nesting of full-text indexes whose content table is another full-text index.
 const DEPTH_MAX: usize = 4;
 
-/// Says that the current query reads nothing but tables.
+/// Declares that the current query reads only SQL tables, so that a live query is re-evaluated only when they change.
 pub fn follow_tables() {
     depends_on(ALL_TABLES);
 }
 
-/// Says that the current call may read or write any table.
+/// Declares that the current call may read or write any table.
 pub(super) fn announce_anything() {
     depends_on_everything();
     changed(ALL_TABLES);
 }
 
 pub(super) struct Dependencies {
-    /// The parts that a read-only statement reads, or that another one writes. None if they aren't known.
+    /// The dependency keys of the tables that the statement writes or, if it is read-only, reads. None if unknown.
     parts: Option<Vec<String>>,
     is_write: bool,
     pub(super) changes_schema: bool,
@@ -42,7 +42,8 @@ pub(super) struct Dependencies {
 impl Dependencies {
     /// Finds the dependencies of `statement`, whose text is `sql`.
     pub(super) fn of(connection: &Connection, sql: &str, statement: &Statement<'_>) -> Self {
-        // This prepares the statement again. The first time, virtual tables may have prepared statements of their own.
+        // Prepare the statement again to record its accesses. The first preparation may also have included statements
+        // of virtual tables.
         let (program, seen) = explain(connection, sql);
         let is_write = !statement.readonly();
         let tables = match is_write {
@@ -53,7 +54,7 @@ impl Dependencies {
         Self { parts, is_write, changes_schema: seen.changes_schema }
     }
 
-    /// Names the parts in the current call's output.
+    /// Declares the statement's reads or writes in the current call's output, for live queries.
     pub(super) fn announce(&self) {
         match (&self.parts, self.is_write) {
             (Some(parts), true) => parts.iter().for_each(|part| changed(part)),
@@ -71,7 +72,8 @@ fn explain<'c>(connection: &'c Connection, sql: &str) -> (Result<Statement<'c>>,
     call::written_by(Author::Inspection, || Seen::during(|| Ok(connection.prepare(&format!("explain {sql}"))?)))
 }
 
-/// Returns the tables that a program opens, or None if it reads something else too.
+/// Returns the tables that the `explain` output `program` opens. None if the statement has inputs that can't be
+/// tracked, such as pragmas.
 fn tables_read(
     connection: &Connection,
     mut program: Statement<'_>,
@@ -89,14 +91,16 @@ fn tables_read(
     }
     let mut tables = BTreeSet::new();
     let mut owner = connection.prepare_cached("select lower(tbl_name) from sqlite_schema where rootpage = ?")?;
-    // The first page is that of the schema.
+    // Page 1 is the root of `sqlite_schema`.
     for page in root_pages.into_iter().filter(|page| *page != 1) {
         tables.insert(owner.query_row([page], |row| row.get::<_, String>(0))?);
     }
-    // The program doesn't name virtual tables, so this counts whether the rules have seen all of them.
+    // The bytecode doesn't name virtual tables. So count the recognised tables that the authorizer reported, and
+    // compare with the number opened.
     let mut understood = PURE_FUNCTIONS.iter().filter(|function| seen.read.contains(**function)).count();
     for table in schema::virtual_tables(connection)? {
-        // A virtual table writes its shadow tables by statements that nobody sees.
+        // Writes to shadow tables bypass the authorizer, so a reader of a shadow table must depend on its virtual
+        // table.
         if tables.iter().any(|name| name.strip_prefix(&table.name).is_some_and(|rest| rest.starts_with('_'))) {
             tables.insert(table.name.clone());
         }

@@ -1,7 +1,7 @@
-//! Removes deleted data from the rows that SQLite keeps for itself: in full-text indexes, R*Trees and statistics.
+//! Removes deleted data from SQLite's internal tables: full-text indexes, R*Trees and statistics.
 //!
-//! This runs before the snapshot of an erasure, in a copy of the module that the host drops afterwards. So the data
-//! never gets into the memory of the new instance. [`traces`](super::traces) then clears what is outside of all rows.
+//! This runs before the snapshot of a data erasure, in a copy of the module that the host then discards. So the data
+//! never reaches the new instance's memory. [`traces`](super::traces) then clears the bytes outside of all rows.
 
 use rusqlite::{Connection, config::DbConfig};
 
@@ -26,8 +26,8 @@ pub(super) fn clean(file: &File) -> Result<()> {
     for table in schema::virtual_tables(connection)? {
         let cleaned = match table.module.as_str() {
             "fts5" => full_text::rewrite(connection, &table.name),
-            // An imported index of this kind can be neither searched nor updated, so it keeps the words of deleted rows.
-            // sqlite3 can rebuild it from its content. Without content, it is the only copy of its words.
+            // This SQLite lacks FTS3 and FTS4, so an imported index keeps the words of deleted rows. Empty it, as
+            // `sqlite3` can rebuild it from its content. A contentless index stays, as it is the only copy.
             "fts3" | "fts4" if Content::of(connection, &table)? != Some(Content::Absent) => {
                 empty(connection, &table.name, &["_segdir", "_segments"])
             }
@@ -40,7 +40,7 @@ pub(super) fn clean(file: &File) -> Result<()> {
     empty(connection, "sqlite_stat", &["2", "3", "4"])
 }
 
-/// Deletes all rows of the tables with these names, as far as they exist.
+/// Empties each existing table whose name is `prefix` followed by one of `suffixes`.
 fn empty(connection: &Connection, prefix: &str, suffixes: &[&str]) -> Result<()> {
     for table in suffixes.iter().map(|suffix| format!("{prefix}{suffix}")) {
         if connection.prepare("select 1 from sqlite_schema where lower(name) = ?")?.exists([&table])? {
@@ -50,8 +50,8 @@ fn empty(connection: &Connection, prefix: &str, suffixes: &[&str]) -> Result<()>
     Ok(())
 }
 
-/// Clears each node of an R*Tree after its last cell. A node has a fixed size, and begins with two bytes each for the
-/// tree's depth and the number of cells. A cell has an id of eight bytes, and four for each coordinate.
+/// Zeroes the bytes after the last cell in each R*Tree node. A node has a fixed size, and starts with a 2-byte depth
+/// and a 2-byte cell count. A cell has an 8-byte id, and 4 bytes per coordinate.
 fn clear_unused_cells(connection: &Connection, tree: &str) -> Result<()> {
     let column_count = |table: &str| {
         connection.prepare(&format!("select * from {}", quoted(table))).map(|statement| statement.column_count())

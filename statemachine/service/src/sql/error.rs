@@ -11,7 +11,7 @@ use super::call::CALL;
 /// The result of a statement.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a statement has failed. Clients get it as text, and errors with the same text are equal.
+/// The error of a SQL statement. Clients receive it as a string, and errors with the same message are equal.
 ///
 /// `?` converts it to `String`. For your own error type, implement `From<sql::Error>`.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ pub enum ErrorKind {
     NoRow,
     /// Another row has the same primary key, or the same values in a unique index.
     Unique,
-    /// A row would refer to one that doesn't exist.
+    /// A foreign key constraint has failed.
     ForeignKey,
     /// A column that is `not null` would be null.
     NotNull,
@@ -38,7 +38,7 @@ pub enum ErrorKind {
     Check,
     /// A trigger has called `raise`.
     Raised,
-    /// Any other failure, such as wrong SQL, or a row that doesn't fit its type.
+    /// Any other failure, such as invalid SQL, or a row that can't be converted to the requested type.
     Other,
 }
 
@@ -67,7 +67,7 @@ impl Error {
         Self { lacks_memory: true, ..Self::new(message) }
     }
 
-    /// Puts the place of the failure before the message.
+    /// Prefixes the message with the failure's location.
     pub(super) fn at(self, place: impl fmt::Display) -> Self {
         Self { message: format!("{place}: {}", self.message), ..self }
     }

@@ -1,8 +1,8 @@
-//! Finds out which of a module's migrations an imported file has had.
+//! Determines which of a module's migrations were already applied to an imported database file.
 //!
-//! The migrations run on an empty database. A *point* is a number of migrations, and it *fits* if the schema after them
-//! is that of the file. If `3_cents.sql` only multiplies prices, the points 2 and 3 both fit. Then the file's
-//! [bookkeeping](super::bookkeeping) decides, or else the operator.
+//! The migrations are replayed on an empty database. A *point* is a count of migrations, and it *fits* if the schema
+//! after these migrations equals the file's schema. If `3_cents.sql` only multiplies prices, the points 2 and 3 both
+//! fit. Then the file's [history table](super::bookkeeping) decides, or else the operator.
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
@@ -15,10 +15,10 @@ use super::{
     schema_facts::{FactReader, SchemaFacts, differences},
 };
 
-/// How many differences an error names.
+/// Maximum number of schema differences listed in an error.
 const NAMED_MAX: usize = 3;
 
-/// How an operator names the last migration that a file has had.
+/// The operator's `--applied` argument: the number or name prefix of the last migration applied to the file.
 #[derive(Deserialize)]
 #[serde(untagged)]
 pub(super) enum MigrationName {
@@ -42,28 +42,30 @@ impl MigrationName {
     }
 }
 
-/// What is known of a file. This is the answer to its import.
+/// The migration history of an imported file. Sent as the response to the import.
 #[derive(Serialize)]
 pub(super) struct FileHistory {
-    /// The names of the migrations that the file has had.
+    /// The names of the migrations already applied to the file.
     applied: Vec<String>,
     /// The table of the file that lists these migrations.
     listed_in: Option<&'static str>,
     /// The objects of the file that no migration creates.
     extra: Vec<String>,
-    /// How many of the first migrations must not run, although `rsm_migrations` may lack them.
+    /// Number of leading migrations that count as applied and must not run, although `rsm_migrations` may lack them.
     #[serde(skip)]
     pub(super) assumed: usize,
 }
 
-/// `schemas` has the schema at each point, and `chosen` is the operator's point.
+/// Determines the migration history of `file`. `schemas[n]` is the schema after `n` migrations, and `chosen` is the
+/// number of applied migrations according to the operator.
 pub(super) fn find(
     file: &Connection,
     migrations: &[Migration],
     schemas: &[SchemaFacts],
     chosen: Option<usize>,
 ) -> Result<FileHistory> {
-    // An export has checksums of its migrations, and operators may have changed its schema since.
+    // Trust the `rsm_migrations` of an exported file: it has checksums, and operators may have changed the schema
+    // since.
     let own = migrations::applied(file, migrations).unwrap_or_default();
     if !own.is_empty() && (0..chosen.unwrap_or(0)).all(|place| own.iter().any(|it| it.place == Some(place))) {
         let applied = own.into_iter().map(|applied| applied.name).collect();
@@ -96,7 +98,8 @@ pub(super) fn find(
     })
 }
 
-/// Returns the file's point among the `fitting` ones, of which there is at least one.
+/// Chooses the number of applied migrations from the non-empty candidates `fitting`, using the file's history table
+/// `book` and the operator's choice.
 fn choose(
     migrations: &[Migration],
     fitting: &[usize],

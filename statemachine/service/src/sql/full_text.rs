@@ -1,8 +1,9 @@
 //! Removes the words of deleted rows from full-text indexes.
 //!
-//! An index consists of segments, and a deletion usually only adds a mark to a newer one. With `secure-delete`, the
-//! words leave their segments at once. But not every index has that option, or has always had it. So an erasure
-//! merges all segments into a new one, which also renews the beginnings of words that are the keys of their pages.
+//! An index consists of segments, and a deletion usually only adds a delete marker to a newer segment. With
+//! `secure-delete`, the words leave their segments at once. But not every index has that option, or has always had it.
+//! So an erasure merges all segments into a new segment, which also regenerates the term prefixes that serve as page
+//! keys.
 
 use rusqlite::Connection;
 
@@ -14,9 +15,10 @@ use super::{
 
 /// Id of the row in the shadow table `_data` that lists an index's segments.
 const STRUCTURE_ID: i64 = 10;
-/// Follows the first four bytes of that row if the index has the option `contentless_delete`.
+/// Follows the 4-byte cookie of the structure record if the index has the option `contentless_delete`.
 const TOMBSTONES_MARK: &[u8] = b"\xff\0\0\x01";
-/// How many pages a step of a merge writes. The next step reuses the pages that it has read, so the file hardly grows.
+/// Pages written per incremental merge step. Each step reuses the pages that the previous step freed, so the file
+/// hardly grows.
 const STEP_PAGES: i64 = 32;
 
 /// Sets `secure-delete` for each index that allows it, unless the application has chosen otherwise.
@@ -32,10 +34,11 @@ pub(super) fn delete_words_securely(connection: &Connection) -> Result<()> {
     indexes.try_for_each(|index| set(&index.name).map_err(|error| error.at(&index.name)))
 }
 
-/// Merges all segments of an index into a new one. `connection` must not have used the index yet.
+/// Merges all segments of an FTS5 index into a new segment. `connection` must not have used the index yet.
 ///
-/// `rebuild` needs the texts, which not every index has. `optimize` skips a single segment, and keeps the marks of
-/// deletions unless it writes to the highest level. So this first arranges the segments for a complete merge.
+/// `rebuild` needs the original text, which not every index has. `optimize` skips an index with a single segment, and
+/// keeps delete markers unless it writes to the highest level. So this first edits the structure record to force a
+/// complete merge.
 pub(super) fn rewrite(connection: &Connection, index: &str) -> Result<()> {
     let mut structure = Structure::read(connection, index)?;
     if let [only] = structure.segments[..] {
@@ -62,8 +65,8 @@ struct Structure {
     has_tombstones: bool,
     level_count: u64,
     write_count: u64,
-    /// The oldest first. Each has its id, and its first and last page, which are 0 if it is empty. With tombstones,
-    /// the range of its rows' origins and three counts follow.
+    /// The segments, oldest first. Each has its id and its first and last page (both 0 if it is empty). With
+    /// tombstones, FTS5's origin range and three counts follow.
     segments: Vec<[u64; 8]>,
 }
 
@@ -95,7 +98,7 @@ impl Structure {
         Some(structure)
     }
 
-    /// Encodes the list with all segments in the highest level. There is one level less, as the merge adds one.
+    /// Encodes the structure record with all segments in the highest level. Drops one level, as the merge adds a level.
     fn encode_for_merge(&self) -> Vec<u8> {
         let (level_count, segment_count) = (self.level_count.max(2) - 1, self.segments.len() as u64);
         let mut numbers = vec![level_count, segment_count, self.write_count];

@@ -1,4 +1,5 @@
-//! Replaces the SQL functions whose results would depend on the history of a connection, which a swap ends.
+//! Overrides the SQL functions whose results depend on a connection's history, such as `random()` and `changes()`. A
+//! swap opens a new connection, which must not change any results.
 
 use rusqlite::{Connection, functions::FunctionFlags, limits::Limit};
 
@@ -113,8 +114,8 @@ pub(super) mod native {
         Ok(())
     }
 
-    /// Removes the kinds of virtual tables that modules lack. The connection must not have read the schema yet, or it
-    /// still protects their shadow tables.
+    /// Unregisters the virtual table modules that the wasm build of SQLite lacks. Call this before the connection reads
+    /// the schema, or it still protects their shadow tables.
     pub(in crate::sql) fn remove_virtual_tables(connection: &Connection) {
         for name in [c"dbstat", c"fts3", c"fts4", c"fts4aux", c"fts3tokenize"] {
             // SAFETY: the connection is open, and a null pointer removes the module.

@@ -1,11 +1,14 @@
-//! A hidden twin of a table, which a large import fills in steps, and which then takes the table's place at once.
+//! A hidden staging table (the *twin*), which a large import fills in steps, and which then atomically replaces the
+//! target table.
 //!
-//! The twin has the table's columns, checks and indexes, but no foreign keys, so that requests don't notice it. If the
-//! import adds rows, the twin first gets a copy of the table. SQLite's update hook tells which rows requests change
-//! meanwhile, and each step copies these again. At the end, the two tables and their indexes exchange their root pages.
+//! The twin has the target's columns, checks and indexes, but no foreign keys, so it doesn't affect requests. If the
+//! import appends rows, the target's rows are first copied to the twin. SQLite's update hook reports the rows that
+//! requests change meanwhile, and each step copies these rows again. At the end, the two tables and their indexes
+//! exchange their root pages.
 //!
-//! The hook misses the rows that `replace` or a `delete` without a condition removes. The twin then has more copies than
-//! the table has rows. After such a mismatch or any other error here, the import must run as one request instead.
+//! The hook misses rows removed by `replace` or by a `delete` without a condition. The twin then has more copied rows
+//! than the target has rows. After such a mismatch or any other error here, the import must run as a single request
+//! instead.
 
 use std::{
     cell::RefCell,
@@ -26,7 +29,7 @@ use super::{
 
 pub(super) const NAME: &str = "rsm_import";
 pub(super) const DROP: &str = "drop table if exists rsm_import";
-/// How many rows may change between two steps. This limits the memory of an import whose tool has gone.
+/// Limit on the rows that requests may change between two steps. Bounds the memory of an abandoned import.
 const CHANGED_MAX: usize = 100_000;
 const CHANGED: &str = "other requests have changed too much of the table meanwhile";
 
@@ -38,18 +41,21 @@ pub(super) struct HiddenTable {
     twins: Vec<(String, String)>,
     /// None if the import replaces the table's rows.
     copy: Option<TableCopy>,
-    /// The table's counter for `autoincrement`, if it must not move, because imported rows get the next ids.
+    /// The `autoincrement` counter at the start, if imported rows get the following ids. The counter must then not
+    /// change during the import.
     last_id: Option<i64>,
 }
 
 struct TableCopy {
-    /// Copies the row with a given rowid. None if the table has no rowids, and so must stay empty.
+    /// The SQL that copies one row by rowid to the staging table. None if the table has no rowids, and so must stay
+    /// empty.
     insert: Option<String>,
-    /// The rowids of the twin's rows that are copies, and not imported.
+    /// The rowids of the staging table's rows that were copied from the target, not imported.
     rowids: BTreeSet<i64>,
-    /// The rows from this rowid on aren't copied yet.
+    /// The first rowid that hasn't been copied yet. None when the initial copy is complete.
     next: Option<i64>,
-    /// Whether SQLite chooses the rowids of imported rows, so that they can make room for new rows of the table.
+    /// Whether SQLite assigns the rowids of imported rows, which can then be renumbered if they collide with new rows
+    /// of the target.
     may_move: bool,
     changed: Rc<ChangedRows>,
 }
@@ -61,7 +67,7 @@ pub(super) struct ChangedRows {
 }
 
 impl HiddenTable {
-    /// Creates the twin of `table`, for an import by the statement `insert`.
+    /// Creates the staging table for an import into `table` by the statement `insert`.
     pub(super) fn create(database: &Database, table: &str, insert: &str, replaces: bool) -> Result<Self> {
         let connection = &*database.connection;
         let objects = "select name, sql from sqlite_schema where lower(tbl_name) = ? and rootpage order by type desc";
@@ -91,7 +97,7 @@ impl HiddenTable {
         Ok(Self { table: table.to_owned(), definition: definition(connection, table)?, twins, copy, last_id })
     }
 
-    /// Makes a new connection report the rows that it changes.
+    /// Installs the update hook that tracks changes to the target table. Call this for each new connection.
     pub(super) fn watch(&self, database: &Database) {
         if let Some(TableCopy { changed, .. }) = &self.copy {
             let changed = Rc::as_ptr(database.changed_rows.get_or_init(|| changed.clone()));
@@ -100,7 +106,8 @@ impl HiddenTable {
         }
     }
 
-    /// Copies the changed rows, and up to `rows` further ones. Returns whether the copy is complete.
+    /// Copies the changed rows again, and up to `rows` uncopied rows, to the staging table. Returns whether the copy is
+    /// complete.
     pub(super) fn follow(&mut self, connection: &Connection, rows: u32) -> Result<bool> {
         if definition(connection, &self.table)? != self.definition
             || self.last_id.is_some_and(|id| id != last_id(connection, &self.twins[0].0))
@@ -110,7 +117,8 @@ impl HiddenTable {
         self.copy.as_mut().map_or(Ok(true), |copy| copy.follow(connection, &self.table, rows))
     }
 
-    /// Fails if the complete copy has rows that the table has lost without notice.
+    /// Fails if the row counts of the complete copy and the target differ, as after a deletion that the update hook
+    /// missed.
     pub(super) fn check_copy(&self, connection: &Connection) -> Result<()> {
         let rows = schema::count_rows(connection, &self.table)?;
         if self.copy.as_ref().is_none_or(|copy| copy.rowids.len() as i64 == rows) {
@@ -120,12 +128,12 @@ impl HiddenTable {
         }
     }
 
-    /// Gives the table the twin's rows, and drops the old ones.
+    /// Replaces the target's rows by the staging table's, by exchanging root pages, and drops the old rows.
     pub(super) fn take_place(mut self, database: &Database) -> Result<()> {
         let connection = &*database.connection;
         self.follow(connection, 0)?;
         self.check_copy(connection)?;
-        // Only imported rows count for `autoincrement`: a copied one may have got its id by an update.
+        // Only imported rows may raise the `autoincrement` counter: a copied row may have got its id by an update.
         let lower = connection.prepare("update sqlite_sequence set seq = max(?, 0) where name = ?");
         if let (Ok(mut lower), Some(TableCopy { rowids, insert: Some(_), .. })) = (lower, &self.copy) {
             let mut all = connection.prepare(&format!("select _rowid_ from {NAME} order by 1 desc"))?;
@@ -212,12 +220,12 @@ fn chooses_rowids(connection: &Connection, table: &str, insert: &str) -> Result<
     Ok(!schema::texts(connection, rowid, [table])?.iter().any(is_given))
 }
 
-/// Returns the highest id that a table with `autoincrement` has given, or 0.
+/// Returns the highest id that `autoincrement` has assigned in `table`, or 0.
 fn last_id(connection: &Connection, table: &str) -> i64 {
     connection.query_row("select seq from sqlite_sequence where name = ?", [table], |row| row.get(0)).unwrap_or(0)
 }
 
-/// Makes `table` give no id by `autoincrement` that `other` has given.
+/// Raises the `autoincrement` counter of `table` to at least the counter of `other`.
 fn raise_sequence(connection: &Connection, table: &str, other: &str) -> Result<()> {
     if let last @ 1.. = last_id(connection, table).max(last_id(connection, other)) {
         connection.execute("delete from sqlite_sequence where name = ?", [table])?;

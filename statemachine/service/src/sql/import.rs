@@ -26,16 +26,17 @@ use super::{
     vfs::File,
 };
 
-/// How many answers are kept for repeated requests.
+/// Maximum number of responses kept to deduplicate retried requests.
 const ANSWERS_MAX: usize = 256;
 
-/// The data of the next import. It isn't part of the state, so a swap drops it.
+/// The uploaded data and the progress of the current import. Not part of snapshots, so a swap drops them.
 #[derive(Default)]
 pub(super) struct Staging {
     id: String,
     data: Pages,
     pub(super) progress: ImportProgress,
-    /// The ids and answers of the last imports and steps that have succeeded. Tools repeat a request without an answer.
+    /// The ids and responses of recent successful imports and steps, newest first. The CLI retries a request whose
+    /// response was lost.
     answers: VecDeque<(String, String)>,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct Staging {
 pub(super) struct Stage {
     id: String,
     offset: u64,
-    /// Whether this only frees the data of a failed import, and so must not disturb another one.
+    /// True if this request only frees the data of the failed import `id`. It is ignored if another import has started.
     #[serde(default)]
     is_end: bool,
 }
@@ -52,13 +53,13 @@ pub(super) struct Stage {
 pub(super) struct FileImport {
     id: String,
     bytes: u64,
-    /// The last migration that the file has had, if the operator has named it.
+    /// The last migration already applied to the file, if the operator has named it.
     applied: Option<MigrationName>,
-    /// Whether the rows of the current database may be lost.
+    /// Whether the import may discard the rows of the current database.
     #[serde(default)]
     replace: bool,
-    /// Whether a migration that cascades refuses the import. True by default, as the commands of 0.6 expect no cascade.
-    /// Risks refuse it only if this is given, as those commands have no way to accept them.
+    /// Whether to reject the import if a migration cascades to other tables. Defaults to true, as the 0.6 CLI expects
+    /// no cascades. Migration risks cause a rejection only if this is explicitly true, as that CLI can't accept them.
     refuse_losses: Option<bool>,
 }
 
@@ -83,7 +84,8 @@ impl Staging {
         self.data.write_with_headroom(offset as usize, bytes).map_err(|_| Error::memory_full())
     }
 
-    /// Returns the data of an import, which must be complete.
+    /// Returns the uploaded data and the progress of the import `id`. Fails unless exactly `bytes` bytes are staged for
+    /// it.
     pub(super) fn open(&mut self, id: &str, bytes: u64) -> Result<(&mut Pages, &mut ImportProgress)> {
         let is_complete = id == self.id && self.data.len() as u64 == bytes;
         if is_complete { Ok((&mut self.data, &mut self.progress)) } else { Err(interrupted()) }
@@ -93,7 +95,8 @@ impl Staging {
         self.answers.iter().find(|(finished, _)| finished == id).map(|(_, answer)| answer)
     }
 
-    /// Keeps an answer. The steps of one statement have ids `NAME/N`, and only the last of them is kept.
+    /// Stores a response for deduplication. The steps of one statement have ids `NAME/N`, and only the latest step's
+    /// response is kept.
     pub(super) fn keep_answer(&mut self, id: &str, answer: String) -> String {
         self.answers.retain(|(finished, _)| finished.split('/').next() != id.split('/').next());
         self.answers.truncate(ANSWERS_MAX - 1);
@@ -106,7 +109,8 @@ fn interrupted() -> Error {
     Error::new("data of this import is missing, as after another import, a swap or an erasure: begin it again")
 }
 
-/// Passes the staged data to `import`, unless that has succeeded before. Returns the answer.
+/// Runs `import` on the staged data, and returns its response. If `id` has already succeeded, returns the stored
+/// response instead.
 pub(super) fn once(
     store: &mut Store,
     id: &str,
@@ -122,7 +126,7 @@ pub(super) fn once(
     Ok(store.staging.keep_answer(id, answer))
 }
 
-/// Makes the staged file the database.
+/// Replaces the database by the uploaded file, and runs the migrations that the file lacks.
 pub(super) fn file(
     store: &mut Store,
     FileImport { id, bytes, applied, replace, refuse_losses }: FileImport,
@@ -153,7 +157,8 @@ pub(super) fn file(
     })
 }
 
-/// Checks that no run of a workflow is waiting. It would vanish with its tables, perhaps in the middle of a payment.
+/// Fails if a workflow run is unfinished. The import would drop the run with its tables, perhaps in the middle of a
+/// payment.
 fn check_no_run_waits(store: &Store) -> Result<()> {
     let (connection, waiting) = (&store.database().connection, "select 1 from rsm_runs where ended_ms is null");
     if rules::are_workflow_tables_locked()

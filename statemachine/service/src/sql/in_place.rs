@@ -1,4 +1,5 @@
-//! Spares a request the copies of its pages, and mostly its commit too. `sqlite/in_place.c` explains how.
+//! Lets a request modify database pages in place, without journalling them and usually without a SQLite commit.
+//! `sqlite/in_place.c` explains how.
 //!
 //! Native tests link a plain SQLite, which journals and commits everything, with the same results.
 
@@ -13,15 +14,16 @@ unsafe extern "C" {
     fn module_flush(connection: *mut rusqlite::ffi::sqlite3) -> c_int;
 }
 
-/// Sets whether SQLite journals only what it needs to undo a statement. The rollback of a transaction then damages the
-/// database, so the host must undo the call.
+/// Sets whether SQLite journals only enough to undo a single statement. A transaction rollback then corrupts the
+/// database, so the host must roll back the call.
 #[cfg(target_arch = "wasm32")]
 pub(super) fn skip_journal(is_skipped: bool) {
     // SAFETY: a module has one thread.
     unsafe { module_skips_journal = is_skipped.into() };
 }
 
-/// Puts the changes of the open transaction into the file, and leaves it open. Returns false if they need a commit.
+/// Writes the open transaction's changes to the file, leaving the transaction open. Returns false if they need a real
+/// commit.
 #[cfg(target_arch = "wasm32")]
 pub(super) fn flush(connection: &Connection) -> bool {
     // SAFETY: the connection is open.

@@ -1,15 +1,15 @@
-//! SQLite's rollback journal, of which only the end is kept.
+//! SQLite's rollback journal, as a ring buffer that keeps only the tail.
 //!
-//! The host undoes whole requests, so the journal only serves to undo the last statement. A complete one would need as
-//! much memory as a request deletes, and so nothing large could be deleted from a full memory. Only a script with
-//! `rollback to` gets a complete one.
+//! The host rolls back whole requests, so the journal only has to undo the last statement. A complete journal would
+//! need as much memory as a request deletes, making large deletions impossible when memory is full. Only a script with
+//! `rollback to` gets a complete journal.
 
 use super::{
     call::CALL,
     pages::{MemoryFull, Pages},
 };
 
-/// How much of the journal's end is kept.
+/// Capacity of the ring buffer that holds the journal's tail.
 const KEPT_BYTES: u64 = 1 << 20;
 
 #[derive(Default)]
@@ -24,7 +24,8 @@ impl Journal {
         self.len
     }
 
-    /// Appends `bytes`, or begins anew if `offset` is 0. Without syncs, SQLite writes nowhere else.
+    /// Appends `bytes`, or restarts the journal if `offset` is 0. With `synchronous = off`, SQLite writes at no other
+    /// offsets.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), MemoryFull> {
         if offset == 0 {
             self.is_complete = CALL.with(|call| call.keeps_journal.get());
@@ -38,10 +39,10 @@ impl Journal {
         Ok(())
     }
 
-    /// Copies the bytes at `offset` to `buffer`. Returns how many there were.
+    /// Copies the bytes at `offset` to `buffer`, and returns their count.
     ///
-    /// Dropped bytes read as a page number beyond the database, which SQLite skips. So it still reports why the
-    /// statement has failed, and not an I/O error.
+    /// Discarded bytes read as `0xff`, a page number beyond the database, which SQLite skips. So SQLite still reports
+    /// the statement's original error, not an I/O error.
     pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> usize {
         if !self.is_complete && offset + KEPT_BYTES < self.len {
             CALL.with(|call| call.has_lost_journal.set(true));

@@ -1,4 +1,4 @@
-//! SQL values in the JSON of operators' calls.
+//! Converts SQL values to and from the JSON of operator calls.
 
 use rusqlite::types::{Value, ValueRef};
 use serde::{Serialize, Serializer};
@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 use super::{Error, Result};
 use crate::context::{One, hex};
 
-/// Serialises a value of a result.
+/// Serialises one value of a result row as JSON.
 pub(super) struct Cell<'a>(pub(super) ValueRef<'a>);
 
 impl Serialize for Cell<'_> {

@@ -14,7 +14,8 @@ pub(super) fn initialize() {
     ONCE.call_once(|| {
         #[cfg(target_arch = "wasm32")]
         allocator::install();
-        // SAFETY: this is the only way to replace the C library's `localtime`, and it takes such a function.
+        // SAFETY: this test control, the only way to replace the C library's `localtime`, expects a function of this
+        // type.
         let code = unsafe {
             let replacement: unsafe extern "C" fn(*const c_void, *mut c_void) -> c_int = utc;
             ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, 2 as c_int, replacement);
@@ -44,7 +45,7 @@ unsafe extern "C" fn utc(time: *const c_void, fields: *mut c_void) -> c_int {
     0
 }
 
-/// Lets SQLite use Rust's allocator, so that the module has one heap and one count of its bytes.
+/// Lets SQLite use Rust's allocator, so that the module has a single heap and a single count of allocated bytes.
 #[cfg(target_arch = "wasm32")]
 mod allocator {
     use std::{

@@ -1,7 +1,8 @@
-//! Finds what statements take from tables that they don't name, by foreign keys or triggers.
+//! Detects *losses*: rows or values that a statement removes from other tables, through foreign key actions or
+//! triggers.
 //!
-//! The authorizer tells which tables a statement may change. Their rows are counted before and after it. A loss refuses
-//! the request, so that the tool can name it first, and then send the request again.
+//! The authorizer reports which tables a statement may change, and their rows are counted before and after it. A loss
+//! rejects the request, so that the CLI can show the loss to the operator before sending the request again.
 
 use std::{collections::BTreeMap, mem};
 
@@ -16,18 +17,18 @@ use super::{
     script,
 };
 
-/// Maximum length of a refusal's lines as JSON, so that they fit the panic buffer.
+/// Maximum JSON-encoded length of a rejection's lines, so that they fit the panic buffer.
 const LINES_BYTES_MAX: usize = 3_600;
 
 #[derive(Default)]
 pub(super) struct Losses {
-    /// Whether losses refuse the request.
+    /// Whether losses are counted, and cause the request to be rejected.
     is_watched: bool,
-    /// How many rows each table has lost, or how many values one of its columns.
+    /// Number of rows lost per `(table, None)`, and of values lost per `(table, Some(column))`.
     counts: BTreeMap<(String, Option<String>), i64>,
-    /// Descriptions of the losses of the scripts that have ended.
+    /// Descriptions of the losses of finished scripts, such as `3 rows of orders`.
     lost: Vec<String>,
-    /// Whether the operator hasn't asked for the deletion or update that has caused a loss, as with `drop table`.
+    /// Whether a loss came from an implicit deletion or update, as in `drop table` or `replace`.
     is_unasked: bool,
 }
 
@@ -36,7 +37,7 @@ impl Losses {
         Self { is_watched, ..Self::default() }
     }
 
-    /// Lets `run` execute the statement `sql`, and counts what other tables lose.
+    /// Executes the statement `sql` through `run`, and counts the rows and values that other tables lose.
     pub(super) fn during<T>(
         &mut self,
         connection: &Connection,
@@ -50,7 +51,8 @@ impl Losses {
         let is_unasked = words.iter().any(|word| word == "into" || word == "drop")
             || words.windows(3).any(|three| three == ["update", "or", "replace"]);
         let mut places = Vec::from_iter(seen.deleted.iter().map(|table| (table.clone(), None)));
-        // Counting values reads the whole table, so it is done only for keys that may be reset unasked.
+        // Counting values scans the table, so do it only for foreign keys that an implicit deletion may set to null or
+        // default.
         for (table, column) in seen.updated.iter().filter(|_| is_unasked) {
             let key = "select 1 from pragma_foreign_key_list(?) where lower(\"from\") = ? and on_delete like 'SET %'";
             places.extend(
@@ -69,7 +71,7 @@ impl Losses {
         Ok(result)
     }
 
-    /// Ends a script: what the tables that still exist have lost is described, with this `suffix`.
+    /// Moves the counts of a finished script into `lost`, as descriptions that end with `suffix`. Skips dropped tables.
     pub(super) fn end_script(&mut self, connection: &Connection, suffix: &str) -> Result<()> {
         for ((table, column), count) in mem::take(&mut self.counts) {
             let plural = if count == 1 { "" } else { "s" };
@@ -81,12 +83,13 @@ impl Losses {
         Ok(())
     }
 
-    /// Refuses the request if a table has lost something.
+    /// Rejects the request if a table has lost rows or values.
     pub(super) fn check(&mut self, connection: &Connection) -> Result<()> {
         self.check_with_risks(connection, &[])
     }
 
-    /// Also refuses the request if there are `risks`. One refusal names both, as the tool asks only once.
+    /// Rejects the request if there are losses or `risks`. One rejection lists both, as the CLI asks for confirmation
+    /// only once.
     pub(super) fn check_with_risks(&mut self, connection: &Connection, risks: &[String]) -> Result<()> {
         self.end_script(connection, "")?;
         let lost =
@@ -104,8 +107,8 @@ impl Losses {
     }
 }
 
-/// Counts the rows of a table, or the values of its column other than the default. None for views, virtual tables and
-/// those of SQLite.
+/// Counts a table's rows, or a column's values that are neither null nor the default. None for views, virtual tables
+/// and internal tables.
 fn count(connection: &Connection, (table, column): &(String, Option<String>)) -> Result<Option<i64>> {
     if !schema::is_ordinary(connection, table)? {
         return Ok(None);

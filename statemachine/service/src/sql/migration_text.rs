@@ -1,4 +1,5 @@
-//! Reads the comments by which migration tools divide a file, and the mark for statements that run in steps.
+//! Splits a migration file at the marker comments of migration tools, such as `-- +goose Down`, and at
+//! `-- replicator: in steps`.
 
 use statemachine::TopicId;
 
@@ -8,24 +9,25 @@ use crate::context::hex;
 /// The line that Drizzle generates before the first rebuild of a table in a file.
 const DRIZZLE_REBUILD: &str = "PRAGMA foreign_keys=OFF;--> statement-breakpoint";
 
-/// The parts of a migration. Each keeps the line numbers of the file, and is the same for all line endings: it gets
-/// into the schema, and so into the state.
+/// The sections of a migration. Each section keeps the file's line numbers. Line endings are normalised, because the
+/// text ends up in the schema, and so in the replicated state.
 pub(super) struct MigrationText {
     /// The statements that run in the swap.
     pub(super) up: String,
     /// The statements after `-- replicator: in steps`.
     pub(super) in_steps: String,
-    /// The statements for going back, which never run.
+    /// The statements of the Down section, which never run.
     down: String,
     whole: String,
     uses_environment: bool,
-    /// The checksums of earlier texts, after `-- replicator: replaces`.
+    /// The checksums of earlier versions of this file, from `-- replicator: replaces CHECKSUM` comments.
     replaced: Vec<String>,
-    /// A comment for this crate that it doesn't know.
+    /// The first unrecognised `-- replicator:` comment.
     unknown_mark: Option<String>,
 }
 
-/// Whether a migration has statements that run in steps. Its module then needs the host's calls of timers.
+/// Whether a migration has statements after `-- replicator: in steps`. The host must then call the module's timers,
+/// which run the steps.
 #[must_use]
 pub fn has_steps(migration: &str) -> bool {
     script::tokens(&MigrationText::parse(migration).in_steps).next().is_some()
@@ -60,7 +62,7 @@ impl MigrationText {
                     replaced.push(checksum.to_owned());
                     continue;
                 }
-                // These end a statement that has no semicolon.
+                // These markers end a statement that has no semicolon.
                 ["+goose" | "+migrate", "statementend"] | [">", "statement-breakpoint"] => part,
                 _ => {
                     unknown_mark = unknown_mark
@@ -77,7 +79,8 @@ impl MigrationText {
         append(part, &whole[start..], "");
         let [mut up, in_steps, down] = parts;
         if up.contains(DRIZZLE_REBUILD) {
-            // Drizzle turns the keys on between two rebuilds. Only its own transaction makes that pragma do nothing.
+            // Drizzle turns foreign keys on between two table rebuilds, and relies on its enclosing transaction to make
+            // that pragma a no-op.
             up.insert_str(0, "begin;");
         }
         Self { up, in_steps, down, whole, uses_environment, replaced, unknown_mark }
@@ -96,7 +99,8 @@ impl MigrationText {
         })
     }
 
-    /// Fails if the file's tool would replace placeholders in it, or if it has an unknown mark.
+    /// Fails if the file has an unknown `-- replicator:` comment, sets a pragma that wouldn't persist for its
+    /// backfills, or has placeholders that Flyway or goose would substitute.
     pub(super) fn check(&self, name: &str) -> Result<()> {
         if let Some(mark) = &self.unknown_mark {
             return Err(Error::new(format!("`{mark}` is neither `in steps` nor `replaces CHECKSUM`")));
@@ -114,12 +118,13 @@ impl MigrationText {
         Ok(())
     }
 
-    /// Returns a hash of the text. It is marked if there is a Down part, which earlier SDKs have run too.
+    /// Returns a hash of the file. If the file has a Down section, the suffix ` up` records that only the Up section
+    /// ran: earlier SDKs ran both.
     pub(super) fn checksum(&self) -> String {
         self.unmarked_checksum() + if script::tokens(&self.down).next().is_some() { " up" } else { "" }
     }
 
-    /// Whether a database with this `checksum` has had the migration.
+    /// Whether the stored `checksum` matches this file, or an earlier version that the file replaces.
     pub(super) fn matches(&self, checksum: &str) -> bool {
         self.replaced.iter().chain([&self.unmarked_checksum()]).any(|own| own == checksum.trim_end_matches(" up"))
     }

@@ -1,7 +1,7 @@
-//! Brings a database to the schema of a module. The table `rsm_migrations` lists the migrations that it has had.
+//! Migrates a database to a module's schema. The table `rsm_migrations` lists the applied migrations.
 //!
-//! Each migration begins without foreign keys, as in `sqlite3`: otherwise the rebuild of a table would delete the rows
-//! that refer to it. [`Orphans`] checks the keys.
+//! Each migration starts with foreign keys off, as in `sqlite3`: otherwise rebuilding a table would delete the rows
+//! that refer to it. [`Orphans`] checks the foreign keys afterwards.
 
 use rusqlite::{Connection, ToSql, config::DbConfig, params};
 
@@ -19,31 +19,32 @@ use super::{
     schema, script, statistics, trial_use,
 };
 
-/// `breaks` says why versions without the migration can't use the database any more. It is null if they can.
+/// The column `breaks` holds the reason why a migration isn't backward compatible, or null if it is.
 const CREATE: &str = "create table if not exists rsm_migrations (
   number integer primary key, name text not null, checksum text not null, breaks text
 )";
-/// The value of `breaks` for a migration that has run elsewhere.
+/// The value of `breaks` for a migration that was applied to a file before its import.
 const ASSUMED: &str = "was applied before an import";
-/// Follows the `name` of a migration that the active version lacks. Earlier SDKs couldn't write a further column.
+/// Suffix of the stored `name` of a migration that the active module version lacks. Not a column, because earlier SDKs
+/// couldn't write to a wider table.
 const WITHDRAWN: &str = " (withdrawn)";
-/// Takes the place of [`WITHDRAWN`] if the rollback has dropped an unfinished backfill.
+/// Used instead of [`WITHDRAWN`] if the module rollback dropped an unfinished backfill.
 const INTERRUPTED: &str = " (withdrawn unfinished)";
 
-/// How an import runs migrations. A swap has the default.
+/// Options for running migrations during an import. A swap uses the defaults.
 #[derive(Default)]
 pub(super) struct MigrateOptions<'a> {
-    /// How many of the first migrations are only listed as applied.
+    /// Number of leading migrations that are recorded as applied without being run.
     pub(super) assumed: usize,
     pub(super) refuses_losses: bool,
     pub(super) refuses_risks: bool,
     pub(super) after_each: Option<&'a mut dyn FnMut() -> Result<()>>,
 }
 
-/// What the operator must hear about the migrations of a swap or an import.
+/// Warnings for the operator about the migrations of a swap or import.
 #[derive(Default)]
 pub(super) struct MigrationNotes {
-    /// What may have harmed data, although only its author can tell. Commands treat each risk as a loss.
+    /// Possible harm to data, which only the migration's author can judge. The CLI treats each risk like data loss.
     pub(super) risks: Vec<String>,
     /// `MIGRATION:LINE` of each unfinished backfill that a rollback has dropped.
     pub(super) dropped: Vec<String>,
@@ -56,19 +57,19 @@ impl MigrationNotes {
     }
 }
 
-/// A migration that the database has had.
+/// An applied migration: a row of `rsm_migrations`.
 pub(super) struct Applied {
     number: u64,
     pub(super) name: String,
     checksum: String,
     breaks: Option<String>,
-    /// The migration's place among those of the module, if it has it.
+    /// The migration's index in the module's migrations. None if the module lacks it.
     pub(super) place: Option<usize>,
-    /// [`WITHDRAWN`] or [`INTERRUPTED`], if the last version has lacked the migration.
+    /// [`WITHDRAWN`] or [`INTERRUPTED`], if the previous module version lacked the migration.
     withdrawal: Option<&'static str>,
 }
 
-/// Runs the migrations that the database lacks. After an error, the database must be dropped.
+/// Runs the pending migrations. After an error, the database must be discarded.
 pub(super) fn migrate(
     database: &Database,
     migrations: &[Migration],
@@ -86,7 +87,8 @@ pub(super) fn migrate(
     backfills::check_operators_finished(connection)?;
     let mut runner = Runner::new(database, Some(Orphans::new(connection)?), options.refuses_losses);
     let unusable = find_unusable(database)?;
-    // A later migration may still mend the keys. This is the first one since which they are broken, and their fault.
+    // The first migration since which foreign keys have been violated, and the latest violation. Reported only at the
+    // end, as a later migration may repair the keys.
     let mut broken = None;
     for place in due {
         let (migration, text) = (&migrations[place], MigrationText::of(&migrations[place]));
@@ -117,7 +119,7 @@ pub(super) fn migrate(
     statistics::update_all(database).map(|()| notes)
 }
 
-/// Describes each view that can't be used, and each table with such a trigger.
+/// Returns a message for each view that is invalid, and each table with an invalid trigger.
 fn find_unusable(database: &Database) -> Result<Vec<String>> {
     database.set_foreign_keys(false)?;
     let select = "select distinct lower(tbl_name) from sqlite_schema where type in ('view', 'trigger')";
@@ -128,8 +130,8 @@ fn find_unusable(database: &Database) -> Result<Vec<String>> {
     Ok(schema::texts(&database.connection, select, [])?.iter().filter_map(describe).collect())
 }
 
-/// Drops the backfills of the migrations that this version lacks. Begins anew those of the migrations that the last
-/// version has lacked, as it may have written rows of the old kind.
+/// Handles module rollbacks. Drops the backfills of applied migrations that this version lacks. Restarts the backfills
+/// of migrations that the previous version lacked, as that version may have written rows in the old format.
 fn follow_rollbacks(connection: &Connection, applied: &[Applied], migrations: &[Migration]) -> Result<MigrationNotes> {
     let mut notes = MigrationNotes::default();
     for Applied { number, name, place, checksum, withdrawal, .. } in
@@ -171,14 +173,16 @@ fn write_list(connection: &Connection, sql: &str, values: &[&dyn ToSql]) -> Resu
     Ok(call::written_by(Author::Framework, || connection.execute(sql, values))?)
 }
 
-/// Returns the migrations that the database has had, in the order of the module's `migrations`.
+/// Returns the applied migrations, in the order of the module's `migrations`. Migrations that the module lacks come
+/// last.
 pub(super) fn applied(connection: &Connection, migrations: &[Migration]) -> Result<Vec<Applied>> {
     let mut rows = connection.prepare("select number, name, checksum, breaks from rsm_migrations")?;
     let rows = rows.query_and_then([], |row| {
         let (number, name): (_, String) = (row.get::<_, i64>(0)? as u64, row.get(1)?);
         let withdrawal = [INTERRUPTED, WITHDRAWN].into_iter().find(|mark| name.ends_with(mark));
         let name = name.trim_end_matches(WITHDRAWN).trim_end_matches(INTERRUPTED).to_owned();
-        // A file's number changes when another file gets the same. And earlier SDKs took a date's year for the number.
+        // Fall back to the name: a file's number changes when another file gets the same number, and earlier SDKs used
+        // a date's year as the number.
         let by_name = || migrations.iter().position(|own| own.name == name);
         let place = migrations.iter().position(|own| own.number == number).or_else(by_name);
         Ok(Applied { number, name, checksum: row.get(2)?, breaks: row.get(3)?, place, withdrawal })
@@ -189,7 +193,7 @@ pub(super) fn applied(connection: &Connection, migrations: &[Migration]) -> Resu
 }
 
 impl Applied {
-    /// Returns a warning if an earlier SDK has run this migration's Down part too.
+    /// Returns a warning if an earlier SDK also ran this migration's Down section.
     pub(super) fn warning(&self, migrations: &[Migration]) -> Option<String> {
         let has_run_down = MigrationText::of(&migrations[self.place?]).checksum() == format!("{} up", self.checksum);
         (has_run_down && self.breaks.as_deref() != Some(ASSUMED)).then(|| {
@@ -199,7 +203,8 @@ impl Applied {
     }
 }
 
-/// Returns the indexes in `migrations` of those that must run. Fails if the module doesn't fit the applied ones.
+/// Returns the indexes of the pending `migrations`. Fails if an applied migration was edited, or if the module lacks an
+/// applied migration that isn't backward compatible.
 fn find_due(applied: &[Applied], migrations: &[Migration]) -> Result<Vec<usize>> {
     let mut is_due = vec![true; migrations.len()];
     for Applied { name, checksum, breaks, place, .. } in applied {
@@ -224,7 +229,7 @@ fn find_due(applied: &[Applied], migrations: &[Migration]) -> Result<Vec<usize>>
     Ok((0..migrations.len()).filter(|place| is_due[*place]).collect())
 }
 
-/// Runs a migration. Returns why earlier versions can't use the database any more, if they can't.
+/// Runs a migration. Returns the reason why it isn't backward compatible, or None if it is.
 fn run(
     runner: &mut Runner<'_>,
     migration: &Migration,
@@ -240,7 +245,8 @@ fn run(
         compatibility.expect(connection, seen)?;
         bind(&mut statement, &[])?;
         let changes = database.count_changes(|| database.guard(|| run_to_end(&mut statement)))?;
-        // A pragma chooses only for the later statements, and only if it has taken effect.
+        // An explicit `pragma foreign_keys` silences the cascade warning for later statements, but only if it took
+        // effect.
         may_expect_keys &=
             foreign_keys_setting(sql) != Some(connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?);
         if may_expect_keys
@@ -264,7 +270,8 @@ fn run(
     compatibility.find_break(connection)
 }
 
-/// Returns a table with rows that `sql` would write only with foreign keys. `seen` is what it does without them.
+/// Returns a non-empty table that `sql` would write only with foreign keys on. `seen` holds its accesses with foreign
+/// keys off.
 fn find_skipped_cascade(database: &Database, sql: &str, seen: &Seen) -> Result<Option<String>> {
     if seen.deleted.is_empty() && seen.updated.is_empty() && !script::has_word(sql, "replace") {
         return Ok(None); // Preparing a long `insert` twice would only cost fuel.

@@ -1,7 +1,7 @@
 //! Handles imported virtual tables whose module this SQLite lacks, such as FTS3 and FTS4.
 //!
 //! Such a table can be neither read nor changed, and its shadow tables are ordinary tables. SQLite even needs the
-//! module to drop it, so a stub takes the module's place for that one statement.
+//! module to drop it, so a stub module is registered for the `drop` statement.
 
 use std::{
     ffi::{CString, c_char, c_int, c_void},
@@ -17,7 +17,7 @@ use super::{
     script,
 };
 
-/// Where an FTS3 or FTS4 table has the text that it indexes.
+/// Where an FTS3 or FTS4 table stores the text that it indexes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Content {
     /// In the shadow table `_content`.
@@ -32,7 +32,7 @@ impl Content {
     /// Returns None for other kinds of virtual tables.
     pub(super) fn of(connection: &Connection, table: &VirtualTable) -> Result<Option<Self>> {
         if table.module != "fts4" {
-            // FTS3 has no options, and takes `content=…` for a column.
+            // FTS3 has no options, and parses `content=…` as a column definition.
             return Ok((table.module == "fts3").then_some(Self::Own));
         }
         let select = "select lower(sql) from sqlite_schema where type = 'table' and lower(name) = ?";
@@ -46,10 +46,10 @@ impl Content {
     }
 }
 
-/// Runs the statement `sql` again, if it is a `drop` that has failed with `error` for lack of a module. Otherwise
-/// returns `error`. After an error, the call must be undone.
+/// Retries `sql` with a stub module, if it is a `drop` that failed with the `error` "no such module". Otherwise returns
+/// `error`. After an error, the call must be rolled back.
 ///
-/// The shadow tables of FTS3 and FTS4 are dropped too. Those of other modules stay, as their names aren't known.
+/// The shadow tables of FTS3 and FTS4 are dropped too. Other modules' shadow tables stay, as their names are unknown.
 #[cold]
 pub(super) fn retry_drop(database: &Database, sql: &str, error: Error) -> Result<()> {
     if !script::begins_with(sql, &["drop"]) {
@@ -81,7 +81,7 @@ pub(super) fn retry_drop(database: &Database, sql: &str, error: Error) -> Result
     Ok(())
 }
 
-/// A module whose tables can only be dropped.
+/// A virtual table module whose tables can only be dropped.
 static STUB: ffi::sqlite3_module = ffi::sqlite3_module {
     xConnect: Some(connect),
     xBestIndex: Some(refuse_reading),
@@ -99,7 +99,7 @@ unsafe extern "C" fn connect(
     table: *mut *mut ffi::sqlite3_vtab,
     _: *mut *mut c_char,
 ) -> c_int {
-    // SAFETY: SQLite passes its connection, and a place for the table.
+    // SAFETY: SQLite passes its connection, and a valid out-pointer for the table.
     unsafe {
         let code = ffi::sqlite3_declare_vtab(connection, c"create table stub (unused)".as_ptr());
         if code == ffi::SQLITE_OK {

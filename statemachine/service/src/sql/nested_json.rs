@@ -1,4 +1,4 @@
-//! Reads JSON that SQLite has made. It has no booleans, so `json_object` writes them as 0 and 1.
+//! Deserialises JSON that SQLite has generated, accepting 0 and 1 as booleans, because SQLite has no boolean type.
 
 use serde::{
     Deserializer,

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::context::{One, json};
 
-/// Maximum length of an error in characters. A refusal must fit the panic buffer, even if JSON escapes all of them.
+/// Maximum length of an error in characters. The error must fit the panic buffer even if JSON escapes every character.
 const ERROR_CHARS_MAX: usize = 600;
 
 #[derive(Deserialize)]
@@ -50,11 +50,11 @@ enum OperatorCall {
 #[derive(Deserialize)]
 struct Step {
     id: String,
-    /// None for the first unfinished statement of the migrations.
+    /// The operator's statement. None selects the migrations' first unfinished backfill.
     sql: Option<String>,
     #[serde(default)]
     parameters: Vec<Json>,
-    /// Whether `sql` has had its first step.
+    /// Whether this step continues `sql`, instead of starting it.
     #[serde(default)]
     resumes: bool,
     rows: u32,
@@ -62,13 +62,13 @@ struct Step {
     refuse_losses: bool,
 }
 
-/// Whether a call goes to the database, and not to the service. No source of users gives these names, so only operators
-/// can have them: they may act as any user. The host gives the second one more fuel.
+/// Whether the entry's user is reserved for operator SQL, which bypasses the service. No authentication method yields
+/// these names, so only operators, who may act as any user, can use them. The host gives `operator:long:sql` more fuel.
 pub(super) fn is_caller(entry: &Entry) -> bool {
     matches!(entry.user(), Some("operator:sql" | "operator:long:sql"))
 }
 
-/// Executes a request, and returns the answer. After an error, refuses the request instead.
+/// Executes an operator's request, and returns the JSON response. On an error, aborts and rolls back the request.
 pub(super) fn execute(store: &mut Store, request: &[u8]) -> String {
     try_execute(store, request).unwrap_or_else(|error| refuse(&shortened(&error)))
 }
@@ -105,13 +105,13 @@ fn make_step(store: &mut Store, Step { id, sql, parameters, resumes, rows, refus
     Ok(store.staging.keep_answer(&id, ok(&progress)))
 }
 
-/// Answers a query.
+/// Executes an operator's query, and returns the JSON response.
 pub(super) fn answer(store: &Store, query: &[u8]) -> String {
     let answer = store.database().end_idle_transaction().and_then(|()| read_or_write(store, parse(query)?.0));
     answer.unwrap_or_else(|error| json(&One("error", &error)))
 }
 
-/// Returns a call, and the bytes after the line feed that follows it.
+/// Parses an operator's JSON call. Also returns the binary payload, which follows a `$stage` call after a line feed.
 fn parse(request: &[u8]) -> Result<(OperatorCall, &[u8])> {
     let mut calls = serde_json::Deserializer::from_slice(request).into_iter();
     let call = calls.next().ok_or_else(|| Error::new("the call is empty"))?;
@@ -126,7 +126,8 @@ fn parse(request: &[u8]) -> Result<(OperatorCall, &[u8])> {
 fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
     let (database, own) = (store.database(), &store.definition.migrations);
     let (connection, statements) = (&*database.connection, &store.definition.statements);
-    // Commands print the warnings of `$migrations` after a swap. `$tables` comes at any time, so it warns of no risk.
+    // The CLI prints the warnings of `$migrations` right after a swap. `$tables` may be called at any time, so its
+    // warnings omit the risks.
     let describe_migrations = |counts: bool, risks: &[String]| -> Result<Json> {
         let unfinished = backfills::unfinished(connection)?;
         let applied = migrations::applied(connection, own)?;
@@ -166,7 +167,7 @@ pub(super) fn ok(value: &impl Serialize) -> String {
     json(&One("ok", value))
 }
 
-/// Answers with an error, and undoes the request.
+/// Aborts the request with the response `{"error": error}`. The host rolls back its changes.
 pub(super) fn refuse(error: &impl Serialize) -> ! {
     statemachine::refuse(&json(&One("error", error)))
 }

@@ -1,7 +1,7 @@
 //! Runs an operator's statements.
 //!
-//! In a request, they may do all that a migration may. `pragma foreign_keys` holds from its place on, and a script that
-//! turns them off is checked for [`Orphans`](super::orphans::Orphans) at its end.
+//! In a request, they have the same privileges as a migration. `pragma foreign_keys` applies to the statements after
+//! it, and a script that turns foreign keys off is checked for [`Orphans`](super::orphans::Orphans) at its end.
 
 use rusqlite::{Statement, types::Value};
 use serde::Deserialize;
@@ -26,9 +26,9 @@ use crate::context::json;
 #[serde(deny_unknown_fields)]
 pub(super) struct Script {
     sql: String,
-    /// Each statement takes as many as it has.
+    /// The parameters of all statements, in order. Each statement consumes as many as it has placeholders.
     parameters: Option<Vec<Json>>,
-    /// Maximum number of rows in the answer.
+    /// Maximum number of rows in the response.
     limit: Option<u64>,
     #[serde(default)]
     refuse_losses: bool,
@@ -38,7 +38,7 @@ pub(super) struct Script {
 #[derive(Default)]
 struct ScriptResult {
     columns: Vec<String>,
-    /// JSON arrays, separated by commas.
+    /// The rows as JSON arrays, separated by commas.
     rows: Vec<u8>,
     is_cut: bool,
     changes: u64,
@@ -49,7 +49,7 @@ impl Script {
         Self { sql: sql.to_owned(), ..Self::default() }
     }
 
-    /// Runs the statements, and returns the answer.
+    /// Runs the statements, and returns the JSON response.
     pub(super) fn run(mut self, database: &Database) -> Result<String> {
         let values = parameters(self.parameters.take().unwrap_or_default())?;
         let ScriptResult { columns, rows, is_cut, changes } = match call::is_query() {
@@ -101,7 +101,7 @@ impl Script {
     }
 }
 
-/// Runs a statement. If it has columns, its rows replace those of `result`.
+/// Runs a statement. If it returns columns, its first `limit` rows replace the rows in `result`.
 fn read_rows(statement: &mut Statement<'_>, limit: u64, result: &mut ScriptResult) -> Result<()> {
     let (column_count, is_read_only) = (statement.column_count(), statement.readonly() || call::is_query());
     if column_count > 0 {

@@ -1,9 +1,9 @@
 //! Checks a change that runs without foreign keys, such as the rebuild of a table: it must leave no new *orphan*, a row
 //! that refers to a missing parent.
 //!
-//! An imported database may have orphans already. So they are listed before the change first touches a table, and again
-//! at its end. An orphan is known by its tables and the values of its key, because rowids change in a rebuild. Only the
-//! touched tables and their children are read.
+//! An imported database may have orphans already. So orphans are listed before the change first touches a table, and
+//! again at the end. An orphan is identified by its tables and the values of its key, because rowids change in a
+//! rebuild. Only the touched tables and their children are read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,18 +17,19 @@ use super::{
     script,
 };
 
-/// The orphans from before a change. All names are in lower case.
+/// Tracks the foreign key violations that existed before a change, to detect new violations. All names are in lower
+/// case.
 pub(super) struct Orphans {
     /// The tables from before the change.
     old_tables: BTreeSet<String>,
-    /// The tables at the last check that has found no orphan, and those that were touched since.
+    /// The tables that existed at the last successful check. `touched` has the tables changed since then.
     checked: BTreeSet<String>,
     touched: BTreeSet<String>,
     /// The tables whose orphans are in `keys`.
     listed: BTreeSet<String>,
-    /// How many orphans there are with each table, parent and key.
+    /// Number of pre-existing orphans per `[child table, parent table, key values]`.
     keys: BTreeMap<[String; 3], u64>,
-    /// The errors of foreign keys that couldn't be checked.
+    /// Pre-existing "foreign key mismatch" errors, which later checks ignore.
     mismatches: BTreeSet<String>,
 }
 
@@ -59,7 +60,7 @@ impl Orphans {
         Ok(Self { checked: old_tables.clone(), old_tables, touched, listed, keys, mismatches })
     }
 
-    /// Call this before the statement `sql` runs.
+    /// Records the existing orphans of the tables that `sql` will change. Call this before the statement runs.
     pub(super) fn expect(&mut self, connection: &Connection, sql: &str, seen: &Seen) -> Result<()> {
         let only_adds_column = script::begins_with(sql, &["alter"])
             && script::has_word(sql, "add")
@@ -67,7 +68,7 @@ impl Orphans {
         seen.touched().filter(|_| !only_adds_column).try_for_each(|table| self.touch(connection, table))
     }
 
-    /// Call this before a table changes.
+    /// Records the existing orphans in `table` and its child tables. Call this before `table` changes.
     pub(super) fn touch(&mut self, connection: &Connection, table: &str) -> Result<()> {
         if !self.touched.insert(table.to_owned()) || self.old_tables.is_empty() {
             return Ok(());
@@ -90,14 +91,15 @@ impl Orphans {
         Ok(())
     }
 
-    /// Returns an orphan that the change has made, if there is one.
+    /// Returns a foreign key violation that the change has introduced, if any.
     pub(super) fn find_new(&mut self, connection: &Connection) -> Result<Option<Orphan>> {
         let tables = schema::names(connection)?;
         self.touched.extend(tables.difference(&self.checked).cloned());
         if self.touched.is_empty() {
             return Ok(None);
         }
-        // A table that doesn't exist both before and after may have been renamed, so its name doesn't count.
+        // A table that doesn't exist both before and after may have been renamed, so match its orphans without its
+        // name.
         let lasting =
             |name: &str| self.old_tables.get(&name.to_ascii_lowercase()).filter(|name| tables.contains(*name));
         let mut old = BTreeMap::<_, u64>::new();
@@ -127,8 +129,8 @@ impl Orphans {
     }
 }
 
-/// Finds the foreign key for which SQLite has refused an `insert` with these `values`. Inserts the row for that, so the
-/// call must be undone. Unlike [`Orphans`], this reads no other row of the `table`.
+/// Identifies the foreign key that made `insert` fail with these `values`. Inserts the row with foreign keys off, so
+/// the call must be rolled back. Unlike [`Orphans`], this reads no other row of `table`.
 pub(super) fn explain(database: &Database, (insert, table): (&str, &str), values: &[Value]) -> Result<Orphan> {
     let connection = &*database.connection;
     let cases = r#"select format(
@@ -162,7 +164,7 @@ fn related(connection: &Connection, is_chosen: impl Fn(&str) -> bool) -> Result<
     Ok(keys.filter(|(child, parent)| is_chosen(child) || is_chosen(parent)).map(|(child, _)| child).collect())
 }
 
-/// Passes the orphans of a table to `choose`, until it returns one.
+/// Passes each foreign key violation in `table` to `choose`, and returns the first for which `choose` returns `Some`.
 fn find(
     connection: &Connection,
     table: &str,
@@ -178,7 +180,7 @@ fn find(
             selects.insert(key_id, connection.prepare(&select)?);
         }
         let key = selects.get_mut(&key_id).map(|select| select.query_row([rowid], |row| row.get::<_, String>(0)));
-        // A rebuild may change the type of a key, so its quotes don't count.
+        // Strip the quotes, because a table rebuild may change the key's type.
         let key = key.transpose()?.unwrap_or_default().replace('\'', "");
         if let Some(chosen) = choose(Orphan { table: table.to_owned(), rowid, parent, columns: Vec::new(), key }) {
             return Ok(Some(Orphan { columns: key_columns(connection, table, key_id)?, ..chosen }));

@@ -10,7 +10,7 @@ use std::{
 /// Size of a page of the database. It is also the unit in which the host tracks writes, so chunks are aligned to it.
 pub(super) const PAGE_BYTES: usize = 4_096;
 const CHUNK_BYTES: usize = 256 << 10;
-/// Memory that a growing database leaves free, besides a 64th of its size. Reading and deleting need some.
+/// A growing database leaves `HEADROOM_BYTES + file size / 64` of memory free, so that reading and deleting still work.
 const HEADROOM_BYTES: usize = 3 << 20;
 
 pub(super) type Page = [u8; PAGE_BYTES];
@@ -18,14 +18,14 @@ pub(super) type Page = [u8; PAGE_BYTES];
 #[repr(C, align(4096))]
 struct Chunk([u8; CHUNK_BYTES]);
 
-/// The memory has no room for another chunk.
+/// Allocating a chunk has failed: the module is out of memory.
 #[derive(Debug)]
 pub(super) struct MemoryFull;
 
 #[derive(Debug, Default)]
 pub(super) struct Pages {
     /// None for a chunk that was never written, which reads as zeros.
-    /// *Invariant:* there are chunks for `len` bytes, and in those that are allocated, these bytes are initialised.
+    /// *Invariant:* the chunks cover `len` bytes, and in allocated chunks these bytes are initialised.
     chunks: Vec<Option<NonNull<u8>>>,
     len: usize,
 }
@@ -35,7 +35,7 @@ struct Part {
     chunk: usize,
     /// Offset of the part in its chunk.
     start: usize,
-    /// Place of the part in the whole range.
+    /// The part's offsets relative to the start of the whole range.
     range: Range<usize>,
 }
 
@@ -44,8 +44,8 @@ impl Pages {
         self.len
     }
 
-    /// Shortens the file, or appends zeros, which need no memory. SQLite may still have pointers to the chunks, so none
-    /// is freed.
+    /// Truncates the file, or extends it with zeros without allocating chunks. Frees no chunks, as SQLite may still
+    /// have pointers into them.
     pub(super) fn resize(&mut self, len: usize) {
         self.chunks.resize(self.chunks.len().max(len.div_ceil(CHUNK_BYTES)), None);
         for Part { chunk, start, range } in parts(self.len, len.saturating_sub(self.len)) {
@@ -65,7 +65,7 @@ impl Pages {
         Some(chunk.as_ptr().wrapping_add(offset % CHUNK_BYTES))
     }
 
-    /// Whether `bytes` are the file's own at `offset`, as those of a page that SQLite has changed in place.
+    /// Whether `bytes` alias the file's memory at `offset`, as for a page that SQLite has modified in place.
     pub(super) fn is_at(&self, offset: usize, bytes: &[u8]) -> bool {
         self.address(offset, bytes.len()).is_some_and(|address| ptr::eq(address, bytes.as_ptr()))
     }
@@ -78,7 +78,7 @@ impl Pages {
         Some(unsafe { &*address.cast() })
     }
 
-    /// Copies the bytes at `offset` to `buffer`. Returns how many there were.
+    /// Copies the bytes at `offset` to `buffer`. Returns their count, which is short at the end of the file.
     pub(super) fn read(&self, offset: usize, buffer: &mut [u8]) -> usize {
         let len = buffer.len().min(self.len.saturating_sub(offset));
         for Part { chunk, start, range } in parts(offset, len) {
@@ -107,7 +107,8 @@ impl Pages {
         Ok(())
     }
 
-    /// Like [`write`](Self::write), but fails if the file would grow into the headroom.
+    /// Like [`write`](Self::write), but fails if the file must grow and less than the reserve (see `HEADROOM_BYTES`) is
+    /// free.
     pub(super) fn write_with_headroom(&mut self, offset: usize, bytes: &[u8]) -> Result<(), MemoryFull> {
         if parts(offset, bytes.len()).any(|part| self.allocated(part.chunk).is_none()) {
             let mut probe = Vec::<u8>::new();
@@ -117,7 +118,8 @@ impl Pages {
         self.write(offset, bytes)
     }
 
-    /// Frees the chunks that end before `offset`, which then read as zeros. SQLite must have no pointers to them.
+    /// Frees the chunks that end at or before `offset`, which then read as zeros. SQLite must have no pointers into
+    /// them.
     pub(super) fn free_before(&mut self, offset: usize) {
         let chunks = self.chunks[..offset / CHUNK_BYTES].iter_mut().rev().map_while(|chunk| chunk.take().map(Some));
         drop(Self { chunks: chunks.collect(), len: 0 });
@@ -130,7 +132,7 @@ impl Pages {
     #[cold]
     fn allocate(&mut self, index: usize) -> Result<NonNull<u8>, MemoryFull> {
         self.chunks.resize(self.chunks.len().max(index + 1), None);
-        // SAFETY: a chunk isn't empty.
+        // SAFETY: the layout has a non-zero size.
         let chunk = NonNull::new(unsafe { alloc::alloc(Layout::new::<Chunk>()) }).ok_or(MemoryFull)?;
         // SAFETY: these bytes are within the chunk.
         unsafe { chunk.write_bytes(0, self.len.saturating_sub(index * CHUNK_BYTES).min(CHUNK_BYTES)) };
@@ -138,7 +140,7 @@ impl Pages {
     }
 }
 
-/// Divides a range at the ends of chunks.
+/// Splits a byte range at chunk boundaries.
 fn parts(offset: usize, len: usize) -> impl Iterator<Item = Part> {
     let mut done = 0;
     iter::from_fn(move || {
@@ -152,7 +154,7 @@ fn parts(offset: usize, len: usize) -> impl Iterator<Item = Part> {
 impl Drop for Pages {
     fn drop(&mut self) {
         for chunk in self.chunks.iter().flatten() {
-            // SAFETY: `allocate` has allocated it with this layout.
+            // SAFETY: `allocate` has allocated the chunk with this layout.
             unsafe { alloc::dealloc(chunk.as_ptr(), Layout::new::<Chunk>()) };
         }
     }

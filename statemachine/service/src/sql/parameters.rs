@@ -20,15 +20,16 @@ pub(super) fn convert<T: Serialize + ?Sized>(value: &T) -> Result<Value> {
     }
 }
 
-/// Serialises what SQL has a type for.
+/// A serializer for values that map directly to a SQL type.
 struct Scalar {
-    /// Name of the Rust type. Serde passes bytes like any other list, so only this tells them from an empty one.
+    /// Name of the Rust type. Serde passes `Vec<u8>` like any other sequence, so only the name distinguishes an empty
+    /// blob from an empty list.
     type_name: &'static str,
 }
 
 #[derive(Debug)]
 enum NoScalar {
-    /// The value becomes JSON.
+    /// The value is composite, and must be stored as JSON text.
     Nested,
     Invalid(String),
 }

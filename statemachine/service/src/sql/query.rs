@@ -25,12 +25,13 @@ pub fn query(sql: &str) -> Query<'_> {
 
 /// Gives `run` rusqlite's connection, within the current call's transaction.
 ///
-/// Nobody knows which tables `run` uses. So a live query that calls this function is evaluated after every log entry,
-/// and a request outdates all live queries that read tables. The connection is replaced after a swap or a change of the
-/// schema: create SQL functions of your own before each use, and leave its hooks alone.
+/// The framework can't track which tables `run` uses. So a live query that calls this function is re-evaluated after
+/// every log entry, and a request that calls it invalidates all live queries that read tables. The connection is
+/// replaced after a swap or a change of the schema: create SQL functions of your own before each use, and leave its
+/// hooks alone.
 ///
 /// # Errors
-/// Those of `run`.
+/// Any error of `run`.
 pub fn with_connection<T>(run: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
     fatal_error()?;
     let database = call::database();
@@ -66,7 +67,8 @@ impl Query<'_> {
     /// Returns the first row.
     ///
     /// # Errors
-    /// If the statement fails, or the row doesn't fit `T`. [`ErrorKind::NoRow`](super::ErrorKind) if there is none.
+    /// If the statement fails, or the row can't be converted to `T`. [`ErrorKind::NoRow`](super::ErrorKind) if there is
+    /// none.
     pub fn fetch_one<T: DeserializeOwned>(self) -> Result<T> {
         self.fetch_optional()?.ok_or_else(Error::no_row)
     }
@@ -74,7 +76,7 @@ impl Query<'_> {
     /// Returns the first row, if there is one.
     ///
     /// # Errors
-    /// If the statement fails, or the row doesn't fit `T`.
+    /// If the statement fails, or the row can't be converted to `T`.
     pub fn fetch_optional<T: DeserializeOwned>(self) -> Result<Option<T>> {
         let mut first = None;
         self.run(&mut |row| {
@@ -87,7 +89,7 @@ impl Query<'_> {
     /// Returns all rows.
     ///
     /// # Errors
-    /// If the statement fails, or a row doesn't fit `T`.
+    /// If the statement fails, or a row can't be converted to `T`.
     pub fn fetch_all<T: DeserializeOwned>(self) -> Result<Vec<T>> {
         let mut all = Vec::new();
         self.for_each(|row| all.push(row))?;
@@ -97,7 +99,7 @@ impl Query<'_> {
     /// Passes each row to `visit`, which may run other statements.
     ///
     /// # Errors
-    /// If the statement fails, or a row doesn't fit `T`.
+    /// If the statement fails, or a row can't be converted to `T`.
     pub fn for_each<T: DeserializeOwned>(self, mut visit: impl FnMut(T)) -> Result<()> {
         self.run(&mut |row| {
             visit(rows::convert(row)?);
@@ -113,7 +115,8 @@ impl Query<'_> {
             let is_write = !statement.readonly();
             let mut rows = statement.raw_query();
             while let Some(row) = rows.next()? {
-                // A statement with `returning` has made all its changes before its first row.
+                // A statement with `returning` makes all its changes before its first row, so an error in `visit` must
+                // prevent the commit.
                 let keep_error = |error: &Error| _ = is_write.then(|| prevent_commit(error.clone()));
                 if !visit(row).inspect_err(keep_error)? {
                     while is_write && rows.next()?.is_some() {}

@@ -1,7 +1,7 @@
-//! Finds the words in double quotes that a migration takes for texts, as the libraries of other applications do.
+//! Detects double-quoted words that a migration uses as string literals, which SQLite allows in other applications.
 //!
-//! For example, `lower("nmae")` is the text `nmae` if no column has that name. SQLite tells which statements have such
-//! a word: it refuses them while such texts are forbidden, and names one word of each.
+//! For example, `lower("nmae")` uses the string `nmae` if no column has that name. Each statement is first prepared
+//! with such literals disabled. SQLite then rejects the statement, and names one offending word.
 
 use rusqlite::{Connection, Statement, config::DbConfig};
 
@@ -11,22 +11,22 @@ use super::{
     script,
 };
 
-/// How many words are named for each file.
+/// Maximum number of words listed in the warning for one migration.
 const NAMED_MAX: usize = 5;
 
-/// The line of each statement that takes words in double quotes for texts, with one of these words.
+/// For each statement with double-quoted string literals: its line, and one such literal.
 #[derive(Default)]
 pub(super) struct QuotedTexts(Vec<(usize, String)>);
 
 impl QuotedTexts {
-    /// Prepares a statement, and notes if it takes a word in double quotes for a text.
+    /// Prepares a statement, and records it if it has a double-quoted string literal.
     pub(super) fn prepare<'a>(
         &mut self,
         connection: &'a Connection,
         sql: &str,
         line: usize,
     ) -> rusqlite::Result<Statement<'a>> {
-        // `alter table` reads the existing schema while it runs, which may have such texts.
+        // `alter table` reparses the existing schema while it runs, which may contain double-quoted string literals.
         allow(connection, script::begins_with(sql, &["alter"]))?;
         connection.prepare(sql).or_else(|strict| {
             let word = Error::from(strict).to_string().split('"').nth(1).unwrap_or_default().to_owned();
@@ -35,23 +35,23 @@ impl QuotedTexts {
         })
     }
 
-    /// Notes if `sql` adds a column that takes a word in double quotes for a text. SQLite never refuses that, so this
-    /// tries a `create table`.
+    /// Records `sql` if it adds a column whose definition has a double-quoted string literal. SQLite never rejects that
+    /// in `alter table`, so this prepares an equivalent `create table`.
     pub(super) fn inspect_new_column(&mut self, connection: &Connection, sql: &str, line: usize) {
         let tokens = Vec::from_iter(script::tokens(if script::begins_with(sql, &["alter"]) { sql } else { "" }));
         let around_add = tokens.windows(3).find(|three| three[1].1.eq_ignore_ascii_case("add"));
         let Some(&[(_, table), _, (at, next)]) = around_add else { return };
         let added = &sql[at + if next.eq_ignore_ascii_case("column") { next.len() } else { 0 }..];
         if added.contains('"') && added.contains('(') {
-            // The statement itself reports all other errors.
+            // Ignore errors here: the real statement reports them.
             let old = schema::columns(connection, &schema::unquoted(table)).unwrap_or_default();
             let old = Vec::from_iter(old.iter().map(|column| quoted(&column.name))).join(", ");
             _ = self.prepare(connection, &format!("create temp table {table} ({old}, {added}\n)"), line);
         }
     }
 
-    /// Restores the connection's settings after the migration `name`. Returns the migration's risk, if it has taken
-    /// words in double quotes for texts.
+    /// Restores the connection's settings after the migration `name`. Returns a warning if the migration used
+    /// double-quoted string literals.
     pub(super) fn finish(self, connection: &Connection, name: &str) -> Result<Option<String>> {
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, true)?;

@@ -1,8 +1,9 @@
-//! Decides what a dump of rows, or a set of files, may fill.
+//! Decides which tables an import of a data-only SQL dump, or of several files, may fill.
 //!
-//! Imported rows already show the work of their source's triggers. For example, if a trigger counts comments in
-//! `post.comments`, then importing both tables would count each comment twice. So no table may get rows from the import
-//! and also be written by its triggers. The rows of virtual tables are refused too, as a dump lacks their rowids.
+//! Imported rows already include the effects of the source database's triggers. For example, if a trigger counts
+//! comments in `post.comments`, then importing both tables would count each comment twice. So no table may get rows
+//! from the import and also be written by its triggers. The rows of virtual tables are rejected too, as a dump lacks
+//! their rowids.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +13,15 @@ use super::{Error, Result, bookkeeping, rules::Seen, schema, script};
 
 const ADVICE: &str = "Import the SQLite file itself or its full dump. Or import only the other tables, as with \
     `.dump --data-only TABLE…`";
-/// The statements with which a dump makes room for its counters.
+/// The statements with which a dump resets `sqlite_sequence` before inserting its `autoincrement` counters. The import
+/// skips them.
 const COUNTER_RESETS: [&str; 4] = [
     "pragma writable_schema = on",
     "create table if not exists sqlite_sequence (name, seq)",
     "delete from sqlite_sequence",
     "pragma writable_schema = off",
 ];
-/// Keeps the higher counter of each `autoincrement` table: that of the database, or that of the dump.
+/// Keeps only the higher of each table's two `autoincrement` counters: the database's and the dump's.
 const MERGE_COUNTERS: &str = "delete from sqlite_sequence
     where rowid not in (select id from (select rowid as id, max(seq) from sqlite_sequence group by name))";
 
@@ -32,7 +34,8 @@ pub(super) struct WrittenTables {
 }
 
 impl WrittenTables {
-    /// Lets `insert` run a statement, and checks the invariant. Both return how many rows the statement changed itself.
+    /// Runs a statement through `insert`, and fails if a table is now both imported into and written by a trigger or
+    /// cascade. Passes on `insert`'s count of directly changed rows.
     pub(super) fn during(
         &mut self,
         connection: &Connection,
@@ -57,8 +60,8 @@ impl WrittenTables {
     }
 }
 
-/// Returns the statements of a `dump` that run, in their old lines. Statistics and lists of migrations are left
-/// out. Call [`merge_counters`] after the statements.
+/// Rewrites `dump` for import, preserving line numbers. Omits statistics and migration history tables. Call
+/// [`merge_counters`] after running the result.
 pub(super) fn adapt(connection: &Connection, dump: &str) -> Result<String> {
     let select = "select lower(name) from pragma_table_list where type in ('virtual', 'shadow')";
     let (own, refused) = (schema::names(connection)?, schema::texts(connection, select, [])?);
@@ -103,7 +106,7 @@ fn inserted_table(sql: &str) -> Option<(String, &str)> {
         .then(|| (schema::unquoted(name).to_ascii_lowercase(), &sql[at + name.len()..]))
 }
 
-/// Whether a statement asks to replace or update the rows with which its own collide.
+/// Whether a statement overwrites conflicting rows, by `replace` or an upsert.
 pub(super) fn overwrites(sql: &str, seen: &Seen) -> bool {
     let mut verbs = script::outer_tokens(sql).take_while(|(_, word)| !word.eq_ignore_ascii_case("into"));
     verbs.any(|(_, word)| word.eq_ignore_ascii_case("replace"))

@@ -29,10 +29,10 @@ use super::{
     tables::Store,
 };
 
-/// How much of the staged lines is read at a time, and at most in one step.
+/// Bytes of staged data read at a time. `STEP_BYTES_MAX` limits the bytes per step.
 const BLOCK_BYTES: usize = 64 << 10;
 const STEP_BYTES_MAX: usize = 2 << 20;
-/// Stands for the rowid of a line in which no `insert` begins.
+/// Sentinel rowid for a line of a dump on which no `insert` begins.
 const NO_ROWID: i64 = i64::MIN;
 
 #[derive(Deserialize)]
@@ -44,41 +44,42 @@ pub(super) struct RowImport {
     /// The statement to run for each row.
     #[serde(default)]
     sql: String,
-    /// The parts of the staged data, instead of `sql`.
+    /// The files that make up the staged data. If any are given, `sql` is ignored.
     #[serde(default)]
     files: Vec<StagedFile>,
-    /// Whether the rows replace those of the table. The rows that refer to them stay.
+    /// Whether the imported rows replace the table's rows. Rows of other tables that refer to the table stay.
     #[serde(default)]
     replace: bool,
     #[serde(default)]
     refuse_losses: bool,
-    /// The size of a step or batch.
+    /// Maximum number of rows in a step or batch.
     #[serde(default)]
     rows: u32,
 }
 
 #[derive(Deserialize)]
 struct StagedFile {
-    /// The statement to run for each line. None for a dump, whose lines have statements.
+    /// The statement to run for each line. None for a dump, which consists of SQL statements.
     sql: Option<String>,
     /// The offset after the file's last line feed.
     end: usize,
 }
 
-/// How far an import has come.
+/// The progress of a row import across its requests.
 #[derive(Default)]
 pub(super) struct ImportProgress {
     /// Where the next line begins in the staged data.
     offset: usize,
-    /// The rowid of each inserted line, by which an orphan's line is found.
+    /// The rowid inserted for each line, to map a foreign key violation back to its line.
     rowids: Vec<i64>,
-    /// Each table that has got rows, with the index in `rowids` from which on it has.
+    /// Each table that has received rows, with the index in `rowids` of its first row.
     tables: Vec<(String, usize)>,
     changes: u64,
     pub(super) hidden: Option<HiddenTable>,
 }
 
-/// Inserts the lines that no step has inserted, and ends the import.
+/// Completes the import: swaps in the hidden staging table, or else inserts all remaining lines. Then checks foreign
+/// keys.
 pub(super) fn finish(store: &mut Store, import: &RowImport) -> Result<String> {
     once(store, &import.id, import.bytes, |store, mut lines| {
         let (database, mut progress) = (store.database().clone(), mem::take(&mut store.staging.progress));
@@ -92,7 +93,7 @@ pub(super) fn finish(store: &mut Store, import: &RowImport) -> Result<String> {
         let tables = inserts.map(|sql| Ok(target(connection, sql)?.0)).collect::<Result<Vec<_>>>()?;
         let replaced = if import.replace { &tables[..] } else { &[] };
         replaced.iter().try_for_each(|table| backfills::check_unused(connection, table))?;
-        // The check at the end reads whole tables. SQLite spares that if it can check each row at once.
+        // The final foreign key check scans whole tables, so skip it if SQLite can check each row on insertion.
         let is_plain = import.files.is_empty() && !import.replace && progress.hidden.is_none();
         let checks_at_end = !is_plain || may_precede_parents(connection, &tables[0])?;
         let orphans = checks_at_end.then(|| database.suspend_foreign_keys()).transpose()?;
@@ -143,7 +144,8 @@ pub(super) fn step(store: &mut Store, import: &RowImport, is_batch: bool) -> Res
 }
 
 impl ImportProgress {
-    /// Creates the hidden table, or lets it follow the real one. Returns whether it is ready for imported rows.
+    /// Creates the hidden staging table, or syncs it with the target table. Returns whether it is ready for imported
+    /// rows.
     fn prepare_step(&mut self, database: &Database, import: &RowImport, (table, seen): (&str, &Seen)) -> Result<bool> {
         if let Some(hidden) = &mut self.hidden {
             return hidden.follow(&database.connection, import.rows);
@@ -163,7 +165,8 @@ impl ImportProgress {
         lines: &mut Pages,
     ) -> Result<()> {
         let (database, connection) = (runner.database, &*runner.database.connection);
-        // Triggers may put back what they have removed, so a table's deletion and insertion are watched as one.
+        // Triggers may restore rows that they have removed, so losses are measured across a table's deletion and
+        // insertion together.
         let (mut full, mut written) = (BTreeSet::from_iter(replaced), WrittenTables::default());
         for StagedFile { sql, end } in files {
             let Some(sql) = sql else {
@@ -182,14 +185,14 @@ impl ImportProgress {
                     self.insert(database, (sql, &table), lines, (*end, u32::MAX))?;
                     Ok(deleted as u64 + self.changes - earlier)
                 };
-                // A single file has new rows, which triggers may complete like those of a request.
+                // A single file is assumed to hold new rows, which triggers may act on as in an ordinary request.
                 if files.len() == 1 { insert() } else { written.during(connection, &seen, insert) }.map(drop)
             })?;
         }
         runner.losses.check(connection)
     }
 
-    /// Runs the statements up to the offset `end`, which may only add rows.
+    /// Runs the SQL dump in `lines` up to the offset `end`. The dump may only add rows.
     fn run_dump(
         &mut self,
         runner: &mut Runner<'_>,
@@ -234,7 +237,7 @@ impl ImportProgress {
         }
     }
 
-    /// Returns the index of the line that has inserted an orphan.
+    /// Returns the index of the line whose row is the foreign key violation `orphan`.
     fn find_line(&self, orphan: &Orphan) -> Option<usize> {
         let table_at = |line| self.tables.iter().rfind(|(_, first)| *first <= line).map(|(table, _)| table);
         (0..self.rowids.len())
@@ -283,7 +286,7 @@ impl ImportProgress {
     }
 }
 
-/// Returns the table that a statement names, and all that it does.
+/// Returns the target table of `sql`, and all its table accesses.
 fn target(connection: &Connection, sql: &str) -> Result<(String, Seen)> {
     let (prepared, seen) = Seen::during(|| connection.prepare(sql));
     Ok((prepared.map(|_| seen.target.clone().unwrap_or_default())?, seen))
@@ -293,7 +296,8 @@ fn delete_all(table: &str) -> String {
     format!("delete from {}", quoted(table))
 }
 
-/// Whether a table refers to itself or has deferred keys. SQLite would scan it for each row, or name no line.
+/// Whether `table` has self-referencing or deferred foreign keys. With SQLite's own checks, each row would cause a
+/// table scan, or the error would name no line.
 fn may_precede_parents(connection: &Connection, table: &str) -> Result<bool> {
     let select = r#"select 1 from sqlite_schema, pragma_foreign_key_list(?1)
         where lower(name) = ?1 and (lower("table") = ?1 or sql like '%initially%deferred%')"#;

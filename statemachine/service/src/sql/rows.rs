@@ -14,7 +14,8 @@ use serde::{
 
 use super::{Error, Result, RowUse, columns::is_similar, json_text, nested_json::NestedJson};
 
-/// Converts a row. If a column with JSON fails, tries again with a slower reader that knows SQLite's ways.
+/// Deserialises a row. If a column fails, retries it with a slower reader that accepts JSONB, and 0 and 1 as booleans
+/// in JSON.
 pub(super) fn convert<T: DeserializeOwned>(row: &Row<'_>) -> Result<T> {
     let (count, failed) = (row.as_ref().column_count(), &RefCell::new(Vec::new()));
     loop {
@@ -44,7 +45,8 @@ impl<'r> Columns<'r> {
         Ok(self.row.as_ref().column_name(self.next)?)
     }
 
-    /// Returns the field for the next column: the one with its name, or else a similar one that has no column of its own.
+    /// Returns the struct field for the next column: the field with the same name, or else a similarly named field that
+    /// no column matches exactly.
     fn key(&self) -> Result<&'r str> {
         let name = self.name()?;
         if self.fields.get(self.next) == Some(&name) || self.fields.contains(&name) {
@@ -201,13 +203,13 @@ impl<'r> MapAccess<'r> for Columns<'r> {
 /// The value of a column.
 struct Field<'r> {
     value: ValueRef<'r>,
-    /// Whether a type that takes anything, such as `serde_json::Value` or a tagged enum, gets a text as JSON if it is
-    /// an array or an object. Not in maps, where the type may be a string of a flattened struct.
+    /// Whether `deserialize_any` (for `serde_json::Value` or a tagged enum) parses text as JSON if it is an array or
+    /// object. False in maps, where the target may be a string field of a flattened struct.
     guesses_json: bool,
     has_failed: bool,
 }
 
-/// A byte of a blob. It is no other number, so that a list in JSONB isn't taken for its bytes.
+/// A byte of a blob. Deserialises only as `u8`, so that a JSONB list isn't mistaken for the list of its bytes.
 struct Byte(u8);
 
 impl IntoDeserializer<'_, Error> for Byte {
@@ -238,7 +240,7 @@ impl<'de> Deserializer<'de> for Byte {
 type JsonParser<'r> = serde_json::Deserializer<serde_json::de::SliceRead<'r>>;
 
 impl<'r> Field<'r> {
-    /// Returns the column's JSON, if the fast way to read it has failed.
+    /// Returns the column parsed as JSON for the slow path. None unless an earlier attempt at this column has failed.
     fn nested(&self) -> Option<NestedJson> {
         serde_json::from_slice(&self.has_failed.then(|| json_text(self.value))??).ok().map(NestedJson)
     }

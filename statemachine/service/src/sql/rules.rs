@@ -1,5 +1,5 @@
-//! SQLite's authorizer. It denies statements that would take the transaction from the framework, or leave something in
-//! the connection that a swap loses. It also notes what statements do.
+//! SQLite's authorizer callback. It denies statements that control transactions, which the framework manages, or that
+//! create connection state, which a swap would lose. It also records each statement's table accesses.
 
 use std::{cell::Cell, collections::BTreeSet};
 
@@ -7,31 +7,34 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperati
 
 use super::call::CALL;
 
-/// Who has written a statement.
+/// The source of a statement, which determines what the authorizer allows.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Author {
     /// The service, or an operator's query.
     Application,
-    /// The service, but the statement is only prepared, and not run. Pragmas are left out, as they act when prepared.
+    /// A service statement that is only prepared, not run. Pragmas that set values are ignored, as they take effect
+    /// when prepared.
     Inspection,
-    /// A migration or an operator's request. It may leave something in the connection, which is then replaced.
+    /// A migration or an operator's request. It may create connection state, after which the connection is replaced.
     Script,
     Framework,
 }
 
-/// What statements do, including their views, triggers and the actions of foreign keys. Names are in lower case.
+/// The table accesses that the authorizer has reported, including through views, triggers and foreign key actions.
+/// Names are in lower case.
 #[derive(Default)]
 pub(super) struct Seen {
-    /// The tables and views that are read. SQLite leaves out a table of which only `using` or `natural` read columns.
+    /// The tables and views that are read. SQLite omits a table whose columns are read only by a `using` or `natural`
+    /// join.
     pub(super) read: BTreeSet<String>,
     pub(super) inserted: BTreeSet<String>,
-    /// Tables with their columns.
+    /// The updated `(table, column)` pairs.
     pub(super) updated: BTreeSet<(String, String)>,
-    /// Triggers as they are spelt, with a table and a column.
+    /// The `(trigger, table, column)` of each update by a trigger. Trigger names keep their case.
     pub(super) updated_by_triggers: BTreeSet<(String, String, String)>,
     /// The tables that lose rows or are dropped.
     pub(super) deleted: BTreeSet<String>,
-    /// The tables and views that are created or altered.
+    /// The tables that are created or altered.
     defined: BTreeSet<String>,
     /// The tables on which a trigger is created or dropped.
     pub(super) with_changed_triggers: BTreeSet<String>,
@@ -39,14 +42,14 @@ pub(super) struct Seen {
     pub(super) target: Option<String>,
     /// The tables that triggers write, and those besides `target` that foreign keys write.
     pub(super) written_indirectly: BTreeSet<String>,
-    /// Whether a trigger or a view takes part.
+    /// Whether a trigger or a view is involved.
     pub(super) has_trigger: bool,
     pub(super) has_pragma: bool,
     pub(super) changes_schema: bool,
 }
 
 impl Seen {
-    /// Runs `prepare`, and returns what the statements that it has prepared do.
+    /// Runs `prepare`, and returns its result with the table accesses of the statements that it prepared.
     pub(super) fn during<T>(prepare: impl FnOnce() -> T) -> (T, Self) {
         CALL.with(|call| call.seen.replace(Some(Self::default())));
         let result = prepare();
@@ -99,7 +102,7 @@ impl Seen {
     }
 }
 
-/// Pragmas whose argument says what to read.
+/// Pragmas that only read, even with an argument.
 const READING_PRAGMAS: [&str; 10] = [
     "foreign_key_check",
     "foreign_key_list",
@@ -117,7 +120,8 @@ const SETTING_PRAGMAS: [&str; 3] = ["application_id", "defer_foreign_keys", "use
 /// Pragmas with which a script may change its connection.
 const CONNECTION_PRAGMAS: [&str; 4] =
     ["analysis_limit", "case_sensitive_like", "legacy_alter_table", "recursive_triggers"];
-/// Pragmas that scripts for other programs often have. They change no result here, or the framework does their work.
+/// Pragmas that are common in scripts for other programs, and are ignored: they affect no results here, or the
+/// framework implements them.
 const IGNORED_PRAGMAS: [&str; 16] = [
     "auto_vacuum",
     "busy_timeout",
@@ -141,8 +145,8 @@ thread_local! {
     static ARE_WORKFLOW_TABLES_LOCKED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes the tables of workflows read-only, or writable again. A module without workflows never locks them, so that an
-/// operator can delete what an earlier version has left there.
+/// Makes the workflow tables read-only, or writable again. A module without workflows never locks them, so that an
+/// operator can delete rows left by an earlier version.
 pub fn lock_workflow_tables(is_locked: bool) {
     ARE_WORKFLOW_TABLES_LOCKED.set(is_locked);
 }
@@ -233,7 +237,7 @@ fn written_table(action: AuthAction<'_>) -> Option<&str> {
     }
 }
 
-/// Whether an action of a script leaves something in the connection.
+/// Whether a script's action creates connection state: a connection pragma, or a temporary object.
 fn changes_connection(context: AuthContext<'_>) -> bool {
     match context.action {
         AuthAction::Pragma { pragma_name, .. } => {

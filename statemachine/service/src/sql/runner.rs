@@ -1,8 +1,8 @@
 //! Runs a script as `sqlite3` would: a migration, an operator's statements, or a dump of rows.
 //!
 //! The whole script is one transaction of the framework, so SQLite doesn't run its `begin` and `commit`. The runner
-//! follows them, because they decide whether `pragma foreign_keys` counts. For example, the deletion in `pragma
-//! foreign_keys = on; begin; pragma foreign_keys = off; delete from parent; commit` cascades.
+//! still tracks them, because `pragma foreign_keys` is a no-op within a transaction. For example, the deletion in
+//! `pragma foreign_keys = on; begin; pragma foreign_keys = off; delete from parent; commit` cascades.
 
 use rusqlite::Statement;
 
@@ -18,13 +18,13 @@ use super::{
     schema, script,
 };
 
-/// Runs the scripts of one change, and collects what the caller checks at its end.
+/// Runs the scripts of one migration run, import or operator request, and collects data for the caller's final checks.
 pub(super) struct Runner<'a> {
     pub(super) database: &'a Database,
     /// None if SQLite checks all foreign keys itself.
     pub(super) orphans: Option<Orphans>,
     pub(super) losses: Losses,
-    /// None if texts in double quotes are errors.
+    /// Records double-quoted string literals in migrations. None for other scripts.
     pub(super) quoted_texts: Option<QuotedTexts>,
     transaction: ScriptTransaction,
 }
@@ -46,14 +46,14 @@ impl<'a> Runner<'a> {
         Self { database, orphans, losses, quoted_texts: None, transaction }
     }
 
-    /// Prepares each statement, and lets `execute` run it. An error comes with its line.
+    /// Prepares each statement of `text`, and passes it to `execute`. An error is returned with its line number.
     pub(super) fn run(&mut self, text: &str, execute: Execute<'_>) -> Result<(), (usize, Error)> {
         self.transaction = ScriptTransaction::default();
         let author = if call::is_query() { Author::Application } else { Author::Script };
         let may_undo = !call::is_query() && script::has_word(text, "rollback");
         CALL.with(|call| call.keeps_journal.set(may_undo));
         let (database, mut line, mut counted) = (self.database, 1, 0);
-        for (start, sql) in script::statements(text).filter(|(_, sql)| !database.puts_off(sql)) {
+        for (start, sql) in script::statements(text).filter(|(_, sql)| !database.defer_vacuum(sql)) {
             (line, counted) = (line + text[counted..start].matches('\n').count(), start);
             if let Some(texts) = &mut self.quoted_texts {
                 call::written_by(author, || texts.inspect_new_column(&database.connection, sql, line));
@@ -70,7 +70,7 @@ impl<'a> Runner<'a> {
                 }
             })?;
         }
-        // Replacing the connection frees its journal.
+        // If the script kept a complete journal, force a reconnect, which frees the journal.
         CALL.with(|call| call.has_changed_schema.set(call.keeps_journal.take() || call.has_changed_schema.get()));
         Ok(())
     }
@@ -90,14 +90,15 @@ impl<'a> Runner<'a> {
         self.watch((sql, seen), || execute(prepared))
     }
 
-    /// Lets `run` execute the statement `sql`, and notes its losses and the tables that may get orphans.
+    /// Executes the statement `sql` through `run`, and tracks cascading data loss and possible foreign key violations.
     pub(super) fn watch(&mut self, (sql, seen): (&str, &Seen), run: impl FnOnce() -> Result<()>) -> Result<()> {
         let connection = &*self.database.connection;
         self.orphans.iter_mut().try_for_each(|orphans| orphans.expect(connection, sql, seen))?;
         self.losses.during(connection, (sql, seen), run)
     }
 
-    /// Fails if `sqlite3` would discard the end of the last script. Migrations are exempt: their tools commit for them.
+    /// Fails if the last script ended inside a transaction, which `sqlite3` would roll back. Not used for migrations,
+    /// as migration tools commit for them.
     pub(super) fn check_committed(&self) -> Result<()> {
         match self.transaction.is_open() {
             true => Err(Error::new("the statements end within a transaction, so nothing was changed: add `commit`")),
@@ -105,7 +106,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Returns an orphan that the change has made so far, if there is one.
+    /// Returns a foreign key violation that the scripts have introduced so far, if any.
     pub(super) fn find_orphan(&mut self) -> Result<Option<Orphan>> {
         self.orphans.as_mut().map_or(Ok(None), |orphans| orphans.find_new(&self.database.connection))
     }
@@ -117,7 +118,8 @@ pub(super) fn run_to_end(statement: &mut Statement<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Whether a statement has failed because SQLite creates its table itself. The output of `.schema` has such statements.
+/// Whether `sql` failed because it creates a table that SQLite manages itself. The output of `.schema` has such
+/// statements.
 fn is_made_by_sqlite(sql: &str, error: &rusqlite::Error) -> bool {
     error.to_string().strip_prefix("object name reserved for internal use: ").is_some_and(|name| {
         let is_shadow = !name.starts_with("sqlite_")
@@ -137,7 +139,8 @@ struct ScriptTransaction {
 }
 
 impl ScriptTransaction {
-    /// Returns whether foreign keys are on from now on, if the statement sets them.
+    /// Tracks the transaction state after `sql`. Returns the foreign key setting if `sql` is a `pragma foreign_keys`
+    /// that takes effect.
     fn follow(&mut self, sql: &str) -> Option<bool> {
         let words = words_if_begins_with(sql, &["begin", "commit", "end", "savepoint", "release", "rollback"]);
         let named = self.savepoints.iter().rposition(|name| Some(name) == words.last());
@@ -149,7 +152,7 @@ impl ScriptTransaction {
             (Some("rollback"), Some(at)) => self.savepoints.truncate(at + 1),
             _ => {}
         }
-        // Within a transaction, the pragma can only confirm what `sqlite3` has.
+        // Within a transaction, `sqlite3` ignores the pragma, so it counts only if it repeats the current setting.
         self.has_keys = foreign_keys_setting(sql).filter(|are_on| !self.is_open() || *are_on == self.has_keys)?;
         Some(self.has_keys)
     }
@@ -159,16 +162,17 @@ impl ScriptTransaction {
     }
 }
 
-/// Returns whether a statement turns foreign keys on or off. None if it is no `pragma foreign_keys` with a value.
+/// Returns the value that a `pragma foreign_keys = …` statement sets. None for any other statement.
 pub(super) fn foreign_keys_setting(sql: &str) -> Option<bool> {
     let words = words_if_begins_with(sql, &["pragma"]);
     let sign = words.iter().position(|word| word == "=" || word == "(").filter(|at| words[at - 1] == "foreign_keys")?;
     let value = words[sign + 1..].iter().find(|word| *word != "+")?;
-    // SQLite takes each other value for "off".
+    // SQLite treats every other value as "off".
     Some(["on", "yes", "true"].contains(&&**value) || value.bytes().take_while(u8::is_ascii_digit).any(|it| it != b'0'))
 }
 
-/// Returns the tokens of a statement in lower case and without quotes, or none unless it begins with one of `verbs`.
+/// Returns the tokens of `sql`, unquoted and in lower case, if it begins with one of `verbs`. Otherwise the result is
+/// empty.
 fn words_if_begins_with(sql: &str, verbs: &[&str]) -> Vec<String> {
     let sql = if script::begins_with(sql, verbs) { sql } else { "" };
     script::tokens(sql).map(|(_, token)| schema::unquoted(token).to_ascii_lowercase()).collect()

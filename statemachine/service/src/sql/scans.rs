@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::{Result, StatementText, call, rules::Author, schema, script};
 
-/// The opcodes by which a `where` skips a row.
+/// The conditional jump opcodes with which a `where` clause skips a row.
 const CONDITIONS: [&str; 12] =
     ["Eq", "Ne", "Lt", "Le", "Gt", "Ge", "If", "IfNot", "IsNull", "NotNull", "Found", "NotFound"];
 
@@ -24,7 +24,7 @@ pub(super) struct Scan<'a> {
     sql: &'a str,
     at: &'a str,
     tables: BTreeSet<String>,
-    /// Whether the statement wants only some of the rows, so that an index may help.
+    /// Whether the statement appears to need only some rows, so that an index may help.
     is_selective: bool,
 }
 
@@ -40,7 +40,7 @@ pub(super) fn find<'a>(connection: &Connection, statements: &'a [StatementText])
 fn scanned_tables(connection: &Connection, sql: &str) -> Result<BTreeSet<String>> {
     let mut plan = explain(connection, &format!("query plan {sql}"))?;
     let plan: Vec<String> = plan.raw_query().mapped(|row| row.get(3)).collect::<Result<_, _>>()?;
-    // The search for a minimum or maximum has no condition in the plan, whether an index helps it or not.
+    // The plan shows a `min` or `max` lookup as a `SEARCH` without a condition, whether or not it uses an index.
     let may_scan = |line: &String| {
         line.contains("SCAN ") || line.contains("AUTOMATIC") || line.starts_with("SEARCH ") && !line.contains('(')
     };
@@ -48,7 +48,8 @@ fn scanned_tables(connection: &Connection, sql: &str) -> Result<BTreeSet<String>
     if !plan.iter().any(may_scan) || script::begins_with(sql, &["insert"]) && !script::has_word(sql, "select") {
         return Ok(tables);
     }
-    // The plan has only aliases, so the program must tell the tables. A partial index isn't the whole table.
+    // The plan shows only aliases, so get the table names from the bytecode. Scanning a partial index isn't a full
+    // scan.
     let owner = "select tbl_name from sqlite_schema as object where rootpage = ?
                  and name not in (select name from pragma_index_list(object.tbl_name) where partial)";
     let instruction = |row: &Row<'_>| {
@@ -60,7 +61,7 @@ fn scanned_tables(connection: &Connection, sql: &str) -> Result<BTreeSet<String>
         })
     };
     let program: Vec<_> = explain(connection, sql)?.raw_query().mapped(instruction).collect::<Result<_, _>>()?;
-    // The `where` of a subquery doesn't keep the outer statement from reaching its own `limit`.
+    // Ignore a subquery's `where` if the outer statement has a `limit`, which still ends the outer loop early.
     let has_outer = |wanted| script::outer_tokens(sql).any(|(_, word)| word.eq_ignore_ascii_case(wanted));
     let has_where = has_outer("where") || !has_outer("limit") && script::has_word(sql, "where");
     for (at, Instruction { opcode, p1: cursor, p2, .. }) in program.iter().enumerate() {
@@ -76,8 +77,9 @@ fn scanned_tables(connection: &Connection, sql: &str) -> Result<BTreeSet<String>
     Ok(tables)
 }
 
-/// Whether the loop that begins `program` reads only its first rows: no condition skips a row, and the loop is left at a
-/// `limit`, or after the row with a minimum or maximum. A `where` may skip rows in an inner loop too.
+/// Whether the loop at the start of `program` reads only its first rows: no condition skips a row, and the loop exits
+/// at a `limit` or after a `min` or `max` row. With `has_where`, a `limit` doesn't count, as an inner loop may skip
+/// rows.
 fn stops_early(program: &[Instruction], has_where: bool) -> bool {
     let repeats = |it: &Instruction| matches!(&*it.opcode, "Next" | "Prev") && it.p1 == program[0].p1;
     let Some(end) = program.iter().position(repeats) else { return false };
@@ -88,7 +90,7 @@ fn stops_early(program: &[Instruction], has_where: bool) -> bool {
     body.iter().any(leaves) && !body.iter().any(|it| it.p2 == next && CONDITIONS.contains(&&*it.opcode))
 }
 
-/// Explains a statement as if each parameter were a prefix for `like` and `glob`, which an index can find.
+/// Prepares `explain {sql}` with each parameter bound to a prefix pattern, so that `like` and `glob` can use an index.
 fn explain<'c>(connection: &'c Connection, sql: &str) -> Result<Statement<'c>> {
     let mut statement = connection.prepare(&format!("explain {sql}"))?;
     (1..=statement.parameter_count()).try_for_each(|at| statement.raw_bind_parameter(at, "a%*"))?;

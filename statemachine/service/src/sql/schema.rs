@@ -7,11 +7,11 @@ use serde::Serialize;
 
 use super::{Result, script};
 
-/// The condition for a `name` that is the application's, and neither SQLite's nor this crate's.
+/// SQL condition that `name` is an application object, not internal to SQLite or this crate.
 pub(super) const IS_OWN: &str =
     "name not like 'sqlite!_%' escape '!' and name not in ('rsm_migrations', 'rsm_backfills', 'rsm_import')";
 
-/// A table or view of the application, as `$tables` describes it.
+/// An application table or view, as listed in the response to the operator call `$tables`.
 #[derive(Serialize)]
 pub(super) struct Table {
     pub(super) name: String,
@@ -43,7 +43,7 @@ pub(super) struct VirtualTable {
     pub(super) content: Option<String>,
 }
 
-/// Returns the application's tables and views, ordered by name. Leaves out the shadow tables of virtual ones.
+/// Returns the application's tables and views, ordered by name, without the shadow tables of virtual tables.
 pub(super) fn tables(connection: &Connection) -> Result<Vec<Table>> {
     let mut tables = connection.prepare(&format!(
         "select name, list.type, sql from pragma_table_list as list join sqlite_schema as object using (name)
@@ -55,7 +55,7 @@ pub(super) fn tables(connection: &Connection) -> Result<Vec<Table>> {
     let tables = tables.query_and_then([], |row| {
         let name: String = row.get(0)?;
         let indexes = indexes.query_map([&name], |row| row.get(0))?.collect::<rusqlite::Result<_>>()?;
-        // The columns of a view are unknown if a table of it is gone.
+        // A view's columns can't be determined if one of its tables was dropped.
         let columns = columns(connection, &name).unwrap_or_default();
         Ok(Table { name, kind: row.get(1)?, sql: row.get(2)?, indexes, columns })
     })?;
@@ -68,9 +68,10 @@ pub(super) fn names(connection: &Connection) -> Result<BTreeSet<String>> {
     texts(connection, &select, []).map(BTreeSet::from_iter)
 }
 
-/// Returns the names of the application's tables that are neither virtual nor shadows of such, in lower case.
+/// Returns the lower-case names of the application's tables, without virtual tables and their shadow tables.
 pub(super) fn ordinary_tables(connection: &Connection) -> Result<Vec<String>> {
-    // `pragma table_list` knows shadow tables exactly, but connects to each virtual table, and expands each view.
+    // Recognise shadow tables by suffix. `pragma table_list` is exact, but connects to each virtual table and expands
+    // each view.
     let select = format!("select lower(name) from sqlite_schema where type = 'table' and rootpage and {IS_OWN}");
     let (mut names, owners) = (texts(connection, &select, [])?, virtual_tables(connection)?);
     let suffixes = ["_data", "_idx", "_content", "_docsize", "_config", "_node", "_rowid", "_parent"];
@@ -80,7 +81,7 @@ pub(super) fn ordinary_tables(connection: &Connection) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Whether this name in lower case is that of an application's table with pages of its own.
+/// Whether `table`, in lower case, is an application table with its own b-tree, unlike a view or virtual table.
 pub(super) fn is_ordinary(connection: &Connection, table: &str) -> Result<bool> {
     let select =
         format!("select 1 from sqlite_schema where type = 'table' and lower(name) = ? and rootpage and {IS_OWN}");
@@ -112,14 +113,14 @@ pub(super) fn foreign_keys(connection: &Connection) -> Result<BTreeSet<(String, 
     Ok(keys.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?)
 }
 
-/// Returns the first column of a statement's rows.
+/// Runs `select`, and returns the first column of each row as a string.
 pub(super) fn texts(connection: &Connection, select: &str, parameters: impl Params) -> Result<Vec<String>> {
     Ok(connection.prepare_cached(select)?.query_map(parameters, |row| row.get(0))?.collect::<Result<_, _>>()?)
 }
 
-/// Returns an expression that writes the values of these columns as SQL, with commas between them.
+/// Returns a SQL expression that renders the values of `columns` as comma-separated SQL literals.
 pub(super) fn literals(columns: &[String]) -> String {
-    // `quote` would end a text at a zero byte.
+    // `quote` would truncate a string at a NUL byte.
     let literal = |name: String| {
         let in_hex = format!("'cast(' || quote(cast({name} as blob)) || ' as text)'");
         format!("iif(typeof({name}) = 'text' and instr({name}, char(0)), {in_hex}, quote({name}))")

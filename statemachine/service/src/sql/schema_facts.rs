@@ -1,4 +1,4 @@
-//! Describes a schema by facts that don't depend on how it was spelt, so that two schemas can be compared.
+//! Normalises a schema into a set of *facts* that are independent of its spelling, so that schemas can be compared.
 //!
 //! For example, `CREATE TABLE "T" (a INT UNIQUE)` and `create table t (a int, constraint one unique (a))` both have the
 //! facts `column 1 a int` and `unique (a)`.
@@ -12,8 +12,8 @@ use rusqlite::Connection;
 
 use super::{Result, schema, script};
 
-/// What SQLite's pragmas tell of the table `?1`. A foreign key to a primary key needn't name that key's columns, and
-/// `varchar(20)` is `text`, as SQLite ignores the length.
+/// Query for the facts that SQLite's pragmas report about the table `?1`. It fills in a foreign key's implicit parent
+/// columns, and normalises `varchar(20)` to `text`, as SQLite ignores the length.
 const TABLE_FACTS: &str = r#"
     select format('column %d "%w" %s', cid + 1, name, iif(type like '%char%', 'text', type))
         || iif("notnull", ' not null', '')
@@ -26,10 +26,11 @@ const TABLE_FACTS: &str = r#"
         "table", group_concat(ifnull("to", (select name from pragma_table_info("table") where pk = seq + 1))),
         on_delete, on_update) from pragma_foreign_key_list(?1) group by id"#;
 
-/// The facts of each object, by a name such as `table orders`.
+/// The normalised properties of each schema object, keyed by type and name, such as `table orders`.
 pub(super) type SchemaFacts = BTreeMap<String, Rc<BTreeSet<String>>>;
 
-/// Reads the schemas of a history. Most objects stay the same, so it keeps their facts, by their SQL.
+/// Reads the schema after each of a series of migrations. Caches each object's facts by its SQL, as most objects don't
+/// change.
 #[derive(Default)]
 pub(super) struct FactReader(SchemaFacts);
 
@@ -59,11 +60,11 @@ impl FactReader {
 
 fn of_table(connection: &Connection, name: &str, sql: &str) -> Result<BTreeSet<String>> {
     let mut facts = BTreeSet::from_iter(schema::texts(connection, TABLE_FACTS, [name])?.iter().map(|fact| plain(fact)));
-    // No pragma tells the following clauses.
+    // No pragma reports the following clauses, so parse them from the SQL.
     let body = script::tokens(sql).find(|(_, token)| *token == "(").map_or("", |(at, _)| &sql[at + 1..]);
     for part in Vec::from_iter(script::outer_tokens(body)).split(|(_, token)| *token == ",") {
         for (index, &(start, word)) in part.iter().enumerate() {
-            // Of a text in parentheses, only the closing one is an outer token.
+            // `outer_tokens` reduces a parenthesised group to its `)`, so this slice includes the whole group.
             let with_next = part.get(index + 1).map_or(word, |(at, next)| &body[start..at + next.len()]);
             facts.extend(match &*word.to_ascii_lowercase() {
                 "check" => Some(plain(with_next)),
@@ -90,7 +91,7 @@ fn plain(sql: &str) -> String {
     })
 }
 
-/// Describes how the schema of a `file` differs from the `expected` one.
+/// Lists the differences between the schema of an imported `file` and the `expected` schema.
 pub(super) fn differences(file: &SchemaFacts, expected: &SchemaFacts) -> Vec<String> {
     let mut found = Vec::new();
     for (verb, one, other) in [("lacks", expected, file), ("has", file, expected)] {

@@ -1,4 +1,5 @@
-//! Divides SQL text into statements. SQLite could do that too, but it would copy the rest of the text for each.
+//! Splits SQL text into statements and tokens. Splitting with SQLite would copy the rest of the text for each
+//! statement.
 
 use std::{borrow::Cow, ffi::CString, iter};
 
@@ -6,7 +7,7 @@ use rusqlite::ffi;
 
 use super::schema::unquoted;
 
-/// Returns the statements of a script, each with its offset. The last one needs no semicolon.
+/// Returns the statements of a script, each with its byte offset. The last statement needs no semicolon.
 pub(super) fn statements(script: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut tokens = tokens(script);
     iter::from_fn(move || {
@@ -23,7 +24,7 @@ fn is_complete(statement: &str) -> bool {
     CString::new(statement).is_ok_and(|text| unsafe { ffi::sqlite3_complete(text.as_ptr()) } != 0)
 }
 
-/// Returns the words, quoted texts and single other characters of SQL, each with its offset. Skips comments.
+/// Returns the words, quoted strings and punctuation characters of `sql`, each with its byte offset. Skips comments.
 pub(super) fn tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
     tokens_and_comments(sql).filter(|(_, token)| !token.starts_with("--") && !token.starts_with("/*"))
 }
@@ -32,7 +33,7 @@ pub(super) fn line_comments(sql: &str) -> impl Iterator<Item = (usize, &str)> {
     tokens_and_comments(sql).filter(|(_, token)| token.starts_with("--"))
 }
 
-/// Returns the tokens outside of parentheses. Ends at a closing one that wasn't opened.
+/// Returns the top-level tokens. A parenthesised group yields only its closing `)`. Stops at an unmatched `)`.
 pub(super) fn outer_tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
     let outer = tokens(sql).scan(0_usize, |depth, token| {
         *depth = (*depth + usize::from(token.1 == "(")).checked_sub(usize::from(token.1 == ")"))?;

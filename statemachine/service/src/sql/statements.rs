@@ -1,6 +1,7 @@
 //! The prepared statements of a connection.
 //!
-//! What a query prepares is discarded with its view of the memory. So all known statements are prepared in advance.
+//! A query's memory writes are discarded, including any statements that it prepares. So the module's known statements
+//! are prepared in advance.
 
 use std::{
     cell::{Cell, RefCell},
@@ -17,17 +18,17 @@ use super::{
     script,
 };
 
-/// Maximum number of cached statements that weren't known in advance. One more drops them all.
+/// Maximum number of cached ad hoc statements. At the limit, all ad hoc statements are evicted.
 const UNKNOWN_MAX: usize = 200;
-/// Maximum length of the text of such a statement, in bytes.
+/// Maximum length of a cached ad hoc statement, in bytes.
 const UNKNOWN_BYTES_MAX: usize = 4_000;
 
 pub(super) struct Statements {
     connection: &'static Connection,
-    /// The statements by the lengths of their texts, which are faster to compare than the texts.
+    /// The cached statements, keyed by SQL length, which is faster to compare than the text.
     cache: RefCell<BTreeMap<usize, Vec<Rc<Prepared>>>>,
     unknown_count: Cell<usize>,
-    /// The known statements that can't be prepared.
+    /// The module's statements that are invalid for the current schema.
     pub(super) faults: RefCell<Vec<Fault>>,
 }
 
@@ -38,7 +39,7 @@ struct Prepared {
     is_known: bool,
 }
 
-/// A statement of the module that doesn't fit the schema.
+/// A statement of the module that is invalid for the current schema.
 #[derive(Clone, PartialEq, Serialize)]
 pub(super) struct Fault {
     sql: String,
@@ -49,15 +50,16 @@ pub(super) struct Fault {
 /// Runs `run` with the prepared statement for `sql`, in the current call's transaction. Calls may nest.
 ///
 /// # Errors
-/// If the statement can't be prepared, or would write in a query. Also those of `run`.
+/// If the statement can't be prepared, or would write in a query. Also any error of `run`.
 pub fn with_statement<T>(sql: &str, run: impl FnOnce(&mut Statement<'_>) -> Result<T>) -> Result<T> {
     fatal_error()?;
     let database = call::database();
     let prepared = database.guard(|| database.statements.find_or_prepare(sql, false));
-    // Another schema may mend the statement.
+    // A schema change may make the statement valid, so a live query must be re-evaluated.
     let mut prepared = prepared.inspect_err(|_| depends_on_everything())?;
     if prepared.dependencies.changes_schema && !database.has_begun() {
-        // A pragma acts when it is prepared, and some last only within a transaction.
+        // A pragma takes effect when prepared, and some pragmas last only for a transaction. So prepare it again inside
+        // one.
         database.begin()?;
         prepared = database.guard(|| database.statements.find_or_prepare(sql, false))?;
     }
@@ -76,7 +78,7 @@ impl Statements {
         Self { connection, cache: RefCell::default(), unknown_count: Cell::new(0), faults: RefCell::default() }
     }
 
-    /// Prepares the module's statements, and notes those that fail.
+    /// Prepares the module's statements, and records the invalid statements in `faults`.
     pub(super) fn prepare_known(&self, known: &[StatementText]) {
         for text @ StatementText { sql, at, .. } in known {
             let prepared = call::written_by(Author::Inspection, || self.find_or_prepare(sql, true));
@@ -86,8 +88,8 @@ impl Statements {
         }
     }
 
-    /// Fails if a statement of the module doesn't fit the tables, unless its fault `is_excused`. A statement that changes
-    /// the schema is always excused, as it may fit only at its own moment.
+    /// Fails if a statement of the module is invalid for the schema, unless `is_excused` accepts its fault. `create`,
+    /// `alter` and `drop` are always excused, as they may be valid only at the time they run.
     pub(super) fn check_fit(&self, is_excused: impl Fn(&Fault) -> bool) -> Result<()> {
         let counts =
             |fault: &&Fault| !is_excused(fault) && !script::begins_with(&fault.sql, &["create", "alter", "drop"]);
@@ -96,7 +98,7 @@ impl Statements {
         Err(Error::new(format!("the schema doesn't fit the module: {at}: {error}, in: {sql:.300}")))
     }
 
-    /// Returns a statement that isn't running.
+    /// Returns a cached statement for `sql` that isn't in use, or else prepares a new statement.
     fn find_or_prepare(&self, sql: &str, is_known: bool) -> Result<Rc<Prepared>> {
         let is_idle = |prepared: &&Rc<Prepared>| is_same_text(&prepared.sql, sql) && Rc::strong_count(prepared) == 1;
         if let Some(cached) = self.cache.borrow().get(&sql.len()).and_then(|similar| similar.iter().find(is_idle)) {
@@ -106,7 +108,7 @@ impl Statements {
             self.connection.prepare_with_flags(&script::hide_limits(sql), PrepFlags::SQLITE_PREPARE_PERSISTENT)?;
         let dependencies = Dependencies::of(self.connection, sql, &statement);
         let prepared = Rc::new(Prepared { sql: sql.into(), statement: statement.into(), dependencies, is_known });
-        // The rules must see each use of a statement that changes the schema.
+        // Don't cache a statement that changes the schema: the authorizer must see each of its uses.
         if !prepared.dependencies.changes_schema && (is_known || sql.len() <= UNKNOWN_BYTES_MAX) {
             self.insert(prepared.clone());
         }
@@ -131,7 +133,8 @@ fn is_same_text(one: &str, other: &str) -> bool {
     one.len() == other.len() && words.iter().zip(other_words).all(is_same) && rest == other_rest
 }
 
-/// Checks that the `sql!` at this place gives a statement as many parameters as it has, and that its rows can be read.
+/// Checks that the `sql!` at the source location `at` passes the right number of parameters, and that the result
+/// columns match `rows`.
 fn check_uses(prepared: &Prepared, StatementText { at, rows, .. }: &StatementText) -> Result<()> {
     rows.check(&Vec::from_iter(prepared.statement.borrow().column_names()))?;
     let is_here = |used: &&Registered| used.sql == prepared.sql && *at == format!("{}:{}", used.file, used.line);

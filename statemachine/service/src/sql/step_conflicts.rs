@@ -1,12 +1,14 @@
-//! Finds out whether a statement [in steps](super::steps) would read what its earlier steps have changed.
+//! Detects whether a statement that runs [in steps](super::steps) would read rows that its earlier steps have changed.
 //!
-//! SQLite chooses all rows before it changes any, so steps would give another result. In case of doubt, there is a conflict.
+//! As a single statement, SQLite selects all rows before changing any, so steps would give a different result. The
+//! analysis is conservative: in doubt, it reports a conflict.
 
 use rusqlite::Connection;
 
 use super::{Result, rules::Seen, schema, script};
 
-/// Describes the conflict of a statement that changes `table`. Its `tokens` lack those that name this table as the target.
+/// Describes the conflict, if any, of a statement that changes `table`. `tokens` is the statement without the clause
+/// that names `table` as its target.
 pub(super) fn find(
     connection: &Connection,
     table: &str,
@@ -29,7 +31,7 @@ pub(super) fn find(
     }))
 }
 
-/// Returns the columns that the change of one row of `table` may update in its other rows.
+/// Returns the columns of `table` that triggers or foreign key actions may update in other rows when one row changes.
 fn find_side_effects(connection: &Connection, table: &str, seen: &Seen) -> Result<Vec<String>> {
     let mut columns = Vec::new();
     for (trigger, updated, column) in &seen.updated_by_triggers {
@@ -56,7 +58,8 @@ fn find_side_effects(connection: &Connection, table: &str, seen: &Seen) -> Resul
     Ok(columns)
 }
 
-/// Whether a trigger is on `table`, and each of its updates ends like `where id = new.id`, with the table's key.
+/// Whether `trigger` is on `table`, and each of its updates ends like `where id = new.id`, where `id` is the table's
+/// key.
 fn updates_only_its_row(connection: &Connection, trigger: &str, table: &str) -> Result<bool> {
     let select = "select lower(sql) from sqlite_schema where type = 'trigger' and name = ? and lower(tbl_name) = ?";
     let sql = schema::texts(connection, select, [trigger, table])?.concat();
@@ -74,7 +77,8 @@ fn updates_only_its_row(connection: &Connection, trigger: &str, table: &str) -> 
     Ok(!body.is_empty() && body.split(|word| *word == ";").all(is_harmless))
 }
 
-/// Finds a table that these tokens select from and that the statement changes, or a view, which may read one.
+/// Finds a source of a subquery or join in `tokens` that the statement also writes, or that is a view, which may read a
+/// written table.
 fn find_changing_source(connection: &Connection, tokens: &[(usize, &str)], seen: &Seen) -> Result<Option<String>> {
     let mut sources = schema::texts(connection, "select lower(name) from sqlite_schema where type = 'view'", [])?;
     sources.extend(seen.written().into_iter().map(String::from));
@@ -83,7 +87,7 @@ fn find_changing_source(connection: &Connection, tokens: &[(usize, &str)], seen:
     let first = (0..tokens.len()).find(|at| matches!(&*word(*at), "from" | "in")).unwrap_or(tokens.len());
     let precedes_source =
         |at| matches!(&*word(at), "from" | "join" | "in" | "," | "(") || word(at) == "." && word(at - 1) == "main";
-    // After `from` and `join`, SQLite takes a string for a name.
+    // A string after `,` or `(` is a value. After `from` and `join`, SQLite treats a string as a table name.
     let precedes_string = |at: usize| {
         matches!(&*word(at), "," | "(") && tokens.get(at + 1).is_some_and(|(_, token)| token.starts_with('\''))
     };

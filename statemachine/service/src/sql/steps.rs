@@ -1,7 +1,7 @@
-//! Runs a large `update` or `delete` in steps, each of which is a call of its own.
+//! Runs a large `update` or `delete` in *steps*: batches of rows, each in a separate call.
 //!
-//! A step gets the next range of the table's keys as a further condition. So each row is visited once, and no step reads
-//! more than its range. The last range ends at the key that was the highest when the statement was given.
+//! Each step adds the next range of the table's keys to the `where` clause. So each row is visited once, and no step
+//! reads beyond its range. The last range ends at the highest key that existed when the statement started.
 
 use rusqlite::{Connection, OptionalExtension as _, StatementStatus, types::Value};
 use serde::Serialize;
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::context::json;
 
-/// The lower condition of the first range.
+/// The lower bound of the first key range: a SQL condition that is always true.
 const FROM_START: &str = "1";
 
 /// A statement that can run in steps.
@@ -28,18 +28,18 @@ pub(super) struct Stepped<'a> {
     /// The table that the statement changes, in lower case.
     pub(super) table: String,
     key: Vec<String>,
-    /// The table's name within the statement.
+    /// The table's alias in the statement, or else its quoted name.
     alias: String,
-    /// The statement up to the place of the further condition.
+    /// The statement's text, ending with `where` or `and`, so that the range condition can be appended.
     head: String,
 }
 
 #[derive(Default, Serialize)]
 pub(super) struct Progress {
     pub(super) changes: u64,
-    /// The two conditions for the keys that are left, as JSON. None after the last step.
+    /// The remaining key range, as a JSON array of two SQL conditions: lower and upper bound. None after the last step.
     pub(super) after: Option<String>,
-    /// How many rows all steps will visit. Only the first step tells that.
+    /// The table's row count, for progress reports. Set only by the first step.
     pub(super) total: Option<i64>,
     /// How many instructions SQLite has executed for the step.
     #[serde(skip)]
@@ -73,7 +73,8 @@ impl<'a> Stepped<'a> {
             return unfit("it must change a table, and not a view");
         }
         let alias = named.windows(2).find(|pair| pair[0].1.eq_ignore_ascii_case("as")).map(|pair| pair[1].1.to_owned());
-        // With `+`, no other index competes with the range. But a join and a virtual table need their conditions.
+        // The unary `+` keeps the planner from preferring another index to the key range. But joins and virtual tables
+        // need indexable conditions.
         let is_join = find("set").is_some() && find("from").is_some();
         let plus = if is_join || !schema::is_ordinary(connection, &table)? { "" } else { "+" };
         let head = match find("where").map(|at| sql.split_at(outer[at].0 + "where".len())) {
@@ -83,14 +84,14 @@ impl<'a> Stepped<'a> {
         Ok(Self { sql, seen, alias: alias.unwrap_or_else(|| quoted(&table)), table, key, head })
     }
 
-    /// Returns the [`Progress::after`] that covers all rows that the table has now.
+    /// Returns the initial key range, which covers all current rows, in the format of [`Progress::after`].
     pub(super) fn start(&self, connection: &Connection) -> Result<String> {
         let highest = self.find_key(connection, &format!("order by {} desc limit 1", self.columns(" desc, ")))?;
         let to = highest.map_or("0".to_owned(), |highest| format!("({}) <= ({highest})", self.columns(", ")));
         Ok(json(&[FROM_START, &to]))
     }
 
-    /// Makes the step over the next `rows` rows.
+    /// Runs the statement on the next `rows` rows of the remaining key range `after`.
     pub(super) fn step(
         &self,
         database: &Database,
@@ -121,13 +122,13 @@ impl<'a> Stepped<'a> {
         Ok(connection.query_row(&count, [], |row| row.get(0))?)
     }
 
-    /// Returns the two conditions for the keys that are left.
+    /// Returns the SQL conditions for the lower and upper bound of the remaining keys.
     fn bounds(&self, connection: &Connection, after: Option<&str>) -> Result<[String; 2]> {
         let after = after.map_or_else(|| self.start(connection), |after| Ok(after.to_owned()))?;
         serde_json::from_str(&after).map_err(|error| Error::new(error.to_string()))
     }
 
-    /// Returns the condition for the next range, and [`Progress::after`].
+    /// Returns the SQL condition for the next `rows` keys, and the range that then remains ([`Progress::after`]).
     fn next_range(
         &self,
         connection: &Connection,
@@ -148,7 +149,7 @@ impl<'a> Stepped<'a> {
         )
     }
 
-    /// Lists the columns of the key.
+    /// Returns the key's qualified column names, joined by `separator`.
     fn columns(&self, separator: &str) -> String {
         Vec::from_iter(self.key.iter().map(|column| format!("{}.{}", self.alias, quoted(column)))).join(separator)
     }

@@ -1,4 +1,5 @@
-//! The database in a module's state: a record with [`MAGIC`] and the file's size, and then records with its bytes.
+//! The database's snapshot format: a record with [`MAGIC`] and the file size, followed by records with the file's
+//! bytes.
 
 use std::iter;
 
@@ -37,7 +38,7 @@ pub(super) fn records(file: File) -> impl Iterator<Item = Vec<u8>> {
     }))
 }
 
-/// Finds the traces of deleted rows. In an erasure, first removes those that only statements can remove.
+/// Locates the unused bytes that may hold deleted data. For a data erasure, first purges SQLite's internal tables.
 fn prepare(file: &File) -> Traces {
     let is_erasure = setup::erasure().is_some();
     if is_erasure && let Err(error) = erasure::clean(file) {
@@ -50,7 +51,7 @@ fn first_record(file: &Pages) -> Vec<u8> {
     [*MAGIC, (file.len() as u64).to_le_bytes()].concat()
 }
 
-/// Copies the pages at `offset`, without what depends on the connection's history, and without traces of deleted rows.
+/// Copies the pages at `offset` into `record`, resetting the header's counters and zeroing remnants of deleted rows.
 fn fill_record(file: &Pages, traces: &Traces, offset: usize, record: &mut Vec<u8>) {
     record.resize(RECORD_BYTES.min(file.len() - offset), 0);
     file.read(offset, record);
@@ -62,23 +63,24 @@ fn fill_record(file: &Pages, traces: &Traces, offset: usize, record: &mut Vec<u8
     }
 }
 
-/// Sets the change counter, which counts connections here, and the fields that SQLite writes with it.
+/// Normalises the header's change counter, which depends on the number of past connections, and the fields that SQLite
+/// updates with it.
 fn reset_counters(header: &mut [u8; PAGE_BYTES], page_count: usize) {
     for (at, value) in [(24, 1), (28, page_count as u32), (92, 1), (96, rusqlite::version_number() as u32)] {
         header[at..at + 4].copy_from_slice(&value.to_be_bytes());
     }
 }
 
-/// Takes the database from the beginning of a state.
+/// Reads the database file from the first records of a snapshot.
 #[derive(Default)]
 pub(super) struct Reader {
     file: Pages,
-    /// Size of the file: 0 if the state has none. None before the first record.
+    /// Size of the file, or 0 if the snapshot has no database. None before the first record.
     len: Option<u64>,
 }
 
 impl Reader {
-    /// Takes the next record of the state. Returns false if it doesn't belong to the database.
+    /// Consumes the next snapshot record. Returns false if the record doesn't belong to the database.
     pub(super) fn take(&mut self, record: &[u8]) -> Result<bool> {
         let Some(len) = self.len else {
             let len = record.strip_prefix(MAGIC).and_then(|len| len.try_into().ok()).map(u64::from_le_bytes);
@@ -88,7 +90,8 @@ impl Reader {
         if self.file.len() as u64 >= len {
             return Ok(false);
         }
-        // Free pages are zeros, so a swap gives back most of the memory of a dropped table.
+        // Don't allocate memory for all-zero records. Free pages are zeros, so a swap reclaims most of a dropped
+        // table's memory.
         match record.as_chunks::<8>() {
             (words, []) if words.iter().all(|word| *word == [0; 8]) => self.file.resize(self.file.len() + record.len()),
             _ => self.file.write(self.file.len(), record).map_err(|_| Error::memory_full())?,
@@ -105,7 +108,7 @@ impl Reader {
     }
 }
 
-/// Checks that a file from outside is a database in the format that modules use.
+/// Checks that an imported file is a SQLite database with 4096-byte pages, and not in WAL mode.
 pub(super) fn check_format(file: &Pages) -> Result<()> {
     let mut header = [0; HEADER_BYTES];
     file.read(0, &mut header);

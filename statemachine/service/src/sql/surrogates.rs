@@ -1,9 +1,9 @@
-//! JavaScript can cut a text within an emoji, and writes the remaining half into JSON as `\ud83d`. No UTF-8 text has
-//! such a half, so serde refuses it. The crates `replicator-web` and `replicator-cli` use this file too.
+//! Repairs lone UTF-16 surrogates in JSON. JavaScript can split a string within an emoji, and encodes the remaining
+//! half as `\ud83d`, which serde rejects. The crates `replicator-web` and `replicator-cli` include this file too.
 
 use std::borrow::Cow;
 
-/// Replaces each half of a surrogate pair that stands alone by U+FFFD.
+/// Replaces each escaped lone surrogate in `json` by the escape for U+FFFD.
 pub(super) fn replace_halves(json: &[u8]) -> Cow<'_, [u8]> {
     let unit =
         |at: usize| u16::from_str_radix(str::from_utf8(json.get(at..at + 6)?.strip_prefix(b"\\u")?).ok()?, 16).ok();

@@ -1,4 +1,5 @@
-//! The database of a hosted service, through all calls of the host. `no_tables.rs` has the same functions.
+//! The lifecycle of a service's database: init, requests, queries, snapshot and restore. `no_tables.rs` mirrors this
+//! API.
 
 use std::{cell::Cell, fmt, mem, rc::Rc};
 
@@ -28,20 +29,20 @@ pub(super) struct Store {
     pub(super) definition: Definition,
     /// None while a state is being restored.
     database: Option<Rc<Database>>,
-    coming: stream::Reader,
+    incoming: stream::Reader,
     pub(super) staging: Staging,
     pub(super) backfill_timer: BackfillTimer,
     pub(super) notes: MigrationNotes,
 }
 
 thread_local! {
-    /// Whether the host has said that a restore follows `init`.
+    /// Whether the host has announced a swap, in which a restore follows `init`.
     static IS_SWAP: Cell<bool> = const { Cell::new(false) };
-    /// During the `init` of a swap: the definition of the database that it gets if it runs a statement.
+    /// Set during a swap's `init`: the definition of a scratch database, which is created only if `init` runs SQL.
     static SCRATCH: Cell<Option<fn() -> Definition>> = const { Cell::new(None) };
 }
 
-/// The export `rsm_plan` (docs/reference/guest-abi.md): each migration gets the fuel of one request.
+/// Implements the export `rsm_plan` (docs/reference/guest-abi.md): asks for one request's worth of fuel per migration.
 #[doc(hidden)]
 #[must_use]
 pub fn plan_setup(is_swap: i32, migrations: usize) -> i32 {
@@ -49,7 +50,7 @@ pub fn plan_setup(is_swap: i32, migrations: usize) -> i32 {
     migrations as i32
 }
 
-/// Creates the database for the `init` of a swap. None in other calls.
+/// Creates a scratch database for SQL in a swap's `init`. None in other calls.
 #[cold]
 pub(super) fn create_scratch_database() -> Option<Rc<Database>> {
     let mut store = Store::new(SCRATCH.take()?());
@@ -58,19 +59,21 @@ pub(super) fn create_scratch_database() -> Option<Rc<Database>> {
 }
 
 impl Tables {
-    /// Creates the database, and then the service's state by `begin`.
+    /// Creates the database, and then calls `begin` to create the service's state.
     pub(crate) fn init<S: Service>(begin: impl FnOnce() -> Result<S, String>) -> Result<(Self, S), String> {
         let Some(definition) = S::TABLES else { return Ok((Self(None), begin()?)) };
         let (mut store, _scope) = (Box::new(Store::new(definition())), Scope::of_setup());
         if IS_SWAP.get() {
-            // The restore replaces the database. Running all migrations for it would only lengthen the pause.
+            // The restore will replace the database, so running all migrations now would only lengthen the swap's
+            // pause.
             SCRATCH.set(Some(definition));
             let state = begin();
             SCRATCH.set(None);
             return Ok((Self(Some(store)), state?));
         }
         store.replace(Pages::default(), MigrateOptions::default())?;
-        // The build has no configuration, so it can learn of wrong statements only here. `begin` may create tables.
+        // The build runs `init` without a configuration, so `begin` may fail. Report invalid statements in that error
+        // too. Missing tables are excused, as `begin` may create them.
         let fit = store.check_fit(|fault| fault.error.starts_with("no such table"));
         let state = begin().map_err(|why| fit.map_or_else(|unfit| format!("{unfit}; and {why}"), |()| why.clone()))?;
         store.commit()?;
@@ -80,12 +83,13 @@ impl Tables {
     /// Lets the call for a log entry use the database, until [`commit`](Self::commit).
     pub(crate) fn enter(&self, entry: &Entry) -> Option<Scope> {
         let scope = self.0.as_ref()?.select(Scope::of_entry(entry));
-        // The service's statements run within `Database::guard`, so a rollback refuses the call.
+        // This is safe because service statements run within `Database::guard`, which fails the call if SQLite rolls
+        // back.
         in_place::skip_journal(true);
         Some(scope)
     }
 
-    /// Lets a query read the database, as long as the result exists.
+    /// Lets a query read the database until the returned guard is dropped.
     pub(crate) fn enter_query(&self, entry: &Entry) -> Option<Scope> {
         self.enter_query_at(entry.time_us)
     }
@@ -94,7 +98,7 @@ impl Tables {
         self.0.as_ref().map(|store| store.select(Scope::of_query(time_us)))
     }
 
-    /// Commits a call's transaction and notes its time in `last_call_us`, or else refuses the call.
+    /// Commits a call's transaction, and stores its time in `last_call_us`. If the commit fails, aborts the call.
     pub(crate) fn commit(&mut self, scope: Option<Scope>, last_call_us: &mut i64) {
         let (Some(store), Some(_scope)) = (&mut self.0, scope) else { return };
         *last_call_us = call::time_us();
@@ -104,7 +108,8 @@ impl Tables {
         }
     }
 
-    /// Executes a request of the user `operator:sql`, and notes its time. Returns false for other users.
+    /// Executes an operator's SQL request, and stores its time in `last_call_us`. Returns false if the service has no
+    /// tables, or [`operator::is_caller`] is false.
     pub(crate) fn execute_for_operator(
         &mut self,
         entry: &Entry,
@@ -119,7 +124,7 @@ impl Tables {
         true
     }
 
-    /// Makes a step of a backfill, if one is due. Call this for a timer when the service has none that is due.
+    /// Runs one backfill step, if due. Call this when the host runs timers and no service timer is due.
     pub(crate) fn step_backfill(&mut self, entry: &Entry, output: &mut Output) {
         let Some(store) = self.0.as_mut().filter(|store| store.backfill_timer.is_due(entry.time_us)) else { return };
         let (_scope, database) = (store.select(Scope::of_entry(entry)), store.database().clone());
@@ -131,14 +136,15 @@ impl Tables {
         }
     }
 
-    /// Notes that the host has undone [`step_backfill`](Self::step_backfill).
+    /// Records that the host has rolled back [`step_backfill`](Self::step_backfill).
     pub(crate) fn fail_backfill(&mut self, entry: &Entry, reason: &str, output: &mut Output) {
         if self.0.as_mut().is_some_and(|store| store.backfill_timer.fail(reason, entry.time_us)) {
             output.log(&format!("a backfill failed: {reason}"));
         }
     }
 
-    /// Answers a query of the user `operator:sql`. Returns false for other users.
+    /// Executes an operator's SQL query. Returns false if the service has no tables, or [`operator::is_caller`] is
+    /// false.
     pub(crate) fn answer_operator(&self, entry: &Entry, query: &[u8], output: &mut Output) -> bool {
         let Some(store) = self.0.as_ref().filter(|_| operator::is_caller(entry)) else { return false };
         let _scope = self.enter_query(entry);
@@ -146,7 +152,7 @@ impl Tables {
         true
     }
 
-    /// Puts the records of the database before the `rest` of the state.
+    /// Prepends the database's snapshot records to `rest`.
     pub(crate) fn precede(&self, rest: impl Iterator<Item = Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
         self.0.iter().flat_map(|store| stream::records(store.database().file.clone())).chain(rest)
     }
@@ -157,25 +163,26 @@ impl Tables {
         }
     }
 
-    /// Takes the next record of a state. Returns false if it doesn't belong to the database.
+    /// Consumes the next snapshot record. Returns false if the record doesn't belong to the database.
     pub(crate) fn restore(&mut self, record: &[u8]) -> Result<bool, String> {
         let Some(store) = &mut self.0 else { return Ok(false) };
         store.database = None;
-        Ok(store.coming.take(record)?)
+        Ok(store.incoming.take(record)?)
     }
 
-    /// Takes the database from the beginning of a state, and returns the rest.
+    /// Reads the database from the start of a snapshot, and returns the rest of the snapshot.
     pub(crate) fn read(&mut self, mut records: RecordReader) -> Result<Saved, String> {
         let mut record = Vec::new();
         while records.read(&mut record)? && self.restore(&record)? {}
         Ok(Saved::piped(records).beginning_with(record))
     }
 
-    /// Migrates the restored database, or a new one if there is none. Then creates the service's state by `convert`.
+    /// Migrates the restored database, or an empty database if the snapshot had none. Then calls `convert` to create
+    /// the service's state.
     pub(crate) fn take_over<S>(&mut self, convert: impl FnOnce() -> Result<S, String>) -> Result<S, String> {
         let Some(store) = &mut self.0 else { return convert() };
         let _scope = Scope::of_setup();
-        let file = mem::take(&mut store.coming).finish()?;
+        let file = mem::take(&mut store.incoming).finish()?;
         store.replace(file, MigrateOptions::default())?;
         let state = convert()?;
         store.commit()?;
@@ -186,8 +193,8 @@ impl Tables {
 
 impl Store {
     fn new(definition: Definition) -> Self {
-        let (coming, staging, backfill_timer, notes) = Default::default();
-        Self { definition, database: None, coming, staging, backfill_timer, notes }
+        let (incoming, staging, backfill_timer, notes) = Default::default();
+        Self { definition, database: None, incoming, staging, backfill_timer, notes }
     }
 
     fn check_fit(&self, is_excused: impl Fn(&Fault) -> bool) -> Result<()> {
@@ -203,7 +210,7 @@ impl Store {
         scope
     }
 
-    /// Makes `file` the database, and runs the migrations that it lacks. After an error, the call must be undone.
+    /// Replaces the database by `file`, and runs the pending migrations. After an error, the call must be rolled back.
     pub(super) fn replace(&mut self, file: Pages, options: MigrateOptions<'_>) -> Result<()> {
         self.disconnect();
         let database = Database::open(File::new(file.into()))?;
@@ -214,7 +221,8 @@ impl Store {
         self.connect(file)
     }
 
-    /// Commits the call's transaction. After an error, the call must be undone.
+    /// Commits the call's transaction, and reconnects if the schema has changed. After an error, the call must be
+    /// rolled back.
     pub(super) fn commit(&mut self) -> Result<()> {
         database::fatal_error()?;
         statistics::update_by_chance(self.database())?;
@@ -227,8 +235,8 @@ impl Store {
         Ok(())
     }
 
-    /// Opens a new connection, and prepares the module's statements. Each change of the schema ends with this, so a
-    /// connection is always like the one that a swap would create.
+    /// Opens a new connection, and prepares the module's statements. Every schema change ends with this, so the
+    /// connection always behaves like a fresh connection after a swap.
     fn connect(&mut self, file: File) -> Result<()> {
         self.disconnect();
         let database = Database::open(file)?;

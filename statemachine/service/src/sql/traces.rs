@@ -1,7 +1,7 @@
 //! Clears the bytes of a database that belong to no row, while its pages are copied into a snapshot.
 //!
 //! `secure_delete` isn't enough. SQLite leaves copies of rows behind when it moves them to another page. It doesn't
-//! restore the free pages that an undone statement has used, and may later fill only a part of them. `vacuum` would
+//! zero the free pages that a rolled-back statement has used, and may later overwrite them only partly. `vacuum` would
 //! help, but needs a second database in memory, and changes rowids. <https://sqlite.org/fileformat2.html> has the
 //! layout. Where a file contradicts it, the functions here return None, and leave the rest of that structure alone.
 
@@ -17,21 +17,22 @@ const INDEX_INTERIOR: u8 = 2;
 const TABLE_INTERIOR: u8 = 5;
 const INDEX_LEAF: u8 = 10;
 const TABLE_LEAF: u8 = 13;
-/// SQLite refuses deeper trees.
+/// SQLite treats deeper b-trees as corrupt.
 const DEPTH_MAX: usize = 20;
 
-/// What must be known of the whole file to clear one page. Pages are counted from 0.
+/// The file-wide information needed to zero the unused bytes of any single page. Page indexes start at 0.
 pub(super) struct Traces {
-    /// For each page, the offset from which on it is unused.
+    /// For each page, the offset at which its unused tail begins. Only for free, freelist trunk and last overflow pages
+    /// is it below `PAGE_BYTES`.
     ends: Vec<u16>,
-    /// Size of a page without its reserved end.
+    /// The page size minus the reserved bytes at the end of each page.
     usable_bytes: usize,
-    /// An imported file with `auto_vacuum` has pointer maps at this distance, which can look like pages of a tree.
+    /// The interval of pointer-map pages in an imported file with `auto_vacuum`. Such pages can look like b-tree pages.
     map_distance: Option<usize>,
     is_erasure: bool,
 }
 
-/// The header of a tree's page.
+/// The header of a b-tree page.
 struct TreePage {
     kind: u8,
     /// Offset of the header in the page.
@@ -54,17 +55,17 @@ impl Traces {
         traces
     }
 
-    /// Clears `page`, a copy of the page `index` of `file`.
+    /// Zeroes the unused bytes in `page`, a copy of the page `index` of `file`.
     pub(super) fn clear(&self, file: &Pages, index: usize, page: &mut Page) {
         let Some(tree) = self.tree_page(index, page) else { return page[usize::from(self.ends[index])..].fill(0) };
         tree.clear_free_space(page);
-        // This changes into which pages later rows go, which no other swap may do.
+        // New dividers change which pages later rows go to. Only an erasure may do that, not an ordinary swap.
         if self.is_erasure && tree.kind == TABLE_INTERIOR {
             self.renew_dividers(file, &tree, page);
         }
     }
 
-    /// Follows the chain of trunk pages, each of which lists free pages.
+    /// Walks the freelist's trunk pages, and marks the free pages and each trunk's tail as unused.
     fn find_free_pages(&mut self, file: &Pages, header: &[u8]) -> Option<()> {
         let mut index = link(header, 32)?;
         for _ in 0..self.ends.len() {
@@ -79,7 +80,7 @@ impl Traces {
         Some(())
     }
 
-    /// Notes where the long cells of the page `index` end in their last overflow pages.
+    /// For each cell of the page `index` that spills, records where its payload ends in its last overflow page.
     fn find_overflow_ends(&mut self, file: &Pages, index: usize) -> Option<()> {
         let page = file.page(index)?;
         let tree = self.tree_page(index, page).filter(|tree| tree.kind != TABLE_INTERIOR)?;
@@ -90,7 +91,8 @@ impl Traces {
         for cell in 0..tree.cell_count {
             let mut bytes = page.get(tree.cell(page, cell)? + child_bytes..)?;
             let payload_bytes = usize::try_from(varint::take(&mut bytes)?).ok()?;
-            // If the cell has room for the remainder, all its overflow pages are full.
+            // Skip the cell if it doesn't spill, or stores the remainder locally, so that all its overflow pages are
+            // full.
             if payload_bytes <= local_max || local_min + (payload_bytes - local_min) % overflow_bytes <= local_max {
                 continue;
             }
@@ -106,8 +108,8 @@ impl Traces {
         Some(())
     }
 
-    /// Replaces each rowid that divides two children by the last one in the left child. The divider's row may be
-    /// deleted, and an `integer primary key` can be a telephone number. The dividers of an index are live entries.
+    /// Replaces each divider key of an interior table page by the left child's greatest rowid. The old divider may be a
+    /// deleted row's key, which can be sensitive, such as a phone number. Index dividers are live entries, and stay.
     fn renew_dividers(&self, file: &Pages, tree: &TreePage, page: &mut Page) -> Option<()> {
         for cell in 0..tree.cell_count {
             let at = tree.cell(page, cell)?;
@@ -115,14 +117,15 @@ impl Traces {
             let mut rest = &page[at + 4..];
             varint::take(&mut rest)?;
             let place = at + 4..PAGE_BYTES - rest.len();
-            // A smaller rowid is longer only if it is negative and the divider isn't. Then 0 is between them.
+            // The smaller rowid has a longer varint only if it is negative and the divider isn't. Then 0 is a valid
+            // divider.
             let divider = if varint::len(rowid) <= place.len() { rowid } else { 0 };
             varint::fill(&mut page[place], divider);
         }
         Some(())
     }
 
-    /// Returns the greatest rowid below the page `index` of a table.
+    /// Returns the greatest rowid in the table subtree rooted at the page `index`.
     fn last_rowid(&self, file: &Pages, mut index: usize) -> Option<u64> {
         for _ in 0..DEPTH_MAX {
             let page = file.page(index)?;
@@ -137,7 +140,7 @@ impl Traces {
         None
     }
 
-    /// Returns None for a page that belongs to no tree. Overflow pages begin with a zero.
+    /// Parses a b-tree page's header. None for other pages, such as overflow pages, which begin with a zero byte.
     fn tree_page(&self, index: usize, page: &Page) -> Option<TreePage> {
         let start = if index == 0 { HEADER_BYTES } else { 0 };
         let is_map = index > 0 && self.map_distance.is_some_and(|distance| (index - 1).is_multiple_of(distance));
@@ -148,7 +151,7 @@ impl Traces {
 }
 
 impl TreePage {
-    /// Returns the offset of the pointer to a cell.
+    /// Returns the offset of the entry for `cell` in the cell pointer array.
     fn pointer(&self, cell: usize) -> usize {
         self.start + 2 * cell + if matches!(self.kind, INDEX_LEAF | TABLE_LEAF) { 8 } else { 12 }
     }
@@ -177,7 +180,7 @@ fn number<const N: usize>(bytes: &[u8], at: usize) -> Option<usize> {
     Some(bytes.get(at..)?.first_chunk::<N>()?.iter().fold(0, |number, byte| (number << 8) | usize::from(*byte)))
 }
 
-/// Reads the number of a page, and returns its index. None at the end of a chain.
+/// Reads a 1-based page number at `at`, and returns the 0-based index. None for 0, which ends a chain.
 fn link(bytes: &[u8], at: usize) -> Option<usize> {
     number::<4>(bytes, at)?.checked_sub(1)
 }

@@ -1,7 +1,7 @@
-//! Says where a call has run out of fuel, for the export `rsm_where` (docs/reference/guest-abi.md).
+//! Reports where a call ran out of fuel, for the export `rsm_where` (docs/reference/guest-abi.md).
 //!
-//! The call has stopped anywhere, perhaps inside of the allocator or with a `RefCell` borrowed. So this code allocates
-//! nothing, and reads only what SQLite keeps anyway: other calls pay nothing for it.
+//! The call may have trapped anywhere, even inside the allocator or with a `RefCell` borrowed. So this code doesn't
+//! allocate. It reads only data that SQLite keeps anyway, and so adds no cost to other calls.
 
 use std::{
     cell::Cell,
@@ -13,14 +13,15 @@ use rusqlite::ffi::{self, sqlite3_stmt};
 
 use super::{call, script};
 
-/// Maximum length of the whole text.
+/// Maximum length of the trap site's description.
 const TEXT_BYTES_MAX: usize = 700;
-/// How many characters of the open statements are shown, together.
+/// Maximum total number of SQL characters shown for the running statements.
 const SQL_CHARS_MAX: usize = 300;
-/// How much of a statement is read. The export has little fuel.
+/// Maximum number of bytes read from a statement's text, as `rsm_where` has little fuel.
 const READ_BYTES_MAX: usize = 2_000;
 
-/// One line that completes "out of fuel …", in the layout of the ABI.
+/// A one-line description of where a call trapped, appended to the message "out of fuel". The guest ABI fixes its
+/// layout.
 #[doc(hidden)]
 #[derive(Debug)]
 #[repr(C)]
@@ -32,7 +33,7 @@ pub struct TrapSite {
 impl TrapSite {
     const EMPTY: Self = Self { len: 0, bytes: [0; TEXT_BYTES_MAX] };
 
-    /// Names the place in the author's `code`, if it is known, and the statement that is running, if any.
+    /// Describes the source location `code`, if known, and the running SQL statement, if any.
     #[must_use]
     pub fn current(code: Option<&dyn fmt::Display>) -> Self {
         let mut site = Self::EMPTY;
@@ -54,8 +55,9 @@ impl TrapSite {
         LAST.with(|last| last.as_ptr().expose_provenance() as i32)
     }
 
-    /// A statement that has no row yet is the innermost, as `for_each` runs others only for a row. If all have rows,
-    /// SQLite doesn't tell which of them is running.
+    /// Writes the running statement. An open statement without a current row is the innermost, as `for_each` nests
+    /// statements only while it has a row. If all open statements have rows, the running statement is unknown, so all
+    /// are listed.
     fn write_statements(&mut self) -> fmt::Result {
         let all_have_rows = open_statements().all(|open| open.has_row);
         let candidates = || open_statements().filter(|open| all_have_rows || !open.has_row);
@@ -72,7 +74,8 @@ impl TrapSite {
         Ok(())
     }
 
-    /// Leaves out comments and the content of strings. An operator's SQL has data in them, which logs shouldn't get.
+    /// Writes `sql` without comments and with string literals redacted, to keep the data in an operator's SQL out of
+    /// logs.
     fn write_sql(&mut self, sql: &str, chars_max: usize) -> fmt::Result {
         let (mut end, mut count) = (0, 0);
         for (start, token) in script::tokens(sql) {
@@ -124,8 +127,8 @@ fn open_statements<'a>() -> impl Iterator<Item = OpenStatement<'a>> {
     })
 }
 
-/// Whether SQLite has written this statement for a virtual table, such as a full-text index. Its text would mean
-/// nothing to the author, and may contain a bound value.
+/// Whether SQLite generated `sql` for a virtual table, such as a full-text index. Such a statement would mean nothing
+/// to the service's author, and may contain a bound value.
 fn is_internal(sql: &str) -> bool {
     sql.contains("'main'.") || sql.contains("\"main\".") || sql.starts_with("PRAGMA ")
 }

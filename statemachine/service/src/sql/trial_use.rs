@@ -5,14 +5,15 @@
 
 use rusqlite::{Connection, Error};
 
-/// Prepares a query and each kind of change for the table or view `name`, and returns the first error.
+/// Prepares a select, insert, update and delete for the table or view `name`. Returns the first error, ignoring errors
+/// for read-only objects.
 pub(super) fn find_error(connection: &Connection, name: &str) -> Option<Error> {
     let select = r#"select format('"%w"', ?1), group_concat(format('"%w" = null', name)) from pragma_table_info(?1)"#;
     let (table, set): (String, String) = match connection.query_row(select, [name], |row| row.try_into()) {
         Ok(parts) => parts,
         Err(error) => return Some(error),
     };
-    // Preparing a change also prepares its triggers.
+    // Preparing a write statement also compiles its triggers.
     let uses = [
         format!("select * from {table}"),
         format!("insert into {table} default values"),

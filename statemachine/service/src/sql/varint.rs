@@ -1,7 +1,6 @@
-//! SQLite's integers of variable length: up to eight bytes with seven bits each, the highest first, and a ninth with
-//! eight bits.
+//! SQLite's varints: big-endian, with up to eight bytes of seven bits each, and a ninth byte of eight bits.
 
-/// Takes an integer from the beginning of `bytes`. None if they end before it does.
+/// Decodes a varint from the start of `bytes`, and advances the slice. None if the varint is truncated.
 pub(super) fn take(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for _ in 0..8 {
@@ -26,7 +25,7 @@ pub(super) fn len(value: u64) -> usize {
     (u64::BITS - value.leading_zeros()).div_ceil(7).clamp(1, 9) as usize
 }
 
-/// Writes `value` so that it takes all of `place`, which has between [`len`] and 9 bytes.
+/// Encodes `value` padded to fill all of `place`, whose length must be between [`len`] and 9.
 pub(super) fn fill(place: &mut [u8], mut value: u64) {
     let last = place.len() - 1;
     for (at, byte) in place.iter_mut().enumerate().rev() {

@@ -1,7 +1,7 @@
-//! SQLite's operating system: files in the module's memory, and the time of the log.
+//! SQLite's VFS (operating system interface): files live in the module's memory, and the clock is the log time.
 //!
-//! A database has one connection, so locks and syncs do nothing. `xFetch` lets SQLite read pages in place: a query then
-//! doesn't write to the page cache, and each page of the memory that a query writes must be restored after it.
+//! A database has one connection, so locks and syncs are no-ops. `xFetch` lets SQLite read pages in place, so a query
+//! doesn't write to the page cache. That matters because the host must restore each memory page that a query dirties.
 
 use std::{
     cell::{Cell, RefCell},
@@ -19,7 +19,7 @@ use rusqlite::{
 use super::{call, journal::Journal, pages::Pages};
 
 const NAME: &CStr = c"replicator";
-/// The beginning of 1970, in milliseconds since the beginning of the Julian days.
+/// The Unix epoch as a Julian day, in milliseconds.
 const UNIX_EPOCH_MS: i64 = 210_866_760_000_000;
 
 /// The file of a database. It outlives the connections to it.
@@ -53,7 +53,7 @@ pub(super) fn connect(file: &File) -> rusqlite::Result<Connection> {
     Connection::open_with_flags_and_vfs("tables", flags, NAME)
 }
 
-/// Makes the file system known to SQLite. Call it once.
+/// Registers the VFS with SQLite. Call this once.
 pub(super) fn register() -> c_int {
     let vfs = sqlite3_vfs {
         iVersion: 2,
@@ -102,7 +102,8 @@ unsafe fn content<'a>(file: *mut sqlite3_file) -> &'a mut Content {
     unsafe { &mut (*file.cast::<OpenFile>()).content }
 }
 
-/// Converts an offset. One that no address can reach is beyond the end of every file.
+/// Converts a file offset to `usize`. An unrepresentable offset becomes `usize::MAX`, which is beyond the end of every
+/// file.
 fn position(offset: i64) -> usize {
     usize::try_from(offset).unwrap_or(usize::MAX)
 }
@@ -215,7 +216,7 @@ extern "C" fn delete(_: *mut sqlite3_vfs, _: *const c_char, _: c_int) -> c_int {
     SQLITE_OK
 }
 
-/// Says that a file doesn't exist: no journal outlives its connection.
+/// Reports that no file exists: a journal never outlives its connection.
 unsafe extern "C" fn access(_: *mut sqlite3_vfs, _: *const c_char, _: c_int, exists: *mut c_int) -> c_int {
     unsafe { *exists = 0 };
     SQLITE_OK
@@ -230,7 +231,8 @@ unsafe extern "C" fn full_path(_: *mut sqlite3_vfs, name: *const c_char, len: c_
     SQLITE_OK
 }
 
-/// Seeds the generator for the journal's checksums. `random()` has another one.
+/// Returns zeros as the seed of SQLite's internal generator, used for journal checksums. SQL's `random()` has a
+/// separate generator.
 unsafe extern "C" fn randomness(_: *mut sqlite3_vfs, len: c_int, bytes: *mut c_char) -> c_int {
     unsafe { bytes.write_bytes(0, len as usize) };
     len
