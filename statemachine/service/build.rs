@@ -1,4 +1,4 @@
-//! Tells the linker where the SQLite library for modules is. `sqlite/build.sh` has built it.
+//! Tells the linker where to find the prebuilt SQLite library for wasm modules. `sqlite/build.sh` builds that library.
 
 use std::env;
 

@@ -3,9 +3,9 @@
 //! The state has a public key for each account. The browser derives the key pair from the password
 //! (`replicator/tools/codegen/libraries/typescript/accounts.js`), so the password never leaves it.
 //!
-//! A browser first gets a login secret from its node, and so becomes the user `login:HASH`. Then it signs this name
-//! with the account's key, and the login stands for the account from then on. The log, images and backups have only
-//! hashes, public keys and such signatures. None of these lets anybody else log in.
+//! A browser first gets a login secret from its node, and so becomes the user `login:HASH`. The browser then signs this
+//! user name with the account's key, which binds the login to the account. The log, images and backups contain only
+//! hashes, public keys and such signatures, none of which lets anybody else log in.
 
 mod codes;
 mod names;
@@ -25,40 +25,41 @@ use crate::{Context, Source, User};
 
 /// Maximum number of accounts, including deleted ones.
 const ACCOUNTS_MAX: usize = 500_000;
-/// Maximum number of logins of an account. One more ends the oldest.
+/// Maximum number of concurrent logins per account. A further login evicts the oldest.
 const LOGINS_MAX: usize = 20;
-/// Maximum length of an account's name, of a salt, and of a browser's description.
+/// Maximum length in bytes of an account name, a salt, or a device description.
 const TEXT_BYTES_MAX: usize = 64;
-/// The part of the state that says which accounts exist, for live queries. Each login is a part too, named by its user.
+/// The dependency key (see `statemachine::parts`) of live queries that read which accounts exist. Each login has a key
+/// too: its user name.
 const ACCOUNTS_PART: &str = "$accounts";
 
 /// The application's own accounts, as a part of its state. `#[service(accounts = FIELD)]` names the field. Then
 /// [`Context::user`] is the [account](User::account) to which the caller has logged in.
 ///
-/// Names are equal whatever their case and Unicode form. The name of a deleted account stays taken until
+/// Names are compared ignoring case and Unicode normalisation form. The name of a deleted account stays taken until
 /// [`free_name`](Self::free_name).
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Accounts {
-    /// The accounts by their folded names. None if the account was deleted.
+    /// The accounts by case-folded name. A deleted account leaves `None`, which reserves its name.
     accounts: BTreeMap<String, Option<Account>>,
-    /// The folded account name of each login. *Invariant:* these are the same logins as in `accounts`.
+    /// Maps each login to its account's case-folded name. *Invariant:* the keys are exactly the logins in `accounts`.
     logins: BTreeMap<User, String>,
-    /// The folded names that were freed, and how many deleted accounts have had each.
+    /// For each case-folded name that `free_name` has released, the number of deleted accounts that had this name.
     #[serde(default)]
     freed: BTreeMap<String, u32>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Account {
-    /// The name as its owner has written it.
+    /// The name in its owner's spelling, not case-folded.
     name: String,
     password: Password,
     /// The logins, oldest first.
     logins: Vec<Login>,
-    /// How many logins have ended. A signature is valid only as long as this doesn't change: otherwise an old one would
-    /// log a browser in again.
+    /// Number of logins that have ended. Part of the signed challenge, so that an old signature can't be replayed after
+    /// a logout.
     ended: u64,
-    /// How many deleted accounts have had the same name. They were other users.
+    /// Number of deleted accounts that had the same name. Distinguishes this account's [`User`] from theirs.
     #[serde(default)]
     namesakes: u32,
     /// The one-time codes with which the owner can set a new password.
@@ -66,11 +67,11 @@ struct Account {
     codes: Vec<Code>,
 }
 
-/// What the state contains of a password: the public key that the browser has derived from it, and the salt.
+/// A password verifier: the public key that the browser has derived from the password, and the salt.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Password {
-    /// Tells the browser how to derive the key pair.
+    /// The salt that the browser uses to derive the key pair.
     salt: String,
     /// The Ed25519 public key, in hexadecimal digits.
     key: String,
@@ -78,7 +79,7 @@ pub struct Password {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Login {
-    /// The user whom the node identifies by the login secret.
+    /// The `login:HASH` user that the node derives from the browser's login secret.
     user: User,
     /// A description of the browser, such as `Firefox on Linux`.
     device: String,
@@ -100,7 +101,7 @@ pub enum AccountRequest {
         signature: String,
         device: String,
     },
-    /// Ends one of the account's logins: that of the caller, if none is named.
+    /// Ends the account's login `login`, by default the caller's.
     LogOut {
         login: Option<User>,
     },
@@ -145,8 +146,8 @@ impl Accounts {
         self.accounts.get(&folded(name))?.as_ref().map(Account::user)
     }
 
-    /// Deletes an account, and ends its logins. Returns false if there is none. Owners can also delete their accounts
-    /// themselves, by `accounts.js`.
+    /// Deletes an account, and ends its logins. Returns false if `user` has no account. Owners can also delete their
+    /// own accounts through `accounts.js`.
     pub fn delete(&mut self, user: &User) -> bool {
         let deleted = self.entry(user).and_then(Option::take);
         for login in deleted.iter().flat_map(|account| &account.logins) {
@@ -157,7 +158,7 @@ impl Accounts {
         deleted.is_some()
     }
 
-    /// Lets a new account have the name of a deleted one. The new account is another [`User`], such as `account:Ann#2`.
+    /// Releases the name of a deleted account for reuse. The new account is another [`User`], such as `account:Ann#2`.
     /// Returns false if there is no deleted account with this name.
     pub fn free_name(&mut self, name: &str) -> bool {
         let folded = folded(name);
@@ -172,20 +173,20 @@ impl Accounts {
     /// Creates a one-time code with which the owner of an account can set a new password, by `setPassword` of
     /// `accounts.js`. Send it to an address that the owner has given before, or let an administrator hand it over.
     ///
-    /// The code is valid for the time `valid`, and only until a new password is set. The state contains only a public
-    /// key that is derived from it. But the log contains what produces the code, so whoever can read the log can use
-    /// the code as long as it is valid.
+    /// The code expires after `valid`, or when a new password is set. The state contains only a public key derived from
+    /// the code. But the log contains the random seed that generates the code, so anyone who can read the log can use
+    /// the code until it expires.
     ///
     /// # Errors
-    /// If the user has no account here, or already has 3 valid codes. They aren't replaced, so that nobody can make them
-    /// invalid by asking for others.
+    /// If the user has no account here, or already has 3 valid codes. Valid codes aren't evicted, so that an attacker
+    /// can't invalidate them by requesting more.
     pub fn password_code(&mut self, cx: &mut Context<'_>, user: &User, valid: Duration) -> Result<String, String> {
         let account =
             self.entry(user).and_then(Option::as_mut).ok_or_else(|| format!("there is no account of {user}"))?;
         codes::add(&mut account.codes, cx, valid)
     }
 
-    /// Returns the entry of the user's account among the accounts. It is None if the account was deleted.
+    /// Returns the entry in `accounts` for the user's account, or None if the account doesn't exist or was deleted.
     fn entry(&mut self, user: &User) -> Option<&mut Option<Account>> {
         let name = Some(user).filter(|user| user.source() == Source::Account)?.subject();
         let (name, number) = name.split_once('#').unwrap_or((name, "1"));
@@ -193,8 +194,8 @@ impl Accounts {
         Some(entry).filter(|entry| entry.as_ref().is_some_and(|account| account.number().to_string() == number))
     }
 
-    /// Returns the account to which the caller has logged in. Without one, returns the caller, but None if only a login
-    /// secret identifies the caller.
+    /// Returns the account to which `caller` is logged in. Otherwise returns `caller` itself, or None if `caller` is
+    /// only a `login:HASH` user.
     #[doc(hidden)]
     #[must_use]
     pub fn user_of(&self, caller: User) -> Option<User> {
@@ -297,8 +298,8 @@ impl Accounts {
         account.ok_or_else(|| format!("there is no account {name:?}"))
     }
 
-    /// Logs a browser in to an account, and out of any other one. Ends the account's oldest login if there are too
-    /// many.
+    /// Adds `login` to the account `name`, ending any previous login of that browser. Evicts the account's oldest login
+    /// if it has `LOGINS_MAX` already.
     fn log_in(&mut self, name: String, login: Login) {
         self.log_out(&login.user);
         let account = self.accounts.get_mut(&name).and_then(Option::as_mut).expect("the account was found");
@@ -311,7 +312,7 @@ impl Accounts {
         account.logins.push(login);
     }
 
-    /// Sets a new password, and ends all logins of the account but `kept`.
+    /// Sets a new password, revokes the one-time codes, and ends all logins of the account except `kept`.
     fn replace_password(&mut self, name: &str, password: Password, kept: Option<&User>) {
         let account = self.accounts.get_mut(name).and_then(Option::as_mut).expect("the account was found");
         account.password = password;
@@ -337,18 +338,18 @@ impl Account {
     fn user(&self) -> User {
         match self.namesakes {
             0 => User::account(&self.name),
-            // No name contains this sign.
+            // Account names can't contain `#`, so this is unambiguous.
             _ => User::account(&format!("{}#{}", self.name, self.number())),
         }
     }
 
-    /// Returns this account's number among all that have had its name, from 1.
+    /// Returns this account's 1-based ordinal among all accounts that have had its name.
     fn number(&self) -> u32 {
         self.namesakes + 1
     }
 
-    /// Returns the text that follows the action's name in what the browser signs. The signature is valid only for this
-    /// account and login.
+    /// Returns the challenge that the browser signs. It binds the signature to this account, `login` and the `ended`
+    /// counter.
     fn challenge(&self, login: &User) -> String {
         format!("{}\n{}\n{login}", self.name, self.ended)
     }
@@ -359,7 +360,7 @@ impl Account {
         if is_signed(&self.password.key, &signed, signature) { Ok(()) } else { Err("the password is wrong".to_owned()) }
     }
 
-    /// Returns what a browser signs for an action.
+    /// Returns the text that a browser signs to authorise `action`: the action, a newline, and the challenge.
     fn signed(&self, action: &str, login: &User) -> String {
         format!("{action}\n{}", self.challenge(login))
     }
@@ -379,7 +380,7 @@ fn public_key(digits: &str) -> Option<VerifyingKey> {
     VerifyingKey::from_bytes(&bytes_of(digits)?).ok()
 }
 
-/// Whether the text was signed with the private key that belongs to this public key.
+/// Whether `signature` is a valid Ed25519 signature of `text` under the public `key`. Key and signature are in hex.
 fn is_signed(key: &str, text: &str, signature: &str) -> bool {
     let signature = bytes_of(signature).map(|bytes| Signature::from_bytes(&bytes));
     let parts = public_key(key).zip(signature);
@@ -394,7 +395,7 @@ fn checked_text(text: String) -> Result<String, String> {
     }
 }
 
-/// Decodes `N` bytes from hexadecimal digits. None if there are more or fewer, or other characters.
+/// Decodes exactly `N` bytes from hex. None if `digits` has another length or invalid characters.
 fn bytes_of<const N: usize>(digits: &str) -> Option<[u8; N]> {
     let (pairs, []) = digits.as_bytes().as_chunks::<2>() else { return None };
     let value = |digit: u8| char::from(digit).to_digit(16);

@@ -13,7 +13,7 @@ use crate::{
     timers::{Origin, TimerId, TimerRun, Timers, Trigger},
 };
 
-/// The encoding of an answer. It is the same as the encoding of the request.
+/// The encoding of a successful response, which matches the encoding of the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
     Json,
@@ -22,35 +22,36 @@ pub(crate) enum Format {
 
 /// Maximum size of an error in bytes. The host would truncate a longer one.
 const ERROR_BYTES_MAX: usize = 4_000;
-/// The room with which an answer begins, so that most need one allocation.
+/// Initial capacity of a response buffer, so that most responses need only one allocation.
 const SHORT_ANSWER_BYTES: usize = 128;
 
 /// The context of a method call. It is the same on every replica.
 pub struct Context<'a> {
     pub(crate) entry: &'a statemachine::Context,
     pub(crate) output: &'a mut Output,
-    /// Timers, stored answers and cached topic ids. None in a query, which can't change them.
+    /// Timers, stored responses and cached topic ids. None in a query, which can't change them.
     pub(crate) framework: Option<&'a mut FrameworkState>,
     pub(crate) format: Format,
     pub(crate) answer: Vec<u8>,
-    /// Whether `answer` refuses a request that has changed nothing. The framework must change nothing either.
+    /// True if `answer` is the error of a request that changed nothing, and so needs no rollback. The framework must
+    /// then leave its own state unchanged too.
     pub(crate) is_refused: bool,
-    /// The caller as the application knows them. Set for requests and queries.
+    /// The caller, resolved to an account if the application has accounts. Set for requests and queries.
     pub(crate) user: Option<User>,
-    /// The idempotency key under which the answer will be stored.
+    /// The idempotency key under which the response will be stored.
     pub(crate) keyed: Option<Keyed>,
-    /// Number of the timer that is called, from 1. 0 for other calls.
+    /// Number of the running timer, from 1. 0 if this call isn't a timer.
     pub(crate) timer: u64,
-    /// The answer to the fetch to which the timer belongs that is called.
+    /// The encoded HTTP response, if the running timer is the callback of a fetch.
     pub(crate) fetched: Option<Vec<u8>>,
-    /// The run of the timer that is called, if that timer has an origin.
+    /// Derives an [`Origin`] for each timer that the running timer sets. None unless a timer with an origin is running.
     pub(crate) run: Option<TimerRun>,
     random: Option<ChaCha12Rng>,
-    /// Whether the method has read who the caller is. If it hasn't, all users get the same answer.
+    /// Whether the method has read the caller's identity. If not, a query's result can be shared by all users.
     pub(crate) knows_caller: Cell<bool>,
 }
 
-/// What the module keeps besides the service's own state: timers, stored answers and cached topic ids.
+/// The module's state besides the service's own: timers, responses stored by idempotency key, and cached topic ids.
 #[derive(Debug, Default)]
 pub(crate) struct FrameworkState {
     pub(crate) timers: Timers,
@@ -64,7 +65,7 @@ pub trait Event: Serialize {
     const NAME: &'static str;
 }
 
-/// A timer. `#[service]` implements this trait for the generated type `Timer`.
+/// A deferred call of a `#[timer]` method. `#[service]` implements this trait for the generated enum `Timer`.
 pub trait Later: Serialize {}
 
 /// Caches the ids of recently used topics, because computing an id costs a hash.
@@ -131,8 +132,8 @@ impl<'a> Context<'a> {
     /// Returns the client's session. Whoever knows it can act as the client, so never reveal it: use
     /// [`Context::caller`] instead.
     ///
-    /// With the feature `sessionless`, the session of callers over HTTP is all zeros. Without it, they share sessions
-    /// of the nodes.
+    /// With the feature `sessionless`, the session id of HTTP callers is all zeros. Without the feature, HTTP callers
+    /// share sessions that the nodes own.
     #[must_use]
     pub fn session(&self) -> SessionId {
         self.entry.session
@@ -151,23 +152,22 @@ impl<'a> Context<'a> {
         self.user.clone()
     }
 
-    /// Returns the user whom the node has identified, even if the caller has logged in to an account of the
-    /// application.
+    /// Returns the user as authenticated by the node, without resolving it to an account of the application.
     pub(crate) fn login(&self) -> Option<User> {
         self.knows_caller.set(true);
         self.entry.user().map(User::from)
     }
 
-    /// Returns a name for the client's session that others may see: 32 hexadecimal digits. None for callers over HTTP
-    /// and in timers, because these calls have no session.
+    /// Returns a public identifier of the client's session: 32 hexadecimal digits. None for HTTP callers and in timers,
+    /// because these calls have no session.
     #[cfg(feature = "sessionless")]
     #[must_use]
     pub fn caller(&self) -> Option<String> {
         (self.entry.session != SessionId::default()).then(|| self.session_name())
     }
 
-    /// Returns a name for the client's session that others may see: 32 hexadecimal digits. Many callers over HTTP share
-    /// a name. With the feature `sessionless`, they have none.
+    /// Returns a public identifier of the client's session: 32 hexadecimal digits. Many HTTP callers share one
+    /// identifier. With the feature `sessionless`, they have no identifier.
     #[cfg(not(feature = "sessionless"))]
     #[must_use]
     pub fn caller(&self) -> String {
@@ -178,16 +178,16 @@ impl<'a> Context<'a> {
         hex(&TopicId::of_name(&hex(&self.entry.session.0)).0)
     }
 
-    /// Returns the time of the log entry, in milliseconds since 1970. In a query, it is at most two seconds old,
-    /// and a live query follows it.
+    /// Returns the timestamp of the log entry, in milliseconds since 1970. In a query, the timestamp is at most two
+    /// seconds old, and a live query that reads it is re-evaluated as time advances.
     #[must_use]
     pub fn now_ms(&self) -> i64 {
         statemachine::parts::depends_on_time();
         self.entry.time_us.div_euclid(1_000)
     }
 
-    /// Returns a generator of random numbers. Nobody can predict them, and they are the same on every replica. All
-    /// queries get the same numbers.
+    /// Returns a random number generator, seeded from the log entry: unpredictable, but identical on every replica. In
+    /// queries the seed is constant, so all queries get the same numbers.
     pub fn random(&mut self) -> &mut impl Rng {
         let (entry, timer, is_query) = (self.entry, self.timer, self.framework.is_none());
         self.random.get_or_insert_with(|| {
@@ -216,9 +216,9 @@ impl<'a> Context<'a> {
     /// Calls a timer once, at the first tick after `delay`. Ticks are a second apart, unless the cluster is configured
     /// otherwise. Timers survive failures, restarts, and new versions of the module.
     ///
-    /// If the timer returns an `Err`, its changes are undone, and it is over. If it panics, it is tried again after a
-    /// minute, then more and more rarely, and at once when another version of the module is activated. Until a timer of
-    /// the same method succeeds, those of this method run after all others.
+    /// If the timer returns an `Err`, its changes are rolled back, and it isn't retried. If it panics, it is retried
+    /// after a minute, then with exponential backoff, and immediately when another version of the module is activated.
+    /// After a panic, that method's timers run after all other due timers, until one of them succeeds.
     ///
     /// # Panics
     /// In a query, which can't change anything.
@@ -231,11 +231,12 @@ impl<'a> Context<'a> {
         timer
     }
 
-    /// Calls a timer in every `period`, for the first time after one period. If the same call is repeated already, only
-    /// its period changes. So a method can set a timer that must always run, whenever it is called.
+    /// Schedules `call` to run every `period`, starting one period from now. If the same call already repeats, only its
+    /// period changes, so it is safe to call this on every request.
     ///
-    /// Times that pass while the cluster is down are left out. If another version of the module has set the timer, only
-    /// the arguments that both versions have must be the same. The timer ends when its method is gone.
+    /// Runs missed while the cluster is down are skipped. A timer set by another version of the module counts as the
+    /// same call if the arguments that both versions have are equal. The timer ends when a new version lacks its
+    /// method.
     ///
     /// # Panics
     /// In a query, which can't change anything.
@@ -257,8 +258,8 @@ impl<'a> Context<'a> {
     /// | `1,15 00:00 Asia/Tokyo`, `last 18:00 UTC` | on these days of each month that has them |
     /// | `2027-03-28 09:00 Europe/Berlin` | once, like [`Context::after`] |
     ///
-    /// A timer that is repeated behaves as with [`Context::every`]. If the clocks skip its time, it runs that much later:
-    /// at 03:30 instead of 02:30. If they repeat its time, it runs only the first time.
+    /// A repeating timer behaves as with [`Context::every`]. A time in a daylight-saving gap is shifted by the gap's
+    /// length: 02:30 becomes 03:30. At a time that occurs twice, the timer runs only at the first occurrence.
     ///
     /// # Errors
     /// If the schedule can't be read, or names an unknown zone. The text says which part is wrong.
@@ -274,8 +275,8 @@ impl<'a> Context<'a> {
         Ok(timer)
     }
 
-    /// Asks the cluster to make an HTTP request, in the format of `docs/reference/guest-abi.md`, and to call a timer with the
-    /// answer.
+    /// Asks the cluster to send an HTTP request, in the format of `docs/reference/guest-abi.md`, and to run the timer
+    /// `call` with the response.
     ///
     /// # Panics
     /// In a query, which can't change anything.
@@ -286,8 +287,8 @@ impl<'a> Context<'a> {
         timer
     }
 
-    /// Outputs the request whose answer `timer` waits for. Only timers run again after a restore, so other calls leave
-    /// the idempotency key to the node.
+    /// Emits the HTTP request whose response `timer` waits for. A request from a timer gets a deterministic idempotency
+    /// key, because timers run again after a restore from backup. For other calls, the node chooses the key.
     fn emit_fetch(&mut self, mut request: Message, timer: TimerId) {
         let mut encoded = request.encode();
         let origin = self.ensure_origin(timer, Trigger::Answer(&encoded));
@@ -298,7 +299,7 @@ impl<'a> Context<'a> {
         self.output.fetch(u128::from(timer.number).to_le_bytes(), &encoded);
     }
 
-    /// Returns the origin of a timer that this call has set. A repeated timer that was set before keeps its origin.
+    /// Returns the [`Origin`] of a timer that this call has set, deriving it unless the timer already has an origin.
     fn ensure_origin(&mut self, timer: TimerId, trigger: Trigger<'_>) -> Origin {
         let timers = &mut self.framework.as_mut().expect("the call has set a timer").timers;
         timers.ensure_origin(timer, |call| match &mut self.run {
@@ -307,15 +308,15 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// Returns the answer to the fetch to which the running timer belongs.
+    /// Returns the encoded HTTP response, if the running timer is the callback of a fetch.
     #[doc(hidden)]
     #[must_use]
     pub fn fetched(&self) -> Option<&[u8]> {
         self.fetched.as_deref()
     }
 
-    /// Cancels a timer. Returns false if it has already been called or cancelled. A repeated timer can be cancelled at
-    /// any time. If the timer waits for the answer to a request, the request is sent anyway.
+    /// Cancels a timer. Returns false if the timer has already run or been cancelled. A repeating timer can be
+    /// cancelled at any time. Cancelling the callback of a fetch doesn't stop the HTTP request.
     ///
     /// # Panics
     /// In a query, which can't change anything.
@@ -324,7 +325,7 @@ impl<'a> Context<'a> {
         self.timers().cancel(timer)
     }
 
-    /// Makes the failed timers due whose calls begin with `prefix`, rather than after their pauses.
+    /// Makes each failed timer whose JSON-encoded call begins with `prefix` due immediately, skipping its backoff.
     #[doc(hidden)]
     pub fn retry_failed_timers(&mut self, prefix: &str) {
         self.timers().retry_failed(prefix);
@@ -369,7 +370,7 @@ impl<'a> Context<'a> {
         self.output.log(line);
     }
 
-    /// Answers with a result.
+    /// Encodes `{"ok": value}` as the response, in the request's format.
     #[doc(hidden)]
     pub fn reply<T: Serialize + ?Sized>(&mut self, value: &T) {
         let answer = One("ok", value);
@@ -384,20 +385,21 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Answers with an error, without undoing anything. Errors are always JSON.
+    /// Responds with `{"error": error}`, without rolling back the call. Errors are always JSON.
     #[doc(hidden)]
     pub fn fail<E: Serialize + ?Sized>(&mut self, error: &E) {
         self.keyed = None;
         self.answer = json(&One("error", error)).into_bytes();
     }
 
-    /// Answers with an error, and undoes all changes of the call.
+    /// Responds with `{"error": error}`, and has the host roll back all changes of the call.
     #[doc(hidden)]
     pub fn refuse<E: Serialize + ?Sized>(&mut self, error: &E) {
         self.refuse_with_check(error, || false);
     }
 
-    /// Like [`Context::refuse`], but only answers if the call `is_unchanged` after the error was encoded.
+    /// Like [`Context::refuse`], but returns without a rollback if `is_unchanged`, called after encoding the error,
+    /// reports that the call has changed nothing.
     #[doc(hidden)]
     pub fn refuse_with_check<E: Serialize + ?Sized>(&mut self, error: &E, is_unchanged: impl FnOnce() -> bool) {
         let text = json(&One("error", error));
@@ -411,13 +413,13 @@ impl<'a> Context<'a> {
     }
 }
 
-/// Answers that the request is invalid, and undoes all changes of the call.
+/// Aborts the call with the response `{"invalid": why}`. The host rolls back all changes of the call.
 pub(crate) fn invalid(why: &str) -> ! {
     statemachine::refuse(&json(&One("invalid", why)))
 }
 
-/// Returns a number that distinguishes the calls of one log entry: a tick can call many timers, and can end many
-/// sessions.
+/// Returns a number that distinguishes calls within one log entry, for seeding random numbers: one tick can run many
+/// timers and expire many sessions.
 pub(crate) fn part(kind: Kind, session: SessionId, timer: u64) -> u64 {
     if kind == Kind::Disconnect { u128::from_be_bytes(session.0) as u64 } else { timer }
 }

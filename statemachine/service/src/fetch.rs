@@ -1,4 +1,4 @@
-//! HTTP requests to other servers, and their answers.
+//! Outgoing HTTP requests (*fetches*) and their responses.
 
 mod escaping;
 mod message;
@@ -21,18 +21,19 @@ use crate::{
 /// secret is neither in the module nor in the log. A user and password in the URL, as in
 /// `https://ann:{secret:mail}@mail.example/send`, are sent as basic authentication.
 ///
-/// A text that is computed at run time may come from a user. So a placeholder counts only in a string literal that is
-/// the whole URL, or a whole value of a header, [`query`](Self::query), [`form`](Self::form) or [`json`](Self::json),
-/// and where [`secrets_in`](Self::secrets_in) announces it.
+/// A string computed at run time may contain user input. So a placeholder is substituted only in a string literal that
+/// is the whole URL, or a whole value of a header, [`query`](Self::query), [`form`](Self::form) or
+/// [`json`](Self::json), and where [`secrets_in`](Self::secrets_in) declares it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// The headers, and the lines whose names begin with a colon.
+    /// The HTTP headers, and pseudo-headers such as `:method` and `:url`.
     lines: Vec<Field>,
     query: Vec<Field>,
     body: Body,
-    /// The type of the body, unless a header names another one.
+    /// The body's media type, unless a `content-type` header overrides it.
     content_type: Option<&'static str>,
-    /// Names of the lines and fields with the author's placeholders, or `:body`, once for each placeholder.
+    /// Where the author has declared secret placeholders, with one entry per placeholder: a header or field name,
+    /// `:url` or `:body`.
     secret_places: Vec<String>,
 }
 
@@ -44,7 +45,7 @@ enum Body {
 }
 
 impl Request {
-    /// Creates a request with another method than those below. The URL is read as browsers and the crate `url` do.
+    /// Creates a request with any HTTP method. The URL is parsed as browsers and the crate `url` parse it.
     ///
     /// # Panics
     /// If the method contains a control character, such as a line end.
@@ -58,7 +59,8 @@ impl Request {
         request
     }
 
-    /// Makes the text at this address count as a string literal. This is for the interpreter of a script.
+    /// Registers the memory of `text` as a string literal, whose secret placeholders are trusted. For script
+    /// interpreters, whose literals are on the heap.
     #[doc(hidden)]
     pub fn add_literal(text: &'static str) {
         placeholders::add_literal(text);
@@ -88,11 +90,10 @@ impl Request {
         Self::new("DELETE", url)
     }
 
-    /// Sets a header. It replaces an earlier one with this name.
+    /// Sets a header, replacing any earlier header with this name.
     ///
     /// # Panics
-    /// If the name isn't that of a header, or the value contains a control character. So no text of a user can add
-    /// another header.
+    /// If `name` isn't a valid header name, or `value` contains a control character. This prevents header injection.
     #[must_use]
     #[track_caller]
     pub fn header(self, name: &str, value: &str) -> Self {
@@ -101,33 +102,33 @@ impl Request {
         self.with(name, value)
     }
 
-    /// Encodes parameters, and appends them to those of the URL.
+    /// Percent-encodes `parameters`, and appends them to the URL's query string.
     #[must_use]
     pub fn query(mut self, parameters: &[(&str, &str)]) -> Self {
         self.query.extend(parameters.iter().map(|(name, value)| Field::new(name, value)));
         self
     }
 
-    /// Sends these bytes.
+    /// Sets the body to raw bytes.
     #[must_use]
     pub fn body(self, body: impl Into<Vec<u8>>) -> Self {
         Self { body: Body::Bytes(body.into()), ..self }
     }
 
-    /// Sends a value as JSON.
+    /// Sets the body to `value`, encoded as JSON.
     #[must_use]
     pub fn json(self, value: &impl Serialize) -> Self {
         Self { body: Body::Json(Json::new(value)), content_type: Some("application/json"), ..self }
     }
 
-    /// Sends the fields of a form.
+    /// Sets the body to a URL-encoded form.
     #[must_use]
     pub fn form(self, fields: &[(&str, &str)]) -> Self {
         let body = Body::Form(fields.iter().map(|(name, value)| Field::new(name, value)).collect());
         Self { body, content_type: Some("application/x-www-form-urlencoded"), ..self }
     }
 
-    /// Sets how long the cluster tries to get an answer, if it gets none or the server has a problem. Waiting behind
+    /// Sets how long the cluster keeps retrying after a missing response or a server error. Time spent queued behind
     /// other requests doesn't count. Default: ten minutes.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
@@ -141,22 +142,22 @@ impl Request {
         self.with(":attempts", "at-most-once")
     }
 
-    /// Announces one placeholder in a body of bytes or JSON, like [`secrets_in`](Self::secrets_in).
+    /// Declares one secret placeholder in a raw or JSON body, like [`secrets_in`](Self::secrets_in).
     #[must_use]
     pub fn secrets_in_body(self) -> Self {
         self.secrets_in(":body")
     }
 
-    /// Announces that you have written one placeholder into the header, the parameter of [`query`](Self::query) or the
-    /// field of the body with this name, or into the URL if `place` is `":url"`. Call it once for each placeholder. If
-    /// a user's text adds another one, the request fails.
+    /// Declares one secret placeholder in a string computed at run time. `place` is the name of a header,
+    /// [`query`](Self::query) parameter or body field, or `":url"`. Call this once per placeholder. If user input adds
+    /// a further placeholder there, the request fails.
     #[must_use]
     pub fn secrets_in(mut self, place: &str) -> Self {
         self.secret_places.push(place.to_owned());
         self
     }
 
-    /// Sets a line, and removes an earlier one with this name.
+    /// Sets a header or pseudo-header, replacing any earlier value.
     #[track_caller]
     fn with(mut self, name: &str, value: &str) -> Self {
         message::check_value(name, value);
@@ -167,12 +168,12 @@ impl Request {
 }
 
 impl Context<'_> {
-    /// Sends an HTTP request to another server, and calls a timer with the [`Answer`].
+    /// Sends an HTTP request to another server, and runs the timer `call` with the response, an [`Answer`].
     ///
-    /// The request is sent after this call has succeeded: if the call is undone, nothing is sent. The cluster repeats
-    /// the request until there is an answer. So a server may get it several times, with the same `Idempotency-Key`,
-    /// unless it is sent [at most once](Request::at_most_once). The timer is called once. The node's configuration must
-    /// allow the host.
+    /// The request is sent after this call has succeeded: if the call is rolled back, nothing is sent. The cluster
+    /// retries until it gets a response or the request times out. So a server may get it several times, with the same
+    /// `Idempotency-Key`, unless it is sent [at most once](Request::at_most_once). The timer is called once. The node's
+    /// configuration must allow the host.
     ///
     /// # Panics
     /// In a query, which can't change anything.

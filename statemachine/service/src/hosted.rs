@@ -1,4 +1,4 @@
-//! Adapts a service to the SDK.
+//! Implements the SDK's `StateMachine` trait for a [`Service`].
 
 use statemachine::{Context as Entry, Output, Piped, RecordReader, StateMachine, setup};
 
@@ -10,20 +10,20 @@ use crate::{
     timers::{OPERATOR, TimerId, TimerMethods, TimerRun},
 };
 
-/// Maximum number of timers that a tick runs while the host can't run each of them in a call of its own.
+/// Maximum number of timers per tick in the fallback mode, in which the host doesn't make a separate call per timer.
 const TICK_TIMERS_MAX: usize = 1_000;
 
-/// How much of a timer's call its description contains, in bytes. If a long call exceeded the host's limit on outputs,
-/// the module could neither run the timer nor put it off, and all others would wait.
+/// Maximum bytes of a timer's encoded call that appear in outputs. If a long call exceeded the host's output limit, the
+/// timer could be neither run nor postponed, and would block all other timers.
 const DESCRIPTION_BYTES_MAX: usize = 10_000;
 
-/// A service as a state machine, with its timers and stored answers.
+/// Wraps a service as a state machine, adding its timers, tables, and responses stored by idempotency key.
 #[derive(Debug)]
 pub struct Hosted<S> {
     state: S,
     framework: FrameworkState,
     tables: Tables,
-    /// The snapshot that is being restored.
+    /// The snapshot records received so far during a restore.
     coming: Saved,
 }
 
@@ -65,7 +65,7 @@ impl FrameworkState {
     }
 }
 
-/// Returns the beginning of a timer's call.
+/// Truncates a timer's encoded call to `DESCRIPTION_BYTES_MAX`.
 fn describe(call: &str) -> &str {
     &call[..call.floor_char_boundary(DESCRIPTION_BYTES_MAX)]
 }
@@ -75,7 +75,7 @@ impl<S: Service> Hosted<S> {
         self.state.user_of(User::from(entry.user()?))
     }
 
-    /// Writes all of the state but the tables.
+    /// Serialises the whole state except the SQL tables.
     fn write_fields(&self, write: &mut dyn FnMut(&[u8])) {
         let mut writer = StateWriter::begin(write);
         self.framework.write(&mut writer);
@@ -92,8 +92,8 @@ impl<S: Service> Hosted<S> {
         Ok(())
     }
 
-    /// Calls the method of a timer that is due, and returns the call. A timer that no method of this version fits is put
-    /// off.
+    /// Runs a due timer, and returns its encoded call. If no method of this module version matches the call, the timer
+    /// is postponed.
     fn run_timer(&mut self, timer: TimerId, entry: &Entry, output: &mut Output) -> Option<String> {
         let mut due = self.framework.timers.take(timer, entry.time_us)?;
         self.framework.timers.adopt(&due, entry);
@@ -125,7 +125,7 @@ impl<S: Service> Hosted<S> {
                 self.framework.once.end(keyed, &answer, entry.time_us, entry.seed);
             }
             Err(why) if cx.answer.is_empty() => cx.output.reply(json(&One("invalid", &why)).as_bytes()),
-            // The error was found after the call, for example surplus bytes. `invalid` undoes the call.
+            // The error, such as trailing bytes, was found after the method ran. `invalid` rolls the call back.
             Err(why) => invalid(&why),
         }
         self.tables.commit(scope, &mut self.framework.timers.last_call_us);
@@ -161,7 +161,7 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn query(&self, entry: &Entry, request: &[u8], output: &mut Output) {
-        // With WASI, a method can read the clock without its context.
+        // Under WASI, a method can read the clock without `Context`, so its use of the time can't be tracked.
         if cfg!(not(target_os = "wasi")) {
             statemachine::parts::track_time();
         }
@@ -193,9 +193,10 @@ impl<S: Service> StateMachine for Hosted<S> {
         });
     }
 
-    /// Runs the timers as long as a node of the cluster runs a program that can't call [`timer`](Self::timer). If one of
-    /// them fails, the whole tick is undone. So every fourth tick or so runs only one timer, chosen at random: a failing
-    /// timer then delays the others, but can't stop them.
+    /// Runs due timers in one call. This is the fallback while some node is too old to call [`timer`](Self::timer).
+    ///
+    /// If one timer fails, the whole tick is rolled back. So with probability 1/4 a tick runs only a single, random
+    /// timer: a failing timer then delays the others, but can't starve them.
     fn tick(&mut self, entry: &Entry, output: &mut Output) {
         let mut due: Vec<TimerId> = self.framework.timers.due(entry.time_us).take(TICK_TIMERS_MAX).collect();
         let [chance, low, high, ..] = entry.seed;

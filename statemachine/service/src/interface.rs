@@ -18,7 +18,7 @@ pub struct Interface {
     topics: Option<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     webhooks: Vec<WebhookMethod>,
-    /// The method that gets the profiles of users who log in.
+    /// The `#[logged_in]` method, which receives the profile of each user who logs in.
     #[serde(skip_serializing_if = "Option::is_none")]
     logged_in: Option<&'static str>,
     #[cfg(feature = "sql")]
@@ -100,13 +100,13 @@ impl Interface {
         self.topics = Some(query);
     }
 
-    /// Adds a method that takes webhooks.
+    /// Adds a `#[webhook]` method. If `unsigned`, it also accepts requests without a verified signature.
     #[doc(hidden)]
     pub fn webhook(&mut self, name: &'static str, unsigned: bool) {
         self.webhooks.push(WebhookMethod { name, unsigned });
     }
 
-    /// Sets the method that gets the profiles of users who log in.
+    /// Sets the name of the `#[logged_in]` method.
     #[doc(hidden)]
     pub fn logged_in(&mut self, method: &'static str) {
         self.logged_in = Some(method);

@@ -145,9 +145,9 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     const VERSION: &'static str;
     /// Number of the state's current format.
     const SCHEMA: u32;
-    /// Numbers of the earlier formats from which the state can be converted.
+    /// The other schema versions from which this version can convert the state.
     const MIGRATES_FROM: &'static [u32];
-    /// Whether the service has timers, or migrations that run in steps.
+    /// Whether the service has timers, or migrations with backfills (statements that run in batches).
     const TIMERS: bool;
     /// The names of the timers' methods, each with the names of its arguments. None if they aren't known.
     #[doc(hidden)]
@@ -157,7 +157,8 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     #[doc(hidden)]
     const TABLES: Option<fn() -> sql::Definition> = None;
 
-    /// Returns [`TIMER_METHODS`](Self::TIMER_METHODS). A script knows them only at run time.
+    /// Returns [`TIMER_METHODS`](Self::TIMER_METHODS). Interpreted services override this, as they know their methods
+    /// only at run time.
     #[doc(hidden)]
     fn timer_methods() -> Option<&'static [(&'static str, &'static [&'static str])]> {
         Self::TIMER_METHODS
@@ -172,7 +173,7 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     /// Executes a request.
     ///
     /// # Errors
-    /// If there is no such method, or the arguments don't fit it.
+    /// If there is no such method, or its arguments can't be deserialised.
     fn request<'de, A: serde::de::MapAccess<'de>>(
         &mut self,
         cx: &mut Context<'_>,
@@ -180,7 +181,7 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
         arguments: A,
     ) -> Result<(), A::Error>;
 
-    /// Answers a query.
+    /// Executes a read-only query.
     ///
     /// # Errors
     /// If there is no such method, or its arguments can't be read.
@@ -202,7 +203,8 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
         arguments: A,
     ) -> Result<(), A::Error>;
 
-    /// Returns a timer's call from any version as this version writes it. None if its arguments don't fit.
+    /// Re-encodes a timer's call, written by any module version, in this version's form. None if its arguments can't be
+    /// deserialised.
     #[doc(hidden)]
     fn convert_timer(call: &str) -> Option<String> {
         Some(call.to_owned())

@@ -1,8 +1,8 @@
 //! Decodes MessagePack as `rmp_serde` encodes it.
 //!
-//! `rmp_serde` itself has a type of decoder for each source, and for each form of types such as IP addresses. The
-//! compiler then generates the code for every type of a service several times. This decoder has a single type, so modules
-//! are about half as large, and are built faster.
+//! `rmp_serde`'s own deserializer is generic over the input source and the human-readable flag, so each of a service's
+//! types would be monomorphised several times. This decoder has a single type, so modules are about half as large, and
+//! are built faster.
 
 use std::borrow::Cow;
 
@@ -20,12 +20,12 @@ use crate::Saved;
 /// Maximum depth of nested values.
 const DEPTH_MAX: u16 = 1_024;
 
-/// Decodes one value after the other.
+/// A non-generic serde deserializer for a sequence of MessagePack values.
 pub(crate) struct Decoder<'de> {
     source: Source<'de>,
-    /// Whether types such as IP addresses are encoded as text.
+    /// Serde's `is_human_readable`: whether types such as IP addresses are encoded as strings.
     has_text: bool,
-    /// The next token, if it was read already.
+    /// One token of lookahead.
     peeked: Option<Token<'de>>,
     depth: u16,
 }
@@ -35,7 +35,7 @@ enum Source<'de> {
     Saved(&'de mut Saved),
 }
 
-/// A value, or the beginning of an array or a map.
+/// A scalar value, or the header of an array or map.
 enum Token<'de> {
     Null,
     Bool(bool),
@@ -67,7 +67,7 @@ impl<'de> Decoder<'de> {
         matches!(self.source, Source::Slice([]))
     }
 
-    /// Returns the saved state, if the next value comes from there. Its most frequent values are read without a token.
+    /// Returns the saved state if it is the source and no token is peeked. Fast paths then read from it directly.
     #[inline(always)]
     fn saved(&mut self) -> Option<&mut Saved> {
         match (&mut self.source, &self.peeked) {
@@ -139,7 +139,7 @@ impl<'de> Decoder<'de> {
         bytes.ok_or_else(incomplete)
     }
 
-    /// Reads text. If it isn't valid UTF-8, it counts as bytes.
+    /// Reads a string of `length` bytes. Invalid UTF-8 yields `Token::Bytes`.
     fn text(&mut self, length: usize) -> Result<Token<'de>, Error> {
         Ok(match self.bytes(length)? {
             Cow::Borrowed(bytes) => match str::from_utf8(bytes) {
@@ -158,7 +158,7 @@ impl<'de> Decoder<'de> {
         if self.depth > DEPTH_MAX { Err(Error::custom("the values are nested too deeply")) } else { Ok(()) }
     }
 
-    /// Ends an array or a map, which must have no more elements.
+    /// Ends an array or map. Fails if the visitor has `left` elements unread.
     fn end_nested(&mut self, left: usize) -> Result<(), Error> {
         self.depth -= 1;
         if left == 0 { Ok(()) } else { Err(Error::custom(format_args!("there are {left} values too many"))) }
@@ -192,7 +192,8 @@ fn incomplete() -> Error {
     Error::custom("the value is incomplete")
 }
 
-/// The error for a value of another kind. It isn't generic, because the code of every type has calls of it.
+/// Returns the error for a token of an unexpected type. Not generic, to limit code size: every deserialised type calls
+/// it.
 fn invalid(token: &Token<'_>, expected: &dyn Expected) -> Error {
     let found = match token {
         Token::Null => Unexpected::Unit,
@@ -338,7 +339,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    /// A variant with content is encoded as a map with one entry, and another one as its name.
+    /// A variant with data is encoded as a single-entry map, and a unit variant as its name.
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,

@@ -1,4 +1,4 @@
-//! Stands in for the database without the feature `sql`. It adds no code to a module.
+//! No-op stand-in for the SQL database when the feature `sql` is off. It adds no code to a module.
 
 use statemachine::{Context as Entry, Output, RecordReader};
 
@@ -7,7 +7,7 @@ use crate::Saved;
 #[derive(Debug)]
 pub(crate) struct Tables;
 
-/// The time during which a call can use the database.
+/// No-op stand-in for the guard that gives a call access to the database.
 pub(crate) struct Scope;
 
 impl Tables {

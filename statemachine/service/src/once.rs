@@ -1,7 +1,7 @@
-//! Stores answers by idempotency keys, so that a repeated call is executed only once. For clients that have no session.
+//! Stores responses by idempotency key, so that a retried call is executed only once. For clients without a session.
 //!
-//! Each user has separate keys, and all anonymous callers share one set of keys. Anonymous callers can't push out the
-//! answers to users whom a certificate or provider has identified.
+//! Each user has a separate key namespace, and all anonymous callers share one. Anonymous callers can't evict the
+//! responses of users authenticated by a certificate or provider.
 
 mod ring;
 mod saving;
@@ -14,34 +14,34 @@ use statemachine::TopicId;
 use self::ring::{Record, Ring};
 use crate::{Source, User};
 
-/// How long an answer is stored under its idempotency key: a day.
-const KEPT_US: i64 = 24 * 3_600 * 1_000_000;
-/// Maximum number of stored answers.
+/// How long a response is stored under its idempotency key: one day.
+const RETENTION_US: i64 = 24 * 3_600 * 1_000_000;
+/// Maximum number of responses in one store.
 const ANSWERS_MAX: usize = 100_000;
-/// Approximate maximum size of the stored answers.
+/// Approximate maximum size of the keys and responses in one store.
 const BYTES_MAX: usize = 64 << 20;
-/// Maximum number of old answers that one request removes, as its fuel is limited.
-const GONE_MAX: usize = 1_000;
-/// Maximum size of a request that is hashed by SHA-256, which uses 80 units of fuel per byte. Longer ones get a cheaper
-/// hash.
+/// Maximum number of responses that one request evicts from each store, as its fuel is limited.
+const EVICTIONS_MAX: usize = 1_000;
+/// Maximum size of a request that is hashed with SHA-256, which costs 80 units of fuel per byte. Longer requests get a
+/// cheaper hash.
 const SHA_BYTES_MAX: usize = 64 << 10;
 /// Maximum length of an idempotency key, in bytes.
 const KEY_BYTES_MAX: usize = 255;
 
 /// Separates the user's name from the key, in a stored key.
-const OF_USER: u8 = 0;
+const USER_SEPARATOR: u8 = 0;
 
-/// The stored answers.
+/// Responses stored by idempotency key.
 #[derive(Debug, Default, Deserialize)]
 #[serde(from = "saving::SavedAnswers")]
 pub(crate) struct StoredAnswers {
     ring: Ring,
-    /// Answers to users whom a certificate or provider has identified. They have limits of their own, because anybody
-    /// can create other users at will, and so push out the answers in the main store.
+    /// A separate store, with its own limits, for users authenticated by a certificate or provider. Anybody can create
+    /// anonymous and `login:` users at will, and so evict responses from the main store.
     vouched: Option<Box<StoredAnswers>>,
 }
 
-/// A call with a new idempotency key, whose answer will be stored.
+/// A call with a new idempotency key, whose response will be stored.
 #[derive(Debug)]
 pub(crate) struct Keyed {
     key: Vec<u8>,
@@ -49,11 +49,12 @@ pub(crate) struct Keyed {
     is_vouched: bool,
 }
 
-/// The stored answer for a key, or else what [`StoredAnswers::end`] needs to store one.
+/// `Ok` with the stored response for a key, or `Err` with the data that [`StoredAnswers::end`] needs to store a
+/// response.
 type Lookup<'a> = Result<Cow<'a, [u8]>, Keyed>;
 
 impl StoredAnswers {
-    /// Looks up the answer for `key`.
+    /// Looks up the stored response for `key` in the namespace of `user`.
     ///
     /// # Errors
     /// If the key is invalid, or was used for another request.
@@ -61,12 +62,12 @@ impl StoredAnswers {
         if key.len() > KEY_BYTES_MAX {
             return Err(format!("a key of {} bytes; at most {KEY_BYTES_MAX}", key.len()));
         }
-        if key.as_bytes().contains(&OF_USER) {
+        if key.as_bytes().contains(&USER_SEPARATOR) {
             return Err("a key with a zero byte".to_owned());
         }
         let is_vouched = user.is_some_and(|user| user.source() != Source::Login);
         let own_key = match user {
-            Some(user) => [user.as_str().as_bytes(), &[OF_USER], key.as_bytes()].concat(),
+            Some(user) => [user.as_str().as_bytes(), &[USER_SEPARATOR], key.as_bytes()].concat(),
             None => key.as_bytes().to_vec(),
         };
         let own = if is_vouched { self.vouched.as_deref() } else { Some(self) };
@@ -79,23 +80,25 @@ impl StoredAnswers {
         }
     }
 
-    /// Returns the answers that an erasure at `now_us` saves. Younger ones than a day are promised to their callers.
+    /// Returns a copy without the responses that have expired at `now_us`, for the snapshot of a data erasure.
+    /// Unexpired responses must stay, as callers rely on their deduplication.
     pub(crate) fn unexpired(&self, now_us: i64) -> Self {
         let mut ring = Ring::default();
-        for record in self.ring.records().filter(|record| now_us - record.since_us <= KEPT_US) {
+        for record in self.ring.records().filter(|record| now_us - record.since_us <= RETENTION_US) {
             ring.append(&record);
         }
         Self { ring, vouched: self.vouched.as_ref().map(|vouched| Box::new(vouched.unexpired(now_us))) }
     }
 
-    /// Finds an answer from a version in which all callers shared their keys. Such answers are older than all others.
+    /// Finds a legacy response, stored when all callers shared one key namespace. Legacy responses are the oldest in
+    /// the queue.
     fn find_without_owner(&self, key: &str) -> Option<Record<'_>> {
         self.ring.oldest().filter(|oldest| !oldest.has_owner)?;
         self.ring.find(key.as_bytes()).filter(|kept| !kept.has_owner)
     }
 
-    /// Stores the answer to a request that has a new key, and removes answers that are older than a day. They may
-    /// contain data that the service has deleted since. `seed` are the random bytes of the request's log entry.
+    /// Stores the response of a request with a new key, and evicts expired responses, which may contain data that the
+    /// service has since deleted. `seed` is the random seed of the request's log entry.
     pub(crate) fn end(&mut self, keyed: Option<Keyed>, answer: &[u8], now_us: i64, seed: [u8; 16]) {
         let record = keyed.as_ref().map(|Keyed { key, request, .. }| Record {
             since_us: now_us,
@@ -111,14 +114,14 @@ impl StoredAnswers {
         self.update(record.as_ref().filter(|_| !is_vouched), now_us, seed);
     }
 
-    /// Removes old answers, and more if the limits leave no room for `added`. Then adds that answer.
+    /// Evicts expired responses, and further old responses until `added` fits the limits. Then inserts `added`.
     fn update(&mut self, added: Option<&Record<'_>>, now_us: i64, seed: [u8; 16]) {
         let ring = &mut self.ring;
-        for _ in 0..GONE_MAX {
+        for _ in 0..EVICTIONS_MAX {
             let is_full = added.is_some_and(|Record { key, answer, .. }| {
                 ring.len() >= ANSWERS_MAX || ring.bytes() + 2 * key.len() + answer.len() > BYTES_MAX
             });
-            if !ring.oldest().is_some_and(|oldest| is_full || now_us - oldest.since_us > KEPT_US) {
+            if !ring.oldest().is_some_and(|oldest| is_full || now_us - oldest.since_us > RETENTION_US) {
                 break;
             }
             ring.remove_oldest();

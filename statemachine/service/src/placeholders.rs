@@ -1,7 +1,9 @@
-//! Tells the author's placeholders for secrets from a user's text that looks like one, and escapes the latter.
+//! Distinguishes the author's `{secret:NAME}` placeholders from user input that imitates them, and escapes the
+//! imitations.
 //!
-//! A request is made of plain strings. A placeholder is the author's if its string is a literal, or if the author has
-//! announced it for its place, and the place has no more than were announced: a user's text can only add some.
+//! A request consists of plain strings. A placeholder is trusted if its string is a literal, or if the author has
+//! declared it for its header or field, and that place has no more placeholders than declared. User input can only add
+//! placeholders, so an injection exceeds the count.
 
 mod fields;
 
@@ -11,16 +13,16 @@ pub(crate) use self::fields::{Field, Json, encode_fields};
 
 /// The beginning of a placeholder such as `{secret:mail}`.
 pub(crate) const PLACEHOLDER: &str = "{secret:";
-/// Stands for the text `{secret:` in a header.
+/// Escape sequence for a literal `{secret:` in a header.
 pub(crate) const ESCAPED: &str = "{secret:}";
-/// Stands for the text `{secret:` in a URL.
+/// Escape sequence for a literal `{secret:` in a URL.
 pub(crate) const ESCAPED_IN_URL: &str = "%7Bsecret:";
-/// Endings of the names of headers and parameters that take credentials.
+/// Name suffixes of headers and parameters that carry credentials.
 const CREDENTIALS: [&str; 9] =
     ["authorization", "auth", "key", "token", "secret", "password", "appid", "clientid", "username"];
 
 thread_local! {
-    /// The literals of a script that the module interprets. They are on the heap.
+    /// The string literals of an interpreted script. They are on the heap, so `is_static` can't recognise them.
     static SCRIPT_LITERALS: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -28,13 +30,13 @@ pub(crate) fn add_literal(text: &'static str) {
     SCRIPT_LITERALS.with_borrow_mut(|literals| literals.push(text));
 }
 
-/// Whether a text is a string literal or a part of one, which no user can have written.
+/// Whether `text` points into a string literal, and so can't be user input.
 fn is_literal(text: &str) -> bool {
     let contains = |literal: &&str| literal.as_bytes().as_ptr_range().contains(&text.as_ptr());
     is_static(text) || SCRIPT_LITERALS.with_borrow(|literals| literals.iter().any(contains))
 }
 
-/// Whether a text is in the module's static data. The state and the requests are on the heap or the stack.
+/// Whether `text` is in the module's static data. The state and the requests are on the heap or the stack.
 #[cfg(target_arch = "wasm32")]
 fn is_static(text: &str) -> bool {
     // The linker puts these symbols at the beginning and the end of the module's static data.
@@ -45,7 +47,8 @@ fn is_static(text: &str) -> bool {
     (&raw const __global_base..&raw const __data_end).contains(&text.as_ptr())
 }
 
-/// Native tests of services send no requests, and see them as the service has written them.
+/// Native builds trust every string, because a service's tests send no real requests. This crate's unit tests trust
+/// none.
 #[cfg(not(target_arch = "wasm32"))]
 fn is_static(_: &str) -> bool {
     !cfg!(test)
@@ -55,10 +58,10 @@ pub(crate) fn count(text: &str) -> usize {
     text.matches(PLACEHOLDER).count() - text.matches(ESCAPED).count()
 }
 
-/// Trusts the `fields` of one place, if they have no more placeholders than the author has `announced` there.
+/// Marks the `fields` of one `place` as trusted, if they contain at most the `announced` number of placeholders.
 ///
 /// # Errors
-/// If there are more, and the author's can't be told from the others.
+/// If they contain more, and the author's placeholders can't be told from injected placeholders.
 pub(crate) fn trust_announced(place: &str, announced: usize, fields: Vec<&mut Field>) -> Result<(), String> {
     let trusted: usize = fields.iter().filter(|field| field.is_trusted).map(|field| count(&field.value)).sum();
     if trusted < announced {
@@ -78,7 +81,7 @@ pub(crate) fn check_count(place: &str, announced: usize, found: usize) -> Result
     ))
 }
 
-/// Tells an author how to get a secret into `place`.
+/// Returns advice for error messages on how to use a secret in `place`.
 pub(crate) fn advice(place: &str) -> String {
     let call = if place == ":body" { "secrets_in_body()".to_owned() } else { format!("secrets_in({place:?})") };
     format!(
@@ -90,12 +93,12 @@ pub(crate) fn advice(place: &str) -> String {
 /// Whether the name of a header or a parameter says that its value is a credential.
 fn is_for_credentials(name: &str) -> bool {
     let name = name.to_ascii_lowercase().replace(['-', '_'], "");
-    // Servers repeat an idempotency key in their answers.
+    // An idempotency key isn't a credential: servers echo it in their responses.
     CREDENTIALS.iter().any(|ending| name.ends_with(ending)) && !name.ends_with("idempotencykey")
 }
 
-/// Whether a header or the URL has a placeholder where servers expect credentials. Sent as text, it would only earn
-/// its author a puzzling 401. A path counts if it has the request's only placeholder, as in the URL of a webhook.
+/// Whether a header or URL has a placeholder where servers expect credentials. Sending it unsubstituted would cause a
+/// puzzling 401. A URL's path counts only if `is_only_placeholder`, as in a webhook URL with an embedded secret.
 pub(crate) fn looks_like_credential(line: &Field, is_only_placeholder: bool) -> bool {
     if line.name != ":url" {
         return is_for_credentials(&line.name) && count(&line.value) > 0;

@@ -42,8 +42,8 @@ pub(crate) fn call<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, 
     }
     cx.format = Format::MessagePack;
     let called = Decoder::new(request, true).deserialize_any(Call { target: &mut target, request, cx: &mut *cx });
-    // Types such as IP addresses and UUIDs should be text, as in JSON, but many libraries encode them as bytes. No
-    // method was called yet, so this tries again.
+    // Types such as IP addresses and UUIDs should be strings, as in JSON, but many libraries encode them as bytes. No
+    // method has run yet, so retry in binary mode.
     if called.is_err()
         && cx.answer.is_empty()
         && Decoder::new(request, false).deserialize_any(Call { target: &mut target, request, cx }).is_ok()
@@ -53,7 +53,7 @@ pub(crate) fn call<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, 
     called.map_err(|error| error.to_string())
 }
 
-/// Name of an optional first entry of a request in JSON: the idempotency key, under which the answer is stored.
+/// Name of the optional first entry of a JSON request, which holds the idempotency key.
 const ONCE: &str = "$once";
 
 struct Call<'c, 's, 'x, 'r, S> {
@@ -87,8 +87,8 @@ impl<'de, S: Service> Visitor<'de> for Call<'_, '_, '_, '_, S> {
         let Some(Name(mut method)) = map.next_key()? else { return Err(A::Error::custom("which method?")) };
         if method == ONCE {
             let Name(key) = map.next_value()?;
-            // The idempotency key belongs to the user whom the node has identified, not to an account of the
-            // application. A login changes the account, and its repetition must still find the stored answer.
+            // Scope the key to the user that the node has authenticated, not to the application's account: a login
+            // request changes the caller's account, and its retry must still find the stored response.
             let user = self.cx.login();
             if self.cx.format != Format::Json {
                 return Err(A::Error::custom("answers are kept as JSON alone"));
@@ -126,7 +126,7 @@ pub fn no_query<E: Error>(method: &str) -> E {
     E::custom(format_args!("{method:?} changes the state, so it is called by a request and not by a query"))
 }
 
-/// Reads a timer's call as the type `T`, and writes it again. None if it doesn't fit.
+/// Deserialises a timer's JSON call as `T`, and serialises it again. None if it doesn't match `T`.
 pub fn convert_timer<T: Later + DeserializeOwned>(call: &str) -> Option<String> {
     serde_json::from_slice::<T>(call.as_bytes()).ok().map(|call| json(&call))
 }

@@ -1,11 +1,11 @@
-//! Handles what methods return: a plain value, or a `Result`, which may have a type alias.
+//! Treats methods that return a plain value and methods that return a `Result` uniformly in generated code.
 
 use schemars::JsonSchema;
 
 use crate::interface::Describing;
 
-/// The return value of a method. For a `Result`, the inherent functions apply, and for other types those of [`Plain`].
-/// So even a type alias of `Result` is recognised.
+/// Wraps a method's return value for specialisation: a `Result` resolves to the inherent functions, and other types
+/// fall back to [`Plain`]. Unlike a syntactic check in the macro, this recognises type aliases of `Result`.
 pub struct Returned<T>(pub T);
 
 impl<T, E> Returned<Result<T, E>> {
@@ -32,7 +32,7 @@ pub trait Plain<T>: Sized {
     /// Whether the method returns a `Result`.
     const IS_RESULT: bool = false;
 
-    /// Returns the value as a result without an error.
+    /// Wraps the value in `Ok`.
     fn result(self) -> Result<T, String>;
 
     /// Describes the type of a method's result.

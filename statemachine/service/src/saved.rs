@@ -1,4 +1,4 @@
-//! The serialised state, as records of limited size.
+//! Writes and reads the state's snapshot: MessagePack, split into records of limited size.
 
 use std::{
     collections::VecDeque,
@@ -16,20 +16,20 @@ use crate::message_pack::Decoder;
 /// Size of a written record.
 const RECORD_BYTES: usize = 64 << 10;
 
-/// The beginning of the current format: an array of two, the timers and the stored answers. Earlier versions encoded
-/// its length in one byte, and types such as IP addresses and UUIDs as binary. As binary, these can't be read within
-/// tagged enums, so they are text now.
+/// Marks the current snapshot format: the 3-byte header of a two-element array, for the timers and the stored
+/// responses. The earlier format has a 1-byte header, and encodes types such as IP addresses and UUIDs as binary. Serde
+/// can't read that binary form inside tagged enums, so these types are strings now.
 const BEGIN: [u8; 3] = [0xdc, 0, 2];
 
-/// Writes a serialised state, and passes on each record as soon as it is full.
+/// Serialises the state, and passes each record to a callback as soon as the record is full.
 pub(crate) struct StateWriter<'a> {
     pass_on: &'a mut dyn FnMut(&[u8]),
-    /// The current record. It has memory for [`RECORD_BYTES`], and a free byte.
+    /// The current record. *Invariant:* between calls, `len < RECORD_BYTES <= capacity`.
     record: Vec<u8>,
 }
 
 impl<'a> StateWriter<'a> {
-    /// Starts a serialised state, to which the timers, the stored answers and the service's own state are then written.
+    /// Starts a snapshot. The caller then writes the timers, the stored responses and the service's own state.
     pub(crate) fn begin(pass_on: &'a mut dyn FnMut(&[u8])) -> Self {
         let mut writer = Self { pass_on, record: Vec::with_capacity(RECORD_BYTES) };
         writer.append(&BEGIN);
@@ -41,15 +41,15 @@ impl<'a> StateWriter<'a> {
         value.serialize(&mut serializer).expect("the state can be written");
     }
 
-    /// Passes on the last record.
+    /// Flushes the last, partial record.
     pub(crate) fn finish(self) {
         if !self.record.is_empty() {
             (self.pass_on)(&self.record);
         }
     }
 
-    /// Copies short strings and numbers in parts of constant size. Any other copy in a wasm module is a call into the
-    /// host, which takes longer than the copy itself.
+    /// Appends `bytes`. Short inputs are copied in constant-size pieces, because a variable-size copy in a wasm module
+    /// is a call into the host, which costs more than the copy itself.
     fn append(&mut self, mut bytes: &[u8]) {
         if bytes.len() < 32 && self.record.len() + bytes.len() < RECORD_BYTES {
             self.append_first::<16>(&mut bytes);
@@ -105,12 +105,12 @@ pub struct Saved {
     record: Vec<u8>,
     /// How many bytes of `record` were read.
     read: usize,
-    /// The later records, if the host has passed all of them in advance. Each is freed once it is read, to make room
-    /// for the state that is restored from it.
+    /// The remaining records, if the host has pushed all of them in advance. Each record is freed once read, to limit
+    /// peak memory during a restore.
     later: VecDeque<Vec<u8>>,
-    /// The source of the later records, if the host passes them on request.
+    /// The source of the remaining records, if the module pulls them from the host.
     pipe: Option<RecordReader>,
-    /// Why `pipe` has ended early.
+    /// The error that ended `pipe` early, if any.
     pipe_error: Option<String>,
     /// Whether types such as IP addresses are encoded as text.
     text: bool,
@@ -121,7 +121,7 @@ impl Saved {
         Self { pipe: Some(records), ..Self::default() }
     }
 
-    /// Puts a record that was already taken from the pipe before the others.
+    /// Makes `record`, which was already read from the pipe, the first record.
     #[cfg(feature = "sql")]
     pub(crate) fn beginning_with(self, record: Vec<u8>) -> Self {
         Self { record, ..self }
@@ -142,7 +142,7 @@ impl Saved {
     /// Reads the service's own state, which must take up all remaining bytes.
     ///
     /// # Errors
-    /// If it has another type.
+    /// If the saved state can't be deserialised as `T`, or has trailing bytes.
     pub fn read<T: DeserializeOwned>(mut self) -> Result<T, String> {
         let state = self.next()?;
         if !self.unread().is_empty() {
@@ -177,8 +177,8 @@ impl Saved {
         Some(bytes)
     }
 
-    /// Reads the next value without copying it, if it is up to 31 bytes of ASCII within the current record. Nearly all
-    /// names of fields are.
+    /// Fast path for field names: borrows the next value if it is an ASCII string of up to 31 bytes within the current
+    /// record.
     pub(crate) fn next_name(&mut self) -> Option<&str> {
         let [marker @ 0xa0..=0xbf, rest @ ..] = &self.record[self.read..] else { return None };
         let name = rest.get(..usize::from(marker & 0x1f)).filter(|name| name.is_ascii())?;
@@ -214,7 +214,7 @@ impl Saved {
         &self.record[self.read..]
     }
 
-    /// Replaces the current record by the next one. Returns false if there is none.
+    /// Replaces the current record by the next record. Returns false at the end of the state.
     fn load_record(&mut self) -> bool {
         let Some(pipe) = &mut self.pipe else {
             return self.later.pop_front().map(|record| self.record = record).is_some();

@@ -1,7 +1,8 @@
 //! Time and randomness for `#[init]` and for conversions of an earlier state, which have no
 //! [`Context`](crate::Context). They come from the log entry that founds the cluster or swaps the module.
 //!
-//! These functions panic in methods and timers. They also panic below feature level 6, which refuses the module.
+//! These functions panic in methods and timers. They also panic if the cluster's feature level is below 6, so such a
+//! cluster rejects the module.
 
 use rand::{Rng, SeedableRng as _, rngs::ChaCha12Rng};
 

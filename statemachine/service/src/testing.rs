@@ -26,7 +26,7 @@ use crate::{Event, Hosted, Service, User, context::One};
 /// Simulated interval of ticks.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Runs a service with a log of its own.
+/// Runs a service in-process on a simulated log, for unit tests.
 pub struct Harness<S: Service> {
     machine: testing::Harness<Hosted<S>>,
     /// The events that [`Harness::events`] hasn't returned yet.
@@ -35,7 +35,7 @@ pub struct Harness<S: Service> {
     to_tick: Duration,
 }
 
-/// The caller of a method in a test: `&user`, a [`SessionId`], or `None` for somebody whom the node hasn't identified.
+/// The caller of a method in a test: `&user`, a [`SessionId`], or `None` for an anonymous caller.
 #[derive(Debug, Clone, Copy)]
 pub enum Caller<'a> {
     /// A caller without a session, as over HTTP. None if the caller is anonymous.
@@ -96,7 +96,7 @@ impl Owned for Path {
     type Owned = PathBuf;
 }
 
-/// Returns an event as [`Harness::events`] does, to compare them.
+/// Encodes an event as JSON, for comparison with the results of [`Harness::events`].
 ///
 /// # Panics
 /// If the event can't be encoded as JSON.
@@ -131,7 +131,7 @@ impl<S: Service> Harness<S> {
     /// Creates a service with this configuration.
     ///
     /// # Panics
-    /// If the service refuses the configuration.
+    /// If the service rejects the configuration.
     #[must_use]
     pub fn configured(config: &str) -> Self {
         let machine = testing::Harness::new(config.as_bytes()).unwrap_or_else(|why| panic!("{why}"));
@@ -207,7 +207,7 @@ impl<S: Service> Harness<S> {
         }
         let answer = String::from_utf8_lossy(outcome.reply()).into_owned();
         self.events.extend(outcome.pushes);
-        // The answer is `{"ok":VALUE}` or `{"error":VALUE}`. Serde reads a `Result` from `{"Ok":VALUE}`.
+        // The response is `{"ok":VALUE}` or `{"error":VALUE}`. Serde reads a `Result` from `{"Ok":VALUE}`.
         let value = |outcome: &str| Some(answer.strip_prefix(outcome)?.strip_suffix('}')?.to_owned());
         let (ok, error) = (value(r#"{"ok":"#), value(r#"{"error":"#));
         let result = match (ok, error) {
@@ -261,7 +261,7 @@ impl<S: Service> Harness<S> {
         these.iter().map(|push| serde_json::from_slice(&push.payload).expect("events are JSON")).collect()
     }
 
-    /// Replaces the service by another version, as a cluster does.
+    /// Swaps the service for the version `N`, which takes over the state as it would in a cluster.
     ///
     /// # Errors
     /// If the other version can't take over the state, with the reason.

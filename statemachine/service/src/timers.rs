@@ -1,10 +1,10 @@
-//! Timers: calls of methods at a later time. They are part of the state, so every replica makes them at the same log
+//! Timers: deferred method calls. They are part of the replicated state, so every replica runs them at the same log
 //! position.
 //!
-//! The host runs each timer in a call of its own ([`StateMachine::timer`](statemachine::StateMachine::timer)), and
-//! undoes it if it fails. A timer that returns an error is then over. One that panics, or that this version of the
-//! module has no method for, is tried again later, and by the next version at once. A repeated timer just runs at its
-//! next time, and ends when a version without its method takes over.
+//! The host runs each timer in a separate call ([`StateMachine::timer`](statemachine::StateMachine::timer)), and rolls
+//! the call back if it fails. A one-shot timer that returns an error isn't retried. If it panics, or this module
+//! version lacks its method, it is retried with backoff, and immediately by the next version. A repeating timer just
+//! runs at its next time, and ends when a version without its method takes over.
 
 #[cfg(feature = "calendar")]
 mod calendar;
@@ -24,13 +24,13 @@ pub(crate) use self::{
     origin::{Origin, TimerRun, Trigger},
 };
 
-/// Due time of a timer that waits for the answer to a fetch.
+/// Sentinel due time of a timer that awaits the response to a fetch.
 const NEVER_US: i64 = i64::MAX;
-/// Time after which a failed timer is tried again. It doubles with each failure, up to [`DOUBLINGS_MAX`] times.
+/// Initial retry delay of a failed timer. It doubles with each failure, up to [`DOUBLINGS_MAX`] times.
 const RETRY_US: i64 = 60_000_000;
 const DOUBLINGS_MAX: u32 = 6;
-/// Maximum number of timers of failing methods among which another one is sought.
-const PASSED_OVER_MAX: usize = 1_000;
+/// Maximum number of due timers that `next_due` scans for a timer whose method isn't failing.
+const DUE_SCAN_MAX: usize = 1_000;
 
 /// The names of a service's timer methods, each with the names of its arguments.
 pub(crate) type TimerMethods = &'static [(&'static str, &'static [&'static str])];
@@ -47,50 +47,49 @@ pub struct TimerId {
 pub(crate) struct Timers {
     /// Number of the last timer that was set.
     set: u64,
-    /// The timers' calls, by the time at which they are due now.
+    /// The JSON-encoded call of each timer, ordered by its current due time.
     calls: BTreeMap<TimerId, String>,
-    /// What else there is to know of some timers, by their numbers.
+    /// Additional state, by timer number, of timers that repeat, have failed, or have received a fetch response.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     details: BTreeMap<u64, TimerDetails>,
-    /// The origins of the timers, by their numbers. Timers from versions of a module that were built with release 0.6 or
-    /// earlier have none.
+    /// The [`Origin`] of each timer, by timer number. Timers set by modules built with release 0.6 or earlier have no
+    /// origin.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     origins: BTreeMap<u64, Origin>,
-    /// The numbers of repeated timers, by their calls.
+    /// Maps the call of each repeating timer to the timer's number.
     #[serde(skip)]
     repeated: BTreeMap<String, u64>,
     #[serde(skip)]
     outdated: OutdatedTimers,
     #[serde(skip)]
     failures: Failures,
-    /// Methods whose last timer has failed. A timer that runs out of fuel ends the tick, so the timers of these methods
-    /// run after all others.
+    /// Methods whose last timer failed. Their timers run after all others, because a timer that runs out of fuel ends
+    /// the tick.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     failing: BTreeSet<String>,
-    /// Time of the last request or timer. 0 in a service without tables. Versions of a module that were built with
-    /// earlier releases need a field of this name to take over the state, and run their migrations at this time.
+    /// Log time of the last request or timer, or 0 in a service without tables. Modules built with earlier releases
+    /// need a field `ticked_us` to restore the state, and run their migrations with this timestamp.
     #[serde(rename = "ticked_us")]
     pub(crate) last_call_us: i64,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct TimerDetails {
-    /// Time at which the timer is due now. Its id may have an earlier one.
+    /// The timer's current due time. The [`TimerId`] that the service holds may contain an outdated due time.
     due_us: i64,
-    /// Period of a repeated timer. 0 for others.
+    /// Period of a repeating timer. 0 for a one-shot timer.
     every_us: i64,
-    /// How often the timer has failed.
+    /// Number of failed attempts of a one-shot timer, for the retry backoff.
     failures: u32,
-    /// The answer to the timer's fetch.
+    /// The encoded HTTP response, if the timer is the callback of a fetch.
     answer: Option<Vec<u8>>,
-    /// The times of a timer that is repeated by the calendar. Versions without calendars use `every_us` instead.
+    /// The calendar schedule of a repeating timer. Modules without the feature `calendar` use `every_us` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     schedule: Option<String>,
 }
 
 impl TimerDetails {
-    /// Returns the next time of a repeated timer. Leaves out the times that have passed while the cluster couldn't run
-    /// timers.
+    /// Returns a repeating timer's first due time after `now_us`, skipping missed runs.
     fn next_us(&self, now_us: i64) -> i64 {
         #[cfg(feature = "calendar")]
         if let Some(due_us) =
@@ -103,14 +102,14 @@ impl TimerDetails {
     }
 }
 
-/// A timer that runs now.
+/// A timer that has been dequeued to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DueTimer {
     pub(crate) number: u64,
     pub(crate) call: String,
-    /// The answer, if the timer belongs to a fetch.
+    /// The encoded HTTP response, if the timer is the callback of a fetch.
     pub(crate) answer: Option<Vec<u8>>,
-    /// The origin of this run of the timer.
+    /// The identity of this run, from which the idempotency keys of its fetches are derived.
     pub(crate) origin: Option<Origin>,
     failures: u32,
     is_repeated: bool,
@@ -124,21 +123,24 @@ impl Timers {
         timer
     }
 
-    /// Returns the origin of a timer that is set. If it has none yet, `derive` makes one from the timer's call.
+    /// Returns the origin of a pending timer. If the timer has no origin yet, `derive` computes it from the timer's
+    /// call.
     pub(crate) fn ensure_origin(&mut self, timer: TimerId, derive: impl FnOnce(&str) -> Origin) -> Origin {
         *self.origins.entry(timer.number).or_insert_with(|| derive(&self.calls[&timer]))
     }
 
-    /// Sets a timer that runs once in each period. If this call is repeated already, only changes its period.
+    /// Sets a timer that runs every `every_us`. If `call` already repeats, only changes its period.
     pub(crate) fn repeat(&mut self, now_us: i64, every_us: i64, call: String) -> TimerId {
         let due_us = now_us.saturating_add(every_us);
         self.set_repeated(call, TimerDetails { due_us, every_us, ..TimerDetails::default() })
     }
 
-    /// Sets a timer by the calendar. If this call is repeated already, a schedule that repeats only changes its times.
+    /// Sets a timer by the calendar schedule `text`. If the schedule recurs and `call` already repeats, only changes
+    /// that timer's schedule.
     #[cfg(feature = "calendar")]
     pub(crate) fn schedule(&mut self, now_us: i64, text: &str, call: String) -> Result<TimerId, String> {
-        // Methods may set their timer at each call, and reading a zone's rules takes longer than most calls.
+        // Fast path for an unchanged schedule: a method may set its timer on every call, and parsing a time zone's
+        // rules is slow.
         if let Some(&number) = self.repeated.get(&call)
             && self.details[&number].schedule.as_deref() == Some(text)
         {
@@ -151,8 +153,8 @@ impl Timers {
         Ok(self.set_repeated(call, TimerDetails { due_us, every_us, schedule, ..TimerDetails::default() }))
     }
 
-    /// Sets the repeated timer with this call. One that exists keeps its number, and also its next time unless `wanted`
-    /// has another period or schedule.
+    /// Creates or updates the repeating timer for `call`. An existing timer keeps its number, and also its due time
+    /// unless `wanted` has a different period or schedule.
     fn set_repeated(&mut self, call: String, wanted: TimerDetails) -> TimerId {
         let mut existing = self.repeated.get(&call).copied();
         if !self.outdated.is_empty() {
@@ -180,12 +182,12 @@ impl Timers {
         )
     }
 
-    /// Sets a timer that runs when [`Timers::answer`] gets the answer to its fetch.
+    /// Sets a timer that becomes due when [`Timers::answer`] delivers the response to its fetch.
     pub(crate) fn await_answer(&mut self, call: String) -> TimerId {
         self.set(NEVER_US, call)
     }
 
-    /// Makes the timer of a fetch due. Does nothing if it was cancelled.
+    /// Stores the response to a fetch, and makes its timer due. Does nothing if the timer was cancelled.
     pub(crate) fn answer(&mut self, number: u64, answer: &[u8], now_us: i64) {
         if let Some(call) = self.calls.remove(&TimerId { due_us: NEVER_US, number }) {
             let answer = Some(answer.to_vec());
@@ -209,14 +211,14 @@ impl Timers {
         self.calls.keys().copied().take_while(move |timer| timer.due_us <= now_us)
     }
 
-    /// Returns the timer that runs next, if one is due.
+    /// Returns the due timer to run next, preferring timers whose method isn't failing.
     pub(crate) fn next_due(&self, now_us: i64) -> Option<TimerId> {
         let is_failing = |timer: &TimerId| self.failing.contains(method_of(&self.calls[timer]));
-        let other = self.due(now_us).take(PASSED_OVER_MAX).find(|timer| !is_failing(timer));
+        let other = self.due(now_us).take(DUE_SCAN_MAX).find(|timer| !is_failing(timer));
         other.or_else(|| self.due(now_us).next())
     }
 
-    /// Removes a timer that runs now. A repeated one is set to its next time.
+    /// Dequeues `timer` to run it. A repeating timer is rescheduled for its next time.
     pub(crate) fn take(&mut self, timer: TimerId, now_us: i64) -> Option<DueTimer> {
         let (call, number) = (self.calls.remove(&timer)?, timer.number);
         let mut details = self.details.remove(&number).unwrap_or_default();
@@ -230,19 +232,20 @@ impl Timers {
         Some(DueTimer { number, call, answer, origin, failures, is_repeated })
     }
 
-    /// Gives an origin to the later runs of a repeated timer that has none.
+    /// Assigns an [`Origin`] to a repeating timer that an earlier release set without an origin. Only later runs use
+    /// it.
     pub(crate) fn adopt(&mut self, timer: &DueTimer, entry: &statemachine::Context) {
         if timer.is_repeated && timer.origin.is_none() {
             self.origins.insert(timer.number, Origin::of_entry(entry, timer.number));
         }
     }
 
-    /// Whether a timer may have a call of another version, which must be converted before it runs.
+    /// Whether `timer`'s call may have been encoded by another module version, and so needs conversion before it runs.
     pub(crate) fn may_be_outdated(&self, timer: &DueTimer) -> bool {
         timer.is_repeated && !self.outdated.is_empty()
     }
 
-    /// Notes that a timer has succeeded.
+    /// Records a successful run, clearing the failure state of the timer and of its method.
     pub(crate) fn succeeded(&mut self, number: u64, call: &str) {
         self.failures.remove(number);
         if !self.failing.is_empty() {
@@ -250,8 +253,8 @@ impl Timers {
         }
     }
 
-    /// Notes that a timer has failed, and sets it again unless it has returned an error. A repeated timer just runs at
-    /// its next time.
+    /// Records a failed run. A one-shot timer is rescheduled with exponential backoff, unless it returned an error and
+    /// isn't a workflow step. A repeating timer just runs at its next time.
     pub(crate) fn failed(&mut self, timer: DueTimer, reason: &str, now_us: i64) {
         let DueTimer { number, call, answer, origin, failures, is_repeated } = timer;
         let is_step = is_step(&call);
@@ -271,7 +274,7 @@ impl Timers {
         }
     }
 
-    /// Makes the failed timers due whose calls begin with `prefix`.
+    /// Makes each failed timer whose call begins with `prefix` due immediately.
     pub(crate) fn retry_failed(&mut self, prefix: &str) {
         for number in self.failures.numbers() {
             let Some(details) = self.details.get_mut(&number) else { continue };
@@ -285,8 +288,8 @@ impl Timers {
         }
     }
 
-    /// Completes the restored timers. Ends the repeated ones that have none of the `methods`, if these are known. Makes
-    /// all failed ones due, because another version of the module may run them without a failure.
+    /// Rebuilds derived state after a restore. Removes repeating timers whose method isn't in `methods`, if these are
+    /// known. Makes failed one-shot timers due, because the new module version may have fixed the failure.
     pub(crate) fn restored(&mut self, methods: Option<TimerMethods>) {
         self.failing.clear();
         let call_of = |number: u64, details: &TimerDetails| {
@@ -310,7 +313,8 @@ impl Timers {
         }
     }
 
-    /// Finds the restored repeated timers whose calls this version writes differently, as `convert` tells.
+    /// Records the restored repeating timers whose calls this module version encodes differently, according to
+    /// `convert`.
     pub(crate) fn find_outdated(&mut self, methods: TimerMethods, convert: fn(&str) -> Option<String>) {
         for (call, number) in &self.repeated {
             let converted = convert(call);
@@ -331,7 +335,7 @@ impl Timers {
     }
 }
 
-/// Returns the names of the arguments that the method of a call has. None if there is no such method.
+/// Returns the argument names of the method that `call` invokes. None if `methods` has no such method.
 fn arguments_of(call: &str, methods: TimerMethods) -> Option<&'static [&'static str]> {
     methods.iter().find(|(method, _)| *method == method_of(call)).map(|(_, arguments)| *arguments)
 }
@@ -341,8 +345,8 @@ fn method_of(call: &str) -> &str {
     call.split('"').nth(1).unwrap_or_default()
 }
 
-/// Whether a timer continues a run of a workflow in TypeScript. Without it the run would wait for ever, so neither a
-/// refused commit nor an operator ends it.
+/// Whether `call` resumes a TypeScript workflow run. The run would hang without this timer, so neither a rejected
+/// commit nor an operator may end it.
 fn is_step(call: &str) -> bool {
     method_of(call).starts_with("$run:")
 }

@@ -22,7 +22,7 @@ use crate::{Context, Service};
 #[serde(transparent)]
 pub struct User(String);
 
-/// The source that has identified a user. The same name from two sources means two users.
+/// The authentication method that identified a user. Equal subjects from different sources are different users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Source<'a> {
@@ -30,11 +30,11 @@ pub enum Source<'a> {
     Certificate(&'a str),
     /// The OpenID Connect provider with this issuer.
     OpenId(&'a str),
-    /// A login secret, without any authority: whoever has the secret is the user.
+    /// A browser's login secret, which no authority vouches for: whoever holds the secret is the user.
     Login,
-    /// The application itself, which has accounts of its own.
+    /// An account that the application manages itself.
     Account,
-    /// The signature of a webhook, which the node has checked by this scheme, such as `stripe`.
+    /// A webhook signature that the node has verified with this scheme, such as `stripe`.
     Webhook(&'a str),
     /// Another way to identify users, which this version of the SDK doesn't know.
     Other(&'a str),
@@ -47,7 +47,7 @@ impl User {
         Self(format!("account:{name}"))
     }
 
-    /// Returns what has identified the user, such as an OpenID Connect provider.
+    /// Returns how the user was authenticated, such as by an OpenID Connect provider.
     #[must_use]
     pub fn source(&self) -> Source<'_> {
         self.parts().0
@@ -108,8 +108,8 @@ pub struct Profile {
 }
 
 impl Context<'_> {
-    /// Returns the profile for the method `#[logged_in]`, and makes its owner the user of the call. If the profile
-    /// doesn't come from a node, answers the call instead.
+    /// Returns the profile for the `#[logged_in]` method, and makes the profile's owner the call's user. If the caller
+    /// isn't a node, responds with an error and returns None.
     #[doc(hidden)]
     pub fn admit_profile(&mut self, state: &impl Service, profile: Profile) -> Option<Profile> {
         let owner = self.login().and_then(|caller| Some(User(format!("openid:{}", caller.0.strip_prefix("claims:")?))));

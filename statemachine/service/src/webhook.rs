@@ -1,4 +1,4 @@
-//! HTTP requests of other services to a method marked `#[webhook]`, and its responses.
+//! Incoming HTTP requests to `#[webhook]` methods, and their responses.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -9,8 +9,8 @@ use crate::{
 
 /// An HTTP request to `/v1/webhook/METHOD`. A method marked `#[webhook]` gets it, and returns a [`Response`].
 ///
-/// The request is in the log. So the node leaves out cookies, the signature that it has checked, and its own tokens.
-/// All else is logged, passwords too: let people log in with accounts or a provider instead.
+/// The request is stored in the replicated log, so the node strips cookies, the verified signature, and its own tokens.
+/// Everything else is logged, including passwords: let people log in with accounts or a provider instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Webhook {
@@ -19,7 +19,7 @@ pub struct Webhook {
     headers: Vec<(String, String)>,
     #[serde(flatten)]
     body: Body,
-    /// Follows from the user of the log entry, and never from the request, which any client can write.
+    /// Derived from the log entry's authenticated user, never from the request, which any client can forge.
     #[serde(skip)]
     is_signed: bool,
 }
@@ -31,7 +31,7 @@ impl Webhook {
         &self.verb
     }
 
-    /// Whether the node has checked the request's signature. Only a `#[webhook(unsigned)]` gets other requests.
+    /// Whether the node has verified the request's signature. Always true except in a `#[webhook(unsigned)]` method.
     #[must_use]
     pub fn is_signed(&self) -> bool {
         self.is_signed
@@ -79,7 +79,7 @@ impl Webhook {
     /// Decodes the body from JSON.
     ///
     /// # Errors
-    /// If the body has another form.
+    /// If the body can't be decoded as `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
         serde_json::from_slice(self.body()).map_err(|error| format!("the body is unexpected: {error}"))
     }
@@ -111,10 +111,10 @@ impl Webhook {
     }
 }
 
-/// The answer to a [`Webhook`]. A text converts to one, and `()` to an empty one.
+/// The HTTP response to a [`Webhook`]. A string converts to a response with that body, and `()` to an empty response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
-    /// The HTTP status. If it is None, it is 200, or 400 if the method returns the response as an `Err`.
+    /// The HTTP status. None means 200, or 400 if the method returns the response as an `Err`.
     pub status: Option<u16>,
     headers: Vec<(String, String)>,
     #[serde(flatten)]
@@ -140,7 +140,8 @@ impl Response {
         Self { status: Some(status), ..self }
     }
 
-    /// Adds a header. The node answers 500 for an invalid one, or one of the connection, such as `content-length`.
+    /// Adds a header. The node responds with 500 if the header is invalid or connection-level, such as
+    /// `content-length`.
     #[must_use]
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
@@ -179,7 +180,8 @@ impl From<&str> for Response {
 }
 
 impl Context<'_> {
-    /// Returns the request for a webhook's method. If it lacks a signature that the method needs, answers it instead.
+    /// Returns the request to pass to the webhook `method`. If a required signature is missing, responds with 401 and
+    /// returns None.
     #[doc(hidden)]
     pub fn admit_webhook(&mut self, method: &str, may_be_unsigned: bool, webhook: Webhook) -> Option<Webhook> {
         let sender = self.login().filter(|user| matches!(user.source(), Source::Webhook(_)));
@@ -197,7 +199,7 @@ impl Context<'_> {
         None
     }
 
-    /// Answers with the result of a webhook's method. An error undoes all changes of the call.
+    /// Responds with the result of a webhook method. An `Err` rolls back all changes of the call.
     #[doc(hidden)]
     pub fn answer_webhook(&mut self, result: Result<impl Into<Response>, impl Into<Response>>) {
         let or_status = |response: Response, status| Response { status: response.status.or(Some(status)), ..response };
@@ -227,7 +229,7 @@ impl<S: crate::Service> crate::testing::Harness<S> {
 #[serde(from = "EncodedBody", into = "EncodedBody")]
 struct Body(Vec<u8>);
 
-/// A body in JSON: as text, or in hexadecimal digits if it isn't UTF-8.
+/// The JSON form of a body: `body` if it is valid UTF-8, and otherwise `body_hex`.
 #[derive(Serialize, Deserialize)]
 struct EncodedBody {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -258,7 +260,7 @@ fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a st
     headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
 
-/// Decodes the byte whose two hexadecimal digits begin `text`.
+/// Decodes one byte from the first two hex digits of `text`.
 fn hex_byte(text: &[u8]) -> Option<u8> {
     let digit = |at: usize| char::from(*text.get(at)?).to_digit(16);
     u8::try_from(digit(0)? * 16 + digit(1)?).ok()

@@ -1,4 +1,4 @@
-//! One-time codes, with which people who have forgotten their password set a new one.
+//! One-time codes for resetting a forgotten password.
 //!
 //! A code works like a password: the state has the public key that is derived from it, and the browser signs with the
 //! private key. So neither the state nor the request with the new password contains the code.
@@ -14,12 +14,12 @@ use crate::{Context, context::hex};
 
 /// Maximum number of valid codes of an account.
 const CODES_MAX: usize = 3;
-/// The letters and digits of codes, without those that people confuse.
+/// Crockford's base-32 alphabet, which omits easily confused letters.
 const SYMBOLS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
-/// Number of symbols in a code. Together they have 80 random bits, so nobody can guess a code, however often they try.
+/// Number of symbols in a code. At 5 bits each, a code has 80 random bits, too many to guess by brute force.
 const SYMBOLS_COUNT: usize = 16;
 
-/// What the state contains of a code.
+/// A stored password-reset code: only its derived public key and its expiry.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Code {
     /// The Ed25519 public key, in hexadecimal digits.
@@ -28,7 +28,7 @@ pub(super) struct Code {
     until_ms: i64,
 }
 
-/// Creates a code, such as `7KQ2-M9XD-40ZT-HW3B`.
+/// Generates a code, such as `7KQ2-M9XD-40ZT-HW3B`, and adds its public key to `codes`. Prunes expired codes first.
 pub(super) fn add(codes: &mut Vec<Code>, cx: &mut Context<'_>, valid: Duration) -> Result<String, String> {
     let now_ms = cx.now_ms();
     codes.retain(|code| code.until_ms > now_ms);
@@ -44,7 +44,7 @@ pub(super) fn add(codes: &mut Vec<Code>, cx: &mut Context<'_>, valid: Duration) 
     Ok(code.chunks(4).map(String::from_iter).collect::<Vec<_>>().join("-"))
 }
 
-/// Checks that the text was signed with a valid code.
+/// Checks that `signature` signs the text `signed` with the key of an unexpired code.
 pub(super) fn check(codes: &[Code], signed: &str, signature: &str, now_ms: i64) -> Result<(), String> {
     let is_valid = |code: &Code| code.until_ms > now_ms && is_signed(&code.key, signed, signature);
     if codes.iter().any(is_valid) { Ok(()) } else { Err("the code is wrong, or no longer valid".to_owned()) }

@@ -1,13 +1,13 @@
-//! Names of accounts. Names that look alike are equal.
+//! Validates and normalises account names. Names that differ only in case, spacing or Unicode form are equal.
 
 use unicode_normalization::{UnicodeNormalization as _, char::is_combining_mark};
 
 use super::TEXT_BYTES_MAX;
 
-/// Invisible characters that join or separate letters in some scripts. Names that differ only in them look alike.
+/// The zero-width non-joiner and joiner. Some scripts need them, but they are invisible, so comparisons ignore them.
 const JOINERS: [char; 2] = ['\u{200c}', '\u{200d}'];
 
-/// Returns the name of a new account in its normal form.
+/// Validates the name of a new account, and returns it in NFC with whitespace collapsed.
 pub(super) fn checked_name(typed: &str) -> Result<String, String> {
     let name: String = typed.split_whitespace().collect::<Vec<_>>().join(" ").nfc().collect();
     if !name.contains(char::is_alphanumeric) || name.len() > TEXT_BYTES_MAX {
@@ -20,7 +20,7 @@ pub(super) fn checked_name(typed: &str) -> Result<String, String> {
     }
 }
 
-/// Whether a letter or mark is invisible, and so could make a name look like another one.
+/// Whether `c` is an invisible letter or mark, which could be used to spoof another name.
 const fn is_invisible(c: char) -> bool {
     matches!(
         c,
@@ -35,7 +35,7 @@ const fn is_invisible(c: char) -> bool {
     )
 }
 
-/// The form in which names are compared: without differences in case, width or composition.
+/// Returns the key by which names are compared: case-folded, in NFKC, without joiners, and with whitespace collapsed.
 pub(super) fn folded(name: &str) -> String {
     let words = name.split_whitespace().collect::<Vec<_>>().join(" ");
     let plain = words.nfkc().filter(|c| !JOINERS.contains(c));

@@ -1,7 +1,9 @@
-//! Writes a request for the node, so that the node finds only the author's placeholders in it.
+//! Encodes an outgoing request so that the node substitutes only the `{secret:NAME}` placeholders that the service's
+//! author wrote.
 //!
-//! Other placeholders are escaped. If one of them may well be the author's, the request fails instead. It fails by its
-//! answer and not by a panic, so that one user's text can't stop a call that sends requests for many.
+//! Other placeholders may be user input, and are escaped. If such a placeholder looks like the author's credential, the
+//! request fails instead. The failure arrives as an error response, not a panic, so that one user's input can't abort a
+//! call that sends requests for many users.
 
 use super::{Body, Message, Request};
 use crate::placeholders::{
@@ -10,7 +12,7 @@ use crate::placeholders::{
 };
 
 impl Request {
-    /// Returns the message for the node, and a line for the log if a placeholder doesn't count.
+    /// Returns the message for the node, and a warning to log if a placeholder is untrusted or the request is rejected.
     pub(super) fn escape(mut self) -> (Message, Option<String>) {
         match self.trust_announced().and_then(|()| self.check_credentials()) {
             Ok(()) => {
@@ -37,14 +39,14 @@ impl Request {
         self.lines.iter_mut().chain(&mut self.query).chain(in_body)
     }
 
-    /// Returns how many placeholders the author has announced for `place`.
+    /// Returns how many placeholders the author has declared for `place` with `secrets_in`.
     fn announced(&self, place: &str) -> usize {
         self.secret_places.iter().filter(|name| name.eq_ignore_ascii_case(place)).count()
     }
 
     fn trust_announced(&mut self) -> Result<(), String> {
         for place in self.secret_places.clone().iter().filter(|place| *place != ":body") {
-            // A user may choose the names of fields, and call one `:url`.
+            // Match pseudo-headers only in `lines`: a user who controls field names could name a field `:url`.
             let candidates = if place.starts_with(':') { self.lines.len() } else { usize::MAX };
             let announced = self.announced(place);
             let fields = self.fields().take(candidates).filter(|field| field.name.eq_ignore_ascii_case(place));
@@ -73,7 +75,7 @@ impl Request {
         let fills_bytes = self.announced(":body") > 0;
         let Self { mut lines, query, body, content_type, .. } = self;
         let is_trusted = |field: &Field| field.is_trusted;
-        // Only forms agree that `+` is a space.
+        // `+` means a space only in form encoding, whereas `%20` does everywhere.
         let query = encode_fields(&query, is_trusted).replace('+', "%20");
         let (fills_body, body) = match body {
             Body::Bytes(bytes) => (fills_bytes, bytes),

@@ -1,19 +1,19 @@
-//! The answers to requests, and the format in which the module and the node exchange both.
+//! The response to an outgoing HTTP request, and the format in which module and node exchange requests and responses.
 
 use serde::de::DeserializeOwned;
 
-/// The error by which nodes before release 0.5 refuse a request that is to be sent at most once.
+/// The error with which nodes before release 0.5 reject an at-most-once request.
 const UNKNOWN_ATTEMPTS: &str = "\":attempts\" is no name of a header";
-/// The header by which a server recognises the repetition of a request.
+/// The header by which a server deduplicates retries of a request.
 const KEY_HEADER: &str = "idempotency-key";
 
-/// The answer to a [`Request`](super::Request). The timer that [`Context::fetch`](crate::Context::fetch) has named gets
-/// it as the argument after the context: `answer: &Answer`.
+/// The response to a [`Request`](super::Request), or the reason why there is none. The timer passed to
+/// [`Context::fetch`](crate::Context::fetch) receives it after the context, as `answer: &Answer`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer(Message);
 
 impl Answer {
-    /// Reads the answer that the host has given to the module.
+    /// Parses the encoded response that the host passes to the module.
     #[doc(hidden)]
     #[must_use]
     pub fn read(answer: &[u8]) -> Self {
@@ -24,19 +24,19 @@ impl Answer {
         }
     }
 
-    /// Creates an answer with a status and a body, for tests.
+    /// Creates a response with a status and a body, for tests.
     #[must_use]
     pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
         Self(Message { body: body.into(), ..Message::default().with(":status", &status.to_string()) })
     }
 
-    /// Creates the answer that a service gets if the request may have arrived but has no response, for tests.
+    /// Creates the failure of a request that may have reached the server but got no response, for tests.
     #[must_use]
     pub fn failed(why: &str) -> Self {
         Self(Message::default().with(":error", why))
     }
 
-    /// Creates the answer that a service gets if the request certainly hasn't arrived, for tests.
+    /// Creates the failure of a request that certainly didn't reach the server, for tests.
     #[must_use]
     pub fn unsent(why: &str) -> Self {
         Self(Self::failed(why).0.with(":arrived", "no"))
@@ -47,25 +47,25 @@ impl Answer {
         self.0.encode()
     }
 
-    /// Returns the HTTP status. None if no server has answered.
+    /// Returns the HTTP status. None if there was no response.
     #[must_use]
     pub fn status(&self) -> Option<u16> {
         self.0.get(":status")?.parse().ok()
     }
 
-    /// Whether the server may have got the request. If not, a new request can't have its effect a second time.
+    /// Whether the server may have received the request. If false, sending it again can't duplicate its effect.
     #[must_use]
     pub fn may_have_arrived(&self) -> bool {
         self.0.get(":arrived") != Some("no")
     }
 
-    /// Returns the value of a header. The name is in lower case.
+    /// Returns the value of a response header. `name` must be in lower case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.0.get(name)
     }
 
-    /// Returns the body, which is empty if no server has answered.
+    /// Returns the body, which is empty if there was no response.
     #[must_use]
     pub fn body(&self) -> &[u8] {
         &self.0.body
@@ -74,7 +74,7 @@ impl Answer {
     /// Returns the body if the request was successful, with a status from 200 to 299.
     ///
     /// # Errors
-    /// Why there is no answer, or the status and the beginning of the body.
+    /// The reason why there was no response, or else the status and the first 200 bytes of the body.
     pub fn success(&self) -> Result<&[u8], String> {
         match self.status() {
             Some(200..=299) => Ok(&self.0.body),
@@ -86,16 +86,16 @@ impl Answer {
         }
     }
 
-    /// Decodes the body of a successful answer from JSON.
+    /// Decodes the body of a successful response from JSON.
     ///
     /// # Errors
-    /// As [`success`](Self::success), and if the body has another form.
+    /// As [`success`](Self::success), and if the body can't be decoded as `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
         serde_json::from_slice(self.success()?).map_err(|error| format!("the server's answer is unexpected: {error}"))
     }
 }
 
-/// The format of both requests and answers: lines `name: value`, an empty line, and the body.
+/// An HTTP request or response as exchanged with the node: `name: value` lines, an empty line, and the body.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Message {
     pub(super) lines: Vec<(String, String)>,
@@ -140,7 +140,7 @@ impl Message {
     }
 }
 
-/// Panics if a value could end its line.
+/// Panics if `value` contains a control character, which could inject another header line.
 #[track_caller]
 pub(super) fn check_value(name: &str, value: &str) {
     assert!(!value.contains(char::is_control), "the value of {name} contains a control character: {value:?}");

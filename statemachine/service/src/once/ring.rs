@@ -1,10 +1,10 @@
-//! A queue of answers in order of arrival, with a hash index by key.
+//! A FIFO queue of stored responses, with a hash index by idempotency key.
 //!
-//! The node copies and hashes each page of memory that a call has written, so a call should write few pages that the
-//! calls before it haven't. Here it only appends to two queues, and changes one word of a small table.
+//! The node copies and hashes each memory page that a call dirties, so a call should dirty few pages that the preceding
+//! calls haven't. An insertion only appends to two queues, and changes one word of a small table.
 //!
-//! The table has the newest slot of each bucket, and each slot links to the previous one of its bucket. A link to a
-//! slot that has left the queue ends the chain, so removing the oldest answer needn't touch the index.
+//! The table holds the newest slot of each bucket, and each slot links to the previous slot of its bucket. A link to an
+//! evicted slot ends the chain, so eviction needn't touch the index.
 
 use std::{
     borrow::Cow,
@@ -12,12 +12,12 @@ use std::{
     hash::{DefaultHasher, Hasher as _},
 };
 
-/// Size of the blocks in which keys and answers are stored.
+/// Size of the blocks in which keys and responses are stored.
 const BLOCK_BYTES: usize = 16 << 10;
-/// Up to this many answers, a larger table also gets a new seed. Hashing more keys would take too much of a call's fuel.
+/// Up to this many responses, growing the hash table also reseeds it. Rehashing more keys would cost too much fuel.
 const RESEEDED_MAX: usize = 1 << 10;
 
-/// A stored answer.
+/// A stored response, with its idempotency key.
 #[derive(Debug, Clone)]
 pub(super) struct Record<'a> {
     /// Log time of the call.
@@ -26,7 +26,7 @@ pub(super) struct Record<'a> {
     /// Hash of the request.
     pub(super) request: [u8; 16],
     pub(super) answer: Cow<'a, [u8]>,
-    /// False for answers stored by an earlier version, in which all callers shared one set of keys.
+    /// False for responses stored by an earlier release, in which all callers shared one key namespace.
     pub(super) has_owner: bool,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Record<'a> {
 pub(super) struct Slot {
     pub(super) since_us: i64,
     request: [u8; 16],
-    /// Offset of the key in [`Text`]. The answer follows the key.
+    /// Offset of the key in [`Text`]. The response follows the key.
     start: u32,
     key_bytes: u32,
     answer_bytes: u32,
@@ -48,12 +48,12 @@ pub(super) struct Slot {
 #[derive(Debug, Default)]
 pub(super) struct Ring {
     slots: VecDeque<Slot>,
-    /// Number of the oldest slot. Numbers wrap around.
+    /// Sequence number of the oldest slot. Sequence numbers wrap around.
     first: u32,
     text: Text,
-    /// Number of the newest slot of each bucket. The length is a power of two, or 0 before the first index.
+    /// Sequence number of each bucket's newest slot. The length is a power of two, or 0 while there is no index.
     buckets: Vec<u32>,
-    /// Callers choose their keys. If they knew this seed, they could put all of them into one bucket.
+    /// Secret hash seed. Prevents hash flooding by callers, who choose their own keys.
     seed: [u8; 16],
     bytes: usize,
 }
@@ -63,7 +63,7 @@ impl Ring {
         self.slots.len()
     }
 
-    /// Returns the size that counts towards the limit: the answers, and twice the keys, as in the saved state.
+    /// Returns the size that counts towards the limit: each response, and each key twice, as in the saved state.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -76,7 +76,7 @@ impl Ring {
         !self.buckets.is_empty()
     }
 
-    /// Returns all answers, oldest first.
+    /// Returns all records, oldest first.
     pub(super) fn records(&self) -> impl ExactSizeIterator<Item = Record<'_>> {
         self.slots.iter().map(|slot| self.record(slot))
     }
@@ -84,23 +84,23 @@ impl Ring {
     pub(super) fn find(&self, key: &[u8]) -> Option<Record<'_>> {
         let key_hash = hash_key(self.seed, key);
         let newest = self.buckets.get(key_hash as usize & self.buckets.len().wrapping_sub(1))?;
-        let mut place = newest.wrapping_sub(self.first);
+        let mut position = newest.wrapping_sub(self.first);
         loop {
-            let slot = self.slots.get(place as usize)?;
+            let slot = self.slots.get(position as usize)?;
             if slot.key_hash == key_hash && self.text.read(slot.start, slot.key_bytes) == key {
                 return Some(self.record(slot));
             }
-            place = place.checked_sub(slot.back).filter(|_| slot.back > 0)?;
+            position = position.checked_sub(slot.back).filter(|_| slot.back > 0)?;
         }
     }
 
-    /// Adds an answer whose key is new. `seed` must be unknown to callers.
+    /// Appends and indexes a record whose key is new. `seed` must be unknown to callers.
     pub(super) fn insert(&mut self, record: &Record<'_>, seed: [u8; 16]) {
         self.append(record);
-        let place = self.len() - 1;
-        self.slots[place].key_hash = hash_key(self.seed, &record.key);
+        let position = self.len() - 1;
+        self.slots[position].key_hash = hash_key(self.seed, &record.key);
         if self.len() <= 2 * self.buckets.len() {
-            self.link(place);
+            self.link(position);
         } else if self.len() <= RESEEDED_MAX {
             self.index_with(seed);
         } else {
@@ -108,7 +108,7 @@ impl Ring {
         }
     }
 
-    /// Adds an answer that can't be found until [`Ring::index`] is called.
+    /// Appends a record without indexing it. It can't be found until [`Ring::index`] is called.
     pub(super) fn append(&mut self, record: &Record<'_>) {
         let Record { since_us, request, has_owner, .. } = *record;
         let (start, key_bytes, answer_bytes) = (self.text.end(), record.key.len() as u32, record.answer.len() as u32);
@@ -129,8 +129,8 @@ impl Ring {
         }
     }
 
-    /// Indexes a restored queue. A restore has no random bytes, so the seed is a hash of all times and requests. A
-    /// request contains its key, so nobody can choose keys to fit this seed.
+    /// Indexes a restored queue. No randomness is available during a restore, so the seed is a hash of all timestamps
+    /// and requests. A request contains its key, so choosing other keys also changes the seed.
     pub(super) fn index(&mut self) {
         let mut hasher = DefaultHasher::new();
         for slot in &self.slots {
@@ -148,17 +148,17 @@ impl Ring {
         self.link_all();
     }
 
-    /// Builds a table with one bucket for one or two slots.
+    /// Rebuilds the hash table with at most two slots per bucket on average.
     fn link_all(&mut self) {
         let buckets = self.len().div_ceil(2).next_power_of_two();
         self.buckets = if self.slots.is_empty() { Vec::new() } else { vec![self.first.wrapping_sub(1); buckets] };
-        (0..self.len()).for_each(|place| self.link(place));
+        (0..self.len()).for_each(|position| self.link(position));
     }
 
-    /// Makes the slot at `place` the newest of its bucket.
-    fn link(&mut self, place: usize) {
-        let (slot, mask) = (&mut self.slots[place], self.buckets.len() - 1);
-        let number = self.first.wrapping_add(place as u32);
+    /// Makes the slot at `position` the head of its bucket's chain.
+    fn link(&mut self, position: usize) {
+        let (slot, mask) = (&mut self.slots[position], self.buckets.len() - 1);
+        let number = self.first.wrapping_add(position as u32);
         let previous = std::mem::replace(&mut self.buckets[slot.key_hash as usize & mask], number);
         slot.back = number.wrapping_sub(previous);
     }
@@ -179,7 +179,7 @@ fn hash_key(seed: [u8; 16], key: &[u8]) -> u32 {
     hasher.finish() as u32
 }
 
-/// A queue of bytes. All its blocks have the same size, so a new block fits where an old one was.
+/// A byte queue in equal-sized blocks, so that the allocator can reuse freed blocks without fragmentation.
 #[derive(Debug, Default)]
 struct Text {
     /// Invariant: all blocks but the last are full.
@@ -206,7 +206,7 @@ impl Text {
         }
     }
 
-    /// Returns `length` bytes from `offset` on. They are copied only if they are in several blocks.
+    /// Returns the `length` bytes at `offset`. They are copied only if they span several blocks.
     fn read(&self, offset: u32, length: u32) -> Cow<'_, [u8]> {
         let (from, length) = (offset.wrapping_sub(self.start) as usize, length as usize);
         let mut bytes = Cow::Borrowed(&[][..]);

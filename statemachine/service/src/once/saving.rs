@@ -1,4 +1,5 @@
-//! The saved form of stored answers. Modules of all releases take it over from each other, so it must not change:
+//! The snapshot format of stored responses. Modules of all releases restore each other's snapshots, so it must not
+//! change:
 //!
 //! ```text
 //! { answers: { KEY: { request, answer, has_owner } }, keys: [[TIME, KEY]], vouched: the same again, if any }
@@ -64,10 +65,10 @@ fn text(bytes: Cow<'_, [u8]>) -> Cow<'_, str> {
     }
 }
 
-/// The stored answers as they are read.
+/// The deserialised form of [`StoredAnswers`], before the timestamps in `keys` are joined with the responses.
 #[derive(Deserialize)]
 pub(super) struct SavedAnswers {
-    /// The answers in their saved order, without times and without an index.
+    /// The responses in their saved order, without timestamps and without an index.
     #[serde(deserialize_with = "read_answers")]
     answers: Ring,
     keys: Vec<(i64, String)>,
@@ -102,7 +103,8 @@ impl From<SavedAnswers> for StoredAnswers {
     fn from(SavedAnswers { mut answers, keys, vouched }: SavedAnswers) -> Self {
         let mut ring = Ring::default();
         for (since_us, key) in keys {
-            // Answers in order of arrival need no index, and each block that they leave is used again at once.
+            // Fast path: if the responses are in arrival order, no index is needed, and freed blocks are reused at
+            // once.
             let next = answers.records().next().filter(|next| next.key == key.as_bytes());
             if let Some(next) = next {
                 ring.append(&Record { since_us, ..next });

@@ -30,19 +30,19 @@ fn answer_to(
 #[test]
 fn an_answer_is_kept_for_a_day() {
     let mut once = StoredAnswers::default();
-    for (now_us, expected) in [(1, "1"), (KEPT_US, "1"), (KEPT_US + 2, "1")] {
+    for (now_us, expected) in [(1, "1"), (RETENTION_US, "1"), (RETENTION_US + 2, "1")] {
         assert_eq!(answer(&mut once, "a", b"x", now_us).as_deref(), Ok(expected));
     }
-    answer(&mut once, "b", b"x", KEPT_US + 2).unwrap();
-    assert_eq!(answer(&mut once, "a", b"x", KEPT_US + 3).as_deref(), Ok("86400000003"), "others have come since");
+    answer(&mut once, "b", b"x", RETENTION_US + 2).unwrap();
+    assert_eq!(answer(&mut once, "a", b"x", RETENTION_US + 3).as_deref(), Ok("86400000003"), "others have come since");
     assert!(answer(&mut once, "a", b"y", 5).unwrap_err().contains("another request"));
     assert!(answer(&mut once, &"k".repeat(256), b"x", 5).is_err());
     for key in 0..=ANSWERS_MAX {
-        answer(&mut once, &key.to_string(), b"", KEPT_US + 4).unwrap();
+        answer(&mut once, &key.to_string(), b"", RETENTION_US + 4).unwrap();
     }
     assert_eq!(once.ring.len(), ANSWERS_MAX);
-    answer(&mut once, "b", b"", 3 * KEPT_US).unwrap();
-    assert_eq!(once.ring.len(), ANSWERS_MAX - GONE_MAX + 1, "no request pays for all that are old");
+    answer(&mut once, "b", b"", 3 * RETENTION_US).unwrap();
+    assert_eq!(once.ring.len(), ANSWERS_MAX - EVICTIONS_MAX + 1, "no request pays for all that are old");
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn old_answers_expire_without_new_keys() {
     answer(&mut once, "a", b"x", 1).unwrap();
     answer_to(&mut once, Some("certificate:shop#ann"), "a", b"x", 2).unwrap();
     let left = [1, 2, 3].map(|after_us| {
-        once.end(None, b"", KEPT_US + after_us, SEED);
+        once.end(None, b"", RETENTION_US + after_us, SEED);
         (once.ring.len(), once.vouched.as_ref().unwrap().ring.len())
     });
     assert_eq!(left, [(1, 1), (0, 1), (0, 0)]);
@@ -113,7 +113,7 @@ fn request_with_a_key_expires_the_answers_of_all_users() {
     for (first, second) in [(None, Some("certificate:shop#ann")), (Some("certificate:shop#ann"), None)] {
         let mut once = StoredAnswers::default();
         answer_to(&mut once, first, "a", b"x", 1).unwrap();
-        answer_to(&mut once, second, "b", b"x", KEPT_US + 2).unwrap();
+        answer_to(&mut once, second, "b", b"x", RETENTION_US + 2).unwrap();
         assert_eq!(once.ring.len() + once.vouched.unwrap().ring.len(), 1);
     }
 }
@@ -176,7 +176,7 @@ fn erasure_drops_only_expired_answers() {
         let mut once = StoredAnswers::default();
         answer_to(&mut once, user, "old", b"x", 1).unwrap();
         answer_to(&mut once, user, "new", b"x", 2).unwrap();
-        let now_us = KEPT_US + 2;
+        let now_us = RETENTION_US + 2;
         let mut erased: StoredAnswers = taken_over(&once.unexpired(now_us));
         assert_eq!(answer_to(&mut erased, user, "new", b"x", now_us), Ok("2".to_owned()));
         assert_eq!(answer_to(&mut erased, user, "old", b"x", now_us), Ok(now_us.to_string()));

@@ -1,4 +1,4 @@
-//! Encodes parameters, forms and JSON, so that the node finds only the author's placeholders in them.
+//! Encodes query parameters, forms and JSON, escaping untrusted `{secret:NAME}` placeholders.
 
 use std::io;
 
@@ -7,15 +7,15 @@ use serde_json::ser::{CompactFormatter, Formatter, Serializer};
 
 use super::{PLACEHOLDER, is_literal};
 
-/// Stands for the text `{secret:` in a string of JSON.
+/// Escape sequence for a literal `{secret:` in a JSON string.
 const ESCAPED_IN_JSON: &str = "\\u007bsecret:";
 
-/// A named text in a request: a header, a parameter, or a field of the body.
+/// A named string in a request: a header, a query parameter, or a field of the body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Field {
     pub(crate) name: String,
     pub(crate) value: String,
-    /// Whether the placeholders in the value are known to be the author's.
+    /// Whether the secret placeholders in `value` are known to come from the service's author, not from user input.
     pub(crate) is_trusted: bool,
 }
 
@@ -25,7 +25,7 @@ impl Field {
     }
 }
 
-/// Encodes fields as in a form. `keeps` is asked for each field with placeholders whether they count.
+/// URL-encodes `fields` as a form. Secret placeholders stay unescaped in the fields for which `keeps` returns true.
 pub(crate) fn encode_fields(fields: &[Field], mut keeps: impl FnMut(&Field) -> bool) -> String {
     let encode = |field: &Field| {
         let mut value = form_encoded(&field.value);
@@ -49,12 +49,12 @@ fn form_encoded(text: &str) -> String {
     })
 }
 
-/// A body in JSON that knows where its placeholders come from.
+/// A JSON body, with the location and trust status of each secret placeholder in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Json {
-    /// The JSON, with a NUL before each placeholder in a value. JSON itself never has that character.
+    /// The JSON, with a NUL marker before each placeholder in a value. Valid JSON never contains a raw NUL.
     text: String,
-    /// For each NUL, the string that contains it.
+    /// One field per NUL marker, named after the JSON key whose value contains the placeholder.
     pub(crate) fields: Vec<Field>,
 }
 
@@ -67,12 +67,13 @@ impl Json {
         Self { text: String::from_utf8(text).expect("JSON is UTF-8"), fields }
     }
 
-    /// Returns the JSON as it was given.
+    /// Returns the JSON without markers and without escaping.
     pub(crate) fn plain(&self) -> String {
         self.text.replace('\0', "")
     }
 
-    /// Returns the JSON with only the placeholders for which `keeps` is true. None if there are no such.
+    /// Returns the JSON with all placeholders escaped, except where `keeps` returns true. None if no placeholder is
+    /// kept.
     pub(crate) fn escaped(&self, keeps: impl FnMut(&Field) -> bool) -> Option<String> {
         let kept: Vec<bool> = self.fields.iter().map(keeps).collect();
         kept.contains(&true).then(|| {
@@ -86,7 +87,8 @@ impl Json {
     }
 }
 
-/// Writes a [`Json`]. serde_json passes it slices of the original strings, so it can tell literals.
+/// The formatter that builds a [`Json`]. `serde_json` passes it slices of the original strings, so it can recognise
+/// literals by their address.
 struct PlaceholderFinder<'a> {
     fields: &'a mut Vec<Field>,
     /// The key of the value that is being written.

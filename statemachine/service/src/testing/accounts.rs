@@ -5,7 +5,7 @@ use serde_json::json;
 use super::{Harness, TypedCall};
 use crate::{Service, User};
 
-/// An Ed25519 public key from RFC 8032, in place of one that a browser derives from a password.
+/// An Ed25519 public key from RFC 8032. Stands in for the key that a browser derives from a password.
 const KEY: &str = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
 
 impl<S: Service> Harness<S> {

@@ -1,11 +1,11 @@
-//! Answers the HTTP requests of a service, in place of other servers.
+//! Lets tests inspect a service's outgoing HTTP requests, and supply the responses.
 
 use serde::de::DeserializeOwned;
 
 use super::Harness;
 use crate::{Answer, Service, fetch::Message};
 
-/// An HTTP request of the service that waits for its answer.
+/// An outgoing HTTP request of the service that awaits its response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
     id: [u8; 16],
@@ -54,7 +54,7 @@ impl Fetch {
     /// Decodes the body from JSON.
     ///
     /// # Panics
-    /// If the body has another form.
+    /// If the body can't be decoded as `T`.
     #[must_use]
     pub fn json<T: DeserializeOwned>(&self) -> T {
         serde_json::from_slice(self.body()).unwrap_or_else(|error| panic!("the body is unexpected: {error}"))
@@ -62,19 +62,19 @@ impl Fetch {
 }
 
 impl<S: Service> Harness<S> {
-    /// Returns the HTTP requests that wait for their answers, oldest first.
+    /// Returns the outgoing HTTP requests that await a response, oldest first.
     ///
     /// # Panics
-    /// If a node wouldn't send one of them, because it has more placeholders than were announced.
+    /// If a node would reject one of the requests, because it has more secret placeholders than were declared.
     #[must_use]
     pub fn fetches(&self) -> Vec<Fetch> {
         self.machine.fetches().iter().map(|fetch| Fetch::new(fetch.id, &fetch.request)).collect()
     }
 
-    /// Answers a request. The service's timer runs at once.
+    /// Delivers the response to `fetch`. The service's callback timer runs immediately.
     ///
     /// # Panics
-    /// If the request has an answer already.
+    /// If `fetch` already has a response.
     pub fn answer(&mut self, fetch: &Fetch, answer: &Answer) {
         let outcome = self.machine.answer(fetch.id, &answer.encode());
         self.events.extend(outcome.pushes);

@@ -1,4 +1,4 @@
-//! Begins a test with a part of a cluster's log.
+//! Starts a test from a recorded excerpt of a cluster's log.
 
 use serde_json::Value;
 use statemachine::testing;
@@ -8,11 +8,11 @@ use crate::Service;
 
 impl<S: Service> Harness<S> {
     /// Creates a service from a recording of `replicator replay --test`. The service takes over the recorded state, and
-    /// gets the same calls as in the cluster, at the same times. Also returns the answer to the last call, as JSON
+    /// gets the same calls as in the cluster, at the same times. Also returns the response to the last call, as JSON
     /// without spaces, such as `{"ok":7}`.
     ///
     /// # Panics
-    /// If the text is no recording, if the service can't read the state, or if a call panics.
+    /// If `recording` is invalid, if the service can't read the state, or if a call panics.
     #[must_use]
     pub fn recorded(recording: &str) -> (Self, String) {
         let (machine, answer) = testing::Harness::recorded(recording);

@@ -1,7 +1,7 @@
 //! Schedules by the calendar of a time zone, such as `Mon-Fri 09:00 Europe/Berlin`.
 //!
-//! The zones' rules are compiled into the module, so all replicas have the same ones. A schedule is saved as its text,
-//! so a version of the module with newer rules uses them from the timer's next run on.
+//! The zones' rules are compiled into the module, so all replicas have the same ones. A schedule is stored as text, so
+//! a module version with newer rules applies them from the timer's next run on.
 
 use jiff::{
     Timestamp,
@@ -26,7 +26,7 @@ pub(super) struct Schedule {
 #[derive(Debug, Clone, Copy)]
 enum Days {
     All,
-    /// A bit for each weekday, from Monday on.
+    /// Bit mask of weekdays. Bit 0 is Monday.
     OfWeek(u32),
     /// Bit `n` stands for the `n`th of each month, and bit 0 for its last day.
     OfMonth(u32),
@@ -61,8 +61,8 @@ impl Schedule {
         Ok(Self { days, time, zone })
     }
 
-    /// Returns the period by which versions of the module without calendars repeat the timer: they don't run it more
-    /// often than the schedule does. None if the schedule is a single date.
+    /// Returns the fallback period for modules without the feature `calendar`, chosen so that they don't run the timer
+    /// more often than the schedule would. None if the schedule is a single date.
     pub(super) fn period_us(&self) -> Option<i64> {
         match self.days {
             Days::All => Some(DAY_US),
@@ -78,7 +78,7 @@ impl Schedule {
             return self.time_on(date);
         }
         let today = self.zone.to_datetime(Timestamp::from_microsecond(now_us).ok()?).date();
-        // Yesterday's time may have moved past midnight, if the clocks have skipped it.
+        // Start with yesterday: a daylight-saving gap may have shifted yesterday's run past midnight.
         let dates = std::iter::successors(today.yesterday().ok(), |date| date.tomorrow().ok()).take(DAYS_SEARCHED);
         dates.filter(|date| self.includes(*date)).filter_map(|date| self.time_on(date)).find(|due_us| *due_us > now_us)
     }
@@ -92,7 +92,8 @@ impl Schedule {
         }
     }
 
-    /// A time that the clocks skip moves by as much as they do. Of a time that they repeat, the first counts.
+    /// Returns the schedule's timestamp on `date`. A time in a daylight-saving gap is shifted by the gap's length, and
+    /// an ambiguous time resolves to its first occurrence.
     fn time_on(&self, date: Date) -> Option<i64> {
         let time = self.zone.to_ambiguous_timestamp(date.to_datetime(self.time)).compatible();
         time.ok().map(Timestamp::as_microsecond)
@@ -125,8 +126,8 @@ fn parse_days(text: &str) -> Option<Days> {
     parse_list(text, &weekday, 7).map(Days::OfWeek).or_else(|| parse_list(text, &day, 32).map(Days::OfMonth))
 }
 
-/// Parses names and ranges with commas between them, and returns a bit for each number that they include. Numbers are
-/// below `count`, and a range may wrap around, as `Sat-Mon` does.
+/// Parses a comma-separated list of names and ranges into a bit mask. `number` maps a name to a value below `count`. A
+/// range may wrap around, like `Sat-Mon`.
 fn parse_list(text: &str, number: &dyn Fn(&str) -> Option<u32>, count: u32) -> Option<u32> {
     text.split(',').try_fold(0, |bits, range| {
         let (from, to) = range.split_once('-').unwrap_or((range, range));

@@ -1,21 +1,21 @@
 //! Counts how often timers have failed in a row, for operators.
 //!
-//! The counts aren't saved: the next version of the module may have removed the cause.
+//! The counts aren't part of snapshots, as the next module version may have fixed the cause.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Maximum number of timers whose failures are counted.
 const TIMERS_MAX: usize = 1_000;
-/// How much of a failure's reason is kept, in bytes.
+/// Maximum length of a stored failure reason, in bytes.
 const REASON_BYTES_MAX: usize = 300;
-/// A timer with at least this period counts as failing after its first failure, as the second one is far away.
+/// A timer with at least this period counts as persistently failing after one failure, as its next attempt is far off.
 const LONG_PERIOD_US: i64 = 3_600_000_000;
 
-/// How many timers keep failing. The host reads this number (docs/reference/guest-abi.md).
+/// Number of persistently failing timers. The host reads this export (docs/reference/guest-abi.md).
 #[cfg_attr(target_arch = "wasm32", unsafe(export_name = "rsm_failing_timers"))]
 static FAILING: AtomicU64 = AtomicU64::new(0);
 
-/// The timers whose last run has failed, sorted by their numbers. A map would make each module larger.
+/// The timers whose last run failed, sorted by number. A `Vec` needs less code in each module than a map.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Failures(Vec<Failure>);
 
@@ -26,25 +26,25 @@ pub(super) struct Failure {
     pub(super) count: u32,
     /// Why the last run has failed.
     pub(super) reason: String,
-    /// Whether the timer counts as one that keeps failing.
+    /// Whether the timer counts as persistently failing, in `FAILING`.
     is_lasting: bool,
 }
 
 impl Failures {
     pub(super) fn get(&self, number: u64) -> Option<&Failure> {
-        self.0.get(self.place(number).ok()?)
+        self.0.get(self.position(number).ok()?)
     }
 
     pub(super) fn numbers(&self) -> impl Iterator<Item = u64> {
         self.0.iter().map(|failure| failure.number)
     }
 
-    /// Counts a failure of a timer with the period `every_us`, which is 0 if it isn't repeated.
+    /// Records a failure of the timer `number`. `every_us` is its period, or 0. `is_step` marks a workflow step.
     pub(super) fn add(&mut self, number: u64, reason: &str, every_us: i64, is_step: bool) {
-        let failure = match self.place(number) {
-            Ok(place) => &mut self.0[place],
+        let failure = match self.position(number) {
+            Ok(position) => &mut self.0[position],
             Err(_) if self.0.len() >= TIMERS_MAX => return,
-            Err(place) => self.0.insert_mut(place, Failure { number, ..Failure::default() }),
+            Err(position) => self.0.insert_mut(position, Failure { number, ..Failure::default() }),
         };
         failure.count = failure.count.saturating_add(1);
         reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].clone_into(&mut failure.reason);
@@ -54,13 +54,13 @@ impl Failures {
 
     /// Forgets the failures of a timer that has succeeded or ended.
     pub(super) fn remove(&mut self, number: u64) {
-        if let Ok(place) = self.place(number) {
-            self.0.remove(place);
+        if let Ok(position) = self.position(number) {
+            self.0.remove(position);
             self.publish();
         }
     }
 
-    fn place(&self, number: u64) -> Result<usize, usize> {
+    fn position(&self, number: u64) -> Result<usize, usize> {
         self.0.binary_search_by_key(&number, |failure| failure.number)
     }
 

@@ -8,13 +8,13 @@ use serde_json::Value;
 use super::{NEVER_US, TimerId, TimerMethods, Timers, arguments_of, is_step, method_of};
 use crate::context::{One, json};
 
-/// The user whose requests and queries go to the timers, and not to the service. No source of users gives this name, so
-/// only operators can have it: they may act as any user.
+/// The reserved user whose calls are routed to the timers instead of the service. No authentication method yields this
+/// name, so only operators, who may act as any user, can use it.
 pub(crate) const OPERATOR: &str = "operator:timers";
 
 /// Maximum number of timers in a list.
 const LISTED_MAX: u64 = 1_000;
-/// How much of a timer's call is listed, in bytes.
+/// Maximum length of a timer's call in the list, in bytes.
 const CALL_BYTES_MAX: usize = 500;
 
 #[derive(Serialize)]
@@ -28,7 +28,7 @@ struct List<'a> {
 struct Listed<'a> {
     id: u64,
     call: &'a str,
-    /// None while the timer waits for the answer to a fetch.
+    /// None while the timer awaits the response to a fetch.
     due_us: Option<i64>,
     every_us: Option<i64>,
     schedule: Option<&'a str>,
@@ -37,8 +37,8 @@ struct Listed<'a> {
 }
 
 impl Timers {
-    /// Answers `{"$timers": {"method": …, "ids": […], "limit": …}}`. Lists failing timers first, then repeated ones, and
-    /// then the others in the order in which they are due.
+    /// Handles the query `{"$timers": {"method": …, "ids": […], "limit": …}}`. Lists failing timers first, then
+    /// repeating timers, then the rest, each group by due time.
     pub(crate) fn list(&self, query: &[u8]) -> String {
         let query = parse(query);
         let Some(query) = query.get("$timers") else { return invalid() };
@@ -71,7 +71,7 @@ impl Timers {
         json(&One("ok", &list))
     }
 
-    /// Answers `{"$end_timer": {"id": …}}`, with whether the timer existed.
+    /// Handles the request `{"$end_timer": {"id": …}}`: cancels the timer, and responds whether it existed.
     pub(crate) fn end(&mut self, request: &[u8], methods: Option<TimerMethods>) -> String {
         let is_known_step = |call: &str| is_step(call) && arguments_of(call, methods.unwrap_or_default()).is_some();
         let Some(number) = parse(request)["$end_timer"]["id"].as_u64() else { return invalid() };

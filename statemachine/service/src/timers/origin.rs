@@ -1,13 +1,16 @@
-//! Derives idempotency keys, so that a timer that runs again after a restore repeats its requests with their first keys.
+//! Derives idempotency keys, so that a timer that runs again after a restore from backup resends its HTTP requests with
+//! their original keys.
 //!
-//! A server silently drops a request whose key it knows. So different requests must never share a key, and in doubt a
-//! request gets a new one. Log indexes and timer numbers can't identify a request, because a restored cluster uses them
-//! again for other work. Instead, each timer has an [`Origin`]:
+//! A server silently drops a request whose key it has seen. So different requests must never share a key, and in doubt
+//! a request gets a new key. Log indexes and timer numbers can't identify a request, because a restored cluster reuses
+//! them for other work. Instead, each timer has an [`Origin`]:
 //!
-//! - A timer that a client's request sets gets it from the random seed of the log entry, which no other history has.
-//! - A timer that another timer sets gets it from that timer's origin and answer, and from its own call and [`Trigger`].
+//! - For a timer set by a client's request, it derives from the log entry's random seed, which is unique across
+//!   histories.
+//! - For a timer set by another timer, it derives from the parent's origin and fetch response, and from the new timer's
+//!   call and [`Trigger`].
 //!
-//! The key of a timer's request comes from the origin of the timer that waits for the answer.
+//! A request's key derives from the origin of the timer that awaits the response.
 
 use std::{collections::BTreeMap, hash::Hasher as _};
 
@@ -15,24 +18,24 @@ use serde::{Deserialize, Serialize};
 
 use super::is_step;
 
-/// Identifies a timer in all histories of all clusters. Origins never leave the module, so users can't choose requests
-/// whose keys collide.
+/// A 128-bit id of a timer, unique across clusters and restores, from which idempotency keys are derived. Origins never
+/// leave the module, so users can't craft requests with colliding keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Origin(u64, u64);
 
 impl Origin {
-    /// Returns an origin that only the timer `number` of this log entry has.
+    /// Derives a unique origin for the timer `number` from the log entry's seed and index.
     pub(crate) fn of_entry(entry: &statemachine::Context, number: u64) -> Self {
         let seed = u128::from_le_bytes(entry.seed);
         Self(seed as u64, (seed >> 64) as u64).derive(&[&entry.index.to_le_bytes(), &number.to_le_bytes()])
     }
 
-    /// Returns the origin of one run of a repeated timer.
+    /// Derives the origin of a repeating timer's run at `due_us`.
     pub(super) fn at(self, due_us: i64) -> Self {
         self.derive(&[b"run", &due_us.to_le_bytes()])
     }
 
-    /// Returns the idempotency key of the request whose answer the timer waits for.
+    /// Returns the idempotency key of the HTTP request whose response the timer awaits.
     pub(crate) fn key(self) -> String {
         let Self(high, low) = self.derive(&[b"key"]);
         format!("{high:016x}{low:016x}")
@@ -52,23 +55,23 @@ impl Origin {
     }
 }
 
-/// What a new timer waits for.
+/// The event that makes a new timer due.
 #[derive(Clone, Copy)]
 pub(crate) enum Trigger<'a> {
     /// The timer is due at once.
     Now,
-    /// A log time. It is part of the origin, because a daily timer that sets itself again skips days after a restore, and
-    /// would otherwise get the keys of those days.
+    /// A log time. The time is hashed into the origin: a daily timer that reschedules itself skips days after a
+    /// restore, and would otherwise reuse the keys of the skipped days.
     Time(i64),
-    /// The answer to this request.
+    /// The response to this encoded HTTP request.
     Answer(&'a [u8]),
 }
 
-/// Gives origins to the timers that one run of a timer sets.
+/// Derives an [`Origin`] for each timer that the currently running timer sets.
 pub(crate) struct TimerRun {
     origin: Origin,
-    /// How many equal timers the run has set. Only equal ones are numbered, so that a timer keeps its origin if a
-    /// repeated run sets more or fewer others.
+    /// How many timers with the same call and trigger this run has set. Counting only identical timers keeps each
+    /// origin stable if a re-execution sets more or fewer other timers.
     counts: BTreeMap<Origin, u64>,
 }
 
@@ -77,11 +80,12 @@ impl TimerRun {
         Self { origin, counts: BTreeMap::new() }
     }
 
-    /// Returns the origin of a new timer. `answer` is the answer that the running timer has got.
+    /// Returns the origin of a new timer. `answer` is the fetch response that the running timer received, if any.
     pub(crate) fn next_origin(&mut self, answer: Option<&[u8]>, call: &str, trigger: Trigger<'_>) -> Origin {
-        // Hash the answer only now, because most runs set no timer.
+        // Hash the response lazily, because most runs set no timer.
         if let Some(answer) = answer.filter(|_| self.counts.is_empty()) {
-            // A server's repeated answer has other headers, such as `Date`, and may have the status 200 instead of 201.
+            // Hash only success and body: the response to a retry has other headers, such as `Date`, and may have the
+            // status 200 instead of 201.
             let head_bytes = answer.windows(2).position(|bytes| bytes == b"\n\n").unwrap_or(0);
             let is_success = answer.starts_with(b":status: 2");
             self.origin = self.origin.derive(&[b"answer", &[u8::from(is_success)], &answer[head_bytes..]]);
@@ -98,8 +102,8 @@ impl TimerRun {
     }
 }
 
-/// Cuts the call of a workflow step after the id of its run. The time at which the run has started follows there
-/// (`wakeCall` in the TypeScript engine), and differs if a timer starts the run again.
+/// Truncates a workflow step's call after the run id. The run's start time follows there (see `wakeCall` in the
+/// TypeScript engine), and differs if a re-executed timer starts the run again.
 fn without_start_time(call: &str) -> &str {
     if is_step(call) { call.rsplit_once(",\"since\":").map_or(call, |(run, _)| run) } else { call }
 }

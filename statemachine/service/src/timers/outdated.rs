@@ -1,8 +1,9 @@
 //! Recognises repeated timers that another version of the module has set with other arguments.
 //!
-//! A repeated timer is identified by its call. Across versions, only the arguments count that both versions have:
-//! `{"report":{"shop":7}}` is the same timer as `{"report":{"shop":7,"to":"ann"}}` of a version that has added `to`.
-//! The outdated call stays in the state until the service sets the timer again, so a rollback finds it unchanged.
+//! A repeated timer is identified by its call. Across versions, only the arguments common to both versions are
+//! compared: `{"report":{"shop":7}}` is the same timer as `{"report":{"shop":7,"to":"ann"}}` of a version that has
+//! added `to`. The outdated call stays in the state until the service sets the timer again, so a rollback finds it
+//! unchanged.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +15,13 @@ use crate::context::json;
 /// Maximum number of outdated timers that one call replaces, as its fuel is limited.
 const REPLACED_MAX: usize = 1_000;
 
-/// The repeated timers whose calls this version would write differently.
+/// The repeating timers whose calls this module version would encode differently.
 #[derive(Debug, Clone, Default)]
 pub(super) struct OutdatedTimers {
-    /// The different lists of common arguments.
+    /// The distinct lists of argument names that an outdated call shares with this version's method.
     common: Vec<Vec<&'static str>>,
-    /// The timers' numbers, by three lines: the [`identity`], the number, and the call as this version runs it, if it
-    /// can. `Timers` has a map of this type already, and another type would make each module larger.
+    /// Timer numbers, keyed by `IDENTITY\nNUMBER\nCALL`: the [`identity`], the number, and the call converted to this
+    /// version (empty if inconvertible). Reusing a map type of `Timers` keeps modules small.
     timers: BTreeMap<String, u64>,
 }
 
@@ -29,11 +30,12 @@ impl OutdatedTimers {
         self.timers.is_empty()
     }
 
-    /// Adds a timer whose method has the arguments `names` in this version.
+    /// Records an outdated timer. `names` are its method's arguments in this version, and `converted` is `call` in this
+    /// version's encoding.
     pub(super) fn add(&mut self, number: u64, call: &str, converted: Option<&str>, names: &[&'static str]) {
         let old = arguments(call);
         let common: Vec<&str> = names.iter().copied().filter(|name| old.get(name).is_some()).collect();
-        // The converted values have the fields that their types have gained.
+        // Prefer the converted arguments, which include fields that their types have gained since.
         let Some(identity) = identity(method_of(call), &converted.map_or(old, arguments), &common) else { return };
         self.timers.insert(format!("{identity}\n{number:020}\n{}", converted.unwrap_or_default()), number);
         if !self.common.contains(&common) {
@@ -41,8 +43,8 @@ impl OutdatedTimers {
         }
     }
 
-    /// Removes the timers that `call` replaces, and returns their numbers, oldest first. It replaces all that would run
-    /// as this call. If the call `is_new`, it also replaces the first timer with its identity.
+    /// Removes the outdated timers that `call` replaces, and returns their numbers. These are all timers whose
+    /// converted call equals `call` and, if `is_new`, the oldest timer with the same [`identity`].
     pub(super) fn claim(&mut self, call: &str, mut is_new: bool, exists: &dyn Fn(u64) -> bool) -> Vec<u64> {
         let (values, mut claimed) = (arguments(call), Vec::new());
         for identity in self.common.iter().filter_map(|common| identity(method_of(call), &values, common)) {
@@ -68,7 +70,7 @@ fn arguments(call: &str) -> Value {
     parsed.get_mut(method_of(call)).map(Value::take).unwrap_or_default()
 }
 
-/// Returns a text that is equal for calls of one method whose arguments `names` are equal. None if one is missing.
+/// Returns a key made of `method` and the values of the arguments `names`. None if an argument is missing.
 fn identity(method: &str, arguments: &Value, names: &[&str]) -> Option<String> {
     names.iter().try_fold(method.to_owned(), |text, name| Some(text + " " + name + " " + &json(arguments.get(name)?)))
 }
