@@ -13,9 +13,12 @@ pub fn size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
         Ok(bytes) => bytes,
         Err(_) => {
             let (number, unit, rest) = quantity(text).ok_or(expected)?;
-            let bytes = number * size_unit(unit)?.ok_or(expected)?;
-            // f64 represents all integers up to 2^53 exactly.
-            let is_exact = rest.is_empty() && bytes.fract() == 0.0 && bytes < (1_u64 << 53) as f64;
+            let unit = size_unit(unit)?.ok_or(expected)?;
+            // The product may be inexact: 4.1 * 1e6 is 4099999.9999999995. But dividing a whole number of bytes by
+            // the unit rounds as parsing does, so it gives `number` back. f64 represents all integers up to 2^53.
+            let bytes = (number * unit).round();
+            let is_whole = (bytes / unit).to_bits() == number.to_bits();
+            let is_exact = rest.is_empty() && is_whole && bytes < (1_u64 << 53) as f64;
             if is_exact { Ok(bytes as u64) } else { Err(expected) }?
         }
     };
@@ -134,6 +137,12 @@ mod tests {
             ("18446744073709551615", u64::MAX),
         ] {
             assert_eq!(size(text), Ok(expected), "{text:?}");
+        }
+        for hundredths in 0..10_000_u64 {
+            for (unit, bytes) in [("kB", 10), ("MB", 10_000), ("GB", 10_000_000), ("TB", 10_000_000_000)] {
+                let text = format!("{}.{:02} {unit}", hundredths / 100, hundredths % 100);
+                assert_eq!(size(&text), Ok(hundredths * bytes), "{text:?}");
+            }
         }
         assert_eq!(size::<u32>("5 GB"), Err("the size is too large".to_owned()));
         assert!(size::<u64>("10M").unwrap_err().contains("write MB for powers of 1000, or MiB"));
