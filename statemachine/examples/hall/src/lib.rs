@@ -109,7 +109,9 @@ impl Hall {
     /// Pays for a seat. The holder gets a ticket.
     fn pay(&mut self, cx: &mut Context, seat: String, code: String) -> Result<(), Refusal> {
         let booking = self.seats.get_mut(&seat).filter(|booking| booking.code == code).ok_or(Refusal::NotHeld)?;
-        booking.until_ms = None;
+        if booking.until_ms.take().is_none() {
+            return Ok(()); // The seat is already paid for, and a second payment must not send a second ticket.
+        }
         if let Some(timer) = booking.hold.take() {
             cx.cancel(timer);
         }
@@ -165,7 +167,9 @@ impl Hall {
 
 impl Hall {
     fn check(&self, seat: &str) -> Result<(), Refusal> {
-        match parts(seat).filter(|(row, place)| (1..=self.rows).contains(row) && (1..=10).contains(place)) {
+        let existing = parts(seat).filter(|(row, place)| (1..=self.rows).contains(row) && (1..=10).contains(place));
+        // The name is the key in `seats`, so another spelling such as `03-7` would book the seat a second time.
+        match existing.filter(|(row, place)| seat == format!("{row}-{place}")) {
             None => Err(Refusal::Unknown),
             Some(_) if self.seats.contains_key(seat) => Err(Refusal::Taken),
             Some(_) => Ok(()),
@@ -191,7 +195,9 @@ mod tests {
         let [paid, held] = ["1-1", "1-2"].map(|seat| hall.book(None, seat, "ann").unwrap());
         assert_eq!(hall.book(None, "1-1", "bob"), Err(Refusal::Taken));
         assert_eq!(hall.state().seats["1-1"], paid, "the refused booking has left nothing");
-        assert_eq!(hall.book(None, "3-1", "ann"), Err(Refusal::Unknown));
+        for unknown in ["3-1", "01-1", "+1-1", "1-01"] {
+            assert_eq!(hall.book(None, unknown, "ann"), Err(Refusal::Unknown), "{unknown}");
+        }
         hall.pay(None, "1-1", paid.code).unwrap();
         hall.advance(Duration::from_secs(59));
         assert_eq!(hall.free(None), 18);
@@ -207,7 +213,9 @@ mod tests {
         let mut hall = Harness::<Hall>::configured(r#"{"ticket_url": "https://mail.example/send"}"#);
         for (seat, answer) in [("1-1", Answer::new(200, "")), ("1-2", Answer::failed("no connection"))] {
             let booking = hall.book(None, seat, "ann").unwrap();
+            hall.pay(None, seat, booking.code.clone()).unwrap();
             hall.pay(None, seat, booking.code).unwrap();
+            assert_eq!(hall.fetches().len(), 1, "a second payment sends no ticket");
             let ticket = hall.fetches().remove(0);
             assert_eq!(ticket.url(), "https://mail.example/send");
             assert_eq!(ticket.body(), format!(r#"{{"seat":"{seat}","name":"ann"}}"#).as_bytes());
