@@ -76,7 +76,8 @@ pub fn main(environment: Environment) -> ExitCode {
             if error.kind() == ErrorKind::DisplayHelp
                 && let Ok(runtime) = runtime()
             {
-                runtime.block_on(interface::add_method_help(env::args().skip(1)));
+                let arguments = env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
+                runtime.block_on(interface::add_method_help(arguments));
             }
             return exit_code;
         }

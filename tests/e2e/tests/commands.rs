@@ -9,7 +9,9 @@ mod watch;
 
 use std::{
     collections::BTreeSet,
+    ffi::OsStr,
     fs,
+    os::unix::ffi::OsStrExt as _,
     process::{Command, Stdio},
     time::{Duration, Instant},
 };
@@ -165,6 +167,8 @@ fn bad_addresses_and_command_lines_exit_2_and_errors_are_json_for_programs() {
             let json: serde_json::Value = serde_json::from_str(&told.stderr).context("no JSON")?;
             ensure!(json["error"]["message"].as_str().is_some_and(|told| told.contains("--help")), "{json}");
         }
+        let not_utf8 = [&b"call"[..], b"--file", b"\xff", b"--help"].map(OsStr::from_bytes);
+        run(&replicator(), not_utf8, &[]).await?.exits(0)?;
         // The JSON has the error's reason as well as its message. Here a node without a cluster can't serve.
         let cluster = s.blank(1).await?;
         until_reached("the refusal arrives before the deadline", async || {
