@@ -1,9 +1,9 @@
-//! Compresses the data of all locales for `src/intl`. In ICU4X's own form, it would take several megabytes.
+//! Compresses the data of all locales for `src/intl`. In ICU4X's own format, the data would take several megabytes.
 //!
-//! A locale has sections, such as `numbers` and `zones`, so that a call inflates only what it needs. A section has a
-//! line for each text: its key, a tab, and the text, in which `|` separates the items of a list. A locale has only the
-//! lines in which it differs from its parent: those of en-GB precede those of en-001, en and und. An empty text hides
-//! that of the parent.
+//! A locale's data is split into sections, such as `numbers` and `zones`, so that a call inflates only the sections it
+//! needs. A section has one `KEY<tab>TEXT` line per text, where `|` separates list items. A locale stores only the
+//! lines that differ from its parent's, so a lookup tries en-GB, en-001, en and und in turn. An empty text overrides
+//! the parent's text.
 //!
 //! `generated/cldr.json` lists the locales, each with its parent and the lines that ICU4X lacks.
 
@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, env, error::Error, fmt::Write as _, fs, path::P
 use icu_provider::prelude::*;
 use miniz_oxide::deflate::compress_to_vec;
 
-/// One section of a locale's data, such as `numbers`: each text under the name by which the runtime asks for it.
+/// One section of a locale's data, such as `numbers`: a map from lookup key to text.
 type Texts = BTreeMap<String, String>;
 type Sections = BTreeMap<String, Texts>;
 
@@ -51,7 +51,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(fs::write(folder.join("tailorings.rs"), format!("[{}]", tailorings.join(",\n")))?)
 }
 
-/// Compresses `bytes` into a Rust literal of a byte string.
+/// Compresses `bytes`, and formats the result as a Rust byte string literal.
 fn compressed(bytes: &[u8]) -> String {
     format!("b\"{}\"", compress_to_vec(bytes, 10).escape_ascii())
 }
@@ -69,12 +69,12 @@ fn differences(own: &Sections, parent: Option<&Sections>, added: &Sections) -> S
     differences
 }
 
-/// Returns ICU4X's data of the kind `M`. `attributes` select a variant, such as a width or a currency.
+/// Loads ICU4X's data for the marker `M`. `attributes` selects a variant, such as a width or a currency.
 fn load<M: DataMarker>(source: &impl DataProvider<M>, locale: &DataLocale, attributes: &str) -> Option<DataPayload<M>> {
     respond(source, locale, attributes).map(|response| response.payload)
 }
 
-/// Like [`load`], but the response also names the ancestor of `locale` from which the data is.
+/// Like [`load`], but the response also names the fallback locale that supplied the data.
 fn respond<M: DataMarker>(
     source: &impl DataProvider<M>,
     locale: &DataLocale,

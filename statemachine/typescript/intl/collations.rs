@@ -1,17 +1,18 @@
-//! Reads from ICU4X the tailorings, which say how the order of a language differs from the common one.
+//! Extracts ICU4X's collation tailorings: the differences between a language's sort order and the root order.
 
 use icu_collator::provider::{Baked, CollationMetadataV1, CollationTailoringV1};
 use icu_provider::prelude::*;
 
 use crate::{Texts, load};
 
-/// The values of the option `collation`. The default is empty.
+/// The values of `Intl.Collator`'s option `collation`. The empty string is the default collation.
 const NAMES: [&str; 13] = [
     "", "compat", "dict", "emoji", "eor", "phonebk", "phonetic", "pinyin", "searchjl", "stroke", "trad", "unihan",
     "zhuyin",
 ];
 
-/// Returns for each collation of a locale a position in `tailorings`, or `-` if it needs none. Adds the new tailorings.
+/// Maps each collation of `locale` to its index in `tailorings`, or to `-` if it needs no tailoring. Appends new
+/// tailorings to `tailorings`.
 pub(crate) fn positions(locale: &DataLocale, tailorings: &mut Vec<Vec<u8>>) -> Texts {
     let mut position = |name| {
         let tailoring = load::<CollationTailoringV1>(&Baked, locale, name)?;

@@ -16,11 +16,11 @@ use zerovec::ule::AsULE as _;
 
 use crate::{Texts, join, load};
 
-/// ICU4X's attribute for each width of a name, and the length of a pattern's field with this width.
+/// For each name width (abbreviated, wide, narrow): ICU4X's marker attribute, and the field length in a CLDR pattern.
 const WIDTHS: [(&str, u8); 3] = [("3", 3), ("5", 4), ("4", 5)];
 const MONTH_SECONDS: i64 = 30 * 86_400;
 
-/// The zones that have last belonged to each metazone, which is a group with one name, such as Central European Time.
+/// The most recent member zones of each metazone, a group of zones that share a name such as Central European Time.
 static MEMBERS: LazyLock<BTreeMap<MetazoneId, BTreeSet<TimeZone>>> = LazyLock::new(|| {
     let (mut members, periods) = (BTreeMap::new(), icu_time::provider::Baked::SINGLETON_TIMEZONE_PERIODS_V1);
     for time in (0..12 * 70).map(|month| ZoneNameTimestamp::from_epoch_seconds(month * MONTH_SECONDS)) {
@@ -35,13 +35,14 @@ static MEMBERS: LazyLock<BTreeMap<MetazoneId, BTreeSet<TimeZone>>> = LazyLock::n
     members
 });
 
-/// Whether ICU4X knows the language of a locale in its script.
+/// Whether ICU4X has names for the language and script of `locale`, instead of falling back to the root locale.
 pub(crate) fn has_names(locale: &DataLocale) -> bool {
     let weekdays = |locale| load::<DatetimeNamesWeekdayV1>(&Baked, locale, "5");
     weekdays(locale) != weekdays(&DataLocale::default())
 }
 
-/// Each calendar has a section. A locale gets the Gregorian one, and any other for which it has patterns.
+/// Returns the sections for time zone names and calendars. The Gregorian calendar is always included, and other
+/// calendars only if `has_patterns` is true for them.
 pub(crate) fn sections(locale: &DataLocale, has_patterns: impl Fn(&str) -> bool) -> Vec<(&'static str, Texts)> {
     let mut sections = vec![
         ("gregory", names::<DatetimeNamesMonthGregorianV1, DatetimeNamesYearGregorianV1>(locale)),
@@ -57,7 +58,8 @@ pub(crate) fn sections(locale: &DataLocale, has_patterns: impl Fn(&str) -> bool)
     sections.into_iter().map(|(name, texts)| (name, texts.expect("each locale has names"))).collect()
 }
 
-/// The keys are the letter and the length of a pattern's field, such as `M4` for `MMMM`.
+/// Returns a calendar's names of months, weekdays, eras and day periods, keyed by pattern letter and field length: `M4`
+/// for `MMMM`.
 fn names<Months, Eras>(locale: &DataLocale) -> Option<Texts>
 where
     Months: DataMarker<DataStruct = MonthNames<'static>>,
@@ -84,7 +86,8 @@ fn weekdays(locale: &DataLocale, width: &str) -> Option<String> {
     Some(join(load::<DatetimeNamesWeekdayV1>(&Baked, locale, width)?.get().names.iter()))
 }
 
-/// Returns the words for AM and PM. Returns also those for each hour and for noon, such as "in the morning", if known.
+/// Returns two lists: the names for AM and PM, and the day period of each hour (such as "in the morning") followed by
+/// the name for noon. The second list is empty if the locale has no day period rules.
 fn day_periods(locale: &DataLocale, width: &str) -> Option<[String; 2]> {
     let periods = load::<DatetimeNamesDayperiodV1>(&Baked, locale, width)?;
     let mut names: Vec<_> = periods.get().names.iter().collect();
@@ -95,7 +98,7 @@ fn day_periods(locale: &DataLocale, width: &str) -> Option<[String; 2]> {
     Some([names[..2].join("|"), by_hour.unwrap_or_default()])
 }
 
-/// The keys are a metazone or a zone, with `*` for summer time.
+/// Returns time zone names, keyed by metazone or zone id. The key for daylight saving time ends in `*`.
 fn zone_names(names: &MetazoneSpecificNames<'_>) -> Texts {
     let key =
         |id: &str, variant| id.to_owned() + if variant == TimeZoneVariant::Standard.to_unaligned() { "" } else { "*" };
@@ -112,7 +115,8 @@ fn short_zone_names(locale: &DataLocale) -> Option<Texts> {
     Some(texts)
 }
 
-/// ICU4X leaves out the names that follow from the place of a metazone, such as "Japan Standard Time". This adds them.
+/// Returns the long time zone names, including names that ICU4X omits because they derive from a metazone's location,
+/// such as "Japan Standard Time".
 fn long_zone_names(locale: &DataLocale) -> Option<Texts> {
     let specific = load::<TimezoneNamesSpecificLongV1>(&Baked, locale, "")?;
     let standard = load::<TimezoneNamesStandardLongV1>(&Baked, locale, "")?;

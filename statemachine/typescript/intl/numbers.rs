@@ -1,4 +1,4 @@
-//! Reads from ICU4X the texts around numbers: separators, currencies, units and relative times.
+//! Extracts ICU4X's data for formatting numbers: separators, currencies, units and relative times.
 //!
 //! In a template, `#` stands for the number, `¤` for the currency, and `±` for the sign.
 
@@ -20,12 +20,12 @@ use icu_provider::prelude::*;
 
 use crate::{Texts, join, load, respond};
 
-/// The units of the standard for which ICU4X has names.
+/// The ECMA-402 units for which ICU4X has names.
 const UNITS: &str = "year month week day hour minute second millisecond microsecond nanosecond kilometer meter \
     centimeter millimeter mile yard foot inch kilogram gram pound ounce stone liter milliliter gallon fluid-ounce \
     hectare acre";
 
-/// The codes of all currencies, which are those with a name in English.
+/// All currency codes, found by trying every three-letter code for an English display name.
 static CURRENCIES: LazyLock<Vec<String>> = LazyLock::new(|| {
     let english = "en".parse().expect("the tag is valid");
     let extend = |start: String| ('A'..='Z').map(move |letter| format!("{start}{letter}"));
@@ -50,7 +50,7 @@ fn symbols(locale: &DataLocale) -> Option<Texts> {
     let (unsigned, signed) = (&percent.get().unsigned_pattern, &percent.get().signed_pattern);
     let both = format!("{}|{}", unsigned.interpolate(["#"]), signed.interpolate(["#", "±"]));
     texts.insert("percent latn".to_owned(), both);
-    // Other systems of digits have the symbols of `latn`.
+    // Numbering systems that aren't listed here fall back to the symbols of `latn`.
     for system in [own.as_str(), "latn", "arab", "arabext"] {
         let attribute = if system == own { "" } else { system };
         let Some(symbols) = load::<DecimalSymbolsV1>(&decimal::Baked, locale, attribute) else { continue };
@@ -76,7 +76,8 @@ fn symbols(locale: &DataLocale) -> Option<Texts> {
     Some(texts)
 }
 
-/// The keys are `USD` for the symbol, `USDn` for the narrow one, `USDd` for the digits, and `USDs` for own separators.
+/// Returns the currency data. Keys: `USD` for the symbol, `USDn` for the narrow symbol, `USDd` for the number of
+/// fraction digits, and `USDs` for currency-specific separators.
 fn currencies(locale: &DataLocale) -> Texts {
     let mut texts = Texts::new();
     for (code, fraction) in Baked::SINGLETON_CURRENCY_FRACTIONS_V1.fractions.iter_copied() {
@@ -94,7 +95,8 @@ fn currencies(locale: &DataLocale) -> Texts {
     texts
 }
 
-/// Returns the templates for other, one, few, many, two, zero and exactly 1. Those that equal the first are empty.
+/// Joins the templates for the plural categories other, one, few, many, two, zero and "exactly 1" with `|`. A template
+/// that equals the template for "other" is left empty.
 fn plural_forms(forms: &PluralElementsPackedULE<SinglePlaceholderPattern>) -> String {
     let forms = forms.decode().map(|(_, pattern)| pattern.interpolate(["#"]).to_string());
     let other = forms.other();
@@ -104,7 +106,8 @@ fn plural_forms(forms: &PluralElementsPackedULE<SinglePlaceholderPattern>) -> St
     format!("{other}|{rest}").trim_end_matches('|').to_owned()
 }
 
-/// The key is the width and the smallest magnitude. The text is the exponent and the forms: `short 6` has `6|#M`.
+/// Returns the compact notation patterns. The key is `WIDTH MIN_MAGNITUDE`, and the text is `EXPONENT|PLURAL_FORMS`.
+/// For example, `short 6` maps to `6|#M`.
 fn compact(locale: &DataLocale) -> Option<Texts> {
     let short = load::<DecimalCompactShortV1>(&decimal::Baked, locale, "")?;
     let long = load::<DecimalCompactLongV1>(&decimal::Baked, locale, "")?;
@@ -118,7 +121,8 @@ fn compact(locale: &DataLocale) -> Option<Texts> {
     Some(texts)
 }
 
-/// ICU4X files a unit by how common it is in a locale. The other kinds then answer with the names of an ancestor.
+/// Returns the unit names. ICU4X stores a unit under one of several markers, depending on how common the unit is in the
+/// locale. The other markers fall back to an ancestor locale, so this takes the most specific response.
 fn units(locale: &DataLocale) -> Texts {
     let find = |key: &str| {
         macro_rules! answers {
@@ -145,7 +149,8 @@ fn units(locale: &DataLocale) -> Texts {
     keys.filter_map(|key| find(&key).map(|forms| (key, forms))).collect()
 }
 
-/// The key `daylong` has the words for -2 to 2, then `;` and the forms of the past, then `;` and those of the future.
+/// Returns the relative time patterns. A key such as `daylong` maps to `WORDS;PAST_FORMS;FUTURE_FORMS`, where `WORDS`
+/// are the names for the offsets -2 to 2, such as "yesterday".
 fn relative_times(locale: &DataLocale) -> Option<Texts> {
     let line = |kind: &str, times: &RelativeTimePatternData<'_>| {
         let key = kind.trim_start_matches("DatetimeRelative").trim_end_matches("V1").to_lowercase();

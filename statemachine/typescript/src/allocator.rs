@@ -1,6 +1,7 @@
-//! QuickJS's `malloc`, upon the SDK's allocator, which counts the bytes and keeps a reserve.
+//! QuickJS's `malloc`, on top of the SDK's allocator, which tracks memory usage and keeps a reserve.
 //!
-//! A lack of memory traps, as in Rust. As an exception, a script could catch it, and continue with half of its work.
+//! Running out of memory traps, as in Rust. If it threw an exception, a script could catch it and continue with
+//! half-done work.
 
 use std::{
     alloc::{self, Layout},
@@ -11,7 +12,7 @@ use std::{
 const HEADER_BYTES: usize = 8;
 
 thread_local! {
-    /// The size of all blocks.
+    /// Total size of QuickJS's live allocations, excluding headers.
     static HEAP_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -41,7 +42,7 @@ unsafe fn begin_block(block: *mut u8, bytes: usize) -> *mut u8 {
     }
 }
 
-/// Returns the block of an address from [`begin_block`], and its layout, for freeing it.
+/// Subtracts the allocation at `address`, from [`begin_block`], from `HEAP_BYTES`. Returns its block and layout.
 unsafe fn end_block(address: *mut u8) -> (*mut u8, Layout) {
     // SAFETY: the header precedes the address.
     let (block, bytes) = unsafe { (address.sub(HEADER_BYTES), address.sub(HEADER_BYTES).cast::<usize>().read()) };
@@ -51,14 +52,14 @@ unsafe fn end_block(address: *mut u8) -> (*mut u8, Layout) {
 
 #[unsafe(no_mangle)]
 extern "C" fn engine_malloc(bytes: usize) -> *mut u8 {
-    // SAFETY: the header makes the size positive.
+    // SAFETY: the layout's size is non-zero, because it includes the header.
     unsafe { begin_block(alloc::alloc(layout(bytes)), bytes) }
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn engine_calloc(count: usize, size: usize) -> *mut u8 {
     let bytes = count.saturating_mul(size);
-    // SAFETY: the header makes the size positive.
+    // SAFETY: the layout's size is non-zero, because it includes the header.
     unsafe { begin_block(alloc::alloc_zeroed(layout(bytes)), bytes) }
 }
 
@@ -67,7 +68,7 @@ unsafe extern "C" fn engine_realloc(address: *mut u8, bytes: usize) -> *mut u8 {
     if address.is_null() {
         return engine_malloc(bytes);
     }
-    // SAFETY: C passes only addresses from these functions.
+    // SAFETY: QuickJS passes only addresses that this allocator has returned.
     unsafe {
         let (block, old) = end_block(address);
         begin_block(alloc::realloc(block, old, layout(bytes).size()), bytes)
@@ -77,7 +78,7 @@ unsafe extern "C" fn engine_realloc(address: *mut u8, bytes: usize) -> *mut u8 {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn engine_free(address: *mut u8) {
     if !address.is_null() {
-        // SAFETY: C passes only addresses from these functions.
+        // SAFETY: QuickJS passes only addresses that this allocator has returned.
         unsafe {
             let (block, layout) = end_block(address);
             alloc::dealloc(block, layout);

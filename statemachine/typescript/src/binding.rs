@@ -1,4 +1,4 @@
-//! Makes functions and values of Rust available to scripts.
+//! Exposes Rust functions and values to scripts.
 
 use std::{cell::Cell, ffi::CStr, marker::PhantomData, ptr, slice};
 
@@ -38,7 +38,7 @@ fn wrong(at: usize, expected: &str) -> Thrown {
 
 pub(crate) type Function = fn(&Arguments<'_>) -> Result<Value>;
 
-/// Adds functions to an object.
+/// Defines each Rust function in `functions` as a method of the JavaScript `object`.
 pub(crate) fn add_functions(object: &Value, functions: &[(&CStr, Function)]) {
     for (name, function) in functions {
         let (opaque, name_text) = (*function as *mut c_void, name.to_string_lossy());
@@ -65,7 +65,8 @@ unsafe extern "C" fn enter(
     function(&Arguments { this, all }).map_or(JS_EXCEPTION, Value::into_raw)
 }
 
-/// A class whose objects each own a `T`. The collector doesn't look into a `T`, so it must not lead back to its object.
+/// A JavaScript class whose instances each own a `T`. The garbage collector doesn't trace `T`, so a `T` must not
+/// reference its owner.
 pub(crate) struct Class<T> {
     id: Cell<JSClassID>,
     content: PhantomData<T>,
@@ -79,7 +80,7 @@ impl<T> Class<T> {
     /// Registers the class, and returns its prototype.
     pub(crate) fn register(&self, name: &'static CStr) -> Value {
         unsafe extern "C" fn finalize<T>(_: *mut JSRuntime, object: JSValue) {
-            // SAFETY: `wrap` has made the object.
+            // SAFETY: `wrap` has stored a `Box<T>` as the object's opaque pointer.
             drop(unsafe { Box::from_raw(JS_GetAnyOpaque(object, &mut 0).cast::<T>()) });
         }
         let (class_name, finalizer, exotic) = (name.as_ptr(), Some(finalize::<T> as _), ptr::null_mut());
@@ -103,7 +104,7 @@ impl<T> Class<T> {
         }
     }
 
-    /// Returns the content of an object. None if it has another class.
+    /// Returns the `T` that `object` owns, or `None` if `object` isn't an instance of this class.
     pub(crate) fn content<'a>(&self, object: &'a Value) -> Option<&'a T> {
         // SAFETY: objects of this class own a `T` until they are freed.
         unsafe { JS_GetOpaque(object.raw(), self.id.get()).cast::<T>().as_ref() }

@@ -1,4 +1,4 @@
-//! The call that is running: its context, its clock and its random numbers.
+//! State of the currently executing call: its context, clock and random number generator.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,15 +15,15 @@ use crate::{
     runtime, workflows,
 };
 
-/// What the script runs for.
+/// The kind of call that the script is executing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// The top level of its files is evaluated, for a module.
+    /// `replicator module build` is evaluating the script's top-level code.
     Build,
-    /// It is a test or a tool, with a clock that the host sets.
+    /// The script runs as a test or a tool, with a clock that the host sets.
     Tool,
     Init,
-    /// A request, a timer, or the opening or the end of a session.
+    /// A log entry: a request, a timer, or the start or end of a session.
     Entry,
     Query,
 }
@@ -31,13 +31,13 @@ pub(crate) enum Phase {
 thread_local! {
     static PHASE: Cell<Phase> = const { Cell::new(Phase::Build) };
     static TIME_US: Cell<i64> = const { Cell::new(0) };
-    /// Null outside of [`lend`], and while [`with_context`] has borrowed it.
+    /// The current call's context. Null outside of [`lend`], and while [`with_context`] has borrowed it.
     static CONTEXT: Cell<*mut Context<'static>> = const { Cell::new(ptr::null_mut()) };
-    /// Null outside of [`lend`], and if the service has no accounts.
+    /// The service's accounts. Null outside of [`lend`], and if the service has no accounts.
     static ACCOUNTS: Cell<*const RefCell<Accounts>> = const { Cell::new(ptr::null()) };
-    /// State of the generator for `Math.random` outside of calls.
+    /// State of the deterministic PRNG behind `Math.random` in builds, tests and tools.
     static GENERATOR: Cell<u64> = const { Cell::new(0) };
-    /// The error for the author's first use of time or randomness outside of calls.
+    /// Error message for the first time that the author's top-level code read the clock or a random number.
     static UNTIMELY: Cell<Option<String>> = const { Cell::new(None) };
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn has_tables() -> bool {
     matches!(phase(), Phase::Init | Phase::Entry | Phase::Query)
 }
 
-/// Lets the functions that scripts call use `cx` and `accounts` during `run`.
+/// Makes `cx` and `accounts` available to the native functions that the script calls during `run`.
 pub(crate) fn lend<T>(cx: &mut Context<'_>, accounts: Option<&RefCell<Accounts>>, run: impl FnOnce() -> T) -> T {
     CONTEXT.set(ptr::from_mut(cx).cast());
     ACCOUNTS.set(accounts.map_or(ptr::null(), ptr::from_ref));
@@ -67,7 +67,7 @@ pub(crate) fn lend<T>(cx: &mut Context<'_>, accounts: Option<&RefCell<Accounts>>
 
 pub(crate) fn try_with_context<T>(run: impl FnOnce(&mut Context<'_>) -> T) -> Option<T> {
     let cx = CONTEXT.replace(ptr::null_mut());
-    // SAFETY: `lend` holds the borrow, and the pointer is out of the static, so that nobody else can use it.
+    // SAFETY: `lend` holds the borrow, and the pointer was taken out of `CONTEXT`, so there is no alias.
     let result = unsafe { cx.as_mut() }.map(run);
     CONTEXT.set(cx);
     result
@@ -91,12 +91,13 @@ pub(crate) fn with_accounts<T>(run: impl FnOnce(&RefCell<Accounts>) -> Result<T>
     run(accounts.ok_or_else(|| Thrown::type_error("cx.accounts needs `accounts: true` in service()"))?)
 }
 
-/// Returns the error for the author's use of time or randomness outside of calls, if there was one.
+/// Takes the pending error, if the author's top-level code has read the clock or a random number.
 pub(crate) fn take_untimely() -> Option<String> {
     UNTIMELY.take()
 }
 
-/// Notes that the script has read something that would be a constant of the module. Packages may do so while they load.
+/// Records an error because top-level code has read `what` (the time or randomness), which would be frozen into the
+/// module. Reads by packages while they load are allowed.
 fn note_untimely(what: &str) {
     let error = UNTIMELY.take().or_else(|| {
         let at = faults::location()?;
@@ -119,7 +120,7 @@ extern "C" fn __rquickjs_host_now_us() -> f64 {
     workflows::time_us().unwrap_or(TIME_US.get()) as f64
 }
 
-/// SplitMix64.
+/// Returns the next number of a deterministic SplitMix64 generator.
 fn next_predictable() -> u64 {
     GENERATOR.set(GENERATOR.get().wrapping_add(0x9e37_79b9_7f4a_7c15));
     let mix = |bits: u64, shift: u32, factor: u64| (bits ^ (bits >> shift)).wrapping_mul(factor);

@@ -22,7 +22,7 @@ use crate::{
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Command {
-    /// Calls a global function, and returns its result if that is a string or resolves to one.
+    /// Calls a global function. Returns its result if that is a string or a promise of a string, and otherwise null.
     Call { function: String, argument: String },
     /// Registers an ES module.
     Module(Module),
@@ -30,14 +30,14 @@ enum Command {
     Run(String),
     /// Returns the lines that were logged.
     Logs(()),
-    /// Sets the time in milliseconds. From then on, the instance is for tests or tools, and can't become a module.
+    /// Sets the clock, in milliseconds. The instance then runs tests or tools, and can't become a module.
     Clock(f64),
-    /// Ends the build. The memory is then the data of the module.
+    /// Ends the build. The instance's linear memory then becomes the initial memory of the service's module.
     Finish(Tables),
 }
 
 thread_local! {
-    /// The command, and then its result.
+    /// Holds the serialized command, and then its result.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 

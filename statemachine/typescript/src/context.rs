@@ -1,4 +1,5 @@
-//! The functions behind `cx` (`runtime/context.js`), and what scripts see of answers, webhooks and profiles.
+//! The native functions behind `cx` (`runtime/context.js`). Also converts fetch responses, webhooks and login profiles
+//! to JavaScript values.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::{
     request::request,
 };
 
-/// A timer's call: `{"METHOD": ARGUMENTS}`.
+/// The method call that a timer makes when it fires, as JSON: `{"METHOD": ARGUMENTS}`.
 #[derive(Serialize)]
 #[serde(transparent)]
 struct TimerCall(Box<RawValue>);
@@ -45,7 +46,7 @@ pub(crate) fn install(native: &Value) {
     );
 }
 
-/// Reads milliseconds. A negative time counts as 0.
+/// Reads argument `at` as a duration in milliseconds. Negative values are clamped to 0.
 fn duration(arguments: &Arguments<'_>, at: usize) -> Result<Duration> {
     Ok(Duration::from_micros((arguments.number(at)? * 1_000.0) as u64))
 }
@@ -75,7 +76,7 @@ fn fetch(arguments: &Arguments<'_>) -> Result<Value> {
     set_timer(arguments, request(arguments.get(0))?, |cx, request, call| Ok(cx.fetch(request, call)))
 }
 
-/// Sets the timer whose call is the second argument. Returns its id, as `NUMBER@DUE_US`.
+/// Schedules a timer with `set`. The script's second argument is the [`TimerCall`]. Returns the id `NUMBER@DUE_US`.
 fn set_timer<T>(
     arguments: &Arguments<'_>,
     when: T,
@@ -96,7 +97,7 @@ fn cancel(arguments: &Arguments<'_>) -> Result<Value> {
     with_entry("cancel timers", |cx| cx.cancel(timer).into())
 }
 
-/// Reads an object of strings. Undefined counts as empty, and so do its properties.
+/// Converts an object to name-value pairs of strings, skipping undefined properties. Null or undefined yields no pairs.
 fn pairs(object: &Value) -> Result<Vec<(String, String)>> {
     let entries = if object.is_nullish() { Vec::new() } else { object.entries()? };
     let defined = entries.into_iter().filter(|(_, value)| value.kind() != Kind::Undefined);
@@ -113,7 +114,7 @@ fn pair_list(pairs: impl Iterator<Item = (impl AsRef<str>, impl AsRef<str>)>) ->
     Value::array(pairs.map(|(name, value)| Value::array(vec![name.as_ref().into(), value.as_ref().into()])).collect())
 }
 
-/// Returns the answer to the fetch whose timer runs.
+/// Returns the HTTP response of the fetch whose callback is running, as a JavaScript object.
 pub(crate) fn answer(cx: &Context<'_>) -> Value {
     let answer = Answer::read(cx.fetched().unwrap_or_default());
     object([
@@ -143,7 +144,8 @@ fn form_field(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Webhook::post(arguments.bytes(0)?).field(&arguments.text(1)?).as_deref().into())
 }
 
-/// Converts the response that `runtime/http.js` has made of a webhook's result or refusal.
+/// Converts the response that `runtime/http.js` has built from a webhook handler's outcome. The inner `Err` means that
+/// the handler refused the call.
 pub(crate) fn webhook_response(given: &Value) -> Result<std::result::Result<Response, Response>> {
     let body = given.get("body")?.as_bytes().unwrap_or_default();
     let mut headers = pairs(&given.get("headers")?)?;
@@ -183,7 +185,7 @@ fn free_name(arguments: &Arguments<'_>) -> Result<Value> {
     with_accounts(|accounts| with_entry("change accounts", |_| accounts.borrow_mut().free_name(&name).into()))
 }
 
-/// Returns `{code}`, or `{error}` for a refusal.
+/// Implements `passwordCode(user, validMs)`. Returns `{code}`, or `{error}` if the request is rejected.
 fn password_code(arguments: &Arguments<'_>) -> Result<Value> {
     let (user, valid) = (User::from(&*arguments.text(0)?), duration(arguments, 1)?);
     let code = with_accounts(|accounts| {

@@ -1,4 +1,5 @@
-//! Gives `runtime/globals/crypto`, which has the rules of the Web Cryptography API, the computations of `crypto/`.
+//! Exposes the primitives of the `crypto/` crate to `runtime/globals/crypto`, which implements the Web Cryptography
+//! API.
 //!
 //! For example, `readKey("P-256", "spki", bytes)` returns a handle, which `verify` then takes.
 

@@ -1,8 +1,8 @@
-//! Reads the text of a date with the result of V8, the engine of Node.js.
+//! Parses date strings with the same results as V8, the JavaScript engine of Node.js.
 //!
-//! The language defines only the ISO spelling. For all others, such as `27 Dec 2026 8:00 pm EST`, there is no grammar:
-//! each number is a part of the day, the time or the offset, depending on its neighbours and on what is still missing.
-//! A text without an offset is in UTC, the local zone of a service.
+//! ECMAScript defines only the ISO format. Other formats, such as `27 Dec 2026 8:00 pm EST`, have no grammar: each
+//! number is assigned to the date, the time or the UTC offset, depending on adjacent tokens and on which fields are
+//! still unset. A string without an offset is in UTC, the local time zone of every service.
 
 use std::ops::RangeInclusive;
 
@@ -10,7 +10,7 @@ use Token::{End, Mark, Number, Word};
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 
-/// How far a `Date` can be from 1970.
+/// Maximum distance of a `Date` from the Unix epoch, in either direction.
 const DISTANCE_MS_MAX: i64 = 8_640_000_000_000_000;
 
 /// Returns the milliseconds since 1970, or None for an invalid date.
@@ -55,12 +55,12 @@ struct Parser<'a> {
 struct Offset {
     sign: i64,
     hours: i64,
-    /// None after `+01:`, until the minutes follow.
+    /// `None` after `+01:`, until the minutes have been parsed.
     minutes: Option<i64>,
 }
 
 impl<'a> Parser<'a> {
-    /// Reads as much of `2026-12-27` as the text begins with. Returns false if it breaks off within a part.
+    /// Consumes the longest prefix of an ISO date such as `2026-12-27`. Returns false if a component is malformed.
     fn read_iso_day(&mut self) -> bool {
         let year = match self.take_sign() {
             Some(sign) => self.take_digits(6, 0..=999_999).filter(|year| sign > 0 || *year > 0).map(|year| sign * year),
@@ -77,7 +77,7 @@ impl<'a> Parser<'a> {
         true
     }
 
-    /// Reads all that follows the `T`.
+    /// Parses the ISO time and UTC offset after the `T`, up to the end of the input.
     fn read_iso_time(&mut self) -> Option<()> {
         self.time = vec![self.take_digits(2, 0..=24)?, self.take_sixtieths()?, 0, 0];
         if self.next == Mark(':') {
@@ -183,7 +183,7 @@ impl<'a> Parser<'a> {
         Some(())
     }
 
-    /// Each month accepts 31 days: 30 February is a day in March.
+    /// Converts the parsed date to days since the epoch. Every month accepts 31 days: 30 February overflows into March.
     fn days_since_1970(&self, is_iso: bool) -> Option<i64> {
         let [first, second, third] = [0, 1, 2].map(|at| self.day.get(at).copied().unwrap_or(1));
         let is_year_first = is_iso || !(1..=31).contains(self.day.first()?);
@@ -195,7 +195,7 @@ impl<'a> Parser<'a> {
         };
         require((1..=12).contains(&month) && (1..=31).contains(&day) && year < 1_000_000)?;
         let year = if !is_iso && (0..100).contains(&year) { 1950 + (year + 50) % 100 } else { year };
-        // In years that begin with March, the leap day comes last.
+        // Let years start in March, so that the leap day comes last.
         let (year, month) = if month < 3 { (year - 1, month + 9) } else { (year, month - 3) };
         let leap_days = year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
         Some(year * 365 + leap_days + (month * 153 + 2) / 5 + day - 719_469)
@@ -213,7 +213,7 @@ impl<'a> Parser<'a> {
 
     fn offset_ms(&self) -> Option<i64> {
         let Some(Offset { sign, hours, minutes }) = self.offset else { return Some(0) };
-        // V8 counts these seconds in 32 bits.
+        // V8 computes the offset's seconds in 32 bits, so wrap the same way.
         let seconds = (hours * 3600 + minutes.unwrap_or(0) * 60) as i32;
         (seconds >= 0).then_some(sign * i64::from(seconds) * 1000)
     }
@@ -222,7 +222,7 @@ impl<'a> Parser<'a> {
         if self.skip(Mark('-')) { Some(-1) } else { self.skip(Mark('+')).then_some(1) }
     }
 
-    /// Takes `:00` to `:59`.
+    /// Consumes minutes or seconds with their colon: `:00` to `:59`.
     fn take_sixtieths(&mut self) -> Option<i64> {
         require(self.skip(Mark(':')))?;
         self.take_digits(2, 0..=59)
@@ -258,7 +258,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// Returns the token that a text begins with, and its length.
+/// Returns the first token of `text`, and its length in bytes.
 fn first_token(text: &str) -> (Token<'_>, usize) {
     // The line and paragraph separators of Unicode count as letters.
     let is_space = |c: char| c == '\u{feff}' || c.is_whitespace() && !matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}');
@@ -285,7 +285,7 @@ fn first_token(text: &str) -> (Token<'_>, usize) {
     }
 }
 
-/// Only nine significant digits count.
+/// Parses a decimal number. Like V8, uses only the first nine significant digits.
 fn value_of(digits: &str) -> i64 {
     digits.bytes().skip_while(|digit| *digit == b'0').take(9).fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0'))
 }

@@ -15,13 +15,13 @@ use crate::{
     quickjs::*,
 };
 
-/// After 400 years, the calendar repeats itself, with its weekdays.
+/// Length of the 400-year cycle after which the Gregorian calendar repeats, including weekdays.
 const CYCLE_SECONDS: i64 = 146_097 * 86_400;
 
 thread_local! {
     /// QuickJS's own `Date`, and a function that converts an object to a primitive value.
     static DELEGATES: OnceCell<[Value; 2]> = const { OnceCell::new() };
-    /// The zones whose rules were parsed already, by their names.
+    /// Cache of parsed time zones, by name.
     static ZONES: RefCell<BTreeMap<&'static str, TimeZone>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -36,7 +36,7 @@ fn parse(text: &Value) -> Result<Value> {
     Ok(date_text::parse(&text.to_text()?).map_or(f64::NAN, |ms| ms as f64).into())
 }
 
-/// Returns a constructor that reads texts itself, and leaves the rest to QuickJS's `Date`.
+/// Returns a `Date` constructor that parses strings with [`date_text`], and delegates the rest to QuickJS's `Date`.
 fn wrap_date(arguments: &Arguments<'_>) -> Result<Value> {
     DELEGATES.with(|cell| drop(cell.set([0, 1].map(|at| arguments.get(at).clone()))));
     let kind = JSCFunctionEnum_JS_CFUNC_constructor_or_func;
@@ -68,7 +68,8 @@ fn construct([original, to_primitive]: &[Value; 2], new_target: JSValue, argumen
 
 fn zone_offset(arguments: &Arguments<'_>) -> Result<Value> {
     let (name, seconds) = (arguments.text(0)?, (arguments.number(1)? as i64).div_euclid(1000));
-    // jiff's years have four digits, and those of `Date` six. No zone has a transition before the year 1570.
+    // jiff supports four-digit years, but `Date` six-digit years. So map later times back by whole 400-year cycles, and
+    // clamp earlier times to 1570, before which no zone has a transition.
     let seconds = if seconds > CYCLE_SECONDS { CYCLE_SECONDS + seconds % CYCLE_SECONDS } else { seconds };
     let time = Timestamp::from_second(seconds.max(-CYCLE_SECONDS)).expect("the year is between 1570 and 2770");
     ZONES.with_borrow_mut(|zones| {

@@ -1,4 +1,4 @@
-//! What the script has declared by `service()`.
+//! The service definition that the script has declared by calling `service()`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -31,11 +31,11 @@ struct Settings {
     version: String,
     web: Option<String>,
     has_accounts: bool,
-    /// The text of `rsm_interface`, without the tables.
+    /// The service's interface description, which `rsm_interface` returns after the tables are added.
     interface: Json,
 }
 
-/// A service whose build has ended.
+/// The final definition of the service, fixed at the end of the build.
 pub(crate) struct Definition {
     pub(crate) functions: Vec<Function>,
     /// The object `cx`.
@@ -84,7 +84,7 @@ pub(crate) fn install(native: &Value) {
     add_functions(native, &[(c"declare", declare)]);
 }
 
-/// Takes the settings as JSON, the functions, the object `cx` and the class `Refusal`.
+/// Implements `declare(settingsJson, functions, cx, Refusal)`, which `service()` calls.
 fn declare(arguments: &Arguments<'_>) -> Result<Value> {
     let invalid = |error: serde_json::Error| Thrown::type_error(format!("the service is invalid: {error}"));
     let function = |function: &Value| {
@@ -109,7 +109,7 @@ fn declare(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Value::UNDEFINED)
 }
 
-/// Makes the declared service that of the module. Returns what the build needs to know of it.
+/// Installs the declared service as the module's [`Definition`]. Returns `{app, version, web}` for the build tool.
 pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let declared = DECLARED.take().ok_or("the script declares no service: call service({ app, methods })")?;
     let Declared { settings, functions, context, refusal } = declared;

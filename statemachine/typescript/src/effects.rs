@@ -1,5 +1,5 @@
-//! Tells whether a request has changed nothing, so that its refusal can be a plain reply. `quickjs/effects.c` checks the
-//! script's side.
+//! Detects requests without side effects, whose refusal can be a plain reply because nothing needs to be rolled back.
+//! `quickjs/effects.c` does the check on the JavaScript side.
 
 use service::sql;
 
@@ -9,7 +9,7 @@ use crate::{
     runtime,
 };
 
-/// Notes the functions that a request calls, until [`end_watch`].
+/// Starts recording which functions the current request calls, until [`end_watch`].
 pub(crate) fn watch() {
     // SAFETY: the context is valid.
     unsafe { engine_watch_calls(context(), true) };
@@ -20,7 +20,8 @@ pub(crate) fn end_watch() {
     unsafe { engine_watch_calls(context(), false) };
 }
 
-/// Whether a request is watched, and has certainly changed no table, variable or timer, and has no output so far.
+/// Whether the request under [`watch`] has certainly changed no table, variable or timer, and produced no output so
+/// far.
 pub(crate) fn is_unchanged() -> bool {
     let listed = runtime::hook("harmless").map_err(Thrown::take);
     // SAFETY: the function only reads the value.

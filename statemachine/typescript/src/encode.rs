@@ -1,4 +1,4 @@
-//! Writes values of JavaScript as JSON or MessagePack, and checks them by their declared type.
+//! Encodes JavaScript values as JSON or MessagePack, and validates them against their declared type.
 
 use serde::{
     Serialize, Serializer,
@@ -20,7 +20,7 @@ pub(crate) struct Typed<'a> {
     depth: u32,
 }
 
-/// Returns a value as JSON, or throws. `name` stands for the value in the error.
+/// Encodes `value` as JSON, or throws if it doesn't match `kind`. The error message refers to the value as `name`.
 pub(crate) fn to_json(kind: &Type, value: &Value, name: &str) -> js::Result<String> {
     serde_json::to_string(&Typed::new(kind, value, name)).map_err(|error| Thrown::type_error(error.to_string()))
 }
@@ -66,7 +66,8 @@ impl<'a> Typed<'a> {
         map.end()
     }
 
-    /// Writes what `JSON.stringify` would, and also bigints. Refuses what that would lose, such as a `Map` or NaN.
+    /// Serializes like `JSON.stringify`, but supports bigints. Rejects values that would lose data, such as a `Map` or
+    /// NaN.
     fn json<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let value = self.value;
         match value.kind() {
@@ -158,7 +159,7 @@ fn serialize_number<S: Serializer>(number: f64, serializer: S) -> Result<S::Ok, 
     }
 }
 
-/// Converts the exception of a getter.
+/// Converts a JavaScript exception, for example from a getter, to a serde error.
 fn thrown<E: Error>(thrown: Thrown) -> E {
     E::custom(faults::describe(&thrown.take()))
 }

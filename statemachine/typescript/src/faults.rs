@@ -1,4 +1,4 @@
-//! Describes exceptions and the lack of fuel, with the lines of the author's files.
+//! Formats exceptions and out-of-fuel traps, with locations in the author's source files.
 
 use std::{
     ffi::CStr,
@@ -15,9 +15,9 @@ use crate::{
     runtime, workflows,
 };
 
-/// The beginning of the names of the files in `runtime/`.
+/// Prefix of the module names of the engine's own JavaScript files, from `runtime/`.
 pub(crate) const RUNTIME: &str = "replicator:";
-/// Maximum number of calls that a description lists.
+/// Maximum number of stack frames in an error description.
 const FRAMES_MAX: usize = 8;
 /// Advice that ends the "out of fuel" message if the call has executed a workflow's code.
 const IN_WORKFLOW: &str = "in a workflow. Each step repeats the code of the run's past steps: \
@@ -26,13 +26,13 @@ const IN_WORKFLOW: &str = "in a workflow. Each step repeats the code of the run'
 /// A line of a stack trace.
 struct Frame<'a> {
     function: &'a str,
-    /// File and line. The column is left out, because the compiler has changed it.
+    /// `FILE:LINE`. The column is omitted, because transpiling doesn't preserve columns.
     place: &'a str,
 }
 
 impl<'a> Frame<'a> {
-    /// Parses `at FUNCTION (FILE:LINE:COLUMN)` or `at FILE:LINE:COLUMN`. None for the engine's own functions, for
-    /// generated code, and for the text that `JSON.parse` or `eval` has read.
+    /// Parses `at FUNCTION (FILE:LINE:COLUMN)` or `at FILE:LINE:COLUMN`. Returns `None` for frames in the engine's
+    /// runtime, in generated code, and in the input of `JSON.parse` or `eval`.
     fn parse(line: &'a str) -> Option<Self> {
         let line = line.trim().strip_prefix("at ")?;
         let (function, place) = line.strip_suffix(')').and_then(|line| line.split_once(" (")).unwrap_or(("", line));
@@ -71,7 +71,7 @@ pub(crate) fn trap_site() -> TrapSite {
         !frame.is_internal() && frame.is_authors()
     }
     let mut frame = RunningFrame { function: [0; _], file: [0; _], line: 0 };
-    // SAFETY: the context is valid, and a trap leaves the stack with the interpreter's frames as it is.
+    // SAFETY: the context is valid, and a trap leaves the interpreter's stack frames intact.
     let is_found = !js::context().is_null() && unsafe { engine_find_frame(js::context(), is_wanted, &mut frame) };
     let mut site = TrapSite::current(is_found.then_some(&frame));
     if workflows::take_stretches() {
@@ -95,18 +95,19 @@ fn until_nul(bytes: &[u8]) -> &str {
     CStr::from_bytes_until_nul(bytes).unwrap_or_default().to_str().unwrap_or_default()
 }
 
-/// Describes an exception: `FILE:LINE: MESSAGE`, and then its calls. The place is the innermost in the author's files.
+/// Formats an exception as `FILE:LINE: MESSAGE`, followed by its stack trace. The location is the innermost frame in
+/// the author's files.
 pub(crate) fn describe(error: &Value) -> String {
     describe_at(error, None)
 }
 
-/// Like [`describe`], with a place for exceptions that have none.
+/// Like [`describe`], but uses `default_place` as the location if no frame is in the author's files.
 pub(crate) fn describe_at(error: &Value, default_place: Option<&str>) -> String {
     let is_error = is_error(error);
     let stack = if is_error { text_of(error.get("stack")).unwrap_or_default() } else { String::new() };
     let mut frames: Vec<_> = stack.lines().filter_map(Frame::parse).collect();
     frames.dedup_by_key(|frame| frame.place);
-    // The fault of a run names its place itself.
+    // A workflow fault sets `$hasPlace`, because its message already contains the location.
     let default_place = default_place.filter(|_| !is_error || text_of(error.get("$hasPlace")).is_none());
     let place = frames.iter().find(|frame| frame.is_authors()).map(|frame| frame.place).or(default_place);
     let mut text = place.map(|place| format!("{place}: ")).unwrap_or_default();
@@ -135,7 +136,7 @@ fn is_error(value: &Value) -> bool {
     is_built_in || Value::global().get("Error").is_ok_and(|class| value.is_instance_of(&class))
 }
 
-/// Returns a short text for a value in an error.
+/// Formats `value` for an error message, truncated to 100 bytes.
 pub(crate) fn describe_value(value: &Value) -> String {
     let inspected = text_of(runtime::call_hook("inspect", std::slice::from_ref(value)));
     let plain = || if value.kind() == Kind::Null { Some("null".to_owned()) } else { text_of(Ok(value.clone())) };
@@ -146,7 +147,8 @@ pub(crate) fn describe_value(value: &Value) -> String {
     }
 }
 
-/// Makes panics name the author's line: the crate `service` panics for some wrong arguments, such as a bad header.
+/// Makes panic messages point to the author's source line. The crate `service` panics on some invalid arguments, such
+/// as a malformed header.
 pub(crate) fn set_panic_hook() {
     panic::set_hook(Box::new(|info| {
         let place = location().or_else(|| info.location().map(ToString::to_string)).unwrap_or_default();

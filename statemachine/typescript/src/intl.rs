@@ -1,7 +1,7 @@
-//! The algorithms of ICU4X, for `Intl`. `runtime/globals/intl/icu.js` describes these functions.
+//! Exposes ICU4X's algorithms to the `Intl` implementation. `runtime/globals/intl/icu.js` documents these functions.
 //!
-//! The runtime checks the options as the standard says, and puts the results together. For "1.234,50 €", it lets
-//! [`numbers`] round the amount, and gets the separators, the symbol and their order from [`texts`].
+//! The JavaScript runtime validates options according to ECMA-402, and assembles the results. For "1.234,50 €", it
+//! rounds the amount with [`numbers`], and gets the separators, the symbol and their order from [`texts`].
 
 mod collation;
 mod numbers;
@@ -24,7 +24,7 @@ use crate::{
     js::{Result, Thrown, Value},
 };
 
-/// The number of 1 January 1970 among the days since the year 1.
+/// Rata Die day number of 1970-01-01, where 0001-01-01 is day 1.
 const EPOCH_DAY: i64 = 719_163;
 
 pub(crate) fn install(native: &Value) {

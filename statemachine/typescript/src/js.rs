@@ -1,4 +1,4 @@
-//! Owned values of QuickJS. The module has one thread, one runtime and one context, which is never freed.
+//! Safe wrappers for QuickJS values. The module has one thread, one runtime and one context, which is never freed.
 
 use std::{
     borrow::Cow,
@@ -17,7 +17,7 @@ pub(crate) fn context() -> *mut JSContext {
     CONTEXT.get()
 }
 
-/// Says that the context has an exception, which [`Thrown::take`] returns.
+/// Marks that an exception is pending in the QuickJS context. [`Thrown::take`] retrieves the exception.
 #[derive(Debug)]
 pub(crate) struct Thrown;
 
@@ -43,7 +43,7 @@ impl Thrown {
     }
 }
 
-/// A value of JavaScript.
+/// An owned reference to a JavaScript value.
 #[repr(transparent)]
 pub(crate) struct Value(JSValue);
 
@@ -74,10 +74,10 @@ pub(crate) enum Kind {
     Symbol,
 }
 
-/// The largest integer up to which numbers are exact.
+/// JavaScript's `Number.MAX_SAFE_INTEGER`.
 pub(crate) const SAFE_INTEGER_MAX: i64 = (1 << 53) - 1;
 
-/// Returns a number as an integer, if it is one that is exact.
+/// Converts `number` to an integer if it is whole and `|number| <= SAFE_INTEGER_MAX`.
 pub(crate) fn safe_integer(number: f64) -> Option<i64> {
     Some(number as i64).filter(|integer| *integer as f64 == number && number.abs() <= SAFE_INTEGER_MAX as f64)
 }
@@ -86,7 +86,7 @@ impl Value {
     pub(crate) const UNDEFINED: Self = Self(JS_UNDEFINED);
     pub(crate) const NULL: Self = Self(JS_NULL);
 
-    /// Takes over the result of one of QuickJS's functions.
+    /// Takes ownership of the result of a QuickJS function. Returns `Err` if the function has thrown.
     ///
     /// # Safety
     /// The caller must own a reference to `raw`.
@@ -94,7 +94,7 @@ impl Value {
         if unsafe { JS_IsException(raw) } { Err(Thrown) } else { Ok(Self(raw)) }
     }
 
-    /// Takes over a new value. Its creation can't have thrown, because a lack of memory traps.
+    /// Takes ownership of a newly created value. Creation isn't expected to throw, because running out of memory traps.
     fn created(raw: JSValue) -> Self {
         unsafe { Self::checked(raw) }.expect("the value isn't too large")
     }
@@ -115,7 +115,7 @@ impl Value {
         Self::created(unsafe { JS_NewObject(context()) })
     }
 
-    /// Returns an object with the properties of `model`, which have `values` in their order.
+    /// Creates an object with the same shape as `model`, and with `values` as its property values, in order.
     ///
     /// # Safety
     /// `model` must be a plain object with as many data properties as there are values, and none may have been deleted.
@@ -136,7 +136,7 @@ impl Value {
         Self::created(unsafe { JS_NewBigInt64(context(), integer) })
     }
 
-    /// Returns a number if that is exact, and else a bigint.
+    /// Converts `integer` to a JavaScript number if it is a safe integer, and otherwise to a bigint.
     pub(crate) fn integer(integer: i128) -> Self {
         match i64::try_from(integer) {
             Ok(safe) if safe.unsigned_abs() <= SAFE_INTEGER_MAX as u64 => (safe as f64).into(),
@@ -215,7 +215,7 @@ impl Value {
         Some(unsafe { slice::from_raw_parts(start, length as usize) }.to_vec())
     }
 
-    /// Converts the value to a string, as `String()` does. A lone surrogate becomes U+FFFD.
+    /// Converts the value with JavaScript's `ToString`. A lone surrogate becomes U+FFFD.
     pub(crate) fn to_text(&self) -> Result<Cow<'_, str>> {
         let mut length = 0;
         let start = unsafe { engine_latin1(self.0, &mut length) };
@@ -243,7 +243,7 @@ impl Value {
         unsafe { Self::checked(JS_GetProperty(context(), self.0, key.0)) }
     }
 
-    /// Defines a property of an object that the engine has made. No setter runs, not even that of `__proto__`.
+    /// Defines a data property on an object that the engine has created. Bypasses setters, including `__proto__`.
     pub(crate) fn set(&self, name: &str, value: Self) {
         self.set_key(&Key::new(name), value);
     }
@@ -260,7 +260,7 @@ impl Value {
         (0..length as u32).map(|at| unsafe { Self::checked(JS_GetPropertyUint32(context(), self.0, at)) }).collect()
     }
 
-    /// Returns what `Object.entries` does.
+    /// Returns the object's own enumerable string-keyed properties, like `Object.entries`.
     pub(crate) fn entries(&self) -> Result<Vec<(String, Self)>> {
         let (mut keys, mut count, flags) = (ptr::null_mut(), 0, (JS_GPN_STRING_MASK | JS_GPN_ENUM_ONLY) as c_int);
         if unsafe { JS_GetOwnPropertyNames(context(), &mut keys, &mut count, self.0, flags) } < 0 {

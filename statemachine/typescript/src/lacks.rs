@@ -1,7 +1,8 @@
-//! Logs once what a script has asked for and the engine lacks, for `runtime/globals/lacks.js`.
+//! Logs a one-time warning when a script uses a feature that the engine lacks (see `runtime/globals/lacks.js`).
 //!
-//! The logged lines are in the module's memory, so all replicas agree on them, and they are undone with a call. So a
-//! refused request, whose log is dropped, doesn't use up the one line. Each query logs it again, until a request has.
+//! The set of logged lines is in the module's memory, so all replicas agree on it, and it is rolled back with a call.
+//! So a refused request, whose log output is dropped, doesn't suppress the warning. Queries can't change the set, and
+//! repeat the warning until a request has logged it.
 
 use std::cell::RefCell;
 
@@ -12,13 +13,13 @@ use crate::{
     natives,
 };
 
-/// How many lines are remembered. A line may contain a user's input, such as a locale.
+/// Maximum number of lines kept for deduplication. Needed because a line may contain user input, such as a locale.
 const LINES_MAX: usize = 64;
 
 thread_local! {
-    /// The lines that were logged, each with whether the build has logged it, which doesn't count for the nodes.
+    /// Lines already logged, newest first. The flag marks lines logged at build time, which nodes log once more.
     static LOGGED: RefCell<Vec<(String, bool)>> = const { RefCell::new(Vec::new()) };
-    /// The lines of `init`, which has no log.
+    /// Lines held back during `init`, which can't log.
     static DELAYED: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -40,7 +41,7 @@ pub(crate) fn log_once(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Value::UNDEFINED)
 }
 
-/// Logs the lines of `init`. Each call that succeeds ends with this.
+/// Logs the lines that were held back during `init`. Runs at the end of every successful call.
 pub(crate) fn log_delayed() {
     DELAYED.take().iter().for_each(|line| natives::write_log(line));
 }

@@ -1,8 +1,9 @@
-//! Runs a service that is written in TypeScript: QuickJS upon the crate `service`.
+//! The TypeScript engine: runs a service written in TypeScript, with QuickJS on top of the crate `service`.
 //!
-//! The engine has two lives. `replicator module build` lets it evaluate the author's script ([`commands`]), and writes
-//! a module with the same code and the resulting memory. Nodes then run this module like any service with tables
-//! ([`script`]). The module "replicator", which scripts import, is in `runtime/`; the build evaluates it too.
+//! The engine runs in two phases. At build time, `replicator module build` has it evaluate the author's script
+//! ([`commands`]), and saves the engine's code and the resulting memory as a wasm module. Nodes then run that module
+//! like any service with tables ([`script`]). The ES module "replicator", which scripts import, is in `runtime/`; the
+//! build evaluates it too.
 
 mod allocator;
 mod binding;

@@ -1,8 +1,8 @@
-//! Knows which strings with `{secret:NAME}` the author has written.
+//! Tracks which strings containing a `{secret:NAME}` placeholder are literals in the author's source.
 //!
-//! A user can send the same characters, so a string is recognised by its address. That stays the same wherever the
-//! script passes the string, while all that is parsed or concatenated has a new one. Only interning could give a user's
-//! text the address of an equal string, so the author's are never interned.
+//! A user can send the same characters, so a literal is identified by its address. The address is stable wherever the
+//! script passes the string, while parsing or concatenation allocates a new string. Only interning could give a user's
+//! string the address of an equal literal, so these literals are never interned.
 
 use std::{
     borrow::Cow,
@@ -19,19 +19,19 @@ use crate::{
 pub(crate) const PLACEHOLDER: &str = "{secret:";
 
 thread_local! {
-    /// The author's strings, each with a copy that [`Request`] takes for a literal.
+    /// Each string literal with a placeholder, and a leaked copy that is registered with [`Request`] as a literal.
     static LITERALS: RefCell<Vec<(Value, &'static str)>> = const { RefCell::new(Vec::new()) };
     /// Whether [`engine_join_scheme`] applies. Only services with workflows need it.
     pub(crate) static JOINS_SCHEMES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Remembers a value as the author's if it is a string with a placeholder, and returns whether it has done so. The
-/// compiler calls this for each literal of a module (quickjs/engine.c).
+/// Registers `value` as a source literal if it is a string with a secret placeholder, and returns true if so. QuickJS's
+/// compiler calls this for each literal in a module (quickjs/engine.c).
 #[unsafe(no_mangle)]
 extern "C" fn engine_keep_literal(value: Value) -> bool {
     let text = (value.kind() == Kind::String).then(|| value.to_text().ok()).flatten();
     let Some(text) = text.filter(|text| text.contains(PLACEHOLDER)).map(Cow::into_owned) else { return false };
-    // A copy stays interned for ever, and stands in if the script uses the string as the name of a property.
+    // Intern a copy permanently, so that using the literal as a property name interns the copy and not the literal.
     let copy = Value::from(text.as_str());
     // SAFETY: the context is valid, and the result is a new reference.
     let interned = unsafe { Value::checked(JS_AtomToString(context(), JS_ValueToAtom(context(), copy.raw()))) };
@@ -44,8 +44,9 @@ extern "C" fn engine_keep_literal(value: Value) -> bool {
     is_unique
 }
 
-/// Joins `Bearer ` or `Token ` and one of the author's placeholders to another of the author's strings. Vendors' libraries
-/// do that with their key. Returns undefined for all other strings, which quickjs/engine.c then joins as usual.
+/// Concatenates `Bearer `, `Token ` or `token ` with a secret placeholder literal, and registers the result as a
+/// literal too. API client libraries build their `Authorization` header this way. Returns undefined for all other
+/// operands, which quickjs/engine.c then concatenates as usual.
 #[unsafe(no_mangle)]
 extern "C" fn engine_join_scheme(scheme: &Value, key: &Value) -> Value {
     let joined = || {
@@ -57,7 +58,8 @@ extern "C" fn engine_join_scheme(scheme: &Value, key: &Value) -> Value {
     joined().unwrap_or(Value::UNDEFINED)
 }
 
-/// Treats the strings in top-level variables as literals. Call this during the build, before there are users.
+/// Registers the strings in top-level variables as literals. Call this only at build time, before any user input
+/// exists.
 pub(crate) fn keep_variables() -> Result<()> {
     // SAFETY: the context is valid, and the result is a new array.
     let variables = unsafe { Value::checked(engine_module_variables(context())) }?;
@@ -67,7 +69,7 @@ pub(crate) fn keep_variables() -> Result<()> {
     Ok(())
 }
 
-/// Returns the text of a value, if the value is one of the author's strings with a placeholder.
+/// Returns the text of `value` if `value` is a registered source literal with a secret placeholder.
 pub(crate) fn find(value: &Value) -> Option<&'static str> {
     let is_same = |literal: &Value| value.kind() == Kind::String && literal.address() == value.address();
     LITERALS.with_borrow(|literals| literals.iter().find(|(literal, _)| is_same(literal)).map(|(_, text)| *text))

@@ -20,8 +20,8 @@ use crate::{
 /// The module that scripts import as "replicator".
 pub(crate) const INDEX: &str = "replicator:/index.js";
 
-/// From which byte on a source stems from which line of the author's file: 0 for generated code. Empty if the source has
-/// the file's lines.
+/// A source map: `(byte offset, line in the author's file)` pairs, ascending, with line 0 for generated code. Empty if
+/// the code has the original line numbers.
 type Lines = Vec<(usize, c_int)>;
 
 #[derive(Deserialize)]
@@ -38,7 +38,7 @@ pub(crate) struct Module {
 }
 
 thread_local! {
-    /// The modules by their names. One that QuickJS has loaded has no source any more.
+    /// The registered modules, by name. A module's `source` is emptied when QuickJS loads it.
     static MODULES: RefCell<BTreeMap<String, Module>> = const { RefCell::new(BTreeMap::new()) };
     /// While the loader compiles a script: the map from its offsets to the lines of the author's TypeScript.
     static LOADING: RefCell<Option<Lines>> = const { RefCell::new(None) };
@@ -60,12 +60,12 @@ pub(crate) fn is_registered(name: &str) -> bool {
     MODULES.with_borrow(|modules| modules.contains_key(name))
 }
 
-/// Drops the files of the runtime that the script hasn't imported. The author's stay, for `import()`.
+/// Frees the sources of the engine's runtime modules. The author's modules stay registered, for dynamic `import()`.
 pub(crate) fn drop_runtime() {
     MODULES.with_borrow_mut(|modules| modules.retain(|name, _| !name.starts_with(RUNTIME)));
 }
 
-/// Evaluates a module and its imports, unless that was done.
+/// Evaluates the module `name` and its imports, unless they were already evaluated.
 pub(crate) fn run(name: &str) -> Result<()> {
     let name = CString::new(name).unwrap_or_default();
     let promise = unsafe { Value::checked(JS_LoadModule(context(), c"".as_ptr(), name.as_ptr(), JS_UNDEFINED)) };
@@ -133,7 +133,7 @@ fn compile(name: &str, source: (String, Lines), script: Option<(String, Lines)>)
     Ok(module)
 }
 
-/// Throws an error of the parser, with a place if it has none, as that for an invalid regular expression.
+/// Rethrows a parse error. Adds a location if the error has none, as for an invalid regular expression.
 fn with_place(error: Value, file: &str) -> Thrown {
     if error.get("stack").is_ok_and(|stack| stack.to_text().is_ok_and(|stack| stack.is_empty())) {
         error.set("stack", format!("    at {file}:{}:1", LAST_LINE.get()).as_str().into());

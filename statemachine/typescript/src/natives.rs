@@ -1,4 +1,4 @@
-//! The functions that the globals in `runtime/globals` need, and a few for the rest of the runtime.
+//! Native functions for the JavaScript globals in `runtime/globals`, and a few for the rest of the runtime.
 
 use std::cell::RefCell;
 

@@ -1,4 +1,4 @@
-//! The C interface of QuickJS, from the crate rquickjs-sys, and that of quickjs/engine.c.
+//! FFI bindings for QuickJS, from the crate rquickjs-sys, and for our extensions in quickjs/engine.c.
 #![allow(warnings, clippy::all, unreachable_pub)]
 
 use core::ptr;
@@ -7,7 +7,7 @@ include!(concat!(env!("RQUICKJS_SYS"), "/src/bindings/wasm32-unknown-unknown.rs"
 include!(concat!(env!("RQUICKJS_SYS"), "/src/inlines/ptr_32_nan_boxing.rs"));
 include!(concat!(env!("RQUICKJS_SYS"), "/src/inlines/common.rs"));
 
-/// A call of a script's function. The names end in a NUL.
+/// A JavaScript stack frame. `function` and `file` are NUL-terminated.
 #[repr(C)]
 pub struct RunningFrame {
     pub function: [u8; 100],

@@ -1,7 +1,7 @@
-//! The rows of typed reads in the journal of a workflow.
+//! Records the rows of typed SQL reads in a workflow's journal, and decodes them on replay.
 //!
-//! A record is a list of column names, followed by a list of SQL values for each row. Each replay reads these with the
-//! type that the code has then. So a new version gets what it would have read itself, or an error.
+//! A record is a list of column names, followed by a list of SQL values for each row. Each replay decodes the record
+//! with the row type of the current code. So a new version gets the values that it would have read itself, or an error.
 
 use base64ct::{Base64, Encoding as _};
 use service::sql::rusqlite::types::{Value as SqlValue, ValueRef};
@@ -59,7 +59,7 @@ fn read(arguments: &Arguments<'_>) -> Result<Value> {
     record[1..].iter().map(read_row).collect::<Result<_>>().map(Value::array)
 }
 
-/// Converts an SQL value for the journal. Values that JSON would change become `[tag, text]`.
+/// Encodes an SQL value for the journal. Values that wouldn't survive a JSON round trip become `[tag, text]`.
 fn encode(column: ValueRef<'_>) -> Value {
     let (tag, text) = match column {
         ValueRef::Integer(integer) if safe_integer(integer as f64).is_none() => ("integer", integer.to_string()),

@@ -1,4 +1,5 @@
-//! Converts the request of `cx.fetch`, so that the script's literals are literals for [`Request`] too.
+//! Converts the arguments of `cx.fetch` to a [`Request`], preserving which strings are source literals. Only literals
+//! may contain secret placeholders.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -60,7 +61,8 @@ fn borrowed(pairs: &[(Text, Text)]) -> Vec<(&str, &str)> {
     pairs.iter().map(|(name, value)| (&**name, &**value)).collect()
 }
 
-/// JSON with the script's value from which it was made, which tells the literals among its strings.
+/// Parsed JSON, paired with the JavaScript value that it was serialized from. `source` identifies which strings are
+/// source literals.
 struct SourcedJson<'a> {
     json: &'a Json,
     source: Value,

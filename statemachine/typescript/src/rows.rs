@@ -1,4 +1,4 @@
-//! Reads rows into values of JavaScript.
+//! Converts SQL rows to JavaScript values.
 
 use std::rc::Rc;
 
@@ -15,16 +15,17 @@ use crate::{
 pub(crate) enum RowReader {
     /// Makes an object with a property for each column.
     Untyped(Vec<Key>),
-    /// Makes an object of this type. The list has the column of each field.
+    /// Builds an object of the given type. The list has each field's column index, or `None` if no column matches.
     Fields(Rc<Type>, Vec<Option<usize>>),
     /// Reads the only column.
     Column(Rc<Type>),
-    /// The columns don't fit the type, for this reason.
+    /// The columns don't match the row type. Reading a row fails with this message.
     Unfit(String),
 }
 
 impl RowReader {
-    /// Returns the reader for `count` columns. It asks for their `names` only if it needs them.
+    /// Creates a reader for rows with `count` columns and the row type `kind`. Calls `names` only if column names are
+    /// needed.
     pub(crate) fn new<'a>(kind: Option<&Rc<Type>>, count: usize, names: impl FnOnce() -> Vec<&'a str>) -> Self {
         Self::fitting(kind, count, names).unwrap_or_else(|why| Self::Unfit(why.into()))
     }

@@ -15,12 +15,12 @@ use crate::{
     recorded_rows, statement, types, variables, web, workflows,
 };
 
-/// How much of the stack of 1 MiB scripts may use before they get a `RangeError`: about 1,900 calls, which the host
-/// allows from feature level 5 on. SQLite needs the rest.
+/// QuickJS's share of the 1 MiB stack, beyond which scripts get a `RangeError`. Enough for about 1,900 nested calls,
+/// which the host allows from feature level 5 on. SQLite needs the rest.
 const STACK_BYTES: size_t = 512 << 10;
 
 thread_local! {
-    /// The object `$native`, with the engine's functions. The runtime adds its own to it.
+    /// The global object `$native`, which holds the native functions. The JavaScript runtime adds its hooks to it.
     static NATIVE: OnceCell<Value> = const { OnceCell::new() };
     /// The rejected promises that have no handler so far.
     static UNHANDLED: RefCell<VecDeque<Value>> = const { RefCell::new(VecDeque::new()) };
@@ -32,7 +32,7 @@ pub(crate) fn runtime() -> *mut JSRuntime {
     unsafe { JS_GetRuntime(context()) }
 }
 
-/// Creates the context, unless it exists.
+/// Initialises QuickJS and installs the native functions. Does nothing if the context already exists.
 pub(crate) fn start() {
     if !context().is_null() {
         return;
@@ -85,7 +85,7 @@ unsafe extern "C" fn track_rejection(
 ) {
     UNHANDLED.with_borrow_mut(|promises| match is_handled {
         true => {
-            // `await` handles the newest promise, and `Promise.allSettled` the oldest ones.
+            // Search from both ends: `await` handles the newest promise, and `Promise.allSettled` the oldest promises.
             let mut from_both_ends = (0..promises.len()).flat_map(|at| [promises.len() - 1 - at, at]);
             drop(from_both_ends.find(|at| promises[*at].raw() == promise).and_then(|at| promises.remove(at)));
         }
@@ -93,11 +93,11 @@ unsafe extern "C" fn track_rejection(
     });
 }
 
-/// Runs all jobs, and returns a function's result, or what it resolves to if it is a promise.
+/// Drains the job queue, and returns `result`, or its resolved value if it is a promise.
 ///
-/// A rejection that nobody handles is thrown too, so that a forgotten `await` doesn't hide an error.
+/// Also throws any unhandled rejection, so that a forgotten `await` doesn't hide an error.
 pub(crate) fn settle(result: Result<Value>) -> Result<Value> {
-    // The jobs run after an exception too, so that none is left for the next call.
+    // Drain the jobs even after an exception, so that none leaks into the next call.
     let (result, jobs) = (result.map_err(Thrown::take), run_jobs());
     let result = result.and_then(|value| jobs.map(|()| value));
     let unhandled = UNHANDLED.take();
@@ -105,7 +105,7 @@ pub(crate) fn settle(result: Result<Value>) -> Result<Value> {
     unhandled.into_iter().next().map_or(Ok(value), outcome)
 }
 
-/// Runs jobs until none is left. Returns the first exception that one of them has thrown.
+/// Runs pending promise jobs until the queue is empty. Returns the first exception that a job has thrown.
 pub(crate) fn run_jobs() -> std::result::Result<(), Value> {
     let mut result = Ok(());
     while unsafe { JS_IsJobPending(runtime()) } {
@@ -116,7 +116,7 @@ pub(crate) fn run_jobs() -> std::result::Result<(), Value> {
     result
 }
 
-/// Returns the errors of the promises that were rejected without a handler so far, and forgets them.
+/// Takes the rejection reasons of all promises that have no handler so far.
 pub(crate) fn take_unhandled() -> Vec<Value> {
     UNHANDLED.take().into_iter().filter_map(|promise| outcome(promise).map_err(Thrown::take).err()).collect()
 }
@@ -134,22 +134,22 @@ fn outcome(value: Value) -> Result<Value> {
     }
 }
 
-/// Empties `RegExp.$1` and its relatives. quickjs/last-match.c says why.
+/// Clears the legacy static properties of `RegExp`, such as `RegExp.$1`. See quickjs/last-match.c for the reason.
 pub(crate) fn forget_match() {
     unsafe { engine_forget_match(context()) }
 }
 
-/// Frees the cycles that a call for a log entry has left. quickjs/collector.c says how.
+/// Garbage-collects the reference cycles that applying a log entry has left behind. See quickjs/collector.c.
 pub(crate) fn collect() {
     unsafe { engine_collect(runtime()) }
 }
 
-/// Spares the objects that exist now from all later collections.
+/// Exempts all existing objects from future garbage collections.
 pub(crate) fn fix_heap() {
     unsafe { engine_fix_heap(runtime()) }
 }
 
-/// Keeps the allocations of later calls on a few pages.
+/// Switches to fresh allocator arenas, so that later calls dirty only a few memory pages.
 pub(crate) fn renew_arenas() {
     unsafe { engine_renew_arenas(runtime()) }
 }

@@ -1,4 +1,4 @@
-//! The script as a service: what `#[service]` generates for one in Rust.
+//! Implements [`Service`] for the script. This is the equivalent of the code that `#[service]` generates in Rust.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -24,12 +24,12 @@ use crate::{
     workflows,
 };
 
-/// The user who may ask which variables calls have changed. Only operators can act as this user, whose fuel grows
-/// with the memory.
+/// The only user who may query `$variables`, which lists the variables that calls have changed. Only operators can act
+/// as this user. The `operator:long:` prefix grants extra fuel in proportion to the module's memory.
 const OPERATOR: &str = "operator:long:variables";
 const TIMERS: &[Role] = &[Role::Timer, Role::Answer];
 
-/// The state besides the tables. The script's variables aren't a part of it.
+/// The service's persistent state, apart from its tables. The script's variables aren't included.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Script {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,7 +46,7 @@ struct LoginArguments {
     profile: Profile,
 }
 
-/// A result or a refusal of a function. If it has another type than declared, the call traps.
+/// A function's result or refusal, for serialization. Traps if the value doesn't match the declared type.
 struct Returned<'a>(&'a Function, Typed<'a>);
 
 impl Serialize for Returned<'_> {
@@ -57,7 +57,7 @@ impl Serialize for Returned<'_> {
 }
 
 impl Script {
-    /// Calls a function with `cx` and two more arguments. Returns its result, or the error of its `Refusal`. Any other
+    /// Calls `function` with `cx` and `arguments`. Returns its result, or the `error` of a thrown `Refusal`. Any other
     /// exception traps.
     fn invoke(&self, cx: &mut Context<'_>, function: &Function, arguments: [Value; 2]) -> Result<Value, Value> {
         let (definition, [first, second]) = (definition::get(), arguments);
@@ -78,7 +78,7 @@ impl Script {
         })
     }
 
-    /// Calls a function for a log entry, and answers with its result. A `Refusal` undoes the call.
+    /// Calls `function` for a log entry, and replies with its result. A thrown `Refusal` rolls the call back.
     fn execute(&self, cx: &mut Context<'_>, function: &Function, arguments: [Value; 2]) {
         call::begin(Phase::Entry, cx.time_us());
         match (function.role, self.invoke(cx, function, arguments)) {
@@ -115,7 +115,7 @@ impl Script {
     }
 }
 
-/// Calls a function of the script, runs its jobs, and checks that it has run its statements.
+/// Runs `call` and drains the job queue. Throws if the script has built an SQL write statement but never executed it.
 fn run_to_end(call: impl FnOnce() -> js::Result<Value>) -> js::Result<Value> {
     match (runtime::settle(call().and_then(start_thenable)), statement::take_forgotten()) {
         (Ok(_), Some(text)) => Err(Thrown::type_error(format!("sql`{text}` has never run: add .run()"))),
@@ -123,7 +123,7 @@ fn run_to_end(call: impl FnOnce() -> js::Result<Value>) -> js::Result<Value> {
     }
 }
 
-/// Turns an object with a method `then` into a promise. A query of Drizzle is such an object, and runs only if awaited.
+/// Converts a thenable to a promise. For example, a Drizzle query is a thenable that executes only when awaited.
 fn start_thenable(result: Value) -> js::Result<Value> {
     let is_thenable =
         result.is_ordinary_object() && result.get("then").map_err(Thrown::take).is_ok_and(|then| then.is_function());
@@ -174,7 +174,7 @@ impl Service for Script {
         let roles = [Role::Request, Role::Webhook, Role::UnsignedWebhook, Role::LoggedIn];
         let Some(function) = definition::get().find(method, &roles) else {
             let Some(accounts) = self.accounts.as_mut().filter(|_| method == "$account") else {
-                // A query that is sent as a request has no view that is discarded afterwards.
+                // This is a query sent as a request. Its memory changes aren't discarded, so collect its garbage.
                 return self.query(cx, method, arguments).map(|()| runtime::collect());
             };
             match accounts.get_mut().execute(cx, arguments.next_value()?) {
@@ -224,7 +224,8 @@ impl Service for Script {
                     Ok(names) => cx.reply(&Typed::new(&Type::Json, &names, "variables")),
                     Err(thrown) => cx.fail(&faults::describe(&thrown.take())),
                 }
-                // Later requests must not pay for collections of what the hook remembers.
+                // Exempt the hook's retained objects from garbage collection, so that later requests don't pay fuel for
+                // them.
                 runtime::fix_heap();
             }
             _ if definition.find(method, &[Role::Request]).is_some() => return Err(no_query(method)),

@@ -1,22 +1,22 @@
-//! Keeps the text of all loaded files compressed, for `Function.prototype.toString` (quickjs/function-text.c).
+//! Stores the source text of all loaded files, compressed, for `Function.prototype.toString` (quickjs/function-text.c).
 //!
-//! The files follow each other in one text, which is cut into blocks. For example, a function of 100 bytes at position
-//! 40,000 is read by inflating only the second block.
+//! The files are concatenated, and the result is compressed in blocks of 32 KiB. For example, reading a 100-byte
+//! function at offset 40,000 inflates only the second block.
 
 use std::{cell::RefCell, slice};
 
 use miniz_oxide::{deflate::compress_to_vec, inflate::decompress_to_vec};
 
 const BLOCK_BYTES: usize = 32 << 10;
-/// The fastest level, because each saved line compresses all packages again.
+/// The fastest compression level, because every rebuild after an edit recompresses all packages.
 const LEVEL: u8 = 1;
 
 #[derive(Default)]
 struct Sources {
     blocks: Vec<Box<[u8]>>,
-    /// The uncompressed end of all files' text, which doesn't fill a block yet.
+    /// The uncompressed tail of the concatenated sources, which doesn't fill a block yet.
     rest: Vec<u8>,
-    /// The position of the file that was added last.
+    /// Offset of the most recently added file in the concatenated sources.
     last_start: usize,
 }
 

@@ -1,4 +1,4 @@
-//! The tag `sql`, and the statements that it makes.
+//! The template tag `sql`, and the statement objects that it creates.
 
 use std::cell::Cell;
 
@@ -26,13 +26,13 @@ struct Statement {
     parameters: Vec<SqlValue>,
     /// Whether some of the text comes from `sql.unsafe`, and so has placeholders of its own.
     has_unsafe_text: bool,
-    /// Whether the statement changes rows, and has neither run nor become a part of another one.
+    /// Whether this is a write statement that has been neither executed nor embedded in another statement.
     is_forgotten: Cell<bool>,
 }
 
 thread_local! {
     static CLASS: Class<Statement> = const { Class::new() };
-    /// The texts of the current call's statements that are forgotten so far.
+    /// Texts of the write statements that the current call has built, but not yet executed or embedded.
     static FORGOTTEN: Cell<Vec<String>> = const { Cell::new(Vec::new()) };
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn install(native: &Value) {
     add_functions(&prototype, &[(c"run", run), (c"all", all), (c"one", one), (c"first", first), (c"arrays", arrays)]);
 }
 
-/// Returns the text of a statement that the call has made to change rows, but has never run.
+/// Returns the text of a write statement that the current call has built but never executed, and clears the list.
 pub(crate) fn take_forgotten() -> Option<String> {
     FORGOTTEN.take().pop()
 }
@@ -61,7 +61,7 @@ impl Statement {
             }
             fragment.mark_used();
             self.text += &fragment.text;
-            // A fragment may end in a comment.
+            // The fragment may end in a `--` comment, which would swallow the text after it.
             self.text += if fragment.text.contains("--") { "\n" } else { "" };
             self.parameters.extend_from_slice(&fragment.parameters);
             self.has_unsafe_text |= fragment.has_unsafe_text;
@@ -72,7 +72,7 @@ impl Statement {
         Ok(())
     }
 
-    /// Notes a statement that changes rows as forgotten, until it is used.
+    /// If this is a write statement, adds it to `FORGOTTEN` until it is executed or embedded.
     fn expect_use(&self) {
         if call::has_tables() && changes_rows(&self.text) {
             self.is_forgotten.set(true);
@@ -93,7 +93,7 @@ impl Statement {
     /// Checks that the placeholders of the prepared text fit the parameters.
     fn check_placeholders(&self, prepared: &sql::rusqlite::Statement<'_>) -> std::result::Result<(), String> {
         let (expected, given) = (prepared.parameter_count(), self.parameters.len());
-        // SQLite numbers names by their first use, so `$2, $1` would get the wrong values.
+        // SQLite numbers named parameters in order of first use, so `$2, $1` would bind the wrong values.
         let mut names = (1..=expected).filter_map(|number| prepared.parameter_name(number));
         if self.has_unsafe_text
             && let Some(name) = names.find(|name| !name.starts_with('?'))
@@ -212,7 +212,7 @@ fn read_rows(arguments: &Arguments<'_>, limit: usize) -> Result<Vec<Value>> {
     })
 }
 
-/// Executes a statement, and returns what `read` makes of its first `limit` rows.
+/// Executes `statement`, and returns its first `limit` rows, each converted by `read`.
 pub(crate) fn execute(
     statement: &Value,
     limit: usize,
@@ -225,7 +225,7 @@ pub(crate) fn execute(
     }
     statement.mark_used();
     let executed = sql::with_statement(&statement.text, |prepared| {
-        // The database can't tell a query that is sent as a request.
+        // Check here, because the database layer can't recognise a query that was sent as a request.
         if call::phase() == Phase::Query && !prepared.readonly() {
             return Ok(Err("a query is read-only: only a request can change the database".to_owned()));
         }
@@ -260,7 +260,7 @@ pub(crate) fn execute(
     }
 }
 
-/// Returns the text of a statement and a hash of its parameters, for the journal of a workflow. That counts as its use.
+/// Returns `[text, hash of the parameters]` of a statement, for a workflow's journal. Marks the statement as used.
 fn describe(arguments: &Arguments<'_>) -> Result<Value> {
     let statement = CLASS.with(|class| class.content(arguments.get(0)));
     let statement = statement.ok_or_else(|| Thrown::type_error("this isn't a statement of sql`…`"))?;

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use service::sql::{Definition, Migration, RowUse, StatementText};
 
-/// Words after which a statement expects a value.
+/// SQL keywords that can be followed by a value.
 const BEFORE_VALUES: [&str; 15] = [
     "and", "between", "else", "glob", "is", "like", "limit", "match", "not", "offset", "or", "select", "then", "when",
     "where",
@@ -31,7 +31,7 @@ struct Statement {
 }
 
 impl Statement {
-    /// Whether each `?` is where a value may be. Others stand for fragments, so the text isn't the whole statement.
+    /// Whether every `?` is in a value position. Any other `?` stands for a nested fragment, so the text is incomplete.
     fn has_only_values(&self) -> bool {
         self.sql.match_indices('?').all(|(at, _)| {
             let before = self.sql[..at].trim_end();
@@ -47,7 +47,7 @@ impl Tables {
         self.migrations.iter().any(|file| service::sql::has_steps(&file.sql))
     }
 
-    /// Drops the statements that can't be prepared in advance.
+    /// Drops the statements that contain fragments, because they can't be prepared in advance.
     pub(crate) fn without_fragments(mut self) -> Self {
         self.statements.retain(Statement::has_only_values);
         self

@@ -8,10 +8,10 @@ use crate::{
     js::{Key, Kind, Result, Thrown, Value},
 };
 
-/// Maximum depth of nested values. It also ends the encoding of a cycle.
+/// Maximum nesting depth of an encoded value. Also stops the encoding of cyclic values.
 pub(crate) const DEPTH_MAX: u32 = 100;
 
-/// Limits of a number or a length.
+/// Allowed range of a number or a length.
 pub(crate) type Limits = RangeInclusive<f64>;
 
 pub(crate) enum Type {
@@ -34,7 +34,7 @@ pub(crate) enum Type {
 
 pub(crate) struct Object {
     pub(crate) fields: Vec<Field>,
-    /// An object with a property for each field, in their order. No script can reach it.
+    /// A template object with one property per field, in order, whose shape new objects share. Hidden from scripts.
     model: Value,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Field {
 }
 
 impl Object {
-    /// Creates the type of an object. The names must differ.
+    /// Creates an object type. Panics if two fields have the same name.
     pub(crate) fn new(fields: impl IntoIterator<Item = (String, Rc<Type>)>) -> Self {
         let fields: Vec<_> =
             fields.into_iter().map(|(name, kind)| Field { key: Key::new(&name), name, kind }).collect();
@@ -57,7 +57,7 @@ impl Object {
         Self { fields, model }
     }
 
-    /// Makes an object from a value for each field. It lacks the properties whose values are undefined.
+    /// Creates a JavaScript object from one value per field. Omits the properties whose values are undefined.
     pub(crate) fn make(&self, values: Vec<Value>) -> Value {
         let is_defined = |value: &Value| value.kind() != Kind::Undefined;
         if values.len() == self.fields.len() && values.iter().all(is_defined) {
@@ -72,7 +72,7 @@ impl Object {
 }
 
 impl Type {
-    /// Returns the type that `t` has made. An object of types stands for the type with these fields.
+    /// Unwraps a type that the script has built with `t`. A plain object of types is shorthand for an object type.
     pub(crate) fn of(value: &Value) -> Result<Rc<Self>> {
         match CLASS.with(|class| class.content(value)) {
             Some(kind) => Ok(kind.clone()),
@@ -97,7 +97,7 @@ impl Type {
         }
     }
 
-    /// Returns the value that null stands for. None if the type doesn't allow null.
+    /// Returns the JavaScript value that an encoded null decodes to, or `None` if the type doesn't allow null.
     pub(crate) fn null(&self) -> Option<Value> {
         match self {
             Self::Nullable(_) | Self::Json => Some(Value::NULL),
@@ -119,7 +119,7 @@ impl Type {
 
 /// Whether a text has an allowed number of characters.
 pub(crate) fn has_allowed_length(text: &str, limits: &Limits) -> bool {
-    // A character has one to four bytes, so most texts needn't be counted.
+    // A character takes 1 to 4 bytes, so the byte length usually decides without counting characters.
     (limits.contains(&(text.len() as f64)) && limits.contains(&(text.len().div_ceil(4) as f64)))
         || limits.contains(&(text.chars().count() as f64))
 }
@@ -154,7 +154,7 @@ impl fmt::Display for Type {
     }
 }
 
-/// Where a value is within another one, for errors.
+/// Path to a nested value, such as `user.tags[2]`, for error messages.
 #[derive(Clone, Copy)]
 pub(crate) enum Path<'a> {
     Root(&'a str),
@@ -184,7 +184,7 @@ pub(crate) fn install(native: &Value) {
     add_functions(native, &[(c"type", create)]);
 }
 
-/// Creates a type from its kind, its parts, and its two limits.
+/// Implements `type(kind, parts, min, max)`, where `parts` holds the nested types or an enum's values.
 fn create(arguments: &Arguments<'_>) -> Result<Value> {
     let limit = |at, default| arguments.get(at).as_number().unwrap_or(default);
     let (parts, limits) = (arguments.get(1), limit(2, f64::NEG_INFINITY)..=limit(3, f64::INFINITY));
@@ -208,7 +208,7 @@ fn create(arguments: &Arguments<'_>) -> Result<Value> {
     CLASS.with(|class| class.wrap(Rc::new(kind)))
 }
 
-/// Reads JSON. The second argument may name it for errors.
+/// Implements a type's method `parse(json, name)`. The optional `name` labels the value in error messages.
 fn parse(arguments: &Arguments<'_>) -> Result<Value> {
     let name = if arguments.get(1).kind() == Kind::String { arguments.text(1)? } else { "value".into() };
     decode::from_json(&*Type::of(arguments.this)?, &arguments.text(0)?, Path::Root(&name)).map_err(Thrown::type_error)

@@ -1,4 +1,4 @@
-//! Gives `runtime/variables.js` the functions of `quickjs/variables.c`.
+//! Exposes the functions of `quickjs/variables.c` to `runtime/variables.js`.
 
 use crate::{
     binding::add_functions,

@@ -1,5 +1,5 @@
-//! The parts of `URL`, `TextDecoder` and `structuredClone` that a script can't do, or only with too much fuel.
-//! `runtime/globals/webidl.js` describes these functions.
+//! Native parts of `URL`, `TextDecoder` and `structuredClone`, which would be impossible or cost too much fuel in
+//! JavaScript. `runtime/globals/webidl.js` documents these functions.
 
 mod url;
 
@@ -78,7 +78,7 @@ fn decode_utf16(arguments: &Arguments<'_>) -> Result<Value> {
     let (pairs, odd) = bytes.as_chunks();
     let unit = |pair: &[u8; 2]| if is_little_endian { u16::from_le_bytes(*pair) } else { u16::from_be_bytes(*pair) };
     let mut units: Vec<u16> = pairs.iter().map(unit).collect();
-    // An unfinished last character is one error, whether it has one byte or three.
+    // A truncated last character is one decoding error, whether one byte or three bytes remain.
     if !odd.is_empty() && !matches!(units.last(), Some(0xd800..0xdc00)) {
         units.push(0xd800);
     }

@@ -1,5 +1,5 @@
-//! What `runtime/workflows` needs of the engine. While a stretch of a run executes, it has a clock and random numbers of
-//! its own, which each replay gets again.
+//! Native support for `runtime/workflows`. A *stretch* is a piece of a workflow run's code that executes without
+//! waiting. Each stretch has its own clock and random number generator, which every replay reproduces.
 
 use std::cell::{Cell, RefCell};
 
@@ -24,7 +24,7 @@ struct Stretch {
 
 thread_local! {
     static STRETCH: RefCell<Option<Stretch>> = const { RefCell::new(None) };
-    /// Whether the current call has started runs, which begin when its own function has ended.
+    /// Whether the current call has started workflow runs. They begin executing after the call's function has returned.
     static HAS_NEW_RUNS: Cell<bool> = const { Cell::new(false) };
     /// Whether the current call has executed or replayed any code of a workflow.
     static HAS_STRETCHES: Cell<bool> = const { Cell::new(false) };
@@ -76,7 +76,8 @@ pub(crate) fn install(native: &Value) {
     );
 }
 
-/// Takes the time in milliseconds, a seed of up to 32 characters, and whether the stretch is replayed.
+/// Implements `enterStretch(timeMs, seed, isReplay)`: installs the clock and the random number generator for a stretch
+/// of workflow code. Uses the first 32 bytes of `seed`.
 fn enter_stretch(arguments: &Arguments<'_>) -> Result<Value> {
     let (time_us, text) = (arguments.number(0)? as i64 * 1_000, arguments.text(1)?);
     let random = ChaCha12Rng::from_seed(std::array::from_fn(|at| text.as_bytes().get(at).copied().unwrap_or(0)));
@@ -106,7 +107,8 @@ pub(crate) fn is_replaying() -> bool {
     STRETCH.with_borrow(|stretch| stretch.as_ref().is_some_and(|stretch| stretch.is_replay))
 }
 
-/// Fills `bytes` from the generator of the running stretch. Returns false if none is running.
+/// Fills `bytes` from the running workflow's replayable random number generator. Returns false outside of workflow
+/// code.
 pub(crate) fn draw(bytes: &mut [u8]) -> bool {
     STRETCH.with_borrow_mut(|stretch| {
         let Some(stretch) = stretch else { return false };

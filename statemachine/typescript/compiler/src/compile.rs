@@ -1,6 +1,6 @@
-//! Compiles one file. TypeScript is printed anew as JavaScript, while JavaScript is only read, and keeps its text.
+//! Compiles one file. TypeScript is transpiled to JavaScript. JavaScript is only analysed, and keeps its source text.
 //!
-//! Only what QuickJS lacks is lowered: types, enums, namespaces and decorators.
+//! Only syntax that QuickJS lacks is lowered: types, enums, namespaces and decorators.
 
 use swc_common::{BytePos, FileName, GLOBALS, Globals, Mark, SourceFile, SourceMap, Span, Spanned, SyntaxContext};
 use swc_ecma_ast::*;
@@ -21,7 +21,7 @@ use crate::{
 pub(crate) struct File<'a> {
     pub(crate) source: &'a Source,
     positions: &'a SourceFile,
-    /// The mark of the names that the file doesn't declare.
+    /// swc's hygiene mark for identifiers that the file doesn't declare, i.e. globals.
     unresolved: Mark,
     pub(crate) top_level: Mark,
 }
@@ -73,7 +73,7 @@ fn parse(file: &File<'_>) -> Result<Program, String> {
     let mut parser = Parser::new_from(Lexer::new(syntax, EsVersion::EsNext, file.positions.into(), None));
     let is_module = is_typescript || is_common_js == Some(false);
     let parsed = if is_module { parser.parse_module().map(Program::Module) } else { parser.parse_program() };
-    // The parser goes on after some errors. For JavaScript, QuickJS decides whether they are errors.
+    // swc's parser recovers from some errors. Ignore these in JavaScript, which QuickJS will parse itself.
     let first = parser.take_errors().into_iter().next().filter(|_| is_typescript);
     first.map_or(parsed, Err).map_err(|error| {
         let before = file.source.text.get(..file.range(error.span()).start).unwrap_or_default();
@@ -83,7 +83,7 @@ fn parse(file: &File<'_>) -> Result<Program, String> {
 }
 
 fn read_javascript(file: &File<'_>, mut program: Program) -> Result<Script, String> {
-    // Most files of packages need no scopes, and they are most of a build.
+    // Scope resolution is slow, and most files in a build are from packages, which need it only for `NODE_ENV`.
     if !file.source.settings.is_in_package || file.source.text.contains("NODE_ENV") {
         program.mutate(resolver(file.unresolved, file.top_level, false));
     }
@@ -135,7 +135,7 @@ fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, S
         script.imports.retain(|import| import.kind != ImportKind::Require);
     }
 
-    // Names can collide only if swc has added some, or has moved code. Other files keep all their names.
+    // Identifiers can collide only if swc has added identifiers or moved code. Otherwise skip the renaming.
     if features.has_scopes || features.has_decorators || features.has_accessors || settings.assigns_fields {
         program.mutate(inject_helpers(file.unresolved));
         names::separate(file, &mut program);

@@ -1,5 +1,5 @@
-//! Makes swc's result that of `tsc`, where they differ: one pass before swc's own, and one after them. The first pass
-//! refuses what can't be corrected.
+//! Makes swc's output behave like `tsc`'s, with one pass before swc's transforms and one after. The first pass rejects
+//! code that can't be corrected.
 
 use swc_common::{DUMMY_SP, Span, util::take::Take};
 use swc_ecma_ast::*;
@@ -7,7 +7,7 @@ use swc_ecma_visit::{VisitMut, VisitMutWith};
 
 use crate::{compile::File, decorators, enums, fields, imports::declared_names, names, protocol::Settings};
 
-/// What a file uses of TypeScript.
+/// The TypeScript features that a file uses.
 #[derive(Default)]
 pub(crate) struct Features {
     pub(crate) has_decorators: bool,
@@ -16,7 +16,7 @@ pub(crate) struct Features {
     pub(crate) has_scopes: bool,
     pub(crate) has_import_assignment: bool,
     pub(crate) has_export_assignment: bool,
-    /// The members of enums whose values may be constants of other files.
+    /// Spans of the enum members whose initializers may refer to constants in other files.
     referring_members: Vec<Span>,
     /// The classes that a legacy decorator may replace.
     replaceable_classes: Vec<Span>,
@@ -42,7 +42,7 @@ pub(crate) fn finish(settings: &Settings, features: &Features, program: &mut Pro
     program.visit_mut_with(&mut After { settings, features });
 }
 
-/// A place in the source, and the message for it.
+/// A compile error: the offending span and the message.
 pub(crate) type Refusal = (Span, &'static str);
 
 struct Before<'a> {
@@ -101,7 +101,8 @@ impl VisitMut for Before<'_> {
         class.visit_mut_children_with(self);
     }
 
-    /// All cases share one scope, but swc sees a name only from its case on. So a temporary first case declares all.
+    /// All cases of a `switch` share one scope, but swc resolves a name only from its declaring case onwards. So this
+    /// inserts a temporary first case that declares all the names.
     fn visit_mut_switch_stmt(&mut self, switch: &mut SwitchStmt) {
         switch.visit_mut_children_with(self);
         let declarations = switch.cases.iter().flat_map(|case| &case.cons).filter_map(Stmt::as_decl);
@@ -175,7 +176,8 @@ impl VisitMut for After<'_> {
         names::rename_namespace_object(call);
     }
 
-    /// Removes the temporary case of a `switch`. Without a block around it, swc would rename what shadows a name.
+    /// Removes the temporary first case of a `switch`, and wraps the `switch` in a block. Without the block, swc would
+    /// rename declarations that shadow an outer name.
     fn visit_mut_stmt(&mut self, statement: &mut Stmt) {
         statement.visit_mut_children_with(self);
         if let Stmt::Switch(switch) = statement {

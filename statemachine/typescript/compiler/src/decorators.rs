@@ -1,6 +1,6 @@
-//! Corrects swc's decorators, and refuses those for which its code acts differently from that of `tsc`.
+//! Corrects swc's decorator transform, and rejects decorators that would behave differently than with `tsc`.
 //!
-//! *Legacy* decorators are those of `experimentalDecorators`. The others are *standard* ones.
+//! *Legacy* decorators are enabled by `experimentalDecorators`. All other decorators are *standard*.
 
 use swc_common::{DUMMY_SP, util::take::Take};
 use swc_ecma_ast::*;
@@ -8,7 +8,7 @@ use swc_ecma_utils::ExprFactory;
 
 use crate::{corrections::Refusal, protocol::Settings};
 
-/// Returns why a file with these settings can't have decorators.
+/// Returns an error message if `settings` don't allow decorators.
 pub(crate) fn check_settings(settings: &Settings) -> Option<&'static str> {
     match settings.has_legacy_decorators {
         true if settings.wants_metadata => Some(
@@ -60,7 +60,8 @@ pub(crate) fn separate_default_export(module: &mut Module) -> Option<()> {
 }
 
 /// Turns `class A {…}` into `let A, {} = A = class { static { A = this } … }`. So if a legacy decorator replaces the
-/// class, `A` means the replacement within the class too. The empty pattern keeps this one declaration, for `export`.
+/// class, `A` refers to the replacement inside the class too. The empty pattern keeps the result a single declaration,
+/// which `export` requires.
 pub(crate) fn declare_as_variable(ClassDecl { ident, mut class, .. }: ClassDecl) -> Decl {
     let assign = |value: Expr| value.make_assign_to(op!("="), ident.clone().into());
     let span = class.span;
@@ -77,7 +78,7 @@ pub(crate) fn declare_as_variable(ClassDecl { ident, mut class, .. }: ClassDecl)
     VarDecl { span, kind: VarDeclKind::Let, decls: decls.into(), ..VarDecl::default() }.into()
 }
 
-/// Sorts the statements that apply legacy decorators to the members of a class: `tsc` does static members last.
+/// Sorts the statements that apply legacy decorators to class members, because `tsc` decorates static members last.
 pub(crate) fn sort_applications<T>(items: &mut [T], as_statement: fn(&T) -> Option<&Stmt>) {
     let is_static = |item: &T| {
         let call = Expr::as_call(&as_statement(item)?.as_expr()?.expr)?;
@@ -87,7 +88,7 @@ pub(crate) fn sort_applications<T>(items: &mut [T], as_statement: fn(&T) -> Opti
     items.split_mut(|item| is_static(item).is_none()).for_each(|of_class| of_class.sort_by_key(is_static));
 }
 
-/// Passes the superclass to the helper for standard decorators. swc leaves it out if only members have decorators.
+/// Passes the superclass to swc's helper for standard decorators. swc omits it if only members are decorated.
 pub(crate) fn inherit_metadata(call: &mut CallExpr) {
     const SUPERCLASS: usize = 5;
     if call.args.len() <= SUPERCLASS

@@ -1,13 +1,14 @@
 //! Enums whose members take their values from other files.
 //!
-//! `tsc` knows these values, while swc sees one file. So the compiled enum decides when it runs what `tsc` decides
-//! before: the value of the next member, and whether a value is a number, which maps back to its name.
+//! `tsc` knows these values, but swc sees only one file. So the compiled enum decides two things at run time that `tsc`
+//! decides at compile time: the next member's value, and whether a value is a number, which gets a reverse mapping.
 
 use swc_common::{DUMMY_SP, Span, util::take::Take};
 use swc_ecma_ast::*;
 use swc_ecma_utils::ExprFactory;
 
-/// Writes out the values of the members that count on from a name. Returns the members whose values have names.
+/// Makes auto-incremented values explicit after an initializer that contains an identifier: `A = X, B` becomes
+/// `A = X, B = X + 1`. Returns the spans of the members with such initializers.
 pub(crate) fn prepare(declaration: &mut TsEnumDecl) -> Vec<Span> {
     let (mut referring, mut base) = (Vec::new(), None::<(Box<Expr>, f64)>);
     for member in &mut declaration.members {
@@ -22,7 +23,7 @@ pub(crate) fn prepare(declaration: &mut TsEnumDecl) -> Vec<Span> {
     referring
 }
 
-/// Returns the number of names in an expression. None if it can't be a constant of TypeScript.
+/// Counts the identifiers in `value`. Returns `None` if `value` can't be a TypeScript constant expression.
 pub(crate) fn count_names(value: &Expr) -> Option<usize> {
     match value {
         Expr::Lit(_) => Some(0),

@@ -1,6 +1,7 @@
-//! Fields of classes without `useDefineForClassFields`: a field is an assignment, and one without a value is only a type.
+//! Lowers class fields when `useDefineForClassFields` is off: a field becomes an assignment, and a field without an
+//! initializer is only a type declaration.
 //!
-//! swc has this pass only among its passes for old browsers, which are many more crates.
+//! swc has this transform only among its passes for old browsers, which would pull in many more crates.
 
 use swc_common::Span;
 use swc_ecma_ast::*;
@@ -8,7 +9,7 @@ use swc_ecma_utils::{ExprFactory, constructor::inject_after_super, default_const
 
 use crate::{corrections::Refusal, enums::count_names};
 
-/// Refuses a member that [`assign`] would evaluate at another time than `tsc`.
+/// Rejects a class member that [`assign`] would evaluate at a different time than `tsc` does.
 pub(crate) fn check(member: &ClassMember, variables: &[Id]) -> Option<Refusal> {
     let may_change =
         |name: &Expr| !is_constant(name) || name.as_ident().is_some_and(|name| variables.contains(&name.to_id()));
@@ -23,7 +24,7 @@ pub(crate) fn check(member: &ClassMember, variables: &[Id]) -> Option<Refusal> {
     ))
 }
 
-/// Whether a computed name is a constant, or `Symbol.for` of one.
+/// Whether a computed property name is a constant expression, or a call such as `Symbol.for(CONSTANT)`.
 fn is_constant(name: &Expr) -> bool {
     let Expr::Call(CallExpr { callee: Callee::Expr(callee), args, .. }) = name.unwrap_parens() else {
         return count_names(name).is_some();
@@ -32,8 +33,8 @@ fn is_constant(name: &Expr) -> bool {
         && args.iter().all(|one| is_constant(&one.expr))
 }
 
-/// Replaces the fields of a class by assignments in its constructor, or in static blocks. If the constructor has
-/// parameter properties, swc has moved the values behind those already.
+/// Replaces the fields of `class` with assignments in its constructor or in static blocks. If the constructor has
+/// parameter properties, swc has already moved the field initializers after them.
 pub(crate) fn assign(class: &mut Class) {
     let mut assignments = Vec::new();
     class.body.retain_mut(|member| match member {
@@ -54,7 +55,7 @@ pub(crate) fn assign(class: &mut Class) {
             *member = StaticBlock { span, body }.into();
             true
         }
-        // A private field stays declared. Its value moves, so that all values keep their order.
+        // A private field stays declared, but its initializer moves too, to preserve the evaluation order.
         ClassMember::PrivateProp(PrivateProp { span, key, value, is_static: false, .. }) => {
             assignments.extend(value.take().map(|value| assign_to_this(*span, key.clone().into(), *value).into()));
             true
@@ -71,7 +72,7 @@ pub(crate) fn assign(class: &mut Class) {
     inject_after_super(constructor, assignments);
 }
 
-/// Splits `[variable = key]`, which other passes write, into `[variable]` and the assignment.
+/// Splits the computed key `[variable = key]`, which other passes generate, into `[variable]` and the assignment.
 fn split_key(mut key: MemberProp) -> (MemberProp, Option<Expr>) {
     let assignment = key.as_mut_computed().and_then(|key| {
         let variable = key.expr.as_assign()?.left.as_ident()?.id.clone();

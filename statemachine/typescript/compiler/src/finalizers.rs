@@ -1,7 +1,7 @@
-//! Finds the code that JavaScript runs after an `await` however that ends, and that a stopped workflow skips.
+//! Finds clean-up code around an `await`, such as a `finally` block, which doesn't run if a workflow is stopped there.
 //!
 //! For example, `try { await send() } finally { unlock() }` never unlocks if its run is cancelled before `send`. The
-//! comment `// harmless` beside the `finally` says that the author knows.
+//! author can mark the code as intended with the comment `// harmless` next to the `finally`.
 
 use swc_common::{Span, Spanned};
 use swc_ecma_ast::*;
@@ -9,7 +9,8 @@ use swc_ecma_visit::{Visit, VisitWith};
 
 use crate::{compile::File, imports::property_of, protocol::Finalizer};
 
-/// Returns the `finally` blocks, calls of `.finally()` and `using` declarations around waits, unless they are marked.
+/// Returns all `.finally()` calls, and the `finally` blocks and `using` declarations that span an `await`. Skips code
+/// that is marked `// harmless`.
 pub(crate) fn find(file: &File<'_>, program: &Program) -> Vec<Finalizer> {
     let mut finder = Finder { file, found: Vec::new(), waits: 0, is_async: false };
     program.visit_with(&mut finder);
@@ -20,7 +21,7 @@ pub(crate) fn find(file: &File<'_>, program: &Program) -> Vec<Finalizer> {
 struct Finder<'a> {
     file: &'a File<'a>,
     found: Vec<Finalizer>,
-    /// How many places at which the current function waits were visited so far.
+    /// Number of suspension points (`await`, `for await`, async `yield`) visited so far in the current function.
     waits: usize,
     is_async: bool,
 }
@@ -54,7 +55,7 @@ impl Finder<'_> {
         }
     }
 
-    /// Visits a function, whose waits don't count for the code around it.
+    /// Visits a nested function, whose suspension points don't count for the enclosing function.
     fn visit_apart(&mut self, is_async: bool, function: &impl VisitWith<Self>) {
         let outer = (self.waits, std::mem::replace(&mut self.is_async, is_async));
         function.visit_children_with(self);

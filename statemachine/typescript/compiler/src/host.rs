@@ -1,4 +1,4 @@
-//! The program's functions, and the file system that the resolver gets through them.
+//! Imports from the wasm host (`replicator module build`), and the resolver's file system on top of them.
 
 use std::{
     io,
@@ -9,29 +9,31 @@ use oxc_resolver::{FileMetadata, FileSystem, ResolveError};
 
 use crate::protocol::FileRequest;
 
-// The program has one buffer, which holds the latest message in either direction.
+// The host has a single buffer, which holds the latest message in either direction.
 #[link(wasm_import_module = "host")]
 unsafe extern "C" {
     fn read_buffer(target: *mut u8);
     fn write_buffer(source: *const u8, length: usize);
-    /// Replaces a [`FileRequest`] and a path in the buffer by the answer. Returns its length, or -1 after an error.
+    /// Handles the [`FileRequest`] and path in the host's buffer, and overwrites them with the response. Returns the
+    /// response's length, or -1 on error.
     safe fn ask_file() -> isize;
 }
 
 pub(crate) fn send(message: &[u8]) {
-    // SAFETY: the program only reads these bytes.
+    // SAFETY: the host only reads these bytes.
     unsafe { write_buffer(message.as_ptr(), message.len()) }
 }
 
-/// Returns the program's message, whose length it has just given.
+/// Copies the message out of the host's buffer. `length` must be the length that the host has just reported.
 pub(crate) fn receive(length: usize) -> Vec<u8> {
     let mut message = vec![0; length];
-    // SAFETY: the program writes `length` bytes.
+    // SAFETY: the host writes `length` bytes.
     unsafe { read_buffer(message.as_mut_ptr()) };
     message
 }
 
-/// Replaces `#` and `?` in a path by noncharacters. The resolver would take a folder `C#` for the start of a fragment.
+/// Replaces `#` and `?` in `path` with Unicode noncharacters. Otherwise the resolver would parse the `#` in a directory
+/// such as `C#` as the start of a URL fragment.
 pub(crate) fn escape(path: &str) -> String {
     path.replace('#', "\u{fdd0}").replace('?', "\u{fdd1}")
 }
@@ -51,7 +53,7 @@ fn ask_kind(path: &Path, follows_links: bool) -> io::Result<FileMetadata> {
     Ok(FileMetadata::new(kind == "file", kind == "folder", kind == "link"))
 }
 
-/// The author's files, by escaped paths. The program converts their texts to UTF-8.
+/// The host's file system, addressed by paths from [`escape`]. The host converts file contents to UTF-8.
 pub(crate) struct Files;
 
 impl FileSystem for Files {

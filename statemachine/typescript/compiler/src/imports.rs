@@ -1,4 +1,4 @@
-//! Finds what the bundler must know about a script without types: its imports, its exports and its SQL statements.
+//! Scans a script, after its types are stripped, for the imports, exports and SQL statements that the bundler needs.
 
 use swc_common::{Span, Spanned};
 use swc_ecma_ast::*;
@@ -14,13 +14,14 @@ use crate::{
 struct Scanner<'a> {
     file: &'a File<'a>,
     script: Script,
-    /// The name of each `import * as name`, and its index in the imports.
+    /// The local name of each `import * as name`, and its index in `script.imports`.
     namespaces: Vec<(Id, usize)>,
     statements: Option<Statements<'a>>,
     error: Option<String>,
 }
 
-/// Returns the script's facts, with the code of a file in JavaScript. Replaces the specifiers that the source lists.
+/// Collects the imports, exports and SQL statements of `program`, and rewrites the import specifiers listed in
+/// `Source::specifiers`. The result's `code` is the source text, which the caller replaces for TypeScript.
 pub(crate) fn scan(file: &File<'_>, program: &mut Program) -> Result<Script, String> {
     let script = Script { code: file.source.text.clone(), ..Script::default() };
     let statements = (!file.source.settings.is_in_package).then(|| Statements::new(file, program));
@@ -141,7 +142,7 @@ impl Scanner<'_> {
             (Expr::MetaProp(meta), Some("url" | "dirname" | "filename")) if meta.kind == MetaPropKind::ImportMeta => {
                 self.script.location_line.get_or_insert(self.file.line(member.span.lo));
             }
-            // Packages expect a bundler to replace `process.env.NODE_ENV`. The text keeps its length and its lines.
+            // Packages expect a bundler to replace `process.env.NODE_ENV`. Preserve byte offsets and line numbers.
             (Expr::Member(inner), Some("NODE_ENV"))
                 if property_of(inner) == Some("env")
                     && inner.obj.as_ident().is_some_and(|name| name.sym == "process" && self.file.is_global(name)) =>

@@ -1,9 +1,10 @@
 //! Compiles TypeScript with swc, and finds imported files with `oxc_resolver`, for `replicator module build`.
 //!
-//! The program contains this crate as a prebuilt wasm module. As native crates, swc would add minutes to its first
-//! build, and `oxc_resolver` would turn on `preserve_order` of `serde_json`, which changes the order of all its JSON.
+//! The `replicator` binary embeds this crate as a prebuilt wasm module. Linked natively, swc would add minutes to a
+//! clean build, and `oxc_resolver` would enable `serde_json`'s `preserve_order`, which changes the key order of all
+//! JSON.
 //!
-//! The program calls [`answer`] for each [`Request`]. The module sees files only through the program ([`host`]).
+//! The host calls [`answer`] for each [`Request`]. The module accesses files only through the host (see [`host`]).
 
 mod compile;
 mod corrections;
@@ -30,7 +31,8 @@ thread_local! {
     static RESOLVERS: RefCell<Resolvers> = RefCell::new(Resolvers::new(None));
 }
 
-/// Receives a request of `length` bytes, and sends its answer. A panic sends its message, and then traps.
+/// Handles the request of `length` bytes in the host's buffer, and writes the response there. On a panic, writes the
+/// panic message instead, and traps.
 #[unsafe(no_mangle)]
 extern "C" fn answer(length: usize) {
     panic::set_hook(Box::new(|info| host::send(info.to_string().as_bytes())));

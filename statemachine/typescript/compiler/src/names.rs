@@ -1,4 +1,4 @@
-//! Renames variables where the author's names and those that swc has added would collide.
+//! Renames variables so that the author's identifiers don't collide with identifiers that swc has generated.
 
 use swc_ecma_ast::*;
 use swc_ecma_transforms_base::hygiene::{Config, hygiene_with_config};
@@ -13,8 +13,8 @@ pub(crate) fn separate(file: &File<'_>, program: &mut Program) {
     program.visit_mut_with(&mut BlockFunctions { file, in_scope: Vec::new() });
 }
 
-/// Renames the parameter of the function that swc makes of a namespace. A class with the namespace's name keeps that
-/// name, and would hide the parameter, through which its methods reach the namespace's other exports.
+/// Renames the parameter of the function that swc generates for a namespace. Otherwise a class with the namespace's
+/// name would shadow the parameter, through which the class's methods access the namespace's other exports.
 pub(crate) fn rename_namespace_object(call: &mut CallExpr) -> Option<()> {
     let function = &mut call.callee.as_mut_expr()?.unwrap_parens_mut().as_mut_fn_expr()?.function;
     let old = function.params.first().filter(|_| function.span.is_dummy())?.pat.as_ident()?.to_id();
@@ -23,8 +23,8 @@ pub(crate) fn rename_namespace_object(call: &mut CallExpr) -> Option<()> {
     Some(())
 }
 
-/// Gives the functions in blocks their names back. swc renames them as if they were visible outside of their blocks,
-/// which they aren't in strict mode, and that changes their `name`.
+/// Restores the original names of block-scoped functions. swc renames these functions as if they were hoisted out of
+/// their blocks, which strict mode doesn't do, and renaming changes their `name` property.
 struct BlockFunctions<'a> {
     file: &'a File<'a>,
     in_scope: Vec<Ident>,

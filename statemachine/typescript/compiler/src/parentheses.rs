@@ -1,7 +1,7 @@
-//! Adds the parentheses that swc's transformations need, and keeps all of the author's.
+//! Adds the parentheses that swc's transforms need, and preserves all parentheses in the source.
 //!
-//! swc's `fixer` removes each pair, and adds those that it thinks necessary. It misses some, and so prints
-//! `ms / -(60 * 1000)` as `ms / -60 * 1000`. So the author's pairs are disguised as calls while `fixer` runs.
+//! swc's `fixer` strips all parentheses and adds back the necessary pairs, but misses some: it prints
+//! `ms / -(60 * 1000)` as `ms / -60 * 1000`. So the source's parentheses are disguised as calls while `fixer` runs.
 
 use swc_common::util::take::Take as _;
 use swc_ecma_ast::*;

@@ -1,4 +1,4 @@
-//! Prints JavaScript, with the lines of the source that its parts stem from.
+//! Emits JavaScript, with a map from byte offsets to source lines.
 
 use swc_common::{LineCol, SourceMap, sync::Lrc};
 use swc_ecma_ast::Program;
@@ -6,7 +6,7 @@ use swc_ecma_codegen::{Config, Emitter, text_writer::JsWriter};
 
 use crate::compile::File;
 
-/// Returns `code` and `lines` of a `Script`. The helpers of swc come first, and have the line 0.
+/// Returns the `code` and `lines` fields of a `Script`. swc's helper functions come first, and map to line 0.
 pub(crate) fn print(file: &File<'_>, program: &Program) -> (String, Vec<(usize, usize)>) {
     let (cm, mut code, mut mappings) = (Lrc::<SourceMap>::default(), Vec::new(), Vec::new());
     let mut wr = JsWriter::new(cm.clone(), "\n", &mut code, Some(&mut mappings));
@@ -14,7 +14,7 @@ pub(crate) fn print(file: &File<'_>, program: &Program) -> (String, Vec<(usize, 
     Emitter { cfg: Config::default(), cm, comments: None, wr }.emit_program(program).expect("it writes to memory");
     let code = String::from_utf8(code).expect("swc writes strings");
 
-    // The mappings are in the order of the code, and count columns in UTF-16.
+    // The mappings are in output order, and their columns count UTF-16 code units.
     let (mut lines, mut characters, mut place) = (vec![(0, 0)], code.char_indices(), (0, 0));
     for (position, LineCol { line, col }) in mappings.into_iter().filter(|(position, _)| !position.is_dummy()) {
         while place < (line, col)

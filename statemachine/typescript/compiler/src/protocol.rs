@@ -1,19 +1,19 @@
-//! What the program asks the compiler, and its answers. Both sides include this file, and exchange JSON.
+//! The JSON protocol between the host (`replicator module build`) and the compiler. Both sides include this file.
 
 use std::{collections::BTreeMap, ops::Range, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// Each answer is a `Result`, whose error is a message for the author.
+/// A request from the host to the compiler. Each response is a `Result`, whose error is a message for the author.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Begins a build with an empty cache, since files may have changed. A page has no main file.
+    /// Starts a build and clears the cache, since files may have changed. `main` is `None` when building a web page.
     Begin { main: Option<PathBuf> },
-    /// Answered by a [`Resolved`].
+    /// Resolves an import. The response is a [`Resolved`].
     Resolve { importer: PathBuf, specifier: String, is_required: bool },
-    /// Answered by a file's [`Settings`].
+    /// The response is the file's [`Settings`].
     Settings(PathBuf),
-    /// Answered by a [`Script`]. An error begins with `LINE:`.
+    /// The response is a [`Script`], or an error that begins with `LINE:`.
     Compile(Source),
 }
 
@@ -21,33 +21,33 @@ pub(crate) enum Request {
 pub(crate) enum Resolved {
     /// The file's real path.
     File(PathBuf),
-    /// A package says that browsers get an empty module.
+    /// The package's `browser` field maps the import to an empty module.
     Empty,
     Missing,
-    /// The import fits an alias of tsconfig.json, which leads to no file.
+    /// The import matches a `paths` alias in tsconfig.json, but the alias resolves to no file.
     MissingAlias,
 }
 
-/// What a file's name, its package.json and its tsconfig.json say about it.
+/// Compiler settings for a file, derived from its path, its package.json and its tsconfig.json.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent options")]
 pub(crate) struct Settings {
     pub(crate) is_typescript: bool,
     /// Whether the file is in `node_modules`.
     pub(crate) is_in_package: bool,
-    /// Whether the extension demands CommonJS or an ES module. None if the content decides.
+    /// True if the file extension requires CommonJS, false if it requires an ES module, `None` if the content decides.
     pub(crate) is_common_js: Option<bool>,
     /// Whether the default import of CommonJS is always `module.exports`, as in Node.js, in spite of `__esModule`.
     pub(crate) imports_like_node: bool,
-    /// `"sideEffects": false`
+    /// Whether package.json has `"sideEffects": false`.
     pub(crate) is_pure: bool,
     /// The opposite of `useDefineForClassFields`.
     pub(crate) assigns_fields: bool,
-    /// `verbatimModuleSyntax`
+    /// tsconfig.json's `verbatimModuleSyntax`.
     pub(crate) keeps_imports: bool,
-    /// `experimentalDecorators`
+    /// tsconfig.json's `experimentalDecorators`.
     pub(crate) has_legacy_decorators: bool,
-    /// `emitDecoratorMetadata`
+    /// tsconfig.json's `emitDecoratorMetadata`.
     pub(crate) wants_metadata: bool,
     /// The tsconfig.json, and the files that it extends.
     pub(crate) config_files: Vec<PathBuf>,
@@ -57,7 +57,7 @@ pub(crate) struct Settings {
 pub(crate) struct Source {
     pub(crate) text: String,
     pub(crate) settings: Settings,
-    /// Replacements for the specifiers of TypeScript's imports.
+    /// Import specifiers to rewrite in a TypeScript file, from old to new.
     pub(crate) specifiers: BTreeMap<String, String>,
 }
 
@@ -65,7 +65,8 @@ pub(crate) struct Source {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Script {
     pub(crate) code: String,
-    /// From which byte of `code` on it stems from which line of the source. Empty if `code` has kept its lines.
+    /// Source map: `(byte offset in code, source line)` pairs, ascending. Empty if `code` has the source's line
+    /// numbers.
     pub(crate) lines: Vec<(usize, usize)>,
     pub(crate) is_common_js: bool,
     /// Whether the file is JavaScript that has nothing but `export … from`.
@@ -73,23 +74,23 @@ pub(crate) struct Script {
     pub(crate) imports: Vec<Import>,
     /// The names that an ES module exports, without those of `export *`.
     pub(crate) exports: Vec<String>,
-    /// The line of a use of `import.meta` that asks for the place of the file.
+    /// Line of the first use of `import.meta.url`, `.dirname` or `.filename`.
     pub(crate) location_line: Option<usize>,
-    /// The name and the line of each call of a global that only workflows have. Empty for files of packages.
+    /// Name and line of each call to `fetch` or `setTimeout`, which only workflows may use. Empty in `node_modules`.
     pub(crate) waiting_calls: Vec<(String, usize)>,
-    /// Empty for files of packages.
+    /// The file's static SQL statements. Empty in `node_modules`.
     pub(crate) statements: Vec<Statement>,
-    /// Empty for files of packages.
+    /// Clean-up code that a stopped workflow would skip. Empty in `node_modules`.
     pub(crate) finalizers: Vec<Finalizer>,
 }
 
-/// Code that a stopped workflow would skip, and that the author hasn't marked as harmless.
+/// Clean-up code that a stopped workflow would skip, and that the author hasn't marked with `// harmless`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Finalizer {
     pub(crate) line: usize,
     /// `finally` or `using`.
     pub(crate) keyword: String,
-    /// The source of a function that does the same.
+    /// Source text of a function that performs the same clean-up.
     pub(crate) action: String,
 }
 
@@ -98,12 +99,12 @@ pub(crate) struct Finalizer {
 pub(crate) struct Import {
     pub(crate) specifier: String,
     pub(crate) line: usize,
-    /// The bytes of the declaration or the call in the source.
+    /// Byte range of the import declaration or call in the source.
     pub(crate) range: Range<usize>,
     pub(crate) kind: ImportKind,
     /// The names that the script takes from the module.
     pub(crate) names: Vec<String>,
-    /// Whether the script gets all of the module's exports.
+    /// Whether all of the module's exports are accessible, as with `import * as name`.
     pub(crate) is_whole: bool,
 }
 
@@ -120,7 +121,7 @@ pub(crate) enum ImportKind {
     Require,
 }
 
-/// An SQL statement that is complete in the source. Its parameters are `?`.
+/// An SQL statement whose full text is known at build time, with a `?` for each parameter.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Statement {
     pub(crate) sql: String,
@@ -128,7 +129,7 @@ pub(crate) struct Statement {
     pub(crate) rows: RowUse,
 }
 
-/// The same as `RowUse` of the crate `service`.
+/// How a statement's result rows are read. Mirrors `RowUse` in the crate `service`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RowUse {
@@ -138,11 +139,11 @@ pub(crate) enum RowUse {
     Fields(Vec<(String, bool)>),
 }
 
-/// What the compiler asks the program about a path. The answer is text, and is missing after an error.
+/// A file system request from the compiler to the host. The response is a string, or absent on error.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum FileRequest {
     Read,
-    /// Answered by `file` or `folder`, or by `link` unless links are followed.
+    /// The response is `file` or `folder`. It can be `link` if `follows_links` is false.
     Kind {
         follows_links: bool,
     },

@@ -1,4 +1,4 @@
-//! Finds the file that an import means, as bundlers for browsers do, and the settings that apply to a file.
+//! Resolves imports to files, as bundlers for browsers do, and determines each file's compiler settings.
 
 use std::{
     path::{Path, PathBuf},
@@ -15,11 +15,12 @@ use crate::{
     protocol::{Resolved, Settings},
 };
 
-/// Resolvers with one cache.
+/// Module resolvers for the different kinds of lookup.
 pub(crate) struct Resolvers {
-    /// By whether the importer requires, and by whether TypeScript wins over JavaScript of the same name.
+    /// Indexed by `[is_required][prefers_typescript]`: whether the import is a `require`, and whether `a.ts` takes
+    /// precedence over `a.js`.
     by_use: [[ResolverGeneric<Files>; 2]; 2],
-    /// Replaces no file by another one.
+    /// Resolves without extension aliases or `browser` replacements.
     exact: ResolverGeneric<Files>,
     /// Finds only a tsconfig.json that lists the file, while `exact` falls back to the nearest one.
     strict: ResolverGeneric<Files>,
@@ -66,13 +67,14 @@ impl Resolvers {
         Self { by_use: [both(false), both(true)], exact, strict, main }
     }
 
-    /// Returns the tsconfig.json for an escaped path. As in `tsc`, that of the main file holds for all that it imports,
-    /// except for tests and other projects, which are compiled by themselves.
+    /// Returns the tsconfig.json that applies to the escaped path `file`. As in `tsc`, the main file's config applies
+    /// to everything that the main file imports, except for tests and other projects, which have their own config.
     fn config(&self, file: &Path) -> Result<Option<Arc<TsConfig>>, ResolveError> {
         let Some(main) = self.main.as_ref().filter(|_| !is_in_package(file)) else {
             return self.exact.find_tsconfig(file);
         };
-        // A listed file beside the main file may import it.
+        // A config that doesn't list the main file still applies if it, or a file that it lists, is in the same
+        // directory, because a listed file may import the main file.
         let is_beside = |config: &Arc<TsConfig>| {
             config.files.iter().flatten().chain([&config.path]).any(|one| one.parent() == main.parent())
         };
@@ -93,12 +95,12 @@ impl Resolvers {
         let [for_packages, for_authors] = &self.by_use[usize::from(is_required)];
         let path = PathBuf::from(escape(&importer.to_string_lossy()));
         let (folder, config) = (path.parent().unwrap_or(&path), self.config(&path).map_err(|error| describe(&error))?);
-        // So a bundler's suffix, such as `?raw`, leads to no file, instead of being ignored.
+        // Escaping makes a bundler suffix such as `?raw` fail to resolve, instead of being ignored.
         let specifier = &if specifier.starts_with('#') { specifier.to_owned() } else { escape(specifier) };
         let find = |resolver: &ResolverGeneric<Files>| {
             resolver.resolve_with_context(folder, specifier, config.as_deref(), &mut ResolveContext::default())
         };
-        // Beside the author's TypeScript, JavaScript is an old result. In a package, it is what Node.js runs.
+        // In the author's code, `a.js` next to `a.ts` is stale build output. In a package, Node.js would run `a.js`.
         let own = (!is_in_package(importer)).then(|| find(for_authors));
         let own = own.filter(|found| !found.as_ref().is_ok_and(|found| is_in_package(found.path())));
         match own.unwrap_or_else(|| find(for_packages)) {
@@ -143,7 +145,7 @@ impl Resolvers {
         })
     }
 
-    /// Whether the target is ES2022 or later. Its default is ES5 before TypeScript 6, unless `module` names Node.js.
+    /// Whether `target` is ES2022 or later. Before TypeScript 6, it defaults to ES5 unless `module` starts with `node`.
     fn target_has_fields(&self, config: &TsConfig) -> bool {
         if let Some(target) = &config.compiler_options.target {
             return target.get(2..).and_then(|year| year.parse::<u32>().ok()).is_none_or(|year| year >= 2022);
@@ -162,7 +164,8 @@ fn is_alias(config: &TsConfig, specifier: &str) -> bool {
     config.compiler_options.paths.iter().any(|paths| paths.keys().any(fits))
 }
 
-/// Fails if options are unknown, as an extended file can't be loaded. A missing reference changes no option.
+/// Fails if a file in `extends` can't be loaded, because the options are then unknown. Ignores missing project
+/// references, which don't affect options.
 fn check_extends(config: &TsConfig) -> Result<(), String> {
     let is_reference = |error: &ResolveError| {
         let (ResolveError::TsconfigNotFound(path) | ResolveError::TsconfigLoadFailed { path, .. }) = error else {

@@ -1,8 +1,8 @@
-//! Finds the SQL statements that are complete in the source, and the fields into which their rows are read. The build
-//! prepares each statement, and compares the fields with its columns.
+//! Finds the SQL statements whose full text is known at build time, and the fields that their rows are read into. The
+//! build prepares each statement, and checks the fields against its columns.
 //!
-//! This knows a type that is written in the call, or in a top-level constant of the same file. Other statements and
-//! types are checked when they run.
+//! A row type is recognised only if it is written in the call, or in a top-level constant of the same file. Other
+//! statements and types are checked at run time.
 
 use swc_common::Spanned;
 use swc_ecma_ast::*;
@@ -32,7 +32,8 @@ impl<'a> Statements<'a> {
         Self { file, constants: constants.collect() }
     }
 
-    /// Reads a call such as `` sql`…`.all(Type) ``. A template that isn't executed at once may be only a fragment.
+    /// Extracts the statement from a call such as `` sql`…`.all(Type) ``. Templates that aren't executed immediately
+    /// are skipped, because they may be SQL fragments.
     pub(crate) fn read(&self, call: &CallExpr) -> Option<Statement> {
         let callee = call.callee.as_expr()?.as_member()?;
         let TaggedTpl { tag, tpl, .. } = callee.obj.unwrap_parens().as_tagged_tpl()?;
@@ -55,13 +56,13 @@ impl<'a> Statements<'a> {
         Some(Statement { sql: parts.join("?"), line: self.file.line(tpl.span.lo), rows })
     }
 
-    /// Whether a parameter looks like a fragment.
+    /// Whether an interpolated value may be a nested SQL fragment, judging by its source text.
     fn mentions_sql(&self, value: &Expr) -> bool {
         self.file.source.text.get(self.file.range(value.span())).is_none_or(|text| text.contains("sql"))
     }
 }
 
-/// Reads `{…}`, `t.object({…})` or `t.object("Name", {…})`.
+/// Extracts the fields from a row type of the form `{…}`, `t.object({…})` or `t.object("Name", {…})`.
 fn fields(kind: &Expr) -> Option<Fields> {
     let object = match kind {
         Expr::Call(call) => {
@@ -79,7 +80,7 @@ fn fields(kind: &Expr) -> Option<Fields> {
     object.props.iter().map(field).collect()
 }
 
-/// Whether a type begins with `t`, and has nothing that could make it optional.
+/// Whether a type expression starts with `t` and has no `.optional` or `.union`, so that it is certainly required.
 fn is_required(kind: &Expr) -> bool {
     match kind {
         Expr::Call(call) => call.callee.as_expr().is_some_and(|callee| is_required(callee)),

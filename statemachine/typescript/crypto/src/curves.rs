@@ -1,4 +1,4 @@
-//! Keys on elliptic curves: Ed25519, and those of ECDSA, such as P-256. ECDSA derives its nonces as RFC 6979 says.
+//! Elliptic curve keys: Ed25519, and ECDSA on P-256 and P-384. ECDSA nonces are deterministic (RFC 6979).
 
 use ed25519_dalek::pkcs8::{
     DecodePrivateKey as _, DecodePublicKey as _, EncodePrivateKey as _, EncodePublicKey as _, KeypairBytes,
@@ -15,9 +15,9 @@ struct Pair<Private, Public> {
     public: Public,
 }
 
-/// Returns None if the bytes are no key of the curve in that format.
+/// Parses a key. Returns `None` if `bytes` isn't a valid key for `curve` in `format`.
 pub(super) fn read(curve: &str, format: &str, bytes: &[u8]) -> Option<Box<dyn Key>> {
-    // The crates have the same functions, but no trait for all of them.
+    // A macro, because the curves' crates have the same functions but no common trait.
     macro_rules! read {
         ($($package:ident)::+) => {{
             use $($package)::+::{SigningKey, VerifyingKey};
@@ -48,7 +48,7 @@ impl Key for Pair<ed25519_dalek::SigningKey, ed25519_dalek::VerifyingKey> {
             "raw" => Some(self.public.to_bytes().into()),
             "spki" => Some(self.public.to_public_key_der().ok()?.into_vec()),
             "private" => Some(self.private.as_ref()?.to_bytes().into()),
-            // With the public key, it would be version 2 of PKCS #8, which browsers don't read.
+            // Omit the public key: including it would produce PKCS #8 version 2, which browsers can't import.
             "pkcs8" => {
                 let key = KeypairBytes { secret_key: self.private.as_ref()?.to_bytes(), public_key: None };
                 Some(key.to_pkcs8_der().ok()?.as_bytes().into())

@@ -1,8 +1,8 @@
-//! The hashes and signatures of the engine's `crypto.subtle`, by RustCrypto's crates.
+//! Hashes and signatures for the TypeScript engine's `crypto.subtle`, implemented with RustCrypto.
 //!
-//! For example, `read_key("P-256", "spki", der)` returns a [`Key`] that verifies tokens with ES256. No signature draws
-//! random numbers, so queries can sign too. This is a crate of its own so that RustCrypto's generic code is optimised
-//! for size, unlike the engine's.
+//! For example, `read_key("P-256", "spki", der)` returns a [`Key`] that verifies ES256 tokens. Signing needs no
+//! randomness, so queries can sign too. This is a separate crate so that RustCrypto's generic code can be optimised for
+//! size, unlike the engine's code.
 
 mod curves;
 mod rsa;
@@ -13,9 +13,9 @@ use subtle::ConstantTimeEq as _;
 
 pub use crate::rsa::read_numbers as read_rsa_numbers;
 
-/// A parsed key. A method returns None if the key can't do its job, as a public key can't sign.
+/// A parsed key. Methods return `None` for unsupported operations, such as signing with a public key.
 pub trait Key {
-    /// Returns the key or a part of it. `format` is a `Format` of `runtime/globals/crypto/native.js`.
+    /// Exports the key or one of its components. `format` is a `Format` from `runtime/globals/crypto/native.js`.
     fn write(&self, format: &str) -> Option<Vec<u8>>;
     fn sign(&self, message: &Message) -> Option<Vec<u8>>;
     fn verify(&self, message: &Message, signature: &[u8]) -> bool;
@@ -37,7 +37,7 @@ pub enum Hash {
     Sha512,
 }
 
-/// Evaluates `$body` with `$name` as the type of a [`Hash`].
+/// Evaluates `$body` with `$name` as an alias for the digest type that the [`Hash`] value `$hash` selects.
 macro_rules! with_hash {
     ($hash:expr, $name:ident => $body:expr) => {
         with_hash!($hash, $name, $body, sha1::Sha1, sha2::Sha256, sha2::Sha384, sha2::Sha512)
@@ -53,7 +53,7 @@ macro_rules! with_hash {
 }
 use with_hash;
 
-/// Returns None if the bytes are no such key. `kind` is "HMAC", "RSA" or the name of a curve.
+/// Parses a key, or returns `None` if `bytes` is invalid. `kind` is "HMAC", "RSA" or the name of a curve.
 pub fn read_key(kind: &str, format: &str, bytes: &[u8]) -> Option<Box<dyn Key>> {
     match kind {
         "HMAC" => Some(Box::new(HmacKey(bytes.into()))),

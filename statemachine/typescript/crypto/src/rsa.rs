@@ -1,4 +1,4 @@
-//! Public RSA keys, which verify signatures with the padding of PKCS #1 v1.5 or PSS, such as those of RS256 and PS256.
+//! Public RSA keys, which verify signatures with PKCS #1 v1.5 or PSS padding, as in RS256 and PS256.
 
 use rsa::{
     BoxedUint, Pkcs1v15Sign, Pss, PublicKey,
@@ -12,7 +12,7 @@ pub(super) fn read_spki(der: &[u8]) -> Option<Box<dyn Key>> {
     Some(Box::new(PublicKey::from_public_key_der(der).ok()?))
 }
 
-/// Reads the big-endian numbers of a JWK. Some issuers write them with a leading zero.
+/// Creates a public key from a JWK's big-endian `modulus` and `exponent`. Strips leading zeros, which some issuers add.
 pub fn read_numbers(modulus: &[u8], exponent: &[u8]) -> Option<Box<dyn Key>> {
     let number = |bytes: &[u8]| {
         let start = bytes.iter().position(|byte| *byte != 0)?;

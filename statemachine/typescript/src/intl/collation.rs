@@ -1,4 +1,4 @@
-//! Compares texts in the order of a language.
+//! Locale-aware string comparison, for `Intl.Collator`.
 //!
 //! Invariant: scripts get only comparisons. They get no sort keys, and SQLite gets no collation, because a later ICU4X
 //! may order some texts differently, which would corrupt an index.
@@ -20,12 +20,12 @@ use crate::{
     js::{Kind, Result, Thrown, Value},
 };
 
-/// How the order of each language differs from the common one, compressed by `intl/build.rs`.
+/// Collation tailorings (each language's differences from the root sort order), compressed by `intl/build.rs`.
 static TAILORINGS: &[&[u8]] = &include!(concat!(env!("OUT_DIR"), "/tailorings.rs"));
 
 thread_local! {
     static COLLATORS: Class<Collator> = const { Class::new() };
-    /// The tailorings that were used so far, by their positions. All together have less than a megabyte.
+    /// Cache of inflated tailorings, by index in [`TAILORINGS`]. Never evicted: all tailorings total less than 1 MB.
     static INFLATED: RefCell<BTreeMap<usize, &'static CollationData<'static>>> =
         const { RefCell::new(BTreeMap::new()) };
 }
@@ -64,7 +64,7 @@ fn compare(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(f64::from(collator.as_borrowed().compare(&arguments.text(0)?, &arguments.text(1)?) as i8).into())
 }
 
-/// Gives ICU4X its own data, but one of [`TAILORINGS`].
+/// An ICU4X data provider that serves `TAILORINGS[tailoring]`, and forwards all other requests to ICU4X's baked data.
 struct Source {
     tailoring: Option<usize>,
 }

@@ -1,4 +1,4 @@
-//! Rounds decimal numbers, and finds their plural categories. The numbers are texts, so no digit is lost.
+//! Rounds decimal numbers, and selects their plural categories. Numbers are passed as strings, so no digit is lost.
 
 use fixed_decimal::{Decimal, RoundingIncrement, SignedRoundingMode, UnsignedRoundingMode};
 use icu_plurals::{PluralCategory, PluralOperands, PluralRules, PluralRulesPreferences, PluralRulesWithRanges};

@@ -1,4 +1,4 @@
-//! Finds the texts of a locale. `intl/build.rs` compresses them, and describes their layout.
+//! Looks up localized strings. `intl/build.rs` compresses them, and documents their format.
 
 use std::{cell::RefCell, collections::VecDeque, iter};
 
@@ -11,7 +11,7 @@ use crate::{
 
 struct Locale {
     tag: &'static str,
-    /// The tag of the locale that has the remaining texts. Empty for the root.
+    /// Tag of the fallback locale. Empty for the root locale.
     parent: &'static str,
     /// False for a locale of CLDR that ICU4X lacks.
     has_texts: bool,
@@ -22,11 +22,11 @@ struct Locale {
 /// All locales, sorted by their tags.
 static LOCALES: &[Locale] = &include!(concat!(env!("OUT_DIR"), "/locales.rs"));
 
-/// How many sections stay inflated. Most have a few kilobytes.
+/// Capacity of the cache of inflated sections. Most sections take a few kilobytes.
 const INFLATED_MAX: usize = 128;
 
 thread_local! {
-    /// The lines of the sections that were inflated last, each with the address of its compressed form.
+    /// FIFO cache of inflated sections, newest first, keyed by the address of the compressed data.
     static INFLATED: RefCell<VecDeque<(*const u8, String)>> = const { RefCell::new(VecDeque::new()) };
 }
 

@@ -1,12 +1,12 @@
 //! The URL record of the URL Standard, with its parser and its setters.
 //!
-//! The standard's parser is a state machine over characters. This one cuts the text at its delimiters instead: first
-//! the fragment and the query, then the scheme and the authority. Only hosts are left to the crate `url`, whose own
+//! The standard's parser is a state machine over characters. This parser splits the input at delimiters instead: first
+//! the fragment and the query, then the scheme and the authority. Only hosts are parsed by the crate `url`, whose URL
 //! parser differs from browsers for `file:`, for extra slashes, and for paths without a host.
 
 use url::Host;
 
-// The printable ASCII characters that are percent-encoded in each part, as one bit for each.
+// The percent-encode set of each URL component, as a bitmap indexed by ASCII code. Lists only printable characters.
 const FRAGMENT: u128 = bits(b" \"<>`");
 const QUERY: u128 = bits(b" \"#<>");
 const SPECIAL_QUERY: u128 = QUERY | bits(b"'");
@@ -65,7 +65,7 @@ impl Url {
             (None, Some(base)) if text.is_empty() => url = base.clone(),
             (None, Some(base)) => url = base.join_path(text),
             (None, None) if url.is_file() || text.starts_with('/') => url.set_path(text),
-            // A last space would be lost when the query and the fragment are removed.
+            // Encode a trailing space, which would otherwise be trimmed once the query and the fragment are removed.
             (None, None) => {
                 url.path = text.strip_suffix(' ').map_or_else(|| encode(text, 0), |rest| encode(rest, 0) + "%20")
             }
@@ -102,7 +102,7 @@ impl Url {
         ]
     }
 
-    /// Acts as the setter of a property other than `href`. What is invalid in `value` is ignored.
+    /// Implements the setter of a `URL` property other than `href`. Invalid parts of `value` are ignored.
     pub(super) fn set(&mut self, property: &str, value: &str) {
         let text = remove_breaks(value);
         let unmarked = |mark| (!value.is_empty()).then(|| remove_breaks(value.strip_prefix(mark).unwrap_or(value)));
@@ -219,7 +219,7 @@ impl Url {
         self.path.truncate(self.path.rfind('/').unwrap_or(0).max(self.drive_length()));
     }
 
-    /// Returns the length of the `/C:` at the start of the path, which no relative path can leave, or 0.
+    /// Returns the length of a leading Windows drive such as `/C:`, which `..` can't remove, or 0 if the path has none.
     fn drive_length(&self) -> usize {
         if self.path.get(1..).is_some_and(|path| self.starts_with_drive(path)) { "/C:".len() } else { 0 }
     }
@@ -245,7 +245,7 @@ impl Url {
         encode(text, if is_special(&self.scheme) { SPECIAL_QUERY } else { QUERY })
     }
 
-    /// Returns a test for the characters that separate segments.
+    /// Returns a predicate for path separators: `/`, and also `\` in special schemes.
     fn slashes(&self) -> impl Fn(char) -> bool + Copy + use<> {
         let is_special = is_special(&self.scheme);
         move |c| c == '/' || (c == '\\' && is_special)
