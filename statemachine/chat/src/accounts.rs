@@ -13,17 +13,16 @@ use crate::{
     names::looks, wildcard::Pattern,
 };
 
-/// Maximum number of pattern-matching steps in one listing of accounts. They take about a millisecond, and no log entry
-/// is applied while a query runs.
+/// Maximum number of pattern-matching steps per page of an account listing, about 1 ms of work. Bounded because a
+/// running query blocks the application of log entries.
 const LISTING_STEPS_MAX: usize = 200_000;
 
 /// How long the name of a deleted account is reserved: 30 days.
 const RESERVED_US: i64 = 30 * 24 * 3_600 * 1_000_000;
-/// Maximum number of reserved names. One more frees the oldest.
+/// Maximum number of reserved names. At the limit, the oldest reservation is evicted.
 const RESERVED_MAX: usize = 10_000;
 
-/// Identifies an account for ever. If the name of a deleted account is registered again, the new account gets another
-/// id.
+/// An account's permanent id. Ids are never reused, even if a deleted account's name is registered again.
 pub(crate) type AccountId = u64;
 
 /// An account's id and name, as stored in messages and logins. The name is shared, so that a clone is cheap.
@@ -42,14 +41,14 @@ pub(crate) struct Account {
     /// Sessions that are logged in to this account, ascending. *Invariant:* they agree with
     /// [`Logins`](crate::logins::Logins).
     pub(crate) sessions: Vec<SessionId>,
-    /// Devices that have a key of their own, in the order in which they were added.
+    /// Devices with their own login key, in the order in which they were added.
     pub(crate) devices: Vec<Device>,
     pub(crate) mailbox: Mailbox,
-    /// The conversations of which the account is a member, with what it has received and read in each.
+    /// The account's per-conversation state, such as its read position, for each conversation that it is a member of.
     pub(crate) seats: BTreeMap<ConversationId, Seat>,
 }
 
-/// A name as a key of a sorted map: names that differ only in case are neighbours.
+/// An account name as a sort key, ordered so that names that differ only in case are adjacent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct NameKey {
     lower_case: Rc<str>,
@@ -62,13 +61,14 @@ impl NameKey {
         Self { name: if *lower_case == *name { Rc::clone(&lower_case) } else { name.into() }, lower_case }
     }
 
-    /// The key before all names that are equal to `lower_case` or begin with it.
+    /// Returns a lower bound for all names that start with `lower_case`.
     fn before(lower_case: &str) -> Self {
         Self { lower_case: lower_case.into(), name: "".into() }
     }
 }
 
-/// The name of a deleted account. Until `until_us`, only who knows the account's password can register the name.
+/// The name of a deleted account. Until `until_us`, it can be registered again only with `key`, the deleted account's
+/// password-derived public key.
 #[derive(Debug)]
 pub(crate) struct ReservedName {
     pub(crate) name: Box<str>,
@@ -80,14 +80,15 @@ pub(crate) struct ReservedName {
 /// All accounts. *Invariant:* `by_id`, `ids` and `looks` have the same accounts, and all ids are below `next_id`.
 #[derive(Debug)]
 pub(crate) struct Accounts {
-    /// Accounts are boxed, because inserting one moves others in the map.
+    /// Boxed, because an insertion moves other values within the B-tree's nodes.
     by_id: BTreeMap<AccountId, Box<Account>>,
     ids: BTreeMap<NameKey, AccountId>,
-    /// How the names look, see [`looks`]. Accounts of earlier versions can have names that look alike.
+    /// Index for detecting visually confusable names, by the hashes from [`looks`]. Accounts that earlier versions
+    /// created may share a hash.
     looks: BTreeSet<(u64, AccountId)>,
     /// Names of deleted accounts, in the order of their deletion.
     pub(crate) reserved: VecDeque<ReservedName>,
-    /// The next id of an account or a group.
+    /// The next free id. Accounts and groups share one id space.
     pub(crate) next_id: AccountId,
 }
 
@@ -121,8 +122,8 @@ impl Accounts {
         self.get(*self.ids.get(&NameKey::new(name))?)
     }
 
-    /// The account that a person means by this name: the one with exactly this name, or the only one whose name differs
-    /// just in case.
+    /// Looks up a name that a user has typed. Prefers an exact match, and falls back to a case-insensitive match if
+    /// that is unique.
     pub(crate) fn find_typed(&self, name: &str) -> Option<&Account> {
         let typed = NameKey::new(name);
         let same = self.ids.range(NameKey::before(&typed.lower_case)..);
@@ -134,8 +135,8 @@ impl Accounts {
         self.get(*id)
     }
 
-    /// Whether a new account can have this name: it doesn't look like that of another account, or of one that was
-    /// deleted lately. `key` is the new account's key.
+    /// Whether `name` can be registered: it must not be confusable with an existing or reserved name. Reservations for
+    /// the new account's own `key` don't count.
     pub(crate) fn is_free(&self, name: &str, key: &PublicKey, time_us: i64) -> bool {
         let wanted = looks(name);
         let is_taken = |look: u64| self.looks.range((look, 0)..=(look, AccountId::MAX)).next().is_some();
@@ -175,7 +176,7 @@ impl Accounts {
         assert!(added, "account {id} is new");
     }
 
-    /// Inserts an account with a given id, and returns whether its name and id were free.
+    /// Inserts an account with the given `id`. Returns false, and changes nothing, if `name` or `id` is in use.
     pub(crate) fn insert(&mut self, id: AccountId, name: &str, key: PublicKey) -> bool {
         let Entry::Vacant(free) = self.ids.entry(NameKey::new(name)) else { return false };
         if self.by_id.contains_key(&id) {
@@ -210,8 +211,8 @@ impl Accounts {
         !self.by_id.contains_key(&id)
     }
 
-    /// Lists up to `limit` accounts after the name `after` that match a pattern in lower case. Also returns the name to
-    /// continue after, which is empty on the last page.
+    /// Lists up to `limit` account names after `after` that match `pattern`, which must be in lower case. Also returns
+    /// the cursor for the next page, which is empty on the last page.
     ///
     /// A page ends after `LISTING_STEPS_MAX` steps, so a short or empty page isn't always the last one.
     pub(crate) fn list(&self, pattern: &Pattern<'_>, after: &str, limit: usize) -> (Vec<String>, String) {

@@ -1,11 +1,11 @@
-//! Admins of groups: the founder, and the members whom admins have appointed. Only they can remove members.
+//! Group admins: the founder, and the members whom admins have appointed. Only admins can remove members.
 
 use replicator_proto::chat::v1::{ConversationChanged, GroupChange, RemoveMember, SetAdmin, chat_push::Event};
 use statemachine::{Context, Output, SessionId};
 
 use crate::{Chat, accounts::Identity, encode::push_to_topic, messages::ConversationId, refusal::Refusal};
 
-/// Number of a group's oldest messages in which a new admin is sought.
+/// Number of a group's oldest messages whose authors are candidates when a new admin must be chosen.
 const OLDEST_MAX: usize = 100;
 
 impl Chat {
@@ -37,7 +37,8 @@ impl Chat {
         self.reply_conversation(context.session, id, output)
     }
 
-    /// Returns the member whom an admin wants to change. The caller must be an admin, and can't be that member.
+    /// Looks up the member `account` for an admin action. Fails unless the caller is an admin, and the member is
+    /// somebody else.
     fn administered(&self, session: SessionId, id: ConversationId, account: &str) -> Result<Identity, Refusal> {
         let (group, own) = (self.own_group(session, id)?, self.own(session)?.identity.id);
         if !group.admins.contains(&own) {
@@ -48,7 +49,8 @@ impl Chat {
         member.ok_or_else(|| Refusal::no_such_member(account))
     }
 
-    /// Appoints an admin in each group that has none, as groups of version 3.
+    /// Appoints an admin in each group that has none. Needed after restoring a snapshot of version 3, which had no
+    /// admins.
     pub(crate) fn appoint_missing_admins(&mut self) {
         let without = self.groups.iter().filter(|(_, group)| group.admins.is_empty());
         for id in without.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -56,8 +58,8 @@ impl Chat {
         }
     }
 
-    /// Appoints an admin in a group without one: whoever has written first, of the members that are left. If all the old
-    /// messages are from others, appoints the member with the oldest account.
+    /// Appoints an admin in a group that has none: the current member who wrote first among the group's `OLDEST_MAX`
+    /// oldest messages, or else the member with the oldest account.
     pub(crate) fn appoint_successor(&mut self, id: ConversationId) {
         let group = self.groups.get_mut(&id).expect("the group has members");
         let oldest = group.messages.iter().take(OLDEST_MAX).filter_map(|id| self.messages.get(*id));

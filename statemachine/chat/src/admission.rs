@@ -1,4 +1,4 @@
-//! Who may use the chat: invitations for new accounts, and blocked accounts. Operators of the cluster manage both.
+//! Access control: invitations for new accounts, and blocked accounts. The cluster's operators manage both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,25 +17,26 @@ use crate::{
 };
 
 const INVITATIONS_MAX: usize = 10_000;
-/// Maximum number of blocked accounts. One answer lists them all.
+/// Maximum number of blocked accounts. Bounded because they are listed in a single response.
 const BLOCKED_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
-    /// The invitations, by the result of [`normalized`]. Expired ones stay until an operator changes any.
+    /// Invitations, keyed by their [`normalized`] code. Expired invitations are purged by the next `SetInvitation`.
     invitations: BTreeMap<String, Invitation>,
-    /// *Invariant:* these accounts exist, and have neither sessions nor devices.
+    /// Blocked accounts. *Invariant:* these accounts exist, and have neither sessions nor devices.
     blocked: BTreeSet<AccountId>,
 }
 
 #[derive(Debug)]
 struct Invitation {
-    /// How many accounts can still be created.
+    /// Number of accounts that can still be registered with this invitation.
     uses: u64,
     until_us: i64,
 }
 
-/// Returns the letters and digits of a code, with one form for those that people confuse.
+/// Normalizes an invitation code: keeps ASCII letters and digits, in upper case, and maps `O` to `0`, and `I` and `L`
+/// to `1`.
 fn normalized(code: &str) -> String {
     let characters = code.chars().filter(char::is_ascii_alphanumeric).map(|c| match c.to_ascii_uppercase() {
         'O' => '0',
@@ -142,8 +143,8 @@ impl Chat {
         Ok(())
     }
 
-    /// Ends everything by which an account gets messages: its sessions, its devices with their notifications, and the
-    /// topics of its groups, which anybody can follow who knows their names.
+    /// Cuts a blocked account off from new messages: ends its sessions, removes its devices and their Web Push
+    /// subscriptions, and rotates its groups' topics, because anybody who knows a topic's name can subscribe to it.
     fn shut_out(&mut self, context: &Context, id: AccountId, output: &mut Output) {
         let account = self.accounts.get_mut(id).expect("the account was found");
         account.devices.clear();

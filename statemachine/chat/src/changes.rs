@@ -1,4 +1,4 @@
-//! Changes to existing messages: reactions, edits, and taking them back.
+//! Changes to existing messages: reactions, edits and unsending.
 
 use replicator_proto::chat::v1::{
     Done, Edit, Edited, React, Reacted, ReactionNotice, Unsend, Unsent, chat_push::Event, chat_response,
@@ -18,8 +18,8 @@ const REACTION_BYTES_MAX: usize = 32;
 const REACTIONS_MAX: usize = 100;
 
 impl Chat {
-    /// Deletes a message for everybody, and notifies the others. `session` has requested the deletion, and isn't
-    /// notified.
+    /// Deletes message `id` for everybody, and notifies the conversation's members. In a direct conversation, the
+    /// requesting `session` isn't notified.
     pub(crate) fn take_back(&mut self, session: SessionId, id: u64, output: &mut Output) {
         let Some(message) = self.messages.get(id) else { return };
         let (from, to) = (message.from.id, message.to);
@@ -48,7 +48,8 @@ impl Chat {
         Ok(())
     }
 
-    /// Adds a reaction to a message that somebody else has sent, or removes it.
+    /// Sets or removes the caller's reaction to a message. Reacting to one's own message is allowed only in notes to
+    /// self.
     pub(crate) fn react(&mut self, session: SessionId, react: React, output: &mut Output) -> Result<(), Refusal> {
         let own = self.own(session)?.identity.clone();
         let React { message_id, reaction } = react;
@@ -109,7 +110,7 @@ impl Chat {
         let own = self.own(context.session)?;
         let (own_id, id) = (own.identity.id, edit.message_id);
         self.check_text(&edit.text)?;
-        // Earlier clients name the recipient, and get an error if the recipient has deleted the message.
+        // Older clients set `edit.to`, and get an error if the recipient has deleted the message.
         let gone = || {
             Refusal::no_such_message("the recipient's mailbox has no such message of yours; it may have been deleted")
         };
@@ -146,7 +147,7 @@ impl Chat {
     }
 }
 
-/// Checks a reaction. An empty one is valid, and removes the reaction.
+/// Validates a reaction. The empty string is valid, and means "remove my reaction".
 pub(crate) fn check_reaction(reaction: &str) -> Result<(), Refusal> {
     if reaction.len() > REACTION_BYTES_MAX || reaction.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return Err(Refusal::invalid("a reaction has at most 32 bytes, without white space and control characters"));

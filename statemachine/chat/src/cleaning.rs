@@ -1,5 +1,5 @@
-//! Deletes messages that no account holds any more, and all messages of deleted accounts whose owners have asked for
-//! that. Each tick checks only a limited number of messages.
+//! Incremental garbage collection of messages. Deletes messages that no account references any more, and all messages
+//! from accounts that were deleted with `EraseAccount`. Each tick checks a bounded number of messages.
 
 use std::collections::BTreeMap;
 
@@ -8,18 +8,19 @@ use statemachine::{Output, SessionId};
 use crate::{Chat, accounts::AccountId};
 
 /// Maximum number of messages that one tick checks. That takes a few milliseconds.
-const LOOKED_AT_MAX: usize = 5_000;
+const CHECKED_MAX: usize = 5_000;
 
-/// A pass over all messages, which looks for those to delete. The pass has ended if `next_id` has reached `end_id`.
+/// Progress of a garbage collection pass over all messages. Idle if `next_id >= end_id`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cleaner {
     /// Id of the next message to check.
     pub(crate) next_id: u64,
-    /// Id of the first message that is too new for this pass.
+    /// Exclusive upper bound of the message ids that this pass checks.
     pub(crate) end_id: u64,
     /// Whether an account or group was deleted since the pass began, so that another pass must follow.
     pub(crate) is_again_due: bool,
-    /// Deleted accounts whose messages must be deleted, and for each whether the next pass must look for them again.
+    /// Deleted accounts whose messages must be erased. The flag is true if the account was added during the current
+    /// pass, so that the next pass must cover it too.
     pub(crate) erased: BTreeMap<AccountId, bool>,
 }
 
@@ -48,15 +49,15 @@ impl Cleaner {
 }
 
 impl Chat {
-    /// Checks the next messages, and deletes those that are no longer needed.
+    /// Advances the current garbage collection pass by up to `CHECKED_MAX` messages.
     pub(crate) fn clean(&mut self, output: &mut Output) {
         if self.cleaner.is_idle() {
             return;
         }
-        let (mut erased, mut unheld, mut looked_at) = (Vec::new(), Vec::new(), 0);
+        let (mut erased, mut unheld, mut checked) = (Vec::new(), Vec::new(), 0);
         let Cleaner { mut next_id, end_id, .. } = self.cleaner;
-        for (id, message) in self.messages.since(next_id).take_while(|(id, _)| *id < end_id).take(LOOKED_AT_MAX) {
-            looked_at += 1;
+        for (id, message) in self.messages.since(next_id).take_while(|(id, _)| *id < end_id).take(CHECKED_MAX) {
+            checked += 1;
             next_id = id + 1;
             let (from, to) = (message.from.id, message.to);
             if self.cleaner.erased.contains_key(&from) {
@@ -68,7 +69,7 @@ impl Chat {
         erased.into_iter().for_each(|id| self.take_back(SessionId::default(), id, output));
         unheld.into_iter().for_each(|id| self.remove_message(id));
         self.cleaner.next_id = next_id;
-        if looked_at < LOOKED_AT_MAX {
+        if checked < CHECKED_MAX {
             self.cleaner.finish(self.messages.next_id);
         }
     }

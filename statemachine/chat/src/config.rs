@@ -1,4 +1,4 @@
-//! The application's configuration: lines of `key=value` in the cluster's genesis. `settings.rs` can change them later.
+//! The chat's configuration: `key=value` lines in the cluster's genesis entry. `settings.rs` can override them later.
 //!
 //! Empty lines and lines that begin with `#` are skipped. An unknown key, a repeated key and a value out of range are
 //! errors.
@@ -6,14 +6,14 @@
 use std::ops::RangeInclusive;
 
 use crate::{
-    files::{PART_BYTES_MAX, ROOM_BYTES_MIN},
+    files::{CAPACITY_BYTES_MIN, PART_BYTES_MAX},
     names::check_name,
 };
 
-/// Maximum size of all events that one `send` pushes: each session of the recipient gets the text.
+/// Limit on `max_text_bytes * max_account_sessions`: one `send` pushes the text to each of the recipient's sessions.
 const PUSHED_BYTES_MAX: u64 = 4 << 20;
 
-/// Size limit of a query, and of a request without its text: 1,000 ids of at most 10 bytes.
+/// Size limit of a query, and of a request without its text. Large enough for 1,000 ids of up to 10 bytes each.
 pub(crate) const QUERY_BYTES_MAX: usize = 16 << 10;
 
 const CONTACT_BYTES_MAX: usize = 256;
@@ -39,25 +39,25 @@ pub(crate) struct Config {
     pub(crate) text_bytes_max: u64,
     /// Setting `max_mailbox_messages`: maximum number of messages in one mailbox, read or unread.
     pub(crate) mailbox_messages_max: u64,
-    /// Setting `max_conversation_messages`: maximum number in one conversation. The oldest make room for new ones.
+    /// Setting `max_conversation_messages`: maximum number of messages per conversation. The oldest are evicted.
     pub(crate) conversation_messages_max: u64,
     /// Setting `max_accounts`: maximum number of accounts.
     pub(crate) accounts_max: u64,
     /// Setting `max_account_sessions`: maximum number of sessions that are logged in to one account.
     pub(crate) account_sessions_max: u64,
-    /// Setting `max_stored_bytes`: maximum size of all messages, each counted with 128 bytes besides its text.
+    /// Setting `max_stored_bytes`: maximum total size of all messages, including 128 bytes of overhead per message.
     pub(crate) stored_bytes_max: u64,
-    /// Setting `max_file_bytes`: maximum size of all files, each counted with 1,024 bytes besides its content. The
-    /// oldest ones make room for new ones. None if it isn't set: see [`Config::file_room`].
+    /// Setting `max_file_bytes`: maximum total size of all files, including 1,024 bytes of overhead per file. The
+    /// oldest files are evicted. If `None`, [`Config::file_capacity`] computes the limit.
     pub(crate) file_bytes_max: Option<u64>,
-    /// Setting `max_answer_bytes`: maximum size of an answer's messages. The first one may be larger.
+    /// Setting `max_answer_bytes`: maximum total size of the messages in a response. The first message may exceed it.
     pub(crate) answer_bytes_max: u64,
     /// Setting `operators`: names of the accounts that can issue recovery codes for others, separated by commas.
     pub(crate) operators: Vec<String>,
-    /// Setting `registration`: whether it is `invited` and not `open`.
+    /// Setting `registration`: true for `invited`, false for `open`.
     pub(crate) needs_invitation: bool,
-    /// Setting `web_push_contact`: how the operators of push services reach the operator of this server. Without a
-    /// contact, there are no notifications for closed pages.
+    /// Setting `web_push_contact`: a `mailto:` or `https:` URL at which push services can reach this server's operator.
+    /// If empty, Web Push notifications are disabled.
     pub(crate) web_push_contact: String,
 }
 
@@ -83,7 +83,7 @@ impl Config {
     /// Parses a configuration.
     ///
     /// # Errors
-    /// The line that is wrong, and what would be right.
+    /// Names the invalid line or setting, and the allowed values.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(bytes).map_err(|error| format!("the configuration isn't UTF-8: {error}"))?;
         let mut config = Self::default();
@@ -106,8 +106,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Size limit of a request: the longest text or part of a file. Decoding a longer one could use all fuel before it
-    /// is refused.
+    /// Size limit of a request: the longest text or file part, plus `QUERY_BYTES_MAX`. Checked before decoding, which
+    /// could run out of fuel on a larger request.
     pub(crate) fn request_bytes_max(&self) -> usize {
         PART_BYTES_MAX.max(self.text_bytes_max as usize) + QUERY_BYTES_MAX
     }
@@ -116,15 +116,16 @@ impl Config {
         self.operators.iter().any(|operator| operator == account)
     }
 
-    /// Size that all files may have together: `max_file_bytes`, or else what the messages leave of their room.
-    pub(crate) fn file_room(&self, message_bytes: u64) -> u64 {
-        self.file_bytes_max.unwrap_or(ROOM_BYTES_MIN + self.stored_bytes_max.saturating_sub(message_bytes))
+    /// Returns the limit on the total size of all files: `max_file_bytes` if set, and otherwise
+    /// `CAPACITY_BYTES_MIN + max_stored_bytes - message_bytes`.
+    pub(crate) fn file_capacity(&self, message_bytes: u64) -> u64 {
+        self.file_bytes_max.unwrap_or(CAPACITY_BYTES_MIN + self.stored_bytes_max.saturating_sub(message_bytes))
     }
 
-    /// Changes a setting. An empty value stands for no operators, and for the default of `max_file_bytes`.
+    /// Changes a setting. An empty `value` resets `operators`, `web_push_contact` or `max_file_bytes` to its default.
     ///
     /// # Errors
-    /// What is wrong with the key or the value.
+    /// The key is unknown, or the value is invalid.
     pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         match key {
             "operators" => {
@@ -180,7 +181,7 @@ impl Config {
     fn field(&mut self, key: &str) -> Option<(&mut u64, RangeInclusive<u64>)> {
         Some(match key {
             "max_text_bytes" => (&mut self.text_bytes_max, 1..=65_536),
-            // Deleting an account frees its whole mailbox in one call, which has fuel for this many messages.
+            // Deleting an account frees its whole mailbox in one call, so the upper bound must fit in one call's fuel.
             "max_mailbox_messages" => (&mut self.mailbox_messages_max, 1..=50_000),
             "max_conversation_messages" => (&mut self.conversation_messages_max, 1..=1_000_000),
             "max_accounts" => (&mut self.accounts_max, 1..=10_000_000),
@@ -192,7 +193,7 @@ impl Config {
         })
     }
 
-    /// Checks that the settings fit each other.
+    /// Checks constraints that involve more than one setting.
     pub(crate) fn check(&self) -> Result<(), String> {
         let pushed = self.text_bytes_max * self.account_sessions_max;
         if pushed > PUSHED_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! Conversations: who holds which messages, what is unread on a device, and paged history.
+//! Conversations: which messages each member can see, unread counts, and paginated history.
 
 use std::{
     collections::BTreeSet,
@@ -27,12 +27,12 @@ use crate::{
 const CONVERSATIONS_MAX: usize = 100;
 /// Unread messages are counted up to this number.
 const UNREAD_MAX: usize = 100;
-/// Maximum number of messages that are checked to count the unread ones.
+/// Maximum number of messages that are scanned to compute an unread count.
 const COUNTED_MAX: usize = 1_000;
 const QUOTED_BYTES_MAX: usize = 200;
 const SEARCH_BYTES_MAX: usize = 256;
-/// Maximum size of the text that is searched for one page. This takes about two milliseconds, and no log entry is
-/// applied while a query runs.
+/// Maximum number of bytes searched per page of results, about 2 ms of work. Bounded because a running query blocks the
+/// application of log entries.
 const SEARCHED_BYTES_MAX: usize = 256 << 10;
 
 /// An account's membership in a conversation.
@@ -40,12 +40,12 @@ const SEARCHED_BYTES_MAX: usize = 256 << 10;
 pub(crate) struct Seat {
     /// Name of the other account, which may have been deleted. None for a group.
     pub(crate) peer: Option<Rc<str>>,
-    /// The messages that this account holds, received and sent. Empty for a group, whose messages are in
+    /// Ids of the sent and received messages that this account can see. Empty for a group, whose messages are in
     /// `Group::messages`.
     pub(crate) held: BTreeSet<u64>,
-    /// Up to this id, messages are read: the account has answered them, or joined the group later.
+    /// Messages up to this id implicitly count as read, because the account has posted or joined the group after them.
     pub(crate) answered_id: u64,
-    /// Up to this id, messages were marked as read.
+    /// Messages up to this id were explicitly marked as read.
     pub(crate) read_id: u64,
     /// Whether the account wants no notifications of the conversation's messages.
     pub(crate) is_muted: bool,
@@ -58,7 +58,7 @@ impl Chat {
         Ok(self.accounts.get(identity.id).expect("who is logged in exists"))
     }
 
-    /// The ids of a conversation's messages, as far as the account holds them.
+    /// Returns the ids of the messages in `conversation` that the account `own` can see.
     pub(crate) fn thread<'a>(
         &'a self,
         own: &'a Account,
@@ -75,7 +75,7 @@ impl Chat {
         thread.ok().filter(|thread| thread.contains(&id)).and(Some(message)).ok_or(Refusal::NO_SUCH_MESSAGE)
     }
 
-    /// The message as a member of its conversation sees it.
+    /// Converts a stored message to its protobuf form, from the perspective of the account `member`.
     pub(crate) fn view(&self, member: AccountId, id: u64, message: &StoredMessage, unread: bool) -> Message {
         let is_group = self.groups.contains_key(&message.to);
         let reactions = message.reactions.iter();
@@ -89,7 +89,7 @@ impl Chat {
             unread,
             reaction: message.reactions.first().filter(|_| !is_group).map_or(String::new(), |(_, r)| r.to_string()),
             edited_us: message.edited_us,
-            // Clients recognise by this field that the server supports conversations.
+            // A non-zero value tells clients that the server supports conversations.
             conversation: if IS_V1 { 0 } else { message.conversation(member) },
             reply_to: (message.reply_to != 0).then(|| self.quote(message)),
             file: message.file.as_ref().map(|file| File {
@@ -112,7 +112,7 @@ impl Chat {
         Quote { message_id, from: message.from.name.to_string(), text: text.to_owned() }
     }
 
-    /// Returns how many messages of a conversation are unread, and the id up to which all are read.
+    /// Returns a conversation's unread count, capped at `UNREAD_MAX`, and the id up to which all messages are read.
     pub(crate) fn unread(&self, own: &Account, id: ConversationId, thread: &BTreeSet<u64>) -> (u32, u64) {
         let seat = &own.seats[&id];
         let read = seat.answered_id.max(seat.read_id);
@@ -137,7 +137,7 @@ impl Chat {
         mentioning.filter(|message| message.mentions_account(own.identity.id)).take(UNREAD_MAX).count() as u32
     }
 
-    /// A conversation as the session's account sees it.
+    /// Returns the summary of conversation `id` (name, unread count, last message) for the session's account.
     pub(crate) fn conversation(&self, session: SessionId, id: ConversationId) -> Result<Conversation, Refusal> {
         let own = self.own(session)?;
         let thread = self.thread(own, id)?;
@@ -229,8 +229,8 @@ impl Chat {
         Ok(())
     }
 
-    /// Returns the first of these messages that match a search. Stops when the limit for searched text or the size
-    /// limit of an answer is reached.
+    /// Returns up to `limit` of the messages in `ids` that match `search`. Stops early at `SEARCHED_BYTES_MAX` or
+    /// `max_answer_bytes`.
     fn search(
         &self,
         own: &Account,
@@ -275,7 +275,7 @@ impl Chat {
         let own = self.accounts.get_mut(own_id).expect("who is logged in exists");
         let seat = own.seats.get_mut(&id).expect("a conversation with a thread has a seat");
         if up_to > seat.read_id {
-            // Each message is marked only once, so even a long range costs time only once.
+            // Start after `read_id`, so that each message is visited only once across all requests.
             for id in seat.held.range((Excluded(seat.read_id), Unbounded)).take_while(|id| **id <= up_to) {
                 own.mailbox.mark_read(*id);
             }

@@ -1,4 +1,4 @@
-//! Keys: whoever can sign the session's id with an account's key may log in, or change the key.
+//! Authentication: a session logs in, or changes an account's key, by signing its session id with the account's key.
 
 use ed25519_dalek::{Signature, VerifyingKey};
 use replicator_proto::chat::v1::{ChangePassword, Done, Login, SetRecoveryKey, chat_response};
@@ -16,8 +16,8 @@ const PASSWORD_PREFIX: &[u8] = b"chat.v1 password\0";
 /// account's name follow.
 const RECOVERY_PREFIX: &[u8] = b"chat.v1 recovery\0";
 
-/// Public key of an account, of its recovery code, or of a device. Clients derive the first two from a password and
-/// from the code.
+/// An Ed25519 public key of an account, a recovery code or a device. Clients derive an account's key from the password,
+/// and a recovery key from the recovery code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PublicKey(pub(crate) [u8; 32]);
 

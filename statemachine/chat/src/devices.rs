@@ -1,4 +1,4 @@
-//! Devices with a key of their own. They log in without the password, and can be logged out from other devices.
+//! Devices with their own key pair. They log in without the password, and can be logged out from other devices.
 
 use replicator_proto::chat::v1::{
     AccountDetails, AddDevice, DeviceAdded, DeviceLogin, Done, EndLogin, LoggedOut, LoginInfo, chat_push::Event,
@@ -29,7 +29,7 @@ pub(crate) struct Device {
     pub(crate) since_us: i64,
     /// When a session of the device has last begun or ended.
     pub(crate) used_us: i64,
-    /// Where the device gets notifications.
+    /// The device's Web Push subscription, if any.
     pub(crate) web_push: Option<Box<Subscription>>,
 }
 
@@ -41,7 +41,7 @@ impl Device {
 }
 
 impl Chat {
-    /// The session's device. None if it has no key, or the session isn't logged in.
+    /// Returns the session's device, or `None` if the session isn't logged in or has no device key.
     pub(crate) fn device(&self, session: SessionId) -> Option<&Device> {
         let login = self.logins.login(session)?;
         let account = self.accounts.get(login.identity.id)?;
@@ -98,7 +98,7 @@ impl Chat {
         Ok(())
     }
 
-    /// Records when a session of the device has begun or ended.
+    /// Updates the device's `used_us`, which postpones the expiry of its key.
     pub(crate) fn use_device(&mut self, own: AccountId, id: u64, time_us: i64) {
         let account = self.accounts.get_mut(own);
         let device = account.and_then(|account| account.devices.iter_mut().find(|device| device.id == id));
@@ -139,7 +139,7 @@ impl Chat {
         Ok(())
     }
 
-    /// Ends all logins of an account except the one of `session`.
+    /// Logs out all other sessions of the account `own`, and removes all its devices except the device of `session`.
     pub(crate) fn end_other_logins(&mut self, session: SessionId, own: AccountId, output: &mut Output) {
         let device = self.device(session).map(|device| device.id);
         let account = self.accounts.get_mut(own).expect("the account was found");
@@ -189,7 +189,7 @@ impl Chat {
                 mailbox_messages: own.mailbox.len() as u64,
                 mailbox_messages_max: self.config.mailbox_messages_max,
                 file_bytes: self.files.bytes(),
-                file_bytes_max: self.file_room(),
+                file_bytes_max: self.file_capacity(),
                 text_bytes_max: self.config.text_bytes_max,
                 is_operator: self.config.is_operator(&own.identity.name),
                 web_push_key: self.web_push_key().unwrap_or_default().into(),

@@ -1,4 +1,4 @@
-//! Writes answers and events to the output.
+//! Encodes responses and events, and writes them to the state machine's output.
 
 use prost::Message as _;
 use replicator_proto::chat::v1::{ChatPush, ChatResponse, chat_push::Event, chat_response};

@@ -1,5 +1,5 @@
-//! The content of files that were sent with messages, and of those that are being uploaded. The oldest files make room
-//! for new ones.
+//! Stores the contents of attachments and of uploads in progress. The oldest attachments are evicted when space runs
+//! out.
 
 use std::{
     collections::BTreeMap,
@@ -13,19 +13,20 @@ use statemachine::{Output, SessionId};
 
 use crate::{Chat, encode::reply, refusal::Refusal};
 
-/// Size limit of a part that is uploaded or read at once.
+/// Maximum size of the chunk that one request uploads or one query reads.
 pub(crate) const PART_BYTES_MAX: usize = 256 << 10;
 const FILE_BYTES_MAX: usize = 4 << 20;
 /// Overhead of a file, in bytes, which is counted in addition to its content.
 const FILE_OVERHEAD_BYTES: u64 = 1_024;
 
-/// Files have at least this room, and also what the messages leave, unless `max_file_bytes` is set.
-pub(crate) const ROOM_BYTES_MIN: u64 = 128 << 20;
-/// Maximum number of files in a page of those that will soon be deleted.
+/// Base capacity for files if `max_file_bytes` isn't set. Files may also use the unused part of `max_stored_bytes`.
+pub(crate) const CAPACITY_BYTES_MIN: u64 = 128 << 20;
+/// Maximum number of files per page of `ListExpiringFiles`.
 const EXPIRING_PAGE: usize = 100;
-/// Maximum number of files that are checked for such a page.
+/// Maximum number of files scanned per page of `ListExpiringFiles`.
 const EXPIRING_CHECKED_MAX: usize = 2_000;
-/// Memory that files above `ROOM_BYTES_MIN` leave free, in bytes. Without it, all messages would be refused.
+/// Memory that must remain allocatable while files exceed `CAPACITY_BYTES_MIN`. Without this headroom, files could
+/// fill the module's memory, and every new message would fail.
 const FREE_BYTES: usize = 1 << 20;
 
 /// The contents of all files. *Invariant:* `bytes` is their total size, and `uploading_bytes` the size of `uploads`.
@@ -36,9 +37,9 @@ pub(crate) struct Files {
     uploads: BTreeMap<SessionId, Vec<u8>>,
     bytes: u64,
     uploading_bytes: u64,
-    /// Size that all files may have together.
+    /// Limit on the total size of all files.
     bytes_max: u64,
-    /// The files of messages up to this id are the next to be deleted: without them, an eighth of `bytes_max` is free.
+    /// Files of messages up to this id are next to be evicted: removing them would free an eighth of `bytes_max`.
     expiring_id: u64,
     /// Size of all files of messages up to `expiring_id`.
     expiring_bytes: u64,
@@ -57,7 +58,7 @@ fn has_free_memory() -> bool {
 }
 
 impl Files {
-    /// Size of all files, limited by [`Chat::file_room`].
+    /// Total size of all files, limited by [`Chat::file_capacity`].
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -94,7 +95,7 @@ impl Files {
     /// Deletes the oldest sent files until all files fit into `bytes_max`, and into the cluster's memory limit.
     pub(crate) fn fit(&mut self, bytes_max: u64) {
         self.bytes_max = bytes_max;
-        while (self.bytes > bytes_max || (self.bytes > ROOM_BYTES_MIN && !has_free_memory()))
+        while (self.bytes > bytes_max || (self.bytes > CAPACITY_BYTES_MIN && !has_free_memory()))
             && let Some(id) = self.sent.keys().next().copied()
         {
             self.remove(id);
@@ -107,17 +108,18 @@ impl Files {
         id <= self.expiring_id && self.sent.contains_key(&id)
     }
 
-    /// Whether the oldest files will soon be deleted.
+    /// Whether any file is marked for eviction, because files take more than 7/8 of `bytes_max`.
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.expiring(0).next().is_some()
     }
 
-    /// The messages after `id` whose files will soon be deleted.
+    /// Returns the ids after `id` of the messages whose files are marked for eviction.
     fn expiring(&self, id: u64) -> impl Iterator<Item = u64> {
         self.sent.range((Excluded(id), Unbounded)).map(|(id, _)| *id).take_while(|id| *id <= self.expiring_id)
     }
 
-    /// Updates `expiring_id` and `expiring_bytes`.
+    /// Moves `expiring_id` so that it marks the fewest old files whose removal leaves at most 7/8 of `bytes_max` in
+    /// use.
     fn mark_expiring(&mut self) {
         let kept_max = self.bytes_max - self.bytes_max / 8;
         while self.bytes - self.expiring_bytes > kept_max
@@ -179,9 +181,9 @@ impl Files {
 }
 
 impl Chat {
-    /// Size that all files may have together.
-    pub(crate) fn file_room(&self) -> u64 {
-        self.config.file_room(self.messages.bytes())
+    /// Returns the current limit on the total size of all files.
+    pub(crate) fn file_capacity(&self) -> u64 {
+        self.config.file_capacity(self.messages.bytes())
     }
 
     pub(crate) fn upload(&mut self, session: SessionId, upload: &Upload, output: &mut Output) -> Result<(), Refusal> {
@@ -197,7 +199,7 @@ impl Chat {
         if bytes > FILE_BYTES_MAX as u64 {
             return Err(Refusal::invalid("a file has at most 4 MiB; make the picture smaller, or send a link"));
         }
-        if !self.files.add(session, &upload.data, upload.offset == 0, self.file_room()) {
+        if !self.files.add(session, &upload.data, upload.offset == 0, self.file_capacity()) {
             return Err(Refusal::limit_reached("too many files are being uploaded; try again later"));
         }
         reply(output, chat_response::Result::Uploaded(Uploaded { bytes }));

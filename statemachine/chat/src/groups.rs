@@ -1,4 +1,4 @@
-//! Groups: conversations of more than two accounts.
+//! Groups: named conversations with up to `MEMBERS_MAX` members.
 //!
 //! An event in a group is pushed only once, to a topic, however many members the group has. Only the members know the
 //! topic's name.
@@ -34,10 +34,10 @@ pub(crate) struct Group {
     pub(crate) topic: Topic,
     /// *Invariant:* these accounts exist, and each has a `Seat` in this group.
     pub(crate) members: BTreeSet<AccountId>,
-    /// Members who can remove others. There is at least one.
+    /// Members who can remove other members and appoint admins. Never empty.
     pub(crate) admins: BTreeSet<AccountId>,
     pub(crate) messages: BTreeSet<u64>,
-    /// The messages that mention somebody.
+    /// Ids of the messages that contain a mention.
     pub(crate) mentioning: BTreeSet<u64>,
 }
 
@@ -53,7 +53,8 @@ impl Group {
         }
     }
 
-    /// Gives the group `id` a new topic, and tells the subscribers of the old one to ask for it.
+    /// Gives the group `id` a new secret topic. Notifies the old topic's subscribers, so that members fetch the new
+    /// name.
     pub(crate) fn replace_topic(&mut self, context: &Context, id: ConversationId, output: &mut Output) {
         push_to_topic(output, self.topic.id, Event::ConversationChanged(ConversationChanged { conversation: id }));
         self.topic = Topic::random(context, id);
@@ -183,8 +184,8 @@ impl Chat {
         accounts.map(|account| account.identity.name.to_string()).collect()
     }
 
-    /// Tells a group as a message what the session's account has changed. If there is no room for the message, it is
-    /// left out: the change matters more.
+    /// Posts a system message in group `id` that describes a change made by the caller. If message storage is full, the
+    /// notice is skipped, so that the change itself still succeeds.
     pub(crate) fn add_notice(
         &mut self,
         context: &Context,
@@ -198,10 +199,10 @@ impl Chat {
             GroupChange::Renamed => self.groups[&id].name.to_string(),
             _ => String::new(),
         };
-        let old = self.crowded_out(from.id, id);
+        let old = self.message_to_evict(from.id, id);
         let mut message = StoredMessage::new(from, id, in_words(change, &accounts, &name), context.time_us);
         message.notice = Some(Box::new(GroupNotice { change: change.into(), accounts, name }));
-        if !self.has_room(&message, old) {
+        if !self.has_capacity(&message, old) {
             return;
         }
         old.into_iter().for_each(|old| self.remove_message(old));

@@ -45,7 +45,7 @@ impl Chat {
         self.check_messages();
         let files = self.files.sent().map(|(_, data)| data).chain(self.files.uploads().map(|(_, data)| data));
         assert_eq!(files.map(|data| data.len() as u64 + 1_024).sum::<u64>(), self.files.bytes());
-        assert!(self.files.bytes() <= self.file_room());
+        assert!(self.files.bytes() <= self.file_capacity());
         assert!(self.files.uploads().all(|(session, _)| self.logins.get(session).is_ok()));
     }
 

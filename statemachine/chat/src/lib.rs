@@ -1,22 +1,22 @@
 //! The chat server as a replicated state machine: accounts, the sessions that are logged in to them, and their
 //! mailboxes.
 //!
-//! `proto/chat/v1/chat.proto` defines and documents all requests, queries, answers and events. A request is checked
-//! completely before it changes anything, so a refused request has no effect.
+//! `proto/chat/v1/chat.proto` defines and documents all requests, queries, responses and events. A request is fully
+//! validated before it changes anything, so a rejected request has no effect.
 //!
 //! ```text
-//! bytes ─▶ requests ─┬▶ credentials, devices ─▶ logins   who calls: keys, and sessions that are logged in
+//! bytes ─▶ requests ─┬▶ credentials, devices ─▶ logins   authentication: keys and logged-in sessions
 //!          queries ──┼▶ posting, changes ─▶ messages     all messages; mailbox, conversations and groups have their ids
 //!                    ├▶ conversations, groups, admins    who is in them, unread counts, mentions, history, search
 //!                    ├▶ files, notices                   pictures; events that queries push
 //!                    └▶ settings, admission              limits, invitations and blocks, for the cluster's operators
 //! timer ─┬▶ notifications ─▶ web_push                    for browsers whose page is closed
-//!        └▶ cleaning                                     deletes what nobody has any more
+//!        └▶ cleaning                                     deletes unreferenced messages
 //! snapshot: the whole state, as records; showing: requests and records as JSON, for people
 //! ```
 //!
-//! Everything is bounded: texts, mailboxes, conversations, accounts, logins, files, the size of all messages, the
-//! length of an answer, and the work of a listing. So no client can exhaust the module's memory or fuel, and no request
+//! Everything is bounded: texts, mailboxes, conversations, accounts, logins, files, the total size of all messages, the
+//! size of a response, and the work of a listing. So no client can exhaust the module's memory or fuel, and no request
 //! takes longer because a conversation is long.
 #![forbid(unsafe_code)]
 
@@ -72,7 +72,7 @@ use crate::{
 
 #[derive(Debug)]
 pub struct Chat {
-    /// The settings that apply now.
+    /// The effective settings: the genesis configuration, overridden by `changed_settings`.
     config: Config,
     /// The settings that were changed since the cluster began, with their values.
     changed_settings: BTreeMap<String, String>,
@@ -121,14 +121,14 @@ impl StateMachine for Chat {
         match self.execute(context, request, output) {
             Ok(()) => {
                 self.logins.used(context.session);
-                // Messages, reactions and longer texts leave less room for files.
-                self.files.fit(self.file_room());
+                // The request may have grown the messages, which reduces the capacity for files.
+                self.files.fit(self.file_capacity());
                 if !was_full && self.files.is_nearly_full() {
                     output.log(&format!(
                         "the files take {} of {} bytes, so the oldest will soon be deleted; make more room with `chat settings \
                          max_file_bytes=…`",
                         self.files.bytes(),
-                        self.file_room()
+                        self.file_capacity()
                     ));
                 }
             }
@@ -146,8 +146,8 @@ impl StateMachine for Chat {
         self.leave(context.session, context.time_us);
     }
 
-    /// Called instead of [`timer`](Self::timer) as long as a node of the cluster runs a program without timers. It can't
-    /// send notifications either.
+    /// Called instead of [`timer`](Self::timer) while any node in the cluster runs a release without timer support.
+    /// Only garbage-collects messages; no notifications are sent then.
     fn tick(&mut self, _context: &Context, output: &mut Output) {
         self.clean(output);
     }

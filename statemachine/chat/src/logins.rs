@@ -15,14 +15,14 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Login {
     pub(crate) identity: Identity,
-    /// Value of `Logins::uses` when this login was last used, to find the least recently used login. Snapshots preserve
-    /// the order, but not the numbers.
+    /// Value of `Logins::uses` when this login was last used, for LRU eviction. Snapshots preserve the order, but not
+    /// the values.
     used: u64,
-    /// Identifies the login for its owner, who must not learn the ids of other sessions.
+    /// Identifies the login to clients, which must not learn the ids of other sessions.
     pub(crate) id: u64,
     /// When the session has logged in, or 0 if an earlier version of the module didn't record it.
     pub(crate) since_us: i64,
-    /// The session's device, if that has a key. *Invariant:* the account has this device.
+    /// Id of the session's device, if it has a device key. *Invariant:* the account has this device.
     pub(crate) device: Option<u64>,
 }
 
@@ -73,7 +73,7 @@ impl Logins {
 }
 
 impl Chat {
-    /// Refuses a login if the session is already logged in to another account.
+    /// Fails if `session` is already logged in to an account other than `account`.
     pub(crate) fn check_other_login(&self, session: SessionId, account: &str) -> Result<(), Refusal> {
         match self.logins.get(session) {
             Ok(current) if *current.name != *account => Err(Refusal::ALREADY_LOGGED_IN),

@@ -1,5 +1,4 @@
-//! The mailbox of an account: the messages that it has received from other accounts, but not those of groups, in order
-//! of their ids.
+//! An account's mailbox: the direct messages that it has received, in id order. Group messages aren't included.
 //!
 //! Clients of versions 1 and 2 see only the mailbox, and whether a message was read on any device.
 
@@ -32,12 +31,12 @@ impl Mailbox {
         self.unread.contains(&id) || self.read.contains(&id)
     }
 
-    /// Returns the oldest message that was read. A full mailbox drops it to make room for a new one.
+    /// Returns the oldest read message, which is evicted when a new message arrives in a full mailbox.
     pub(crate) fn oldest_read(&self) -> Option<u64> {
         self.read.first().copied()
     }
 
-    /// Inserts a message, and returns whether its id was free.
+    /// Inserts message `id`. Returns false if the mailbox already contains it.
     pub(crate) fn insert(&mut self, id: u64, unread: bool) -> bool {
         !self.contains(id) && if unread { self.unread.insert(id) } else { self.read.insert(id) }
     }
@@ -57,8 +56,7 @@ impl Mailbox {
         self.unread.remove(&id) || self.read.remove(&id)
     }
 
-    /// Lists the messages after this id, ascending, or descending if `newest_first`. The flag says whether a message is
-    /// unread.
+    /// Iterates over `(message id, is_unread)` for the messages after `id`: ascending, or descending if `newest_first`.
     pub(crate) fn after(
         &self,
         id: u64,

@@ -44,7 +44,7 @@ impl Chat {
         message.mentions.iter().filter_map(name).collect()
     }
 
-    /// Updates the group's list of messages that mention somebody, after a message was changed.
+    /// Updates the group's `mentioning` index after the mentions of message `id` have changed.
     pub(crate) fn index_mentions(&mut self, id: u64) {
         let Some(message) = self.messages.get(id) else { return };
         let Some(group) = self.groups.get_mut(&message.to) else { return };
@@ -57,20 +57,19 @@ impl Chat {
 }
 
 impl StoredMessage {
-    /// Whether another account mentions this one in the message.
+    /// Whether the message mentions `account`, directly or through `@everyone`. Senders never mention themselves.
     pub(crate) fn mentions_account(&self, account: AccountId) -> bool {
         self.from.id != account && self.mentions.iter().any(|id| [EVERYONE, account].contains(id))
     }
 }
 
-/// Returns everything at the beginning of a text that can be a name, the longest first: `bob's` and `bob` for "bob's
-/// turn".
+/// Returns the prefixes of `text` that could be an account name, longest first: `bob's` and `bob` for "bob's turn".
 fn beginnings(text: &str) -> impl Iterator<Item = &str> {
     let text = &text[..text.floor_char_boundary(NAME_BYTES_MAX)];
     let word = text.split(char::is_whitespace).next().unwrap_or_default();
     let ends_at = move |end: usize| {
         let before = word[..end].chars().next_back();
-        // Japanese and Chinese have no spaces, so a name in Latin letters also ends before them.
+        // Japanese and Chinese have no spaces, so a name may also end between ASCII and non-ASCII letters.
         let is_other_script = |after: char| before.is_some_and(|before| before.is_ascii() != after.is_ascii());
         word[end..].chars().next().is_none_or(|after| !after.is_alphanumeric() || is_other_script(after))
     };

@@ -7,14 +7,13 @@ use replicator_proto::chat::v1::{GroupChange, GroupNotice};
 
 use crate::accounts::{AccountId, Identity};
 
-/// Overhead of a message, in bytes, which is counted in addition to its text: id, sender, times, a reaction, and the
-/// map.
+/// Bytes charged per message in addition to its text, for its id, sender, timestamps, first reaction and map entry.
 const MESSAGE_OVERHEAD_BYTES: u64 = 128;
-/// Size that is counted for each reaction to a message, in bytes. The first one is part of the message's overhead.
+/// Bytes charged for each reaction to a message except the first, which `MESSAGE_OVERHEAD_BYTES` covers.
 pub(crate) const REACTION_COUNTED_BYTES: u64 = 64;
 
-/// Identifies a conversation for one of its members: the id of the other account, or of the group. Accounts and groups
-/// share their ids.
+/// Identifies a conversation from one member's perspective: the other account's id, or the group's id. Accounts and
+/// groups share one id space.
 pub(crate) type ConversationId = u64;
 
 /// A message, without its id.
@@ -27,14 +26,14 @@ pub(crate) struct StoredMessage {
     pub(crate) time_us: i64,
     /// Time of the last edit, or 0 if the text was never changed.
     pub(crate) edited_us: i64,
-    /// Id of the message that this one answers, or 0.
+    /// Id of the message that this message replies to, or 0.
     pub(crate) reply_to: u64,
-    /// The accounts' reactions. In a conversation of two, only the recipient can have one.
+    /// Reactions, at most one per account. In a direct conversation, only the recipient can react.
     pub(crate) reactions: Vec<(Identity, Box<str>)>,
     pub(crate) file: Option<Box<FileInfo>>,
     /// Accounts that the text mentions, or [`EVERYONE`](crate::mentions::EVERYONE). Only in groups.
     pub(crate) mentions: Vec<AccountId>,
-    /// How the sender has changed the group, if the message says that.
+    /// Set if this is a system message about a change that the sender made to the group.
     pub(crate) notice: Option<Box<GroupNotice>>,
 }
 
@@ -76,8 +75,7 @@ impl StoredMessage {
         MESSAGE_OVERHEAD_BYTES + bytes as u64 + reactions * REACTION_COUNTED_BYTES
     }
 
-    /// Whether the message counts as unread for other members until they read it. A notice does so only for the accounts
-    /// that were added.
+    /// Whether the message can count as unread for `account`. A group notice counts only for the accounts that it adds.
     pub(crate) fn is_news_for(&self, account: &str) -> bool {
         self.notice.as_ref().is_none_or(|notice| {
             matches!(notice.change(), GroupChange::Created | GroupChange::Added)
@@ -123,7 +121,7 @@ impl Messages {
         self.by_id.range(id..).map(|(id, message)| (*id, &**message))
     }
 
-    /// Inserts a message, and returns whether its id was free.
+    /// Inserts a message. Returns false, and changes nothing, if `id` is in use.
     pub(crate) fn insert(&mut self, id: u64, message: StoredMessage) -> bool {
         let Entry::Vacant(free) = self.by_id.entry(id) else { return false };
         self.bytes += message.stored_bytes();

@@ -7,7 +7,7 @@ use crate::{refusal::Refusal, release::IS_V1};
 
 pub(crate) const NAME_BYTES_MAX: usize = 64;
 const GROUP_NAME_BYTES_MAX: usize = 128;
-/// The hash of an empty name.
+/// The FNV-1a offset basis.
 const HASH_START: u64 = 0xcbf2_9ce4_8422_2325;
 /// The zero-width joiner, which joins letters or emoji that would otherwise be separate.
 const JOINER: char = '\u{200d}';
@@ -40,23 +40,24 @@ pub(crate) fn check_visible(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns hashes of how a name looks. Two names look alike if they share one of these.
+/// Returns two hashes of the visual appearance of `name`. Two names are confusable if they share a hash.
 ///
-/// Case is ignored, so `Bob` looks like `bob`. The second hash exists because a capital I looks like a small L, and not
-/// like a small I. Version 1 of the module tells names apart byte by byte.
+/// The first hash ignores case, so `Bob` is confusable with `bob`. The second hash is needed because `I` resembles `l`,
+/// which lower-casing would hide. Version 1 of the module compares names exactly.
 pub(crate) fn looks(name: &str) -> [u64; 2] {
     let lower_case = if IS_V1 { name.to_owned() } else { name.to_lowercase() };
     let look = hash_of_look(&lower_case);
     [look, if lower_case == name { look } else { hash_of_look(name) }]
 }
 
-/// Hashes the characters that remain when those that look alike are replaced by the same one, in lower case.
+/// Hashes the lower-cased confusable skeleton (Unicode TS #39) of `name`.
 fn hash_of_look(name: &str) -> u64 {
     if IS_V1 {
         return name.chars().fold(HASH_START, hash_with);
     }
     name.chars().fold(HASH_START, |hash, c| match c {
-        // The most frequent characters don't need the large table. Restoring many accounts must not take too much fuel.
+        // Fast path that avoids the large confusables table, so that restoring many accounts stays within the fuel
+        // limit.
         '0' => hash_with(hash, 'o'),
         '1' | 'I' => hash_with(hash, 'l'),
         'm' => hash_with(hash_with(hash, 'r'), 'n'),
@@ -79,8 +80,8 @@ pub(crate) fn check_group_name(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether a joiner changes how the characters beside it look (RFC 5892, appendix A). The rule for emoji isn't from
-/// that document.
+/// Whether the zero-width joiner or non-joiner `c` has a visible effect between `before` and `after` (RFC 5892,
+/// appendix A). The rule for emoji is our addition.
 fn is_seen_between(c: char, before: char, after: Option<char>) -> bool {
     let after = after.unwrap_or(' ');
     match c {
@@ -117,7 +118,7 @@ const fn is_arabic(c: char) -> bool {
     matches!(c, '\u{620}' | '\u{622}'..='\u{63f}' | '\u{641}'..='\u{64a}' | '\u{66e}'..='\u{673}' | '\u{678}'..='\u{6d3}')
 }
 
-/// Whether an Arabic letter joins the one after it. Some join only the one before.
+/// Whether `c` is an Arabic letter that joins the following letter. Some letters join only the preceding letter.
 const fn joins_next(c: char) -> bool {
     is_arabic(c)
         && !matches!(c,

@@ -1,6 +1,6 @@
 //! Typing and presence notices: queries that push events and change nothing.
 //!
-//! The caller names the recipients, so a notice costs in proportion to its recipients, however many accounts there are.
+//! The caller lists the recipients, so a notice's cost depends only on their number, not on the number of accounts.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ impl Chat {
     }
 }
 
-/// Pushes an event to all sessions of some accounts except the caller's, and answers with their number.
+/// Pushes `event` to the sessions of the accounts in `to`, except `caller`, and replies with the number of sessions.
 fn notify<'a>(
     caller: SessionId,
     to: impl IntoIterator<Item = &'a Account>,

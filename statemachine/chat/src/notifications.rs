@@ -1,7 +1,8 @@
 //! Notifications for browsers whose page is closed, by Web Push.
 //!
-//! A notification waits for some seconds, and isn't sent if the message was read meanwhile on any device. Each is sent in
-//! a timer call of its own, because it needs much fuel: one for each device and conversation, about the newest message.
+//! A notification is delayed by a few seconds, and dropped if the message is read on any device meanwhile. Each device
+//! gets one notification per conversation, about the newest message. Encryption costs much fuel, so each notification
+//! is sent in its own timer call.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -23,20 +24,20 @@ use crate::{
     web_push::{Recipient, authorization, derive, valid_until_s},
 };
 
-/// How long a message can be read before the account is notified. Pages report what was read within two seconds.
+/// Delay before a notification is sent. An open web client reports read messages within two seconds.
 const DELAY_US: i64 = 5_000_000;
 const ENDPOINT_BYTES_MAX: usize = 1_024;
 const TEXT_BYTES_MAX: usize = 500;
-/// Maximum number of unread messages among which one to notify of is sought.
+/// Maximum number of newest unread messages that are scanned for a message to notify about.
 const NEWEST_MAX: usize = 100;
-/// Number of failed notifications in a row after which a subscription ends.
+/// Number of consecutive delivery failures after which a subscription is removed.
 const FAILURES_MAX: u8 = 5;
-/// Maximum number of push services whose signatures are kept.
+/// Maximum number of push services whose `Authorization` header is cached.
 const SIGNATURES_MAX: usize = 16;
-/// How long push services keep a notification for a browser that is offline: a day.
+/// TTL of a notification: how long the push service stores it for an offline browser.
 const KEPT_S: u32 = 24 * 3_600;
 
-/// A device's subscription.
+/// A device's Web Push subscription.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     pub(crate) recipient: Recipient,
@@ -44,7 +45,7 @@ pub(crate) struct Subscription {
     pub(crate) failures: u8,
 }
 
-/// Unread messages of a conversation, of which an account will be notified.
+/// A queued notification to an account about unread messages in a conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Notification {
     pub(crate) due_us: i64,
@@ -54,17 +55,17 @@ pub(crate) struct Notification {
     pub(crate) sent_to: u64,
 }
 
-/// *Invariant:* `waiting` has the accounts and conversations of `queue`.
+/// Web Push state. *Invariant:* `waiting` contains exactly the `(account, conversation)` pairs in `queue`.
 #[derive(Debug, Default)]
 pub(crate) struct Notifications {
-    /// The key by which push services recognise this server. Created when notifications are first set up.
+    /// The VAPID key that identifies this server to push services. Created once `web_push_contact` is set.
     pub(crate) key: Option<SigningKey>,
-    /// The headers `Authorization` for push services, by their origins, and until when they are valid. Each signature costs
-    /// a fifth of a call's fuel.
+    /// Cache of `(expiry in seconds, Authorization header)` by push service origin. Signing a header costs a fifth of a
+    /// call's fuel.
     signatures: BTreeMap<String, (i64, String)>,
     queue: VecDeque<Notification>,
     waiting: BTreeSet<(AccountId, ConversationId)>,
-    /// Accounts that have subscribed a device. Some may have no such device any more.
+    /// Accounts that have had a Web Push subscription. Entries aren't removed when a subscription ends.
     subscribers: BTreeSet<AccountId>,
 }
 
@@ -73,7 +74,8 @@ impl Notifications {
         self.queue.iter()
     }
 
-    /// Adds a notification. Returns false if one of the same conversation is waiting already.
+    /// Queues `notification`. Returns false, without queuing it, if the account already has one queued for the
+    /// conversation.
     pub(crate) fn push(&mut self, notification: Notification) -> bool {
         let is_new = self.waiting.insert((notification.account, notification.conversation));
         if is_new {
@@ -165,7 +167,7 @@ impl Chat {
     pub(crate) fn create_web_push_key(&mut self, context: &Context) {
         if self.notifications.key.is_none() && !self.config.web_push_contact.is_empty() {
             let bytes = derive("chat.v1 web push", &[&context.seed, &context.index.to_le_bytes()]);
-            // One in four billion isn't a key. Then the next tick creates it.
+            // The bytes are an invalid P-256 scalar with probability 2^-32. The next timer call then tries again.
             self.notifications.key = SigningKey::from_slice(&bytes).ok();
         }
     }
@@ -176,7 +178,8 @@ impl Chat {
         Some(key.verifying_key().to_sec1_bytes())
     }
 
-    /// Sends the next notification that is due to one device. Returns false if none is due.
+    /// Sends the first queued notification to its next device, or dequeues it if no device is left. Returns false if no
+    /// notification is due.
     pub(crate) fn send_notification(&mut self, context: &Context, output: &mut Output) -> bool {
         let Some(next) = self.notifications.queue.front().copied().filter(|next| next.due_us <= context.time_us) else {
             return false;
@@ -196,8 +199,8 @@ impl Chat {
         self.notifications.pop();
     }
 
-    /// Returns the next device to notify, and the request to its push service. None if there is none, if the messages were
-    /// read, or if notifications were switched off.
+    /// Returns the id of the next device to notify, and the HTTP request for its push service. Returns `None` if no
+    /// device is left, the messages were read, or Web Push is disabled.
     fn notification_request(&mut self, context: &Context, next: Notification) -> Option<(u64, Vec<u8>)> {
         let contact = Some(&self.config.web_push_contact).filter(|contact| !contact.is_empty())?;
         let account = self.accounts.get(next.account)?;
@@ -213,7 +216,8 @@ impl Chat {
         let salt = derive("chat.v1 salt", &random);
         let salt = salt.first_chunk().expect("a hash has 32 bytes");
         let authorization = self.notifications.authorization(recipient.origin(), contact, context.time_us)?;
-        // A waiting notification is replaced by the next one with the same topic. Apple decodes the topic as base64url.
+        // The push service replaces an undelivered notification with the same topic. Apple decodes the topic as
+        // base64url.
         let topic = BASE64_URL_SAFE_NO_PAD.encode(next.conversation.to_be_bytes());
         let head = format!(
             ":method: POST\n:url: {}\nauthorization: {authorization}\ncontent-encoding: aes128gcm\n\
@@ -242,7 +246,8 @@ impl Chat {
         Some(format!("{conversation}\n{id}\n{title}\n{}", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]))
     }
 
-    /// Handles the answer of a push service.
+    /// Handles a push service's HTTP response. Removes the subscription if it is gone or has failed `FAILURES_MAX`
+    /// times.
     pub(crate) fn take_push_answer(&mut self, fetch: [u8; 16], answer: &[u8], output: &mut Output) {
         let (account, device) = (number(&fetch[..8]), number(&fetch[8..]));
         let devices = self.accounts.get_mut(account).map(|account| &mut account.devices);
@@ -278,7 +283,7 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 fn subscription(set: &SetWebPush) -> Result<Subscription, Refusal> {
-    // The URL becomes a line of the request, where `{secret:NAME}` would stand for a secret of the nodes.
+    // Forbid braces: the URL goes into a fetch request, where the node would expand `{secret:NAME}` to a secret.
     let is_plain = set.endpoint.bytes().all(|byte| byte.is_ascii_graphic() && !b"{}\"\\".contains(&byte));
     let is_url = ["https://", "http://"].iter().any(|start| set.endpoint.starts_with(start));
     if !is_plain || !is_url || set.endpoint.len() > ENDPOINT_BYTES_MAX {

@@ -76,7 +76,7 @@ impl Chat {
         Ok(())
     }
 
-    /// Stores a checked message after making room for it, pushes it, and answers.
+    /// Stores a validated message, evicting old messages if needed. Then pushes it to the recipients, and replies.
     fn deliver(&mut self, session: SessionId, message: StoredMessage, output: &mut Output) -> Result<(), Refusal> {
         let (from, to, time_us) = (message.from.id, message.to, message.time_us);
         let recipient = self.accounts.get(to);
@@ -85,8 +85,8 @@ impl Chat {
             let oldest = recipient.and_then(|account| account.mailbox.oldest_read());
             read = Some(oldest.ok_or(Refusal::MAILBOX_FULL)?);
         }
-        let old = [(from, to), (to, from)].map(|(member, id)| self.crowded_out(member, id));
-        if !self.has_room(&message, old[0]) {
+        let old = [(from, to), (to, from)].map(|(member, id)| self.message_to_evict(member, id));
+        if !self.has_capacity(&message, old[0]) {
             return Err(Refusal::MAILBOXES_FULL);
         }
 
@@ -113,21 +113,20 @@ impl Chat {
         Ok(())
     }
 
-    /// Whether there is room for a message, after the message `old` is removed.
-    pub(crate) fn has_room(&self, message: &StoredMessage, old: Option<u64>) -> bool {
+    /// Whether `message` fits within `max_stored_bytes` once the message `old` has been evicted.
+    pub(crate) fn has_capacity(&self, message: &StoredMessage, old: Option<u64>) -> bool {
         let freed = old.and_then(|id| self.messages.get(id)).map_or(0, StoredMessage::stored_bytes);
         self.messages.bytes() + message.stored_bytes() - freed <= self.config.stored_bytes_max
     }
 
-    /// Returns the oldest message of a full conversation, which must make room for a new one. None if the conversation
-    /// isn't full.
-    pub(crate) fn crowded_out(&self, member: AccountId, id: ConversationId) -> Option<u64> {
+    /// If the conversation `id` of `member` is full, returns its oldest message, which a new message evicts.
+    pub(crate) fn message_to_evict(&self, member: AccountId, id: ConversationId) -> Option<u64> {
         let thread = self.thread(self.accounts.get(member)?, id).ok()?;
         thread.first().copied().filter(|_| thread.len() as u64 >= self.config.conversation_messages_max)
     }
 
-    /// Inserts a message into its conversation. `received` is None if the recipient doesn't have the message, and
-    /// otherwise says whether it is unread. Returns false if the id was in use.
+    /// Stores a message, and adds it to its conversation. For a direct message, `received` is `Some(is_unread)`, or
+    /// `None` if the recipient has deleted it. Returns false if `id` is in use.
     pub(crate) fn insert_message(&mut self, id: u64, message: StoredMessage, received: Option<bool>) -> bool {
         let (from, to, has_mentions) = (message.from.clone(), message.to, !message.mentions.is_empty());
         if !self.messages.insert(id, message) {
@@ -157,8 +156,8 @@ impl Chat {
         true
     }
 
-    /// Pushes a new message to everybody except the session that sent it. Returns the number of the recipient's
-    /// sessions, or 0 for a group.
+    /// Pushes a new message to the group's topic, or to the recipient's sessions and the sender's other sessions.
+    /// Returns the number of the recipient's sessions, or 0 for a group.
     fn push_new(&self, session: SessionId, id: u64, output: &mut Output) -> u32 {
         let message = self.messages.get(id).expect("the message was inserted");
         let (from, to) = (message.from.id, message.to);
@@ -202,7 +201,7 @@ impl Chat {
             return false;
         }
         let from = self.messages.get(id).expect("a mailbox's messages exist").from.id;
-        // In version 1, only the recipient has a message, and not the sender.
+        // In version 1, the sender keeps no copy of a message.
         if IS_V1 || from == own || !self.holds(from, own, id) {
             self.remove_message(id);
         } else {
@@ -217,8 +216,8 @@ impl Chat {
         seat.is_some_and(|seat| seat.held.contains(&id))
     }
 
-    /// Removes a message from one member's view of a conversation of two. Without messages, the conversation disappears
-    /// for this member.
+    /// Removes message `id` from `member`'s side of the direct conversation with `peer`. An emptied conversation is
+    /// removed for `member`.
     fn release(&mut self, member: AccountId, peer: AccountId, id: u64) {
         let Some(account) = self.accounts.get_mut(member) else { return };
         account.mailbox.remove(id);

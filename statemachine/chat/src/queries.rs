@@ -1,4 +1,4 @@
-//! Answers clients' queries: lists accounts and messages, and calls the functions for other queries.
+//! Dispatches queries to their handlers. Also implements the listing of accounts and messages.
 
 use prost::{Message as _, encoding::message::encoded_len};
 use replicator_proto::chat::v1::{
@@ -15,10 +15,10 @@ const PAGE_SIZE_DEFAULT: u32 = 100;
 const PAGE_TOKEN_BYTES_MAX: usize = 64;
 
 impl Chat {
-    /// Answers a query.
+    /// Decodes and executes a query.
     ///
     /// # Errors
-    /// Why the query was refused.
+    /// The reason why the query was rejected.
     pub(crate) fn answer(&self, context: &Context, query: &[u8], output: &mut Output) -> Result<(), Refusal> {
         if query.len() > QUERY_BYTES_MAX {
             return Err(Refusal::invalid("the query is longer than any that this server takes"));
@@ -76,8 +76,8 @@ impl Chat {
         Ok(())
     }
 
-    /// Returns a page with the first of these messages, and whether there are more. `ids` says of each message whether
-    /// it is unread. A page ends after `limit` messages or `max_answer_bytes`, but always has one message.
+    /// Builds a page from `ids`, which yields `(message id, is_unread)`, and returns whether more messages follow. A
+    /// page ends after `limit` messages or `max_answer_bytes`, but the first message is included whatever its size.
     pub(crate) fn page(
         &self,
         own: &Account,
@@ -98,7 +98,7 @@ impl Chat {
     }
 }
 
-/// The page size that a request asks for, or the default.
+/// Validates a requested page size. 0 selects `PAGE_SIZE_DEFAULT`.
 pub(crate) fn page_limit(page_size: u32) -> Result<usize, Refusal> {
     check_limit(if page_size == 0 { PAGE_SIZE_DEFAULT } else { page_size })
 }

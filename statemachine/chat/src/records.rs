@@ -14,7 +14,7 @@ pub(crate) fn short(text: &str) -> Vec<u8> {
     [&[len], text.as_bytes()].concat()
 }
 
-/// Reads the fields of a record. Contains the bytes that are still to be read.
+/// A cursor over the fields of a snapshot record. Holds the unread bytes.
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {

@@ -1,4 +1,4 @@
-//! Why a request was refused: a code for programs, and a sentence that tells people what to do.
+//! Errors for rejected requests and queries.
 
 use std::{borrow::Cow, fmt};
 
@@ -7,7 +7,8 @@ use statemachine::Output;
 
 use crate::encode::reply;
 
-/// A refusal. A function that returns one has changed nothing.
+/// An error code for programs, and a message that tells the user what to do. A function that returns a `Refusal` has
+/// changed no state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refusal {
     code: ChatErrorCode,

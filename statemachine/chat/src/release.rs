@@ -8,8 +8,8 @@
 //! | (released earlier) | 3 | 3 | 1 to 3 | conversations, groups, files, devices |
 //! | `chat-module` | 4 | 4 | 1 to 4 | mentions, muted conversations, names that can't look alike |
 //!
-//! A cluster can upgrade from all earlier versions to version 4, and roll back to version 1. That loses what version 1
-//! doesn't know, see the README. Version 1 answers requests of later ones like any unknown request.
+//! A cluster can upgrade from any earlier version to version 4, and roll back to version 1. A rollback loses the data
+//! that version 1 doesn't support (see the README). Version 1 rejects later versions' requests as unknown.
 
 pub(crate) const IS_V1: bool = matches!(env!("CARGO_PKG_VERSION_MAJOR").as_bytes(), b"1");
 

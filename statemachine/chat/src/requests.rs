@@ -1,4 +1,4 @@
-//! Executes requests. Each handler first checks everything, and then changes the state and answers.
+//! Executes requests. Each handler validates everything before it changes the state and replies.
 
 use std::collections::BTreeSet;
 
@@ -20,14 +20,14 @@ use crate::{
     release::IS_V1,
 };
 
-/// Maximum number of messages or names in one request or answer.
+/// Maximum number of messages or names in one request or response.
 const MESSAGES_MAX: usize = 1_000;
 
 impl Chat {
     /// Executes a request.
     ///
     /// # Errors
-    /// Why the request was refused. A refused request has no effect.
+    /// The reason why the request was rejected. A rejected request has no effect.
     pub(crate) fn execute(&mut self, context: &Context, request: &[u8], output: &mut Output) -> Result<(), Refusal> {
         if request.len() > self.config.request_bytes_max() {
             return Err(Refusal::invalid("the request is longer than any that this server takes"));
@@ -170,7 +170,7 @@ impl Chat {
     }
 }
 
-/// Checks the number of messages or names that an answer may have.
+/// Validates a requested page size, which must be in `1..=MESSAGES_MAX`.
 pub(crate) fn check_limit(limit: u32) -> Result<usize, Refusal> {
     match limit as usize {
         limit @ 1..=MESSAGES_MAX => Ok(limit),

@@ -4,9 +4,9 @@ use unicode_normalization::UnicodeNormalization as _;
 
 use crate::messages::StoredMessage;
 
-/// Overhead of a searched message, in bytes, which is counted in addition to its text.
+/// Fixed search cost of a message, in bytes, which is charged in addition to its text.
 const MESSAGE_BYTES: usize = 64;
-/// How much longer it takes to search a text with accents or other scripts than an ASCII text of the same size.
+/// Cost factor for searching non-ASCII text, relative to ASCII text of the same size.
 const UNICODE_COST: usize = 4;
 
 /// The words to search for. Without any, every message matches.
@@ -33,7 +33,7 @@ impl Search {
     }
 }
 
-/// Returns a text in lower case and without accents, whichever Unicode form it has.
+/// Folds `text` for searching: converts it to lower case and strips accents, in any Unicode normalization form.
 fn simplified(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
@@ -42,7 +42,7 @@ fn simplified(text: &str) -> String {
     let mut simplified = String::with_capacity(text.len());
     for c in text.to_lowercase().nfd().filter(|c| !is_accent(c)) {
         match c {
-            // These letters have no Unicode form with a separate accent.
+            // These letters have no Unicode decomposition, so map them by hand.
             '\u{e6}' => simplified.push_str("ae"),
             '\u{153}' => simplified.push_str("oe"),
             '\u{df}' => simplified.push_str("ss"),

@@ -1,15 +1,15 @@
 //! Settings that operators of the cluster change while the chat runs.
 //!
-//! They replace those of the application's configuration, which is fixed for ever. Who operates the cluster decides:
-//! not even an account that `operators` names can change settings.
+//! They override the genesis configuration, which is immutable. Only the cluster's operators can change them; the chat
+//! accounts listed in the `operators` setting can't.
 
 use replicator_proto::chat::v1::{ChangeSettings, Setting, Settings, chat_response};
 use statemachine::{Context, Output};
 
 use crate::{Chat, config::KEYS, encode::reply, refusal::Refusal};
 
-/// The user of an operator's calls. Nodes let only operators choose the name of a user, and the names of all other users
-/// have a prefix, such as `certificate:`.
+/// The user name on calls by a cluster operator. It can't be forged: nodes let only operators choose a user name, and
+/// all other user names have a prefix, such as `certificate:`.
 const OPERATOR: &str = "operator";
 
 pub(crate) fn check_operator(context: &Context) -> Result<(), Refusal> {
@@ -32,11 +32,11 @@ impl Chat {
             config.set(key, value).map_err(Refusal::invalid)?;
         }
         config.check().map_err(Refusal::invalid)?;
-        let file_room = config.file_room(self.messages.bytes());
+        let file_capacity = config.file_capacity(self.messages.bytes());
         for (key, used, max) in [
             ("max_accounts", self.accounts.len() as u64, config.accounts_max),
             ("max_stored_bytes", self.messages.bytes(), config.stored_bytes_max),
-            ("max_file_bytes", self.files.bytes(), file_room),
+            ("max_file_bytes", self.files.bytes(), file_capacity),
         ] {
             if used > max {
                 return Err(Refusal::invalid(format!("{key} would be {max}, and {used} are used")));
@@ -62,7 +62,7 @@ impl Chat {
                 "max_file_bytes" => Some(self.files.bytes()),
                 _ => None,
             };
-            let value = if key == "max_file_bytes" { self.file_room().to_string() } else { self.config.value(key) };
+            let value = if key == "max_file_bytes" { self.file_capacity().to_string() } else { self.config.value(key) };
             Setting { key: key.to_owned(), value, used }
         };
         reply(output, chat_response::Result::Settings(Settings { settings: KEYS.map(setting).into() }));

@@ -1,17 +1,17 @@
-//! Translates requests, answers, events and records to JSON, for the console, and for `log requests`, `module diff` and
-//! `export` of `replicator`. Keys, signatures, secrets, session ids and the contents of files are left out.
+//! Converts requests, responses, events and snapshot records to JSON, for the console and for `replicator`'s commands
+//! `log requests`, `module diff` and `export`. Omits keys, signatures, secrets, session ids and file contents.
 
 use prost::Message as _;
 use replicator_proto::chat::v1::{
     ChatPush, ChatRequest, ChatResponse, Conversation, GroupNotice, Message, Setting, chat_push::Event,
-    chat_request::Action, chat_response::Result as Answer,
+    chat_request::Action, chat_response::Result as Response,
 };
 use serde_json::{Map, Value, json};
 use statemachine::Shown;
 
 use crate::{records::Fields, snapshot as kind};
 
-/// Creates an object with these fields of a message.
+/// Creates a JSON object from the listed fields of a protobuf message.
 macro_rules! fields {
     ($message:ident: $($field:ident),*) => {
         json!({ $(stringify!($field): $message.$field),* })
@@ -22,7 +22,7 @@ pub(crate) fn show(shown: Shown<'_>) -> Option<Value> {
     let (name, value) = match shown {
         Shown::Request(bytes) => request(ChatRequest::decode(bytes).ok()?.action?),
         Shown::Answer { answer: bytes, .. } => match ChatResponse::decode(bytes).ok()?.result? {
-            Answer::LoggedIn(it) => return Some(json!({ "ok": fields!(it: account, unread), "caller": it.account })),
+            Response::LoggedIn(it) => return Some(json!({ "ok": fields!(it: account, unread), "caller": it.account })),
             result => answer(result)?,
         },
         Shown::Event(bytes) => event(ChatPush::decode(bytes).ok()?.event?),
@@ -73,22 +73,24 @@ fn request(action: Action) -> (&'static str, Value) {
     }
 }
 
-/// None for answers that only queries get.
-fn answer(answer: Answer) -> Option<(&'static str, Value)> {
+/// Converts a response to JSON, labelled "ok" or "error". Returns `None` for responses that only queries produce.
+fn answer(answer: Response) -> Option<(&'static str, Value)> {
     let value = match answer {
-        Answer::Error(error) => return Some(("error", error.message.into())),
-        Answer::Registered(_) | Answer::LoggedOut(_) | Answer::Reacted(_) | Answer::Edited(_) | Answer::Done(_) => {
-            Value::Null
-        }
-        Answer::Sent(it) => fields!(it: message_id, conversation, pushed_to),
-        Answer::Messages(it) => it.messages.into_iter().map(message).collect(),
-        Answer::Marked(it) => fields!(it: count),
-        Answer::Deleted(it) => fields!(it: count),
-        Answer::AccountDeleted(it) => fields!(it: messages, unread),
-        Answer::Conversation(it) => conversation(it),
-        Answer::Uploaded(it) => fields!(it: bytes),
-        Answer::DeviceAdded(it) => fields!(it: login_id),
-        Answer::Settings(it) => settings(it.settings),
+        Response::Error(error) => return Some(("error", error.message.into())),
+        Response::Registered(_)
+        | Response::LoggedOut(_)
+        | Response::Reacted(_)
+        | Response::Edited(_)
+        | Response::Done(_) => Value::Null,
+        Response::Sent(it) => fields!(it: message_id, conversation, pushed_to),
+        Response::Messages(it) => it.messages.into_iter().map(message).collect(),
+        Response::Marked(it) => fields!(it: count),
+        Response::Deleted(it) => fields!(it: count),
+        Response::AccountDeleted(it) => fields!(it: messages, unread),
+        Response::Conversation(it) => conversation(it),
+        Response::Uploaded(it) => fields!(it: bytes),
+        Response::DeviceAdded(it) => fields!(it: login_id),
+        Response::Settings(it) => settings(it.settings),
         _ => return None,
     };
     Some(("ok", value))
@@ -109,7 +111,7 @@ fn event(event: Event) -> (&'static str, Value) {
     }
 }
 
-/// Shows who has written what, and each other field that is set, except the time.
+/// Converts a message to JSON: its id, sender and text, and every other non-default field except `time_us`.
 fn message(message: Message) -> Value {
     let mut others = fields!(message: conversation, unread, from_deleted, edited_us, mentions, reaction);
     others["reply_to"] = message.reply_to.map(|it| fields!(it: message_id, from, text)).into();
@@ -125,7 +127,7 @@ fn conversation(conversation: Conversation) -> Value {
     with_set_fields(fields!(conversation: id, name, members), others)
 }
 
-/// Adds the fields of `others` that are set to `object`.
+/// Copies the non-default fields of `others` into `object`.
 fn with_set_fields(mut object: Value, others: Value) -> Value {
     if let (Value::Object(fields), Value::Object(others)) = (&mut object, without_defaults(others)) {
         fields.extend(others);
@@ -137,7 +139,7 @@ fn settings(settings: Vec<Setting>) -> Value {
     settings.into_iter().map(|setting| (setting.key, setting.value)).collect()
 }
 
-/// Removes the fields that aren't set.
+/// Removes the fields that are null, zero, false or empty.
 fn without_defaults(mut object: Value) -> Value {
     if let Value::Object(fields) = &mut object {
         let defaults = [json!(null), json!(0), json!(false), json!(""), json!([])];
@@ -146,12 +148,12 @@ fn without_defaults(mut object: Value) -> Value {
     object
 }
 
-/// A field of a record, with its name for people.
+/// How to decode a field of a snapshot record, and its key in the JSON output.
 #[derive(Clone, Copy)]
 enum Field {
     Number(&'static str),
     Time(&'static str),
-    /// A text after its length.
+    /// A string with a one-byte length prefix.
     Name(&'static str),
     /// A text up to the end of the record.
     Text(&'static str),
@@ -161,11 +163,11 @@ enum Field {
     Content,
     /// A `GroupNotice` up to the end of the record.
     Notice,
-    /// This many bytes that aren't shown.
+    /// A number of bytes to skip.
     Hidden(usize),
 }
 
-/// Returns the collection of a kind of record, and its first fields. `snapshot.rs` specifies the layouts.
+/// Returns the collection name and the leading fields for the record kind `kind`. `snapshot.rs` specifies the layouts.
 fn layout(kind: u8) -> Option<(&'static str, &'static [Field])> {
     use Field::{Content, Hidden, Name, Notice, Number, Numbers, Text, Time};
     Some(match kind {

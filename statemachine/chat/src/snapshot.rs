@@ -1,6 +1,8 @@
-//! The snapshot: all logical state as records. Of the configuration, it has only the settings that were changed.
+//! The logical snapshot: the whole state, as a sequence of records. It includes only the settings that operators have
+//! changed, not the genesis configuration.
 //!
-//! Numbers are little-endian, and `name` is one byte of length before the text. The first byte is the kind of record:
+//! Numbers are little-endian, and a name has a one-byte length prefix unless it runs to the end. The first byte is the
+//! record's kind:
 //!
 //! | record | layout |
 //! |---|---|
@@ -36,9 +38,9 @@
 //! | invitation | `41; u64 uses left; i64 until_us; code to the end` |
 //! | blocked account | `42; u64 account id` |
 //!
-//! Schema 1 has the first four kinds, schema 2 also 16 and 17, schema 3 those up to 31 except 16, and schema 4 all except
-//! 16 and 28. Kinds from 16 on are **additions**, which an older reader may ignore. Version 1 does so. A change of the
-//! first four kinds needs a new schema. The module of release 0.4 refuses the kinds 41 and 42, so a rollback to it
+//! Schema 1 has kinds 0 to 3. Schema 2 adds 16 and 17. Schema 3 has all kinds up to 31 except 16, and schema 4 all
+//! kinds except 16 and 28. Kinds from 16 on are **additions**, which an older reader may ignore, as version 1 does.
+//! Changing kinds 0 to 3 requires a new schema. The module of release 0.4 rejects kinds 41 and 42, so a rollback to it
 //! can't unblock anybody.
 
 use std::iter;
@@ -176,7 +178,8 @@ impl Chat {
         messages.chain(contents).chain(accounts).chain(logins).chain(rest).chain(self.admission.records())
     }
 
-    /// Encodes the message if no mailbox contains it, and everything about it that version 1 doesn't know.
+    /// Encodes the records for the parts of a message that version 1 doesn't support, such as edits and reactions.
+    /// Includes the message itself if it isn't in a mailbox.
     fn additions_of(&self, id: u64, message: &StoredMessage) -> Vec<Vec<u8>> {
         let (id_bytes, to) = (id.to_le_bytes(), message.to.to_le_bytes());
         let mut records = Vec::new();
@@ -215,7 +218,7 @@ impl Chat {
     /// Restores the next record of a snapshot with this schema.
     ///
     /// # Errors
-    /// What is wrong with the record.
+    /// The record is malformed, or contradicts an earlier record.
     pub(crate) fn restore_record(&mut self, schema: u32, record: &[u8]) -> Result<(), String> {
         let Some((kind, fields)) = record.split_first() else { return Err("a record is empty".to_owned()) };
         let mut fields = Fields(fields);
@@ -328,7 +331,7 @@ impl Chat {
         let is_valid = id != 0 && id < self.messages.next_id;
         let is_new = match is_held {
             true => is_valid && self.insert_message(id, message, is_received.then_some(flag)),
-            // No account holds the message any more, so it will be deleted soon.
+            // No account references the message any more, so the cleaner will delete it soon.
             false => is_valid && self.messages.insert(id, message),
         };
         if is_new { Ok(()) } else { Err(format!("message {id} of account {to} contradicts an earlier record")) }
@@ -386,7 +389,7 @@ impl Chat {
         if !has_file || !self.files.insert(id, fields.0.to_vec()) {
             return Err(format!("message {id} has no file, or two"));
         }
-        self.files.fit(self.file_room());
+        self.files.fit(self.file_capacity());
         Ok(())
     }
 
@@ -397,7 +400,7 @@ impl Chat {
             return Err("an upload is empty, or of no session that is logged in, or its second one".to_owned());
         }
         self.files.insert_upload(session, fields.0);
-        self.files.fit(self.file_room());
+        self.files.fit(self.file_capacity());
         Ok(())
     }
 

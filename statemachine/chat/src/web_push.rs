@@ -12,14 +12,15 @@ use p256::{
 };
 use sha2::{Digest as _, Sha256};
 
-/// Size of the single encrypted record. Push services take at least 4,096 bytes.
+/// The `aes128gcm` record size (RFC 8188). A notification is a single record. Push services accept at least 4,096
+/// bytes.
 const RECORD_BYTES: u32 = 4_096;
-/// Marks the end of the text in the last record.
+/// The padding delimiter that ends the plaintext of the last record (RFC 8188).
 const LAST_RECORD: u8 = 2;
-/// How long a signature is used. It is valid for twice as long.
+/// Interval at which VAPID tokens are renewed. A token is valid for up to twice as long.
 const TOKEN_S: i64 = 6 * 3_600;
 
-/// What a browser tells about its subscription.
+/// The endpoint and encryption keys of a browser's push subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Recipient {
     /// URL of the push service at which the browser gets its notifications.
@@ -28,7 +29,7 @@ pub(crate) struct Recipient {
     pub(crate) secret: [u8; 16],
 }
 
-/// Derives random bytes for a purpose from other random bytes.
+/// Derives 32 pseudorandom bytes from `random` with SHA-256. `purpose` provides domain separation.
 pub(crate) fn derive(purpose: &str, random: &[&[u8]]) -> [u8; 32] {
     let mut hash = Sha256::new_with_prefix(purpose);
     random.iter().for_each(|bytes| hash.update(bytes));
@@ -36,7 +37,7 @@ pub(crate) fn derive(purpose: &str, random: &[&[u8]]) -> [u8; 32] {
 }
 
 impl Recipient {
-    /// Encrypts a text of up to 3,900 bytes. Each text needs another `key` and `salt`.
+    /// Encrypts `text`, of up to 3,900 bytes. `key` and `salt` must be fresh for each call.
     pub(crate) fn encrypt(&self, text: &str, key: &SecretKey, salt: &[u8; 16]) -> Vec<u8> {
         let (own, other) = (key.public_key().to_sec1_bytes(), self.public_key.to_sec1_bytes());
         let shared = key.diffie_hellman(&self.public_key);
@@ -56,8 +57,8 @@ impl Recipient {
     }
 }
 
-/// Returns when a signature expires that is made now. All signatures of the same hours expire together, so one serves for all
-/// requests of these hours.
+/// Returns the expiry time of a VAPID token created at `time_us`. The expiry is constant within each `TOKEN_S`
+/// interval, so one cached token serves all requests in the interval.
 pub(crate) fn valid_until_s(time_us: i64) -> i64 {
     (time_us.div_euclid(1_000_000 * TOKEN_S) + 2) * TOKEN_S
 }

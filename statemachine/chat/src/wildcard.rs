@@ -1,7 +1,7 @@
 //! Wildcard patterns: `*` stands for any number of characters, `?` for one.
 //!
-//! Matching backtracks only to the last `*`, because whatever an earlier one could match, the last one can too. So a
-//! match costs at most the product of the pattern's and the name's lengths.
+//! Matching backtracks only to the last `*`, because it can absorb any text that an earlier `*` could. So a match takes
+//! O(pattern length × name length) steps.
 
 use crate::refusal::Refusal;
 
@@ -27,7 +27,7 @@ impl<'a> Pattern<'a> {
     /// Whether the whole name matches. Adds the number of matching steps to `steps`.
     pub(crate) fn matches(&self, name: &str, steps: &mut usize) -> bool {
         let (mut pattern, mut rest) = (self.0.chars(), name.chars());
-        // The pattern after the last `*`, and the part of the name that it is compared with.
+        // Backtracking point: the pattern after the last `*`, and the rest of the name at the current attempt.
         let mut star = None;
         loop {
             *steps += 1;
@@ -44,12 +44,12 @@ impl<'a> Pattern<'a> {
                 (Some(wanted), Some(got)) if wanted == '?' || wanted == got => {
                     (pattern, rest) = (pattern_after, rest_after);
                 }
-                // The name is too short. If the `*` matched more, even less would be left of it.
+                // The name is too short. Backtracking can't help, because it would leave even fewer characters.
                 (Some(_), None) => return false,
                 _ => {
                     let Some((pattern_after_star, tried)) = &mut star else { return false };
-                    // Let the last `*` match one more character. There is one, because the comparison got at least as
-                    // far.
+                    // Backtrack: let the last `*` consume one more character. It exists, because a comparison failed at
+                    // or after it.
                     tried.next();
                     (pattern, rest) = (pattern_after_star.clone(), tried.clone());
                 }
