@@ -1,4 +1,4 @@
-//! A login in use: its lock, its session, and what is saved after each answer.
+//! An open login: holds the login's lock and session, and persists the session's progress after each response.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,13 +24,14 @@ use crate::{
     vote::Vote,
 };
 
-/// The chat module's limit on the entries of a page, and on the message ids of a request.
+/// The chat module's limit on the entries per page, and on the message ids per request.
 pub(crate) const PAGE: u32 = 1_000;
 
-/// A successful answer to a request or a query.
+/// The payload of a `ChatResponse`. [`answer`] converts the `Error` variant to an `Err`.
 pub(crate) type Reply = chat_response::Result;
 
-/// Creates a client with the endpoints and the certificate of the command line, or else those of an earlier login.
+/// Creates a client with the endpoints and TLS certificate from the command line, falling back to those saved in
+/// `login`.
 pub(crate) fn client(global: &Global, login: Option<&Login>) -> Result<Client> {
     let endpoints = match login {
         Some(login) if global.endpoints.is_empty() => &login.endpoints,
@@ -47,25 +48,25 @@ pub(crate) fn client(global: &Global, login: Option<&Login>) -> Result<Client> {
     builder.build().map_err(|error| usage(error.to_string()))
 }
 
-/// The path of the command line's certificate, or that of an earlier login if its endpoints are used too. It is
-/// absolute, so that it works from any folder.
+/// Returns the TLS certificate's path: `--tls`, or else the path saved in `login` if its endpoints are used too. The
+/// path is absolute, so that it works from any directory.
 pub(crate) fn certificate(global: &Global, login: Option<&Login>) -> Option<PathBuf> {
     let given = global.tls.as_ref().map(|given| std::path::absolute(given).unwrap_or_else(|_| given.clone()));
     given.or_else(|| login.filter(|_| global.endpoints.is_empty())?.tls.clone())
 }
 
-/// The login of `--user`, or the last one used.
+/// Loads the saved login for `--user`, or else the most recent login.
 pub(crate) fn last_login(global: &Global, store: &Store) -> Option<Login> {
     let last = global.user.clone().or_else(|| store.current());
     last.and_then(|account| store.load(&account).ok().flatten())
 }
 
-/// Creates a client like that of the last login, unless the command line says otherwise.
+/// Creates a client with the most recent login's connection settings, unless the command line overrides them.
 pub(crate) fn client_of_last(global: &Global, store: &Store) -> Result<Client> {
     client(global, last_login(global, store).as_ref())
 }
 
-/// The account of `--user`, or of the last login.
+/// Returns the account name to use: `--user`, or else the account of the most recent login.
 pub(crate) fn account(global: &Global, store: &Store) -> Result<String> {
     let saved = |name: &String| !matches!(store.load(name), Ok(None));
     let named = global
@@ -84,13 +85,13 @@ pub(crate) struct Account {
     pub(crate) store: Store,
     /// While this lock is held, no other command can use the session's sequence numbers.
     pub(crate) lock: Option<Lock>,
-    /// Whether no request was executed since the session was resumed.
+    /// Whether no request has been executed since the session was resumed, so its sequence number may be stale.
     fresh: bool,
-    /// Ids of shown messages that can't be marked as read yet, because an earlier command has no known outcome.
+    /// Ids of displayed messages that can't be marked as read yet, because an earlier request's outcome is unknown.
     unmarked: Vec<u64>,
-    /// The last shown message of each conversation that isn't marked as read yet.
+    /// Pending `ReadUpTo` requests: the id of the last displayed message, by conversation id.
     pub(crate) unmarked_up_to: BTreeMap<u64, u64>,
-    /// Options of the command line. `deadline` is how long a request is tried before its outcome counts as unknown.
+    /// Command-line options. `deadline` is how long a request is retried before its outcome counts as unknown.
     pub(crate) global: Global,
 }
 
@@ -103,8 +104,8 @@ impl Account {
         let login = load(&store, &name)?;
         let client = client(global, Some(&login))?;
         let session = Session::resume(&client, login.session.clone());
-        // If the login is old, its session may have expired. Then the key of this device, if there is one, logs in
-        // again. But a running interactive mode may have kept the session alive, so this asks the servers first.
+        // An old login's session may have expired, in which case the device key, if any, logs in again. Check with the
+        // servers first, because a running interactive mode may have kept the session alive.
         let is_old = store.age(&name).is_some_and(|age| age > login.session.ttl);
         if is_old && Device::load(&store, &name).is_some() && has_ended(&session).await {
             let ttl = login.session.ttl;
@@ -134,8 +135,8 @@ impl Account {
         self.lock = None;
     }
 
-    /// Locks the login again, and loads what other commands have changed meanwhile. Holds the lock even if it returns
-    /// an error because the user has logged out.
+    /// Locks the login again, and reloads it, since other commands may have changed it. If the user has logged out
+    /// meanwhile, returns an error but keeps the lock.
     pub(crate) async fn lock(&mut self) -> Result<()> {
         if self.lock.is_none() {
             self.lock = Some(self.store.lock(&self.name).await?);
@@ -154,16 +155,16 @@ impl Account {
         Ok(done)
     }
 
-    /// Like [`Account::execute`], but without saving, for an answer that must be shown before it counts as received. If
-    /// the command is killed in between and repeated, it gets the stored answer again.
+    /// Like [`Account::execute`], but doesn't save the progress after success, so that the caller can display the
+    /// response first. If the process is killed in between, rerunning the command gets the stored response again.
     ///
-    /// After a session is resumed, `SequenceReused` for its first request means that an earlier command was killed
-    /// after its requests were executed and before it could save. The request is then sent again under the next number.
-    /// `SequenceGap` and `SequenceStale` name the session's last number, and the request gets the one after it.
+    /// `SequenceReused` on the first request of a resumed session means that an earlier command was killed after its
+    /// requests were executed, but before it saved. The request is then resent with the next sequence number. After
+    /// `SequenceGap` or `SequenceStale`, it is resent with the number after the session's last.
     pub(crate) async fn execute_unsaved(&mut self, action: chat_request::Action) -> Result<(Reply, Executed)> {
         assert!(self.lock.is_some(), "a session's numbers are given out under the login's lock");
         let (was_unresolved, number) = (self.login.unresolved, self.session.next_sequence());
-        // Users never repeat these requests, so they don't count as interrupted commands.
+        // Users never rerun mark-as-read requests, so don't record these as unresolved.
         let is_mark = matches!(action, chat_request::Action::MarkRead(_) | chat_request::Action::ReadUpTo(_));
         if !is_mark {
             self.login.unresolved = true;
@@ -174,8 +175,8 @@ impl Account {
             let done = execute(&self.global, &self.session, action.clone(), &self.name).await;
             match done.as_ref().err().and_then(|error| error.downcast_ref::<Error>()) {
                 Some(error) if error.is_resynchronised() && resends > 0 => {
-                    // After a gap or a stale sequence number, one repetition is enough. After a reused one, up to the
-                    // session's window may be necessary.
+                    // One resend fixes a gap or a stale sequence number. A reused number may need a whole window of
+                    // resends.
                     resends = if matches!(error, Error::SequenceReused { .. }) { resends - 1 } else { 0 };
                 }
                 _ => break done,
@@ -183,21 +184,21 @@ impl Account {
         };
         self.fresh = false;
         if let Err(error) = &done {
-            // Even if this attempt reached no server, an earlier one with the same sequence number may have.
+            // Even if this attempt reached no server, an earlier attempt with the same sequence number may have.
             let still = was_unresolved && self.session.next_sequence() == number;
             self.login.unresolved = still || (!is_mark && is_outcome_unknown(error));
-            // Traps and refusals use up a sequence number too. If that weren't saved, a repeated command would get the
-            // same refusal for ever.
+            // Traps and refusals consume a sequence number too. Without saving, a rerun of the command would get the
+            // same stored refusal forever.
             self.save(false)?;
         }
         done
     }
 
-    /// Creates the request that marks the messages in `shown` as read, and earlier ones that had to wait. None if there
-    /// are no messages.
+    /// Builds a `MarkRead` request for the messages in `shown` and any deferred messages, up to [`PAGE`] ids. Returns
+    /// `None` if there is nothing to mark.
     ///
-    /// The user doesn't repeat this request, so it must not take the sequence number of an interrupted command. If
-    /// there is such a command, the messages wait until it is repeated.
+    /// Fails, and defers the messages, while an interrupted command's outcome is unknown: its sequence number must stay
+    /// free for the user's retry.
     pub(crate) fn marking(&mut self, shown: Vec<u64>) -> Result<Option<chat_request::Action>> {
         self.unmarked.extend(shown);
         if self.unmarked.is_empty() {
@@ -212,8 +213,8 @@ impl Account {
         Ok(Some(chat_request::Action::MarkRead(chat::MarkRead { message_ids })))
     }
 
-    /// Creates the request that marks the next conversation of `unmarked_up_to` as read. None if there is none, or if it
-    /// must wait like that of [`Account::marking`].
+    /// Builds a `ReadUpTo` request for the next conversation in `unmarked_up_to`. Returns `None` if there is none, or
+    /// while an interrupted command's outcome is unknown (see [`Account::marking`]).
     pub(crate) fn marking_conversation(&mut self) -> Option<chat_request::Action> {
         // Before version 3 the chat module has no conversations, and their id is 0.
         self.unmarked_up_to.remove(&0);
@@ -243,7 +244,7 @@ impl Account {
         }
     }
 
-    /// Finds the account whose name the user typed. Retries as long as for the request that needs the name.
+    /// Resolves a typed recipient name to the account's registered Unicode form, with the same deadline as requests.
     ///
     /// The chat module ignores case itself, so a name with a single Unicode form needs no query.
     pub(crate) async fn recipient(&self, typed: &str) -> Result<String> {
@@ -285,7 +286,7 @@ fn load(store: &Store, name: &str) -> Result<Login> {
     store.load(name)?.ok_or_else(|| not_logged_in(format!("{name} is not logged in here; run `chat login {name}`")))
 }
 
-/// Executes a request in `session`. With `--vote`, sends it to every server and returns the answer of the majority.
+/// Executes a request in `session`. With `--vote`, sends it to every server and returns the majority's response.
 pub(crate) async fn execute(
     global: &Global,
     session: &Session,
@@ -308,7 +309,7 @@ pub(crate) async fn execute(
     answered(outcome, account)
 }
 
-/// Decodes the chat module's answer to a request.
+/// Decodes the chat module's response to a request, and adds advice for the user to errors.
 pub(crate) fn answered(outcome: Result<Executed, Error>, account: &str) -> Result<(Reply, Executed)> {
     let executed = outcome.map_err(|error| explain(error, account))?;
     Ok((answer(&executed.response, account)?, executed))
@@ -365,8 +366,8 @@ pub(crate) async fn list(
     Ok(names.into_iter().collect())
 }
 
-/// Finds the account that the user means by `typed`: its name is a Unicode form of that, or else the only name that
-/// differs just in case. None if there is no such account.
+/// Looks up the account name that `typed` refers to. Prefers a Unicode normalization form of `typed`, and falls back to
+/// a unique case-insensitive match. Returns `None` if no account matches.
 pub(crate) async fn find(global: &Global, client: &Client, typed: &str) -> Result<Option<String>> {
     if typed.contains(['*', '?']) {
         return Ok(None);
@@ -387,7 +388,7 @@ pub(crate) fn answer(response: &[u8], account: &str) -> Result<Reply> {
     }
 }
 
-/// Returns the error for an answer whose type doesn't fit the request.
+/// Returns the error for a response whose type doesn't match the request.
 pub(crate) fn unexpected() -> anyhow::Error {
     anyhow::anyhow!("the servers run another version of the chat application; update this program")
 }

@@ -96,14 +96,14 @@ impl Cli {
     /// Parses the command line.
     ///
     /// # Errors
-    /// What is wrong with the command line, or the requested help.
+    /// The arguments are invalid, or the user has asked for the help or the version.
     pub(crate) fn read() -> Result<Self, clap::Error> {
         Self::from_arg_matches(&command_line().try_get_matches()?)
     }
 }
 
-/// The command line with usage lines that show only required arguments. clap would add every option whose environment
-/// variable is set.
+/// Builds the clap command, with usage lines that show only required arguments. By default, clap would add every option
+/// whose environment variable is set.
 fn command_line() -> clap::Command {
     let mut command = with_plain_variables(Cli::command(), |name| env::var_os(name));
     command.build();

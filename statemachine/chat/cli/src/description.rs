@@ -1,7 +1,7 @@
-//! Describes an answer of the chat module on one line, for `--vote`.
+//! Formats a response of the chat module on one line, for `--vote`.
 //!
-//! The output of a command leaves out fields, but servers may differ in any of them. So a description names every field
-//! that is set, also one that is added to chat.proto later: `logged in (account: "alice", unread: 2)`.
+//! A command's normal output omits fields, but servers may differ in any field. So this format lists every non-default
+//! field, including fields added to chat.proto later: `logged in (account: "alice", unread: 2)`.
 
 use jiff::Timestamp;
 use prost::Message as _;
@@ -57,12 +57,12 @@ fn describe_field(name: &str, value: &Value) -> String {
     format!("{}: {}", words(name), special.unwrap_or_else(|| describe_value(value)))
 }
 
-/// Whether a field has another value than the default of its type in protobuf.
+/// Whether `value` differs from its type's protobuf default.
 fn is_set(value: &Value) -> bool {
     !(value.is_null() || *value == 0 || *value == false || *value == "" || value.as_array().is_some_and(Vec::is_empty))
 }
 
-/// Describes bytes by their number, and by the start of their hash, which tells different contents apart.
+/// Summarises `bytes` as their length and a short hash, which is enough to tell different contents apart.
 fn describe_bytes(bytes: &[u8]) -> String {
     let hash: String = Sha256::digest(bytes)[..4].iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{} bytes with the hash {hash}", bytes.len())

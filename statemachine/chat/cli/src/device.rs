@@ -1,7 +1,7 @@
 //! The key of this device, which logs in without the password.
 //!
-//! The chat module forgets a key that was unused for a month, or that another device has ended. Then the password is
-//! asked for again.
+//! The chat module invalidates a device key after 30 days without use, or when another device revokes it. The user must
+//! then enter the password again.
 
 use std::fs;
 
@@ -33,8 +33,8 @@ pub(crate) struct Device {
 }
 
 impl Device {
-    /// Loads the device's key for an account. A damaged file counts as missing, because a login with the password
-    /// creates a new key.
+    /// Loads this device's key for `account`. A corrupt file counts as missing, because a password login creates a new
+    /// key.
     pub(crate) fn load(store: &Store, account: &str) -> Option<Self> {
         let content = fs::read(store.path(account, EXTENSION)).ok()?;
         serde_json::from_slice(&content).ok().filter(|device: &Self| device.account == account)
@@ -65,7 +65,7 @@ impl Device {
         }
     }
 
-    /// Creates the request that logs a session in with this device's key. None if the saved key is damaged.
+    /// Builds the request that logs `session` in with this device's key. Returns `None` if the saved key is corrupt.
     pub(crate) fn login(&self, session: &Session) -> Option<Action> {
         let digits = self.secret.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).ok());
         let bytes: Option<Vec<u8>> = digits.map(|pair| u8::from_str_radix(pair?, 16).ok()).collect();

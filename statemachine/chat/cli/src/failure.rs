@@ -1,4 +1,4 @@
-//! Errors of commands: what is printed, and the exit code.
+//! Error types of the commands, with their messages and exit codes.
 
 use std::process::ExitCode;
 
@@ -26,7 +26,7 @@ pub(crate) struct Refused {
     message: String,
 }
 
-/// Whether the chat module refused a request for this reason.
+/// Whether `error` is a refusal by the chat module with this `code`.
 pub(crate) fn is_refused(error: &anyhow::Error, code: ChatErrorCode) -> bool {
     error.downcast_ref::<Refused>().is_some_and(|refused| refused.code == code)
 }
@@ -49,7 +49,7 @@ pub(crate) fn needs_login(error: &anyhow::Error) -> bool {
     error.is::<NoLogin>() || is_refused(error, ChatErrorCode::NotLoggedIn)
 }
 
-/// The client library's error that caused this one.
+/// Finds the client library's error in the cause chain of `error`.
 fn of_client(error: &anyhow::Error) -> Option<&Error> {
     error.chain().find_map(|cause| cause.downcast_ref())
 }
@@ -64,15 +64,15 @@ pub(crate) fn is_outcome_unknown(error: &anyhow::Error) -> bool {
     of_client(error).is_some_and(Error::is_outcome_unknown)
 }
 
-/// The server's message in the last attempt of a request.
-pub(crate) fn last_words(error: &anyhow::Error) -> String {
+/// Returns the error message of the last attempt if the request has timed out, and otherwise the message of `error`.
+pub(crate) fn last_attempt_message(error: &anyhow::Error) -> String {
     match of_client(error) {
         Some(Error::Unavailable { cause, .. } | Error::OutcomeUnknown { cause, .. }) => cause.message().to_owned(),
         _ => message(error),
     }
 }
 
-/// Converts an error of the chat module, and adds what the user can do.
+/// Converts a refusal from the chat module to an error, and appends advice for the user.
 pub(crate) fn refused(error: ChatError, account: &str) -> anyhow::Error {
     let code = error.code();
     let hint = match code {
@@ -99,7 +99,7 @@ pub(crate) fn refused(error: ChatError, account: &str) -> anyhow::Error {
     Refused { code, message }.into()
 }
 
-/// Converts an error of the client library, and adds what the user can do.
+/// Converts an error from the client library, and adds advice for the user.
 pub(crate) fn explain(error: Error, account: &str) -> anyhow::Error {
     let hint = match &error {
         Error::SessionExpired { .. } => {
@@ -142,7 +142,7 @@ fn reason(error: &anyhow::Error) -> &'static str {
     }
 }
 
-/// The message with its causes. Messages of the client library already contain their causes.
+/// Joins the messages in the cause chain. Stops at a client library error, whose message already includes its causes.
 pub(crate) fn message(error: &anyhow::Error) -> String {
     let last = error.chain().position(|cause| cause.is::<Error>()).unwrap_or(usize::MAX);
     error.chain().take(last.saturating_add(1)).map(ToString::to_string).collect::<Vec<_>>().join(": ")

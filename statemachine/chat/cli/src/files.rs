@@ -1,4 +1,4 @@
-//! Files that are sent with messages: reads and uploads them, and saves received ones.
+//! Attachments: reading and uploading local files, and saving received files.
 
 use std::{
     env,
@@ -22,14 +22,14 @@ use crate::{
 
 /// The chat module's limit on the size of a file.
 const FILE_BYTES_MAX: usize = 4 << 20;
-/// The chat module's limit on the part of a file that is uploaded by one request.
+/// The chat module's limit on the size of one upload chunk.
 const PART_BYTES: usize = 256 << 10;
 /// Maximum length of a file name in most file systems.
 const NAME_BYTES_MAX: usize = 255;
-/// Maximum length of a file name's extension, with its dot. A longer one counts as a part of the name, which may be cut
-/// off.
+/// Maximum length of an extension, including its dot. A longer suffix counts as part of the stem, which may be
+/// truncated.
 const EXTENSION_BYTES_MAX: usize = 20;
-/// Limit on the received files of the same name in one folder.
+/// Maximum number of files with the same name in one directory: `a.png`, `a-2.png` and so on.
 const COPIES_MAX: u32 = 1_000;
 
 /// Media types by the extensions of file names. The web page shows a picture only if its type is known.
@@ -57,10 +57,11 @@ const MEDIA_TYPES: [(&str, &str); 22] = [
     ("webp", "image/webp"),
     ("zip", "application/zip"),
 ];
-/// Names that mean devices on Windows, whatever their extension and case. `COM` and `LPT` also have a digit.
+/// Device names that Windows reserves, with any extension and case. `COM` and `LPT` plus a digit are checked
+/// separately.
 const DEVICES: [&str; 6] = ["con", "prn", "aux", "nul", "conin$", "conout$"];
 
-/// A file to send, as it was when the user chose it.
+/// A file to send. Its content is read into memory when the user selects it.
 #[derive(Clone)]
 pub(crate) struct Attachment {
     pub(crate) description: chat::File,
@@ -76,7 +77,7 @@ impl Attachment {
         let shown = visible(&path.to_string_lossy());
         let cannot_read = || format!("cannot read {shown}");
         let metadata = fs::metadata(path).with_context(cannot_read)?;
-        // Opening a pipe would wait for its writer.
+        // Opening a FIFO would block until it has a writer.
         ensure!(metadata.is_file(), "{shown} isn't a file");
         check_size(&shown, metadata.len())?;
         let mut content = Vec::new();
@@ -116,10 +117,10 @@ pub(crate) fn with_home(path: &str) -> PathBuf {
 }
 
 impl Account {
-    /// Uploads the file of a message. The message itself must be the next request.
+    /// Uploads `file` for the message `post`, which must be the session's next request.
     ///
-    /// If a command was interrupted while it sent the same message, the servers already have the file. Another upload
-    /// would take the sequence number of that message, which would then be sent twice.
+    /// Skips the upload when retrying an interrupted send of the same message, because the servers already have the
+    /// file. Another upload would take the message's sequence number, so the message could be sent twice.
     pub(crate) async fn upload(&mut self, file: &Attachment, post: &chat::Post) -> Result<()> {
         let message = hex(&Sha256::new().chain_update(post.encode_to_vec()).chain_update(&file.content).finalize());
         if self.login.unresolved && self.login.uploaded_for.as_ref() == Some(&message) {
@@ -170,9 +171,9 @@ impl Account {
 
 /// Writes a received file, and returns its absolute path.
 ///
-/// `to` is the file's path, or a folder, by default the current one. In a folder, the file gets its sender's name as
-/// far as that is safe, with a number if there is such a file. Only a file that `to` names itself is ever replaced, and
-/// only if `overwrite` is set.
+/// `to` is a file path or a directory, by default the current directory. In a directory, the file is named after the
+/// sanitised `name`, with a number if that name is taken. An existing file is replaced only if `to` is its path and
+/// `overwrite` is set.
 pub(crate) fn write(to: Option<&Path>, name: &str, content: &[u8], overwrite: bool) -> Result<PathBuf> {
     let to = absolute(to.unwrap_or(Path::new("."))).context("cannot find the current folder")?;
     let cannot_write = |path: &Path| format!("cannot write {}", visible(&path.to_string_lossy()));
@@ -199,7 +200,7 @@ pub(crate) fn write(to: Option<&Path>, name: &str, content: &[u8], overwrite: bo
     bail!("there are too many files called {} already; choose another name", visible(&name))
 }
 
-/// Writes a file that doesn't exist yet. Leaves nothing behind if that fails.
+/// Creates a new file, failing if `path` exists. Removes the partial file if writing fails.
 fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = File::options().write(true).create_new(true).open(path)?;
     file.write_all(content).inspect_err(|_| {
@@ -207,9 +208,9 @@ fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     })
 }
 
-/// Turns the name that a sender gave to a file into a safe file name. It has no path separators and no characters that
-/// are special to terminals, shells or Windows. It isn't that of a hidden file or a device, and can't be mistaken for a
-/// command's option.
+/// Sanitises a file name chosen by a sender. The result has no path separators, and no characters that are unsafe in
+/// terminals or invalid on Windows. It is never a hidden file, a Windows device, or mistakable for a command-line
+/// option.
 pub(crate) fn safe_name(name: &str) -> String {
     let name = name.replace(|c: char| is_unsafe(c) || "/\\:*?\"<>|".contains(c), "_");
     let name = name.trim_start_matches(|c: char| c.is_whitespace() || ".-~".contains(c));

@@ -1,9 +1,8 @@
-//! Unicode normalization of typed names and passwords (RFC 8265): some devices type a letter with an accent as one
-//! character, others as two.
+//! Unicode normalization of typed names and passwords (RFC 8265). Some devices produce an accented letter as one code
+//! point, and others as two.
 //!
-//! New accounts are stored in the normalized form. Older accounts have the form that some device typed, and are found
-//! by trying all forms. The client does this and not the chat module, because the module never sees a password, and
-//! would need Unicode's tables.
+//! New accounts use the normalized form. Older accounts use whatever form was typed, and are found by trying all forms.
+//! Normalization happens in the client, because the chat module never sees a password, and would need Unicode tables.
 
 use unicode_normalization::{UnicodeNormalization as _, char::decompose_compatible};
 
@@ -14,8 +13,8 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 /// write them, and others don't.
 const VARIATION_SELECTORS: [char; 2] = ['\u{fe0e}', '\u{fe0f}'];
 
-/// Normalizes a name by the profile UsernameCasePreserved, so "A" and "a" stay different names. The chat module decides
-/// which characters a name may have, because older names may have symbols too.
+/// Normalizes a name with RFC 8265's profile UsernameCasePreserved, which keeps case. Doesn't reject any characters:
+/// the chat module validates names, and older names may contain symbols.
 pub(crate) fn name(typed: &str) -> String {
     let mut narrow = String::with_capacity(typed.len());
     for c in typed.chars().filter(|c| *c != BYTE_ORDER_MARK && !VARIATION_SELECTORS.contains(c)) {
@@ -27,7 +26,7 @@ pub(crate) fn name(typed: &str) -> String {
     narrow.nfc().collect()
 }
 
-/// Normalizes a password by the profile OpaqueString.
+/// Normalizes a password with RFC 8265's profile OpaqueString.
 pub(crate) fn password(typed: &str) -> String {
     let space = |c| match c {
         '\u{a0}' | '\u{1680}' | '\u{2000}'..='\u{200a}' | '\u{202f}' | '\u{205f}' | '\u{3000}' => ' ',
@@ -36,13 +35,13 @@ pub(crate) fn password(typed: &str) -> String {
     typed.trim_start_matches(BYTE_ORDER_MARK).chars().map(space).nfc().collect()
 }
 
-/// All forms in which a name may have been registered, without repetitions. The typed form comes first, as older
-/// clients used it unchanged. Names without accents and the like have only one form.
+/// Returns the distinct Unicode forms in which a name may have been registered: as typed (as older clients sent it),
+/// normalized, and decomposed. An ASCII name has only one form.
 pub(crate) fn name_forms(typed: &str) -> Vec<String> {
     all_forms(typed, name(typed))
 }
 
-/// All forms that a password may have had when it was set.
+/// Returns the distinct Unicode forms in which a password may have been set: as typed, normalized, and decomposed.
 pub(crate) fn password_forms(typed: &str) -> Vec<String> {
     all_forms(typed, password(typed))
 }

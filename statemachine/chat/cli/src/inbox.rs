@@ -1,4 +1,4 @@
-//! Reads the user's conversations, and what is unread in them.
+//! Queries for the user's conversations, their history and their unread messages.
 
 use anyhow::Result;
 use replicator_proto::chat::v1::{self as chat, ChatErrorCode, chat_query::Action as Query};
@@ -11,8 +11,8 @@ use crate::{
 /// The chat module counts a conversation's unread messages only up to this number.
 const UNREAD_MAX: u32 = 100;
 
-/// Lists all conversations, the latest first. None if the chat module doesn't know them: before version 3 it has only
-/// mailboxes.
+/// Lists all conversations, most recently active first. Returns `None` if the chat module is older than version 3,
+/// which introduced conversations.
 pub(crate) async fn conversations(account: &Account) -> Result<Option<Vec<chat::Conversation>>> {
     let (mut all, mut page_token) = (Vec::new(), 0);
     loop {
@@ -32,8 +32,8 @@ pub(crate) async fn conversations(account: &Account) -> Result<Option<Vec<chat::
     }
 }
 
-/// Fetches the latest messages that `query` asks for, up to its page size. Repeats the query if necessary, because the
-/// module answers a search in parts.
+/// Fetches the newest messages that match `query`, up to its page size. Follows continuations, because the module
+/// bounds the work of each search query.
 pub(crate) async fn history(account: &Account, mut query: chat::ListHistory) -> Result<chat::Messages> {
     let (page_size, mut messages) = (query.page_size as usize, Vec::new());
     loop {
@@ -49,7 +49,7 @@ pub(crate) async fn history(account: &Account, mut query: chat::ListHistory) -> 
     }
 }
 
-/// Finds a message by its id: in the mailbox, which has most of the received ones, or else in the conversations.
+/// Finds a message by id. Tries the mailbox first, which holds received direct messages, and then each conversation.
 pub(crate) async fn message(account: &Account, id: u64) -> Result<Option<chat::Message>> {
     let found = |page: chat::Messages| page.messages.into_iter().find(|message| message.id == id);
     let query = chat::ListMessages { page_size: 1, after_id: id.saturating_sub(1), ..Default::default() };
@@ -78,8 +78,9 @@ pub(crate) async fn unread(
     let (mut messages, mut unread) = (Vec::new(), 0);
     for conversation in conversations.iter().filter(|conversation| conversation.unread > 0) {
         unread += u64::from(conversation.unread);
-        // Asks for the messages after the last one that was read. But if none was read, `after_id` 0 asks for the newest
-        // ones. These are the unread ones, unless there are too many to count: then message 1 is left out.
+        // Fetch the messages after `read_up_to`. But `after_id = 0` means "the newest messages", which are exactly the
+        // unread messages only if the unread count isn't capped. If it is capped, use `after_id = 1`, which skips
+        // message 1.
         let (page_size, after_id) = match conversation.read_up_to {
             0 if conversation.unread < UNREAD_MAX => (conversation.unread, 0),
             read_up_to => (limit, read_up_to.max(1)),

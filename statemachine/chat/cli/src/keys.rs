@@ -1,7 +1,7 @@
 //! The key pair of an account, derived from its password. The password never leaves this process.
 //!
-//! The derivation is part of the protocol, and `proto/chat/v1/chat.proto` states it. With another one, nobody could log
-//! in any more.
+//! The derivation is part of the protocol, and is specified in `proto/chat/v1/chat.proto`. Changing it would lock out
+//! every account.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(crate) struct AccountKey {
 const CODE_CHARACTERS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const CODE_LENGTH: usize = 25;
 
-/// All keys that an account may have, see [`AccountKey::all`].
+/// The candidate keys for an account, one per Unicode form of its name and password. See [`AccountKey::all`].
 pub(crate) type Keys = Arc<[AccountKey]>;
 
 impl AccountKey {
@@ -41,8 +41,8 @@ impl AccountKey {
         Ok(Self { account: account.to_owned(), key: SigningKey::from_bytes(&secret) })
     }
 
-    /// Derives the keys for all Unicode forms of the name and the password, the likeliest first. There is at least one,
-    /// and only one if neither has accents or the like.
+    /// Derives a key for each Unicode form of the name and the password, most likely first. Returns at least one key,
+    /// and exactly one for ASCII input.
     pub(crate) fn all(account: &str, password: &str) -> Result<Keys> {
         let passwords = forms::password_forms(password);
         let names = forms::name_forms(account);
@@ -70,7 +70,7 @@ impl AccountKey {
         is_code.then(|| Self { account: account.to_owned(), key: SigningKey::from_bytes(&secret.into()) })
     }
 
-    /// A key that belongs to one device.
+    /// Creates a device key from its random `secret`.
     pub(crate) fn of_device(account: &str, secret: [u8; 32]) -> Self {
         Self { account: account.to_owned(), key: SigningKey::from_bytes(&secret) }
     }

@@ -31,7 +31,7 @@ pub(crate) fn read() -> Lines {
 /// Decodes a line.
 ///
 /// # Errors
-/// If the encoding is unknown, so that the line could stand for several texts.
+/// The line's encoding can't be determined.
 pub(crate) fn text(line: &[u8]) -> Result<String> {
     let text = decode(line)
         .map_err(|_| anyhow!("it isn't UTF-8, and which letters it has is unknown; save the input as UTF-8"));

@@ -28,7 +28,7 @@ async fn sign_in_by_device(
         Ok((Reply::LoggedIn(logged_in), executed)) => Ok(Some((account.to_owned(), logged_in, executed))),
         Ok(_) => Err(unexpected()),
         Err(error) if error.is::<Refused>() => {
-            // The key was unused for too long, or ended by another device; or the chat module is an older one again.
+            // The key has expired or was revoked, or the chat module was rolled back to a version without device keys.
             if !is_refused(&error, chat::ChatErrorCode::UnknownAction) {
                 Device::forget(store, account)?;
             }
@@ -52,8 +52,8 @@ async fn sign_in(
         let action = chat_request::Action::Login(chat::Login { account: name.to_owned(), signature });
         match account::execute(global, session, action, name).await {
             Ok((Reply::LoggedIn(logged_in), executed)) => {
-                // Scripts don't need a device key, as they have the password. Their keys would push out those of other
-                // devices.
+                // Scripts have the password and need no device key. Registering one per login would evict the keys of
+                // real devices.
                 if !password::is_given(global.password_file.as_deref()) {
                     Device::add(global, store, session, name).await?;
                 }
@@ -104,7 +104,7 @@ pub(crate) async fn log_in(
     let mut login = Login::new(name, client.endpoints(), session.saved());
     login.set_cursor(Some(cursor));
     login.tls = account::certificate(global, account::last_login(global, store).as_ref());
-    // A damaged file of an earlier login is replaced too.
+    // Ignore load errors, so that a corrupt login file is replaced too.
     let earlier = store.load(name).ok().flatten();
     store.save(&login, true)?;
     store.set_current(name)?;

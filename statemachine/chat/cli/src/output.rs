@@ -24,7 +24,7 @@ pub(crate) const DIM: Style = Style::new().dimmed();
 /// Style of `@bob` in a message that mentions bob.
 const MENTION: Style = anstyle::AnsiColor::Yellow.on_default().bold();
 
-/// Prints a result as `json` or `text`, depending on `-o`. Fails if the output is closed.
+/// Prints a command's result as `json` or `text`, depending on `--output`. Fails if standard output is closed.
 pub(crate) fn print(global: &Global, mut json: Value, text: impl FnOnce() -> String) -> Result<()> {
     match global.output {
         Format::Json => {
@@ -56,7 +56,7 @@ pub(crate) fn tell(format: Format, json: Value, text: &str) {
     }
 }
 
-/// The width of the terminal, if standard output is one.
+/// Returns the terminal's width in columns, or `None` if standard output isn't a terminal with at least 40 columns.
 fn terminal_width() -> Option<u16> {
     rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| size.ws_col).filter(|&columns| columns >= 40)
 }
@@ -77,7 +77,7 @@ pub(crate) fn members(members: &Accounts) -> String {
     members.accounts.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Formats messages as a table, followed by the number of further unread ones.
+/// Formats `messages` as a table, followed by `unread`, the number of unread messages that aren't listed.
 pub(crate) fn messages(messages: &[Message], unread: u64) -> String {
     if messages.is_empty() {
         return if unread == 0 { "no messages".to_owned() } else { format!("no messages here; {unread} unread") };
@@ -94,7 +94,7 @@ pub(crate) fn messages(messages: &[Message], unread: u64) -> String {
     if let Some(ids) = table.column_mut(0) {
         ids.set_cell_alignment(CellAlignment::Right);
     }
-    // Highlighted only now, because the table counts the characters that switch colours.
+    // Highlight after the layout, because the table would count ANSI escape sequences towards the column width.
     let mut mentions: Vec<String> = messages.iter().flat_map(|message| message.mentions.iter().cloned()).collect();
     mentions.sort_unstable();
     mentions.dedup();
@@ -179,15 +179,15 @@ pub(crate) fn line(message: &Message) -> String {
     format!("{DIM}{time} #{}{DIM:#} {BOLD}{sender}{BOLD:#}{}", message.id, after_sender(message, ""))
 }
 
-/// Formats what follows the sender's name: the message's content, with highlighted mentions. `place` says where the
-/// message was sent, if that must be shown.
+/// Formats the part of a message line after the sender's name: `place`, such as " to team" or empty, and then the
+/// content with highlighted mentions.
 pub(crate) fn after_sender(message: &Message, place: &str) -> String {
-    // "ann added bob" is no text that ann has written.
+    // A group notice reads as a sentence, "ann added bob", so it gets no colon.
     let colon = if message.notice.is_some() { "" } else { ":" };
     format!("{place}{colon} {}", highlighted(&message_content(message), &message.mentions))
 }
 
-/// Highlights each `@` that is followed by one of these names.
+/// Highlights each `@name` in `text` for the names in `names`, ignoring case.
 fn highlighted(text: &str, names: &[String]) -> String {
     if names.is_empty() {
         return text.to_owned();
@@ -210,8 +210,8 @@ fn highlighted(text: &str, names: &[String]) -> String {
     shown + rest
 }
 
-/// Formats a message's text, with a quote of the message that it answers, its file, its reactions, and whether it was
-/// edited.
+/// Formats a message's content: the quoted message that it replies to, its file, its text, an edit marker and its
+/// reactions.
 pub(crate) fn message_content(message: &Message) -> String {
     let quote = message.reply_to.as_ref().map(|quote| {
         let text = quote.text.lines().next().unwrap_or_default();
@@ -325,7 +325,7 @@ pub(crate) fn lines_of(text: &str) -> String {
     lines.collect::<Vec<_>>().join(&format!("\n{:INDENT$}", ""))
 }
 
-/// [Escapes](escape) a text that other people wrote, and replaces its tabs, whose width the layout can't know.
+/// [Escapes](escape) untrusted text for the terminal, and expands tabs, whose width would break the layout.
 pub(crate) fn visible(text: &str) -> String {
     escape(text).replace('\t', "    ")
 }

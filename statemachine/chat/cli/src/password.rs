@@ -11,7 +11,7 @@ use crate::{failure::usage, forms};
 const VARIABLE: &str = "CHAT_PASSWORD";
 const NEW_VARIABLE: &str = "CHAT_NEW_PASSWORD";
 
-/// Gets the password of an existing account, unchanged, because it may be older than the normalization.
+/// Gets the password of an existing account. Doesn't normalize it, because the account may predate normalization.
 pub(crate) fn existing(account: &str, file: Option<&Path>) -> Result<String> {
     match given(file)? {
         Some(password) => Ok(password),
@@ -47,7 +47,7 @@ fn checked(password: &str) -> Result<String> {
     Ok(forms::password(password))
 }
 
-/// Whether a file or an environment variable has the password, as in scripts.
+/// Whether the password is supplied non-interactively, by `--password-file` or `CHAT_PASSWORD`.
 pub(crate) fn is_given(file: Option<&Path>) -> bool {
     file.is_some() || env::var_os(VARIABLE).is_some_and(|password| !password.is_empty())
 }

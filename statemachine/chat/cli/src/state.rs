@@ -1,7 +1,7 @@
 //! Logins that are saved between commands: one private file for each account, which is replaced atomically.
 //!
-//! A lock file for each account makes its commands run one after the other, so that no sequence number of the session
-//! is used twice. If a login's file is damaged, the user must log in again: nothing in it is guessed.
+//! A lock file per account serialises its commands, so that no sequence number of the session is used twice. A corrupt
+//! login file is never repaired: the user must log in again.
 
 use std::{
     env,
@@ -23,7 +23,7 @@ use crate::failure::usage;
 /// an unknown field.
 const VERSION: u32 = 1;
 /// How long a command waits for the lock of a login before it tells the user.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Login {
@@ -36,26 +36,25 @@ pub(crate) struct Login {
     /// The session. Its id is a secret: whoever knows it is logged in.
     #[serde(flatten)]
     pub(crate) session: SavedSession,
-    /// Position up to which events have been shown: log index and ordinal.
+    /// Subscription cursor up to which events have been displayed: `(log index, ordinal)`.
     cursor: Option<(u64, u32)>,
     /// The greatest id of a shown message.
     shown_id: u64,
-    /// Ranges of ids below `shown_id` that weren't shown, because the interactive mode begins with the latest messages.
-    /// Saved in [`Notes`].
+    /// Inclusive ranges of message ids below `shown_id` that were never displayed, because the interactive mode starts
+    /// with the newest messages. Saved in [`Notes`].
     #[serde(skip)]
     left_out: Vec<(u64, u64)>,
-    /// Whether a command was interrupted, and may have been executed. If the user repeats it, it gets the stored answer
-    /// under `next_sequence`, unless another request has used that number. Saved in [`Notes`].
+    /// Whether an interrupted request has an unknown outcome. Rerunning its command reuses `next_sequence`, and so gets
+    /// the stored response, unless another request has used that number. Saved in [`Notes`].
     #[serde(skip)]
     pub(crate) unresolved: bool,
-    /// Digest of the message for which the session has uploaded a file. Saved in [`Notes`] if the message was
-    /// interrupted.
+    /// SHA-256 of the message and file that the session has uploaded. Saved in [`Notes`] while `unresolved` is set.
     #[serde(skip)]
     pub(crate) uploaded_for: Option<String>,
 }
 
-/// Fields of a login that the first version of this program doesn't know. They are in a file of their own, because that
-/// version reports a login with unknown fields as damaged, and both versions may use the same login.
+/// Fields of a login that the first release of this program doesn't know. They are stored in a separate file, because
+/// that release rejects unknown fields as corrupt, and both releases may share a login.
 #[derive(Serialize, Deserialize)]
 struct Notes {
     /// The session that the notes belong to.
@@ -94,8 +93,8 @@ impl Login {
 
     /// Records that the messages from `first` to `last` were shown. If `first` is 0, all messages up to `last` were.
     ///
-    /// `cursor` is the new position in the events, if events were shown too. It stays unchanged while `listen` still
-    /// has to show messages that the interactive mode left out.
+    /// `cursor` is the new subscription cursor, if any. It is ignored while there are `left_out` messages, which
+    /// `listen` must still display, unless `first` is 0.
     pub(crate) fn shown(&mut self, first: u64, last: u64, cursor: Option<Cursor>) {
         if first > self.shown_id + 1 {
             self.left_out.push((self.shown_id + 1, first - 1));
@@ -119,7 +118,7 @@ impl Login {
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     folder: PathBuf,
-    /// Whether the user is told that a command waits for the lock of a login.
+    /// Whether to print a message when a command has to wait for a login's lock.
     pub(crate) reports_waiting: bool,
 }
 
@@ -174,7 +173,7 @@ impl Store {
             if private_file::try_lock(&file).with_context(|| format!("cannot lock {}", path.display()))? {
                 return Ok(Lock { _file: file });
             }
-            if waited == PATIENCE && self.reports_waiting {
+            if waited == LOCK_NOTICE_DELAY && self.reports_waiting {
                 let _ = writeln!(anstream::stderr(), "waiting for another chat command of {account} to end …");
             }
             tokio::time::sleep(pause).await;
@@ -193,7 +192,7 @@ impl Store {
         let damaged = |why: String| {
             anyhow!("the saved login in {} is damaged ({why}); run `chat login {account}`", path.display())
         };
-        // Leaves out serde's own message, which repeats what it found in the file, perhaps a secret.
+        // Omit serde's message, which quotes the file's content and could leak the session id.
         let at = |error: serde_json::Error| damaged(format!("at line {}, column {}", error.line(), error.column()));
         let mut login: Login = serde_json::from_slice(&content).map_err(at)?;
         if login.version != VERSION {

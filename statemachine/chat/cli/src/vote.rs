@@ -1,6 +1,6 @@
-//! The results of `--vote`: whether the servers gave the same answer.
+//! The results of `--vote`: whether all servers gave the same response.
 //!
-//! A command may ask several times, for example for each page of a list. It then reports the worst result.
+//! A command may make several calls, for example one per page of a list. It then reports the worst result.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -8,12 +8,12 @@ use replicator_client::{Error, Verdict};
 use replicator_terminal::{Answer, Ballot, Format, vote_text};
 use serde_json::{Value, json};
 
-/// How many characters of each answer the table shows.
+/// Maximum number of characters shown of each server's response.
 const SHOWN_CHARS: usize = 80;
-/// How many of those characters come before the first difference, if the start of an answer is cut.
+/// Number of characters shown before the first difference, if the start of the responses is truncated.
 const CONTEXT_CHARS: usize = 30;
 
-/// Whether the servers gave the same answer to one query or request, and what each of them answered.
+/// The verdict for one query or request, and each server's response.
 #[derive(Debug, Clone)]
 pub(crate) struct Vote {
     verdict: Verdict,
@@ -21,7 +21,7 @@ pub(crate) struct Vote {
 }
 
 impl Vote {
-    /// Converts a vote of the client library. `describe` turns a server's answer into text.
+    /// Converts a vote from the client library. `describe` formats a server's response as text.
     pub(crate) fn new<T: PartialEq>(vote: &replicator_client::Vote<T>, describe: impl Fn(&T) -> Answer) -> Self {
         let mut ballots: Vec<_> = vote.ballots.iter().map(|ballot| Ballot::new(ballot, &describe)).collect();
         if let Some(shown) = vote.ballots.iter().position(|ballot| is_same(&ballot.answer, &vote.answer)) {
@@ -40,7 +40,7 @@ impl Vote {
         }
     }
 
-    /// Says whether the servers agree and which ones didn't answer. Lists all answers if they differ.
+    /// Formats the verdict and the servers that didn't respond. Lists all responses if they differ.
     fn text(&self) -> String {
         let differ = matches!(self.verdict, Verdict::Majority { .. } | Verdict::Disagree);
         let mut ballots = self.ballots.clone();
@@ -50,7 +50,7 @@ impl Vote {
     }
 }
 
-/// Whether two results are the same answer, or the same trap.
+/// Whether two servers' results are equal responses, or the same trap.
 fn is_same<T: PartialEq>(one: &Result<T, Error>, other: &Result<T, Error>) -> bool {
     match (one, other) {
         (Ok(one), Ok(other)) => one == other,
@@ -59,7 +59,7 @@ fn is_same<T: PartialEq>(one: &Result<T, Error>, other: &Result<T, Error>) -> bo
     }
 }
 
-/// Cuts long answers to the part around the first character in which any two of them differ.
+/// Truncates long responses to a window around the first character at which any two of them differ.
 fn cut_answers(ballots: &mut [Ballot]) {
     let mut texts: Vec<&mut String> =
         ballots.iter_mut().filter_map(|ballot| Some(&mut ballot.answer.as_mut().ok()?.text)).collect();
@@ -97,12 +97,12 @@ impl Votes {
         }
     }
 
-    /// The worst result of `--vote`, such as `MAJORITY 2/3`, for JSON output. None if no answers were compared.
+    /// Returns the command's worst verdict as a JSON string, such as `MAJORITY 2/3`, or `None` if no vote took place.
     pub(crate) fn json(&self) -> Option<Value> {
         self.lock().overall.as_ref().map(|vote| vote.verdict.to_string().into())
     }
 
-    /// Adds the worst result since the last document to `json`, with each server's answer unless all agree.
+    /// Adds the worst verdict since the previous JSON document to `json`, with each server's response unless all agree.
     pub(crate) fn add_to(&self, json: &mut Value) {
         if let Some(vote) = self.lock().unprinted.take() {
             json["vote"] = vote.verdict.to_string().into();
@@ -112,7 +112,8 @@ impl Votes {
         }
     }
 
-    /// Prints the worst result of `--vote` on standard error, for people. Returns the exit code for it, if any.
+    /// Prints the command's worst verdict on standard error, in table format only. Returns an exit code unless a
+    /// majority agreed.
     pub(crate) fn report(&self, format: Format) -> Option<u8> {
         let votes = self.lock();
         let vote = votes.overall.as_ref()?;

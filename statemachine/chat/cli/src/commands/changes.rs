@@ -11,7 +11,7 @@ use crate::{
     output::{self, print, visible},
 };
 
-/// Reacts to a message. An empty `reaction` removes the present one.
+/// Sets the user's reaction to a message. An empty `reaction` removes it.
 pub(super) async fn react(global: &Global, message_id: u64, reaction: String) -> Result<()> {
     let mut account = Account::open(global).await?;
     let action = chat_request::Action::React(chat::React { message_id, reaction: reaction.clone() });

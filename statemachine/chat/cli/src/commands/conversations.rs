@@ -21,7 +21,7 @@ async fn listed(account: &Account) -> Result<Vec<chat::Conversation>> {
     })
 }
 
-/// Finds a conversation by its name. An account comes before groups of the same name.
+/// Finds a conversation by name. A direct conversation takes precedence over groups with the same name.
 pub(super) async fn find(account: &Account, typed: &str, only_groups: bool) -> Result<chat::Conversation> {
     let names = forms::name_forms(typed);
     let mut found = listed(account).await?;

@@ -1,7 +1,7 @@
 //! `chat export`: saves a whole conversation with its files.
 //!
-//! The new folder has the texts for people in `messages.txt`, everything for programs in `messages.json`, and the files
-//! that were sent in the folder `files`.
+//! The new directory contains `messages.txt` (human-readable), `messages.json` (all fields), and the attachments in
+//! `files/`.
 
 use std::{
     fs,
@@ -70,7 +70,8 @@ async fn all_messages(account: &Account, conversation: u64) -> Result<Vec<Messag
     }
 }
 
-/// Saves the file of a message in the folder, and returns its name there. None if the servers have deleted the file.
+/// Saves a message's attachment in `folder`, and returns the file name used. Returns `None` if the servers have evicted
+/// the attachment.
 async fn save(account: &Account, message_id: u64, name: &str, folder: &Path) -> Result<Option<String>> {
     match account.read_file(message_id).await {
         Ok(content) => {

@@ -20,7 +20,7 @@ use crate::{
     state::Store,
 };
 
-/// Time to live of the session for `register`, in case the command is killed.
+/// TTL of the temporary session for `register` and `recover`. It matters only if the command is killed.
 pub(super) const REGISTER_TTL: Duration = Duration::from_secs(60);
 
 pub(super) fn named(global: &Global, name: Option<String>, command: &str) -> Result<String> {
@@ -71,7 +71,7 @@ pub(super) async fn login(global: &Global, name: Option<String>, ttl: Duration) 
         Some(Ok(logged_in)) => logged_in,
         Some(Err(error)) if !needs_login(&error) => return Err(error),
         _ => {
-            // The password's key depends on the exact name.
+            // Resolve the name first, because the key derivation uses the exact name as its salt.
             let name = account::find(global, &client, &name).await?.unwrap_or(name);
             let password = password::existing(&name, global.password_file.as_deref())?;
             let keys = AccountKey::all(&name, &password)?;
@@ -98,7 +98,7 @@ pub(super) async fn logout(global: &Global) -> Result<()> {
     let mut account = match Account::open(global).await {
         Ok(account) => account,
         Err(error) => {
-            // Deletes a damaged login too, because the user wants to log out.
+            // Delete a corrupt login file too, since the user wants to log out.
             let lock = store.lock(&name).await?;
             if store.load(&name).is_err() {
                 store.forget(&name)?;

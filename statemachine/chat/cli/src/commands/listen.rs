@@ -1,8 +1,8 @@
 //! `chat listen`: shows each message once, as it arrives.
 //!
-//! A message is printed, then marked as read, and then the position in the events is saved. If the process is killed in
-//! between, the next `listen` shows the message again. The login is locked only while messages are marked, so that
-//! other commands of the account can run meanwhile.
+//! Each message is printed, then marked as read, and then the subscription cursor is saved. If the process is killed in
+//! between, the next `listen` prints the message again. The login is locked only while marking, so that other commands
+//! for the account can run meanwhile.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -21,10 +21,10 @@ use crate::{
     output::{edited, line, message_json, note, print, reaction, reaction_json, visible},
 };
 
-/// Maximum number of messages that are shown before they are marked as read together.
+/// Maximum number of printed messages that are marked as read in one batch.
 const BATCH: usize = 100;
 /// How long `listen` runs without --timeout: a century.
-const FAR: Duration = Duration::from_secs(3_000_000_000);
+const NO_TIMEOUT: Duration = Duration::from_secs(3_000_000_000);
 
 pub(super) async fn listen(global: &Global, count: Option<u64>, limit: Option<Duration>) -> Result<()> {
     if global.vote {
@@ -34,7 +34,7 @@ pub(super) async fn listen(global: &Global, count: Option<u64>, limit: Option<Du
     let topics = topics(&account).await?;
     account.unlock();
     let _alive = account.session.keep_alive_in_background();
-    let stop = Instant::now() + limit.unwrap_or(FAR);
+    let stop = Instant::now() + limit.unwrap_or(NO_TIMEOUT);
     let mut listener = Listener { global, account, topics, has_changed: false, count, shown: 0, stop };
     listener.run().await?;
     match count {
@@ -59,7 +59,7 @@ struct Listener<'a> {
     global: &'a Global,
     account: Account,
     topics: BTreeSet<String>,
-    /// Whether the user's conversations have changed, so that other topics may be needed.
+    /// Whether the user's conversations have changed, so that `topics` must be refreshed.
     has_changed: bool,
     /// Stop after this number of messages.
     count: Option<u64>,
@@ -81,10 +81,11 @@ impl Listener<'_> {
     async fn run(&mut self) -> Result<()> {
         let mut events = self.subscribe();
         let mut told = false;
-        // Ids of the messages shown and not marked as read yet. Empty if only edits and reactions were shown.
+        // Ids of the printed messages to mark as read. `Some` as soon as any event is handled, so that the cursor is
+        // saved.
         let mut unmarked: Option<Vec<u64>> = None;
         loop {
-            // Shows all events that have arrived already, and then marks their messages as read together.
+            // Drain the events that have already arrived, and then mark their messages as read in one batch.
             let until = if unmarked.is_some() { Instant::now() } else { self.stop };
             let next = timeout_at(until, self.wait(&mut events, &mut told)).await;
             if let Ok(Ok(push)) = &next {
@@ -130,7 +131,7 @@ impl Listener<'_> {
         }
     }
 
-    /// Waits for the next event. Before the first one, tells the user that from now on no message is missed.
+    /// Waits for the next event. On the first call, waits until the subscription is established, and tells the user.
     async fn wait(&self, events: &mut Subscription, told: &mut bool) -> Result<Push, Error> {
         if !*told {
             events.established().await?;
@@ -154,7 +155,7 @@ impl Listener<'_> {
                 self.account.unmarked_up_to.insert(message.conversation, message.id);
                 self.shown += 1;
             }
-            // A message to a group, or one that has changed.
+            // A group message, or a new version of an earlier message.
             Some(Event::Updated(message)) => {
                 if message.from != self.account.name && !self.account.login.was_shown(message.id) {
                     print(self.global, message_json(&message), || line(&message))?;
@@ -177,8 +178,7 @@ impl Listener<'_> {
             Some(Event::Reaction(notice)) => {
                 print(self.global, with_event_type("reaction", reaction_json(&notice)), || reaction(&notice))?;
             }
-            // Only the interactive mode shows these. An event without a known type comes from a later version of the
-            // module.
+            // Only the interactive mode shows these events. `None` is an event type from a newer module version.
             Some(Event::Typing(_) | Event::Presence(_) | Event::Unsent(_)) | None => {}
         }
         Ok(false)
@@ -194,7 +194,7 @@ impl Listener<'_> {
         self.account.save(false)?;
         self.account.unlock();
         match marked {
-            // Not marked as read, but shown, so this is no error. `chat read` will show the messages again.
+            // The messages were printed, so only warn. They stay unread, and `chat read` will show them again.
             Err(error) if !error.is::<Refused>() => {
                 self.note(&format!("a message shown could not be marked read: {}", message(&error)));
                 Ok(())

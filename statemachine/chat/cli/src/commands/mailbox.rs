@@ -23,8 +23,8 @@ pub(super) async fn read(global: &Global, count: u32) -> Result<()> {
     let mut account = Account::open(global).await?;
     let action = chat_request::Action::ReadNext(chat::ReadNext { limit: count });
     let (Reply::Messages(read), _) = account.execute_unsaved(action).await? else { return Err(unexpected()) };
-    // Printed before the session is saved: the messages are marked as read already, so if this process is killed, the
-    // repeated command must get them again.
+    // Print before saving the session. The messages are already marked as read, so if this process is killed now, a
+    // rerun must reuse the sequence number to get them again.
     show(global, &read.messages, read.unread)?;
     if let Some(last) = read.messages.last() {
         account.login.shown(0, last.id, None); // `read` returns the oldest unread messages.

@@ -26,12 +26,12 @@ struct Recipient {
     name: String,
     /// The group's id, or 0 for an account.
     group: u64,
-    /// Id of the message that is answered, or 0.
+    /// Id of the message being replied to, or 0.
     reply_to: u64,
 }
 
-/// Finds the recipient. For `--stdin` and `--file`, checks whether it is an account or a group. A single text is first
-/// sent to an account, and only if there is none to a group.
+/// Resolves the recipient. For `--stdin` and `--file`, checks up front whether the name is an account or a group. For a
+/// single text, assumes an account; the caller retries with a group if that fails.
 async fn recipient(account: &Account, send: &Send) -> Result<Recipient> {
     let name = account.recipient(&send.to).await?;
     let is_checked = send.stdin || send.file.is_some();
@@ -110,7 +110,7 @@ fn acknowledge(global: &Global, to: &str, reply: Reply, executed: &Executed, lin
     print(global, json, || format!("sent {} to {}", sent.message_id, visible(to)))
 }
 
-/// Adds the numbers of later lines that have arrived to the error of a refused line.
+/// Extends the error of a rejected line with the numbers of later lines that were delivered anyway.
 fn with_sent_lines(error: anyhow::Error, arrived: &[String]) -> anyhow::Error {
     match arrived {
         [] => error,
@@ -118,8 +118,8 @@ fn with_sent_lines(error: anyhow::Error, arrived: &[String]) -> anyhow::Error {
     }
 }
 
-/// Combines the error of a line with an unknown outcome and that of an earlier, refused line. The user must repeat the
-/// line with the unknown outcome first, or the refused line would get its sequence number.
+/// Combines the errors of a line with an unknown outcome and of an earlier, rejected line. The user must resend the
+/// line with the unknown outcome first, or the rejected line would take its sequence number.
 fn with_refused_line(unknown: anyhow::Error, refused: Option<anyhow::Error>) -> anyhow::Error {
     match refused {
         None => unknown,
@@ -135,7 +135,7 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends each line after the one before it has arrived. In between, other commands may use the login.
+    /// Sends the lines one at a time, awaiting each response. Unlocks the login between lines, for other commands.
     async fn one_by_one(&mut self, account: &mut Account, mut input: Lines) -> Result<()> {
         loop {
             account.unlock();
@@ -157,9 +157,10 @@ impl Sender<'_> {
         Ok(true)
     }
 
-    /// Sends up to `window` lines at once, and keeps the login locked until all have arrived.
+    /// Keeps up to `window` lines in flight. Holds the login's lock until all lines are acknowledged.
     async fn pipelined(&mut self, account: &mut Account, mut input: Lines, window: usize) -> Result<()> {
-        // The first message goes alone: it finds out if an earlier command was killed before it saved its progress.
+        // Send the first message alone, to resynchronise the sequence number if an earlier command was killed before
+        // saving.
         while self.sent == 0 {
             if !self.next(account, &mut input).await? {
                 return self.end();
@@ -170,7 +171,7 @@ impl Sender<'_> {
         let pipeline = account.session.pipeline(window).await.map_err(|error| explain(error, &account.name))?;
         let mut in_flight: VecDeque<(u64, Outcome)> = VecDeque::new();
         let mut open = true;
-        // Why sending has stopped, the first line that failed, and the lines after it that arrived.
+        // The error that stopped sending, the number of the first failed line, and the later lines that were delivered.
         let (mut stopped, mut failed, mut arrived) = (None, u64::MAX, Vec::new());
         while open || !in_flight.is_empty() {
             let room = open && in_flight.len() < pipeline.window();
@@ -180,12 +181,13 @@ impl Sender<'_> {
                 outcome = async { (&mut in_flight[0].1).await }, if !in_flight.is_empty() => {
                     let Some((number, _)) = in_flight.pop_front() else { break };
                     if outcome.as_ref().is_err_and(Error::is_outcome_unknown) {
-                        // Saves nothing more, so that a repeated command gives this line and all later ones their old
-                        // sequence numbers.
+                        // Don't save, so that a rerun gives this line and all later lines the same sequence numbers
+                        // again.
                         let unknown = self.report_outcome(number, account::answered(outcome, &account.name));
                         return unknown.map_err(|error| with_refused_line(error, stopped.map(|error| with_sent_lines(error, &arrived))));
                     }
-                    // The last save may cover this line already: it takes milliseconds, and other lines arrive meanwhile.
+                    // Skip the save if the last one covers this line. A save takes milliseconds, during which more
+                    // lines complete.
                     let saved_below = account.login.session.next_sequence;
                     if !outcome.as_ref().is_ok_and(|executed| executed.sequence < saved_below) {
                         account.save(false)?;
@@ -213,7 +215,7 @@ impl Sender<'_> {
                     }
                 },
             };
-            // After an error, reads no more lines, but still waits until those already sent have arrived.
+            // After an error, stop reading input, but wait for the lines in flight.
             if let Err(error) = done {
                 open = false;
                 stopped.get_or_insert(error);
@@ -255,8 +257,8 @@ impl Sender<'_> {
         tell(self.global.output, json, &format!("line {number} was not sent: {}", message(error)));
     }
 
-    /// Handles a failed line. If only its text was refused, the next lines may succeed. Any other error, such as a full
-    /// mailbox, would affect them too, and ends the command.
+    /// Handles a failed line. If only its text was invalid, reports it and continues. Any other error, such as a full
+    /// mailbox, would affect later lines too, and ends the command.
     fn failed(&mut self, number: u64, error: anyhow::Error) -> Result<()> {
         if is_refused(&error, chat::ChatErrorCode::Invalid) {
             self.report_refusal(number, &error);

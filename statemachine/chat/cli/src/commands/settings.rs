@@ -23,7 +23,7 @@ use crate::{
     state::Store,
 };
 
-/// The user for whom the chat module takes these requests. Only an operator of the cluster can choose a user.
+/// The user name that the chat module requires for these requests. Only a cluster operator can choose a user name.
 const OPERATOR: &str = "operator";
 
 enum Call {
@@ -72,7 +72,7 @@ pub(super) async fn list_blocked(global: &Global) -> Result<()> {
     })
 }
 
-/// Makes a call as an operator, at the first server that takes it.
+/// Sends `call` through the admin API as [`OPERATOR`], trying each endpoint until one accepts it.
 async fn operate(global: &Global, call: Call) -> Result<Reply> {
     let client = client_of_last(global, &Store::open(global.state_dir.as_deref())?)?;
     let mut response = None;

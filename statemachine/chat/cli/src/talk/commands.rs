@@ -9,7 +9,7 @@ use crate::{account::PAGE, files::with_home, output::visible};
 
 /// Default number of messages that `/messages` and the start of the interactive mode show.
 pub(super) const HISTORY: u32 = 10;
-/// Limit on the unread messages that are fetched after events were missed. `/read` shows the others.
+/// Maximum number of unread messages fetched to catch up after missed events. `/read` shows the rest.
 const CAUGHT_UP_MAX: u32 = 100;
 
 pub(super) const HELP: &str = "\
@@ -84,16 +84,16 @@ pub(super) enum LineCommand {
     Text(String),
     /// A message to the account of this name.
     TextTo(String, String),
-    /// An answer to a message.
+    /// A reply to the message with this id.
     Reply(u64, String),
-    /// A new text for an earlier message.
+    /// Replaces the text of the message with this id.
     Edit(u64, String),
     Unsend(u64),
     /// Sends a file with a text to the current conversation.
     File(PathBuf, String),
     /// Saves the file of a message at this path, or in the current folder.
     Save(u64, Option<PathBuf>),
-    /// Opens a conversation by its name, or the lobby.
+    /// Opens a conversation by name, or with `None` the lobby, which shows all conversations.
     Open(Option<String>),
     Chats,
     /// Searches the current conversation.
@@ -105,7 +105,7 @@ pub(super) enum LineCommand {
     Invite(Vec<String>),
     /// Removes the account of this name from the group.
     Remove(String),
-    /// Makes the account of this name an admin of the group, or ends that.
+    /// Appoints (true) or dismisses (false) the named account as an admin of the current group.
     SetAdmin(String, bool),
     Rename(String),
     Members,
@@ -135,7 +135,7 @@ pub(super) fn unread(after_id: u64) -> Query {
 /// Parses a line: a command, or a message.
 ///
 /// # Errors
-/// What is wrong with the line, and what would be right.
+/// A message for the user that shows the correct syntax.
 pub(super) fn parse(line: &str) -> Result<LineCommand, String> {
     if line.trim().is_empty() {
         return Ok(LineCommand::Nothing);
@@ -243,7 +243,7 @@ fn usage_of(command: &str) -> &'static str {
     }
 }
 
-/// A message's number as it is shown, with or without the #.
+/// Parses a message id, such as `17` or `#17`.
 fn message_id(text: &str) -> Option<u64> {
     text.strip_prefix('#').unwrap_or(text).parse().ok()
 }
@@ -252,7 +252,8 @@ fn unquoted(text: &str) -> &str {
     text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text).trim()
 }
 
-/// Splits a path from the text after it. Blanks in the path are written as in a shell: in quotes, or after a backslash.
+/// Splits `text` into a leading path and the rest. Spaces in the path must be quoted or backslash-escaped, as in a
+/// shell.
 fn path(text: &str) -> Option<(PathBuf, &str)> {
     let (mut path, mut quote, mut rest) = (String::new(), None, text.chars());
     while let Some(c) = rest.next() {
@@ -297,7 +298,8 @@ fn numbers(text: &str) -> Result<Vec<u64>, String> {
     }
 }
 
-/// Completes the line before the cursor. Returns where the completed word begins, and its candidates.
+/// Tab completion for `line`, the text before the cursor. Returns the byte offset of the word to complete, and the
+/// candidates.
 pub(super) fn complete(line: &str, names: &BTreeSet<String>) -> (usize, Vec<String>) {
     let named = |prefix: &str, end: &str| {
         let found = names.iter().filter(|name| name.starts_with(prefix)).map(|name| format!("{name}{end}"));
@@ -323,7 +325,7 @@ pub(super) fn complete(line: &str, names: &BTreeSet<String>) -> (usize, Vec<Stri
     }
 }
 
-/// Lists the files and folders whose paths begin with `typed`. Writes backslashes before blanks and quotes.
+/// Lists the paths that start with `typed`, with spaces and quotes backslash-escaped.
 fn paths(typed: &str) -> Vec<String> {
     let (folder, name) = typed.split_at(typed.rfind('/').map_or(0, |slash| slash + 1));
     let Some((searched, "")) = path(if folder.is_empty() { "." } else { folder }) else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! The user's contacts: who is online, who is typing, and the notices that tell them the same about the user.
+//! Presence and typing indicators: tracks which contacts are online or typing, and sends them the user's own status.
 //!
 //! Notices are queries that push events. They aren't in the log, and a lost one does no harm, so each is sent once,
 //! with a short timeout.
@@ -25,25 +25,25 @@ const KNOWN_MAX: usize = 100;
 const TYPING_EVERY: Duration = Duration::from_secs(3);
 /// How long a contact counts as typing after a notice.
 const TYPING_FOR: Duration = Duration::from_secs(6);
-/// Minimum time between two answers to the same contact that the user is online.
-const ANSWER_EVERY: Duration = Duration::from_secs(1);
-/// How long contacts have to answer the question whether they are online.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long the next notice or the program's end waits for a notice. Nobody needs the answer.
-const NOTICE_MAX: Duration = Duration::from_secs(2);
+/// Minimum interval between two presence responses to the same contact.
+const RESPONSE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long contacts have to respond to a presence request before they count as offline.
+pub(super) const PRESENCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for sending a notice, and for flushing the queue at exit. Short, because notices are best-effort.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limit on queued notices. Further ones are dropped.
 const NOTICES_MAX: usize = 16;
 
-/// Sends notices, one at a time.
+/// Handle to a background task that sends typing and presence notices, one at a time.
 pub(super) struct Notices {
     queue: mpsc::Sender<Action>,
     sending: JoinHandle<()>,
 }
 
 impl Notices {
-    /// Starts to send notices for `session`, until this is dropped and the queue is empty.
+    /// Spawns the sending task for `session`. The task ends once the handle is dropped and the queue is empty.
     pub(super) fn start(session: Session) -> Self {
-        let client = session.client().with_deadline(NOTICE_MAX);
+        let client = session.client().with_deadline(NOTICE_TIMEOUT);
         let (queue, mut waiting) = mpsc::channel(NOTICES_MAX);
         let sending = tokio::spawn(async move {
             while let Some(action) = waiting.recv().await {
@@ -58,7 +58,8 @@ impl Notices {
         let _ = self.queue.try_send(action); // The queue is full, and a lost notice does no harm.
     }
 
-    /// Tells some accounts that the user is online, or leaves. `asks`: whether they should answer.
+    /// Tells the accounts in `to` that the user is online or leaving. If `asks` is set, they should respond with their
+    /// presence.
     pub(super) fn announce(&self, presence: Presence, to: Vec<String>, asks: bool) {
         self.send(Action::Announce(Announce { presence: presence.into(), to, asks }));
     }
@@ -66,7 +67,7 @@ impl Notices {
     /// Waits until all notices have been sent or have timed out.
     pub(super) async fn finish(self) {
         drop(self.queue);
-        let _ = timeout(NOTICE_MAX, self.sending).await;
+        let _ = timeout(NOTICE_TIMEOUT, self.sending).await;
     }
 }
 
@@ -74,11 +75,11 @@ impl Notices {
 #[derive(Default)]
 pub(super) struct Contacts {
     known: BTreeSet<String>,
-    /// Contacts who are online, and when they last said so.
+    /// Online contacts, with the time of their last presence notice.
     here: BTreeMap<String, Instant>,
-    /// When all contacts were asked whether they are online, until the answers are due.
+    /// When a presence request was last sent to all contacts. `None` once the responses are due.
     asked: Option<Instant>,
-    /// Contacts who went offline on one device: when, and whether they were asked if another one is online.
+    /// Contacts who have left on one device: when, and whether a presence request was sent to find their other devices.
     leaving: BTreeMap<String, (Instant, bool)>,
     /// Until when each contact counts as typing.
     typing: BTreeMap<String, Instant>,
@@ -103,7 +104,7 @@ impl Contacts {
         self.here.keys()
     }
 
-    /// Sends a typing notice, unless the same contact got one a moment ago.
+    /// Sends a typing notice to `to`, unless the previous notice went there less than `TYPING_EVERY` ago.
     pub(super) fn send_typing(&mut self, to: &Conversation, notices: &Notices, now: Instant) {
         let lately = |(told, at): &(String, Instant)| *told == to.name && now.duration_since(*at) < TYPING_EVERY;
         if !self.last_typing_notice.as_ref().is_some_and(lately) {
@@ -130,7 +131,7 @@ impl Contacts {
         self.announce(Presence::Gone, false, notices);
     }
 
-    /// Tells all contacts that the user is online, and asks whether they are too. Contacts who don't answer count as
+    /// Announces the user to all contacts, and requests their presence. Contacts who don't respond will count as
     /// offline.
     pub(super) fn ask(&mut self, notices: &Notices, now: Instant) {
         self.asked = Some(now);
@@ -143,7 +144,8 @@ impl Contacts {
         }
     }
 
-    /// Handles a presence notice, and answers it if requested. Returns whether the contact has come online.
+    /// Handles a presence notice from `name`, and responds if `asks` is set. Returns true if the contact has come
+    /// online.
     pub(super) fn handle_presence(
         &mut self,
         name: &str,
@@ -152,7 +154,7 @@ impl Contacts {
         notices: &Notices,
         now: Instant,
     ) -> bool {
-        self.answered.retain(|_, at| now.duration_since(*at) < ANSWER_EVERY);
+        self.answered.retain(|_, at| now.duration_since(*at) < RESPONSE_INTERVAL);
         if asks && self.answered.len() < KNOWN_MAX && !self.answered.contains_key(name) {
             self.answered.insert(name.to_owned(), now);
             notices.announce(Presence::Here, vec![name.to_owned()], false);
@@ -174,20 +176,22 @@ impl Contacts {
         }
     }
 
-    /// Returns the contacts who have gone offline on all their devices. When one device has left, this asks whether the
-    /// contact has others, but only after `ANSWER_EVERY`, because they don't answer twice within that time.
+    /// Returns the contacts who have gone offline on all their devices. After a contact leaves on one device, sends a
+    /// presence request to find the others. That request is delayed by `RESPONSE_INTERVAL`, the contacts' rate limit
+    /// for responses.
     pub(super) fn left(&mut self, notices: &Notices, now: Instant) -> Vec<String> {
         for (name, (since, asked)) in &mut self.leaving {
-            if !*asked && now.duration_since(*since) >= ANSWER_EVERY {
+            if !*asked && now.duration_since(*since) >= RESPONSE_INTERVAL {
                 *asked = true;
                 notices.announce(Presence::Here, vec![name.clone()], true);
             }
         }
-        let is_due =
-            |_: &String, (since, _): &mut (Instant, bool)| now.duration_since(*since) >= ANSWER_EVERY + ANSWER_MAX;
+        let is_due = |_: &String, (since, _): &mut (Instant, bool)| {
+            now.duration_since(*since) >= RESPONSE_INTERVAL + PRESENCE_TIMEOUT
+        };
         let mut left: Vec<String> = self.leaving.extract_if(.., is_due).map(|(name, _)| name).collect();
-        if let Some(asked) = self.asked.take_if(|asked| now.duration_since(*asked) >= ANSWER_MAX) {
-            let is_silent = |_: &String, heard: &mut Instant| *heard + ANSWER_EVERY < asked;
+        if let Some(asked) = self.asked.take_if(|asked| now.duration_since(*asked) >= PRESENCE_TIMEOUT) {
+            let is_silent = |_: &String, heard: &mut Instant| *heard + RESPONSE_INTERVAL < asked;
             left.extend(self.here.extract_if(.., is_silent).map(|(name, _)| name));
         }
         for name in &left {
@@ -269,7 +273,7 @@ mod tests {
         let answer = Announce { presence: Presence::Here.into(), to: vec!["bob".to_owned()], asks: false };
         assert_eq!(sent.try_recv().ok(), Some(Action::Announce(answer)));
         assert!(sent.try_recv().is_err());
-        contacts.handle_presence("bob", Presence::Here, true, &notices, now + ANSWER_EVERY);
+        contacts.handle_presence("bob", Presence::Here, true, &notices, now + RESPONSE_INTERVAL);
         assert!(sent.try_recv().is_ok());
     }
 

@@ -42,14 +42,14 @@ struct ConversationState {
     topic: String,
     /// Ids of unread messages that were received, but that the user hasn't seen on the screen yet.
     unseen: BTreeSet<u64>,
-    /// How many messages besides `unseen` were unread when the conversations were listed.
+    /// Unread count from the last conversation listing, minus the messages that are in `unseen` or were seen since.
     older_unread: u64,
-    /// Id of the last message that was read when the conversations were listed.
+    /// The server's read position at the last conversation listing.
     read_up_to: u64,
     /// Id of the newest message that the user has seen.
     seen_up_to: u64,
-    /// An unread message mentions the user if this id is greater than `seen_up_to`. It can be the id of a newer message,
-    /// because the servers only count the mentions.
+    /// An unread message mentions the user if this id is greater than `seen_up_to`. The id may belong to a later
+    /// message, because a listing reports only the number of mentions.
     mentioned_id: u64,
     /// Whether the user only wants to be told of messages that mention them.
     is_muted: bool,
@@ -78,22 +78,22 @@ impl ConversationState {
 #[derive(Debug, Default)]
 pub(super) struct Conversations {
     known: Vec<ConversationState>,
-    /// Whether the chat module knows conversations, as it does from version 3 on.
+    /// Whether the chat module supports conversations (version 3 and later).
     pub(super) are_listed: bool,
 }
 
-/// Messages that the user has seen and that must be marked as read: one by one, or all of a conversation up to an id.
+/// Messages that the user has seen, to be marked as read: individually, or per conversation up to an id.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// Messages to mark one by one, because older ones of their conversation are unread, or because the chat module
-    /// doesn't know conversations.
+    /// Messages to mark individually, because their conversation has other unread messages, or because the chat module
+    /// doesn't support conversations.
     pub(super) ids: Vec<u64>,
-    /// The newest message of each conversation that was seen completely, by the conversation's id.
+    /// For each conversation with nothing left unread, by id: the newest seen message.
     pub(super) up_to: BTreeMap<u64, u64>,
 }
 
 impl Conversations {
-    /// Replaces the known conversations by the chat module's list, and keeps which messages the user hasn't seen.
+    /// Replaces the known conversations with `listed`, from the chat module, preserving their unseen messages.
     pub(super) fn update(&mut self, listed: &[chat::Conversation]) {
         let before = std::mem::take(&mut self.known);
         self.are_listed = true;
@@ -128,7 +128,8 @@ impl Conversations {
         self.known.iter().map(|known| known.topic.clone()).filter(|topic| !topic.is_empty()).collect()
     }
 
-    /// The conversation that a message belongs to. None if it is a new one that must be listed first.
+    /// Returns the conversation of `message`. An unknown conversation is assumed to be a direct conversation with the
+    /// sender. Returns `None` if that sender is the user, so that the conversations must be listed again.
     pub(super) fn of(&self, message: &Message, own_name: &str) -> Option<Conversation> {
         let listed = self.places().find(|place| place.id == message.conversation && place.id != 0);
         match listed {
@@ -138,7 +139,7 @@ impl Conversations {
         }
     }
 
-    /// Finds a conversation by its name. An account comes before groups of the same name.
+    /// Finds a conversation by name. A direct conversation takes precedence over groups with the same name.
     ///
     /// # Errors
     /// If several groups have the name.
@@ -165,16 +166,16 @@ impl Conversations {
         known.is_some_and(|known| known.unread() > 0 && message.id > known.read_up_to)
     }
 
-    /// Records an unread message that the user can't see yet. `is_old`: whether it was counted when the conversations
-    /// were listed.
+    /// Records an unread message that isn't on the screen yet. `is_old` is true if the last listing's unread count
+    /// included it.
     pub(super) fn add_unseen(&mut self, place: &Conversation, id: u64, is_old: bool) {
         let known = self.known(place);
         known.unseen.insert(id);
         known.older_unread = known.older_unread.saturating_sub(u64::from(is_old));
     }
 
-    /// Records an unread message that the user sees. `is_old`: whether it was counted when the conversations were
-    /// listed.
+    /// Records that an unread message is on the screen, and returns what to mark as read. `is_old` is true if the last
+    /// listing's unread count included it.
     pub(super) fn see(&mut self, place: &Conversation, id: u64, is_old: bool) -> Seen {
         let known = self.known(place);
         known.unseen.remove(&id);
@@ -219,8 +220,8 @@ impl Conversations {
         self.known(place).mentioned_id = id;
     }
 
-    /// The conversations with unread messages that the user wants to be told of, how many these are, and whether one of
-    /// them mentions the user.
+    /// Yields `(conversation, unread count, is the user mentioned)` for conversations with unread messages. Skips muted
+    /// conversations unless they mention the user.
     pub(super) fn notable(&self) -> impl Iterator<Item = (&Conversation, u64, bool)> {
         let unread = self.known.iter().filter(|known| known.unread() > 0);
         let notable = unread.map(|known| (known, known.mentioned_id > known.seen_up_to));
@@ -228,7 +229,7 @@ impl Conversations {
         notable.map(|(known, is_mentioned)| (&known.place, known.unread(), is_mentioned))
     }
 
-    /// The conversations with unread messages, and how many these are.
+    /// Yields each conversation that has unread messages, with their count.
     pub(super) fn unread(&self) -> impl Iterator<Item = (&Conversation, u64)> {
         self.known.iter().filter(|known| known.unread() > 0).map(|known| (&known.place, known.unread()))
     }

@@ -4,15 +4,14 @@ use unicode_segmentation::{GraphemeCursor, UnicodeSegmentation as _};
 
 use super::keyboard::Key;
 
-/// Limit on the earlier texts that the arrow keys bring back. They are only kept in memory, because messages are
-/// private.
+/// Maximum number of entries in the input history. The history is kept only in memory, because messages are private.
 const HISTORY_MAX: usize = 1_000;
 
 /// A text with its cursor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Draft {
     pub(super) text: String,
-    /// Byte position of the cursor, between two characters as people see them.
+    /// Byte offset of the cursor in `text`, at a grapheme boundary.
     pub(super) cursor: usize,
 }
 
@@ -20,7 +19,7 @@ pub(super) struct Draft {
 pub(super) struct Editor {
     pub(super) draft: Draft,
     history: Vec<String>,
-    /// If the draft was recalled from the history: how many texts back, and the unfinished draft that it replaced.
+    /// While browsing the history: how many entries back, and the unfinished draft to restore afterwards.
     recalled: Option<(usize, Draft)>,
     deleted: String,
 }
@@ -63,7 +62,7 @@ impl Draft {
         self.text[self.cursor..].find('\n').map_or(self.text.len(), |end| self.cursor + end)
     }
 
-    /// Moves to the line above or below, and returns whether there is one.
+    /// Moves the cursor one line up or down. Returns false if there is no such line.
     fn move_line(&mut self, up: bool) -> bool {
         let start = self.line_start();
         let column = self.text[start..self.cursor].graphemes(true).count();
@@ -122,7 +121,7 @@ impl Editor {
         changed
     }
 
-    /// Replaces the draft by an older text of the history, or by a newer one.
+    /// Replaces the draft with the history entry that is `step` entries older, or newer if `step` is negative.
     fn recall(&mut self, step: isize) -> bool {
         let (back, newest) = self.recalled.take().unwrap_or_else(|| (0, self.draft.clone()));
         let back = back.saturating_add_signed(step).min(self.history.len());

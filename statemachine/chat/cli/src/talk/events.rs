@@ -43,7 +43,8 @@ impl Talk {
             }
             FeedEvent::Unread { node, unread } => {
                 self.note_node(&node)?;
-                // `unread` lacks the messages of groups, so it is the total only if the chat module knows no conversations.
+                // `unread` excludes group messages, so it is the total only if the module doesn't support
+                // conversations.
                 let is_total = !self.conversations.are_listed;
                 if self.began && is_total && self.unmarked.is_empty() && !self.marking && unread != self.unread {
                     self.unread = unread;
@@ -135,8 +136,8 @@ impl Talk {
         Ok(())
     }
 
-    /// Shows the current version of a message. The message may also be new: it was sent to a group, or by this account
-    /// on another device.
+    /// Handles an `Updated` event: a changed message, or a new message that was sent to a group or from another of the
+    /// user's devices.
     fn updated(&mut self, message: &Message) -> Result<()> {
         let Some(place) = self.conversations.of(message, &self.name) else {
             self.catch_up();
@@ -159,8 +160,7 @@ impl Talk {
         self.conversations.of(message, &self.name).unwrap_or_else(|| Conversation::with(&message.from))
     }
 
-    /// Remembers the conversation of a message, so that the user can answer or edit the message by its id from
-    /// anywhere.
+    /// Caches the conversation of message `id`, so that `/reply` and `/edit` work from any conversation.
     pub(super) fn remember(&mut self, id: u64, place: &Conversation) {
         self.places.insert(id, place.clone());
         if self.places.len() > super::PLACES_MAX {
@@ -203,7 +203,7 @@ impl Talk {
         self.view.show_notice("presence", json)
     }
 
-    /// Records which node has answered, and reports a change.
+    /// Records which node has responded, and tells the user about a reconnect or a switch to another node.
     pub(super) fn note_node(&mut self, node: &str) -> Result<()> {
         let before = self.node.replace(node.to_owned());
         let was_disconnected = std::mem::take(&mut self.is_disconnected);
@@ -219,7 +219,7 @@ impl Talk {
         }
     }
 
-    /// Reports that no node answers.
+    /// Tells the user that no node is reachable, once per outage.
     pub(super) fn note_lost_connection(&mut self, why: &str) -> Result<()> {
         if std::mem::replace(&mut self.is_disconnected, true) {
             return Ok(());
@@ -228,7 +228,7 @@ impl Talk {
         self.view.note("connection", json, &format!("no server answers, it is tried again; nothing is lost ({why})"))
     }
 
-    /// Requests a new login after the session has ended.
+    /// Starts to log in again if `error` means that the login has ended. Any other error ends the interactive mode.
     pub(super) fn handle_lost_login(&mut self, error: anyhow::Error) -> Result<()> {
         if !needs_login(&error) {
             self.end.get_or_insert(Err(error));

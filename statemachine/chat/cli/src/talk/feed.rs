@@ -9,24 +9,24 @@ use tokio::sync::mpsc;
 
 use crate::{
     account::{Reply, answer},
-    failure::{explain, last_words, needs_login},
+    failure::{explain, last_attempt_message, needs_login},
 };
 
-/// Interval of the query for the answering node and the number of unread messages.
+/// Interval for polling the unread count, which also reveals the connected node.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout of the query for the number of unread messages. The time that the previous one took is added.
+/// Base timeout of the unread count query. The previous query's duration is added, to allow for slow links.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum FeedEvent {
     /// The subscription has started: no later event is missed.
     Subscribed,
-    /// An event from the log, and the position up to which all events have been delivered.
+    /// An event from the log, and the subscription cursor after it.
     Push(chat_push::Event, Cursor),
     /// A typing or presence notice, which isn't in the log.
     Notice(chat_push::Event),
-    /// Events were missed, because they are no longer kept. `Subscribed` follows again.
+    /// Events were missed, because the cursor has expired. Another `Subscribed` follows.
     Missed,
-    /// The node that answers, and the number of unread messages.
+    /// A poll result: the responding node, and the mailbox's unread count.
     Unread { node: String, unread: u64 },
     /// No server can be reached, for this reason. The feed keeps trying.
     Lost(String),
@@ -78,7 +78,7 @@ pub(super) async fn listen(
     }
 }
 
-/// Decodes an event. None if only a later version knows it.
+/// Decodes a pushed event. Returns `None` if it is malformed, or has a type from a newer module version.
 fn event(payload: &[u8]) -> Option<chat_push::Event> {
     ChatPush::decode(payload).ok()?.event
 }
@@ -98,7 +98,7 @@ pub(super) async fn poll_unread(session: Session, account: String, events: mpsc:
         });
         let event_to_send = poll_unread.unwrap_or_else(|error| match needs_login(&error) {
             true => FeedEvent::Ended(error),
-            false => FeedEvent::Lost(last_words(&error)),
+            false => FeedEvent::Lost(last_attempt_message(&error)),
         });
         if events.send(event_to_send).await.is_err() {
             return;

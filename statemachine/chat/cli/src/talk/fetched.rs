@@ -13,11 +13,11 @@ use super::{
 };
 use crate::{
     account::{Reply, unexpected},
-    failure::{is_unavailable, last_words, needs_login},
+    failure::{is_unavailable, last_attempt_message, needs_login},
     output::{BOLD, visible},
 };
 
-/// Limit on the rooms that a terminal opens by itself, for the latest conversations.
+/// Maximum number of recent conversations for which the terminal creates a room (a per-conversation view) in advance.
 const ROOMS_MAX: usize = 50;
 
 impl Talk {
@@ -38,8 +38,8 @@ impl Talk {
             }
             let topics = self.conversations.topics();
             if topics != self.topics {
-                // Subscribes again, with the new topics. Messages that come meanwhile are fetched once the subscription
-                // has started.
+                // Resubscribe with the new topics. Once subscribed, another catch-up fetches the messages sent in
+                // between.
                 self.live = Connection::start(self.live.session.clone(), &self.name, &topics);
                 self.topics = topics;
                 self.held.get_or_insert_default();
@@ -106,8 +106,8 @@ impl Talk {
         Ok(())
     }
 
-    /// At a terminal, makes a room for each listed conversation. If a room may lack messages, its history is fetched
-    /// again.
+    /// In a terminal, creates a room for each of the `ROOMS_MAX` most recent conversations. Clears rooms that have
+    /// missed messages, so that their history is fetched again.
     fn update_rooms(&mut self, listed: &[chat::Conversation]) {
         let Some(terminal) = self.view.terminal() else { return };
         for conversation in listed.iter().take(ROOMS_MAX) {
@@ -125,14 +125,14 @@ impl Talk {
             return self.handle_lost_login(error);
         }
         if is_unavailable(&error) {
-            self.note_lost_connection(&last_words(&error))?;
+            self.note_lost_connection(&last_attempt_message(&error))?;
             self.queue_job(job);
             return Ok(());
         }
         Err(error)
     }
 
-    /// Shows a page of a conversation.
+    /// Adds a fetched page of history to its conversation's room.
     pub(super) fn handle_history(&mut self, done: JobResult) -> Result<()> {
         let (place, page) = match (done.job, done.result) {
             (Job::History(place, _), Ok(Reply::Messages(page))) => (place, page),
@@ -155,7 +155,8 @@ impl Talk {
         format!("You are {BOLD}{}{BOLD:#}; {} unread", visible(&self.name), self.unread)
     }
 
-    /// Handles the result of renewing an ended login: continues with the new session, or says why there is none.
+    /// Handles the result of [`Job::Renew`]: switches to the new session and retries waiting jobs, or reports the
+    /// failure.
     pub(super) fn renewed(&mut self, done: JobResult) -> Result<()> {
         self.renewing = false;
         match (done.result, done.renewed) {
@@ -170,7 +171,7 @@ impl Talk {
             }
             (Ok(_), None) => Err(unexpected()),
             (Err(error), _) if is_unavailable(&error) => {
-                self.note_lost_connection(&last_words(&error))?;
+                self.note_lost_connection(&last_attempt_message(&error))?;
                 self.renew();
                 Ok(())
             }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{
     Talk,
     commands::{self, LineCommand},
-    contacts::ANSWER_MAX,
+    contacts::PRESENCE_TIMEOUT,
     conversations::Conversation,
     login::keys_of,
     view::Input,
@@ -50,7 +50,7 @@ impl Talk {
                 Ok(())
             }
             Input::Cleared => {
-                // After `/quit`, the program waits for the last answers, but Ctrl-C ends it at once.
+                // After `/quit`, the program waits for requests in flight. Ctrl-C skips the wait.
                 if self.ending {
                     self.end.get_or_insert(Ok(()));
                 }
@@ -72,7 +72,7 @@ impl Talk {
                 return self.wrong(&why);
             }
         };
-        // The results of these commands appear in the conversation, so the lines needn't be repeated above them.
+        // Don't echo commands whose effect is visible in the conversation itself.
         let is_seen = matches!(
             command,
             LineCommand::Nothing
@@ -94,7 +94,7 @@ impl Talk {
                 Some(to) => self.send(to, text, 0, None),
                 None => return self.wrong(NO_PARTNER),
             },
-            // Nobody is called everyone: in a group, this text mentions all members.
+            // No account can be named "everyone". In a group, this line is a message that mentions all members.
             LineCommand::TextTo(name, _)
                 if name.eq_ignore_ascii_case("everyone") && self.partner.as_ref().is_some_and(|to| to.is_group) =>
             {
@@ -130,7 +130,7 @@ impl Talk {
             LineCommand::Query(query) => self.queue_line_job(Job::Query(query)),
             LineCommand::Who => {
                 self.contacts.ask(&self.live.notices, Instant::now());
-                self.presence_deadline = Some(Instant::now() + ANSWER_MAX);
+                self.presence_deadline = Some(Instant::now() + PRESENCE_TIMEOUT);
             }
             LineCommand::Typing if self.partner.is_none() => return self.wrong(NO_PARTNER),
             LineCommand::Typing => self.send_typing(),
@@ -191,7 +191,7 @@ impl Talk {
         Ok(())
     }
 
-    /// Reports an error in a line.
+    /// Reports a usage error in a typed line, and counts the line as failed.
     pub(super) fn wrong(&mut self, why: &str) -> Result<()> {
         self.failed += 1;
         self.view.failed("not understood", &usage(why))
@@ -212,7 +212,7 @@ impl Talk {
         }
         let file = match text.is_empty() || path.exists() {
             true => Attachment::read(path),
-            // The user may have forgotten to quote a path with blanks, so that its rest was taken for the text.
+            // The user may have forgotten to quote a path with spaces, so that the rest of it was parsed as the text.
             false => {
                 let path = visible(&path.to_string_lossy());
                 Err(usage(format!("there is no file {path}; write a path with blanks in quotes")))
@@ -243,7 +243,7 @@ impl Talk {
         }
     }
 
-    /// Returns the conversation of a message that was shown or sent. If it isn't known, returns the current one.
+    /// Returns the conversation of message `id` if it is cached, and otherwise the current conversation.
     fn place_of(&mut self, id: u64) -> Option<Conversation> {
         self.places.get(&id).or(self.partner.as_ref()).cloned()
     }
@@ -263,7 +263,7 @@ impl Talk {
         self.entered()
     }
 
-    /// Makes the room that the user has opened at the terminal the current conversation.
+    /// Updates the current conversation after the user has switched rooms with a key.
     fn moved(&mut self) -> Result<()> {
         if let Some(terminal) = self.view.terminal() {
             self.partner = terminal.rooms.current().conversation.clone();

@@ -1,10 +1,10 @@
-//! Turns the bytes of a terminal into keys.
+//! Decodes raw terminal input into keys.
 
 /// The action of a key or a key combination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Key {
     Char(char),
-    /// Text from the clipboard, with its line ends.
+    /// Text from a bracketed paste, with line endings normalized to `\n`.
     Paste(String),
     Enter,
     /// Begins another line of the same text: Alt-Enter, Shift-Enter or Ctrl-J.
@@ -47,7 +47,7 @@ pub(super) enum Key {
 const PASTE_BEGIN: &[u8] = b"\x1b[200~";
 const PASTE_END: &[u8] = b"\x1b[201~";
 
-/// Decodes keys. Stores the first bytes of a key until the others have come.
+/// Incremental key decoder. Buffers an incomplete escape sequence or UTF-8 character until the rest arrives.
 #[derive(Debug, Default)]
 pub(super) struct Keyboard {
     pending: Vec<u8>,
@@ -67,7 +67,8 @@ impl Keyboard {
     }
 }
 
-/// Decodes the first key and its length. The key is None if it has no meaning here. Returns None if bytes are missing.
+/// Decodes the first key in `bytes`, and returns it with its length in bytes. The key is `None` if it is unbound.
+/// Returns `None` if the input is incomplete.
 fn first(bytes: &[u8]) -> Option<(Option<Key>, usize)> {
     if bytes.starts_with(PASTE_BEGIN) {
         let length = bytes.windows(PASTE_END.len()).position(|at| at == PASTE_END)?;
@@ -118,7 +119,7 @@ const fn controlled(byte: u8) -> Option<Key> {
     })
 }
 
-/// Decodes what begins with an escape character: a key with Alt, or a sequence such as `ESC [ 1 ; 3 A`.
+/// Decodes input that starts with ESC: an Alt combination, or an escape sequence such as `ESC [ 1 ; 3 A`.
 fn escaped(bytes: &[u8]) -> Option<(Option<Key>, usize)> {
     match *bytes.get(1)? {
         b'[' => {
@@ -134,7 +135,7 @@ fn escaped(bytes: &[u8]) -> Option<(Option<Key>, usize)> {
         b'f' => Some((Some(Key::WordRight), 2)),
         b'a' => Some((Some(Key::UnreadRoom), 2)),
         digit @ b'0'..=b'9' => Some((Some(Key::Room(usize::from(digit - b'0'))), 2)),
-        // Escape alone has no meaning, and the next byte is a key of its own.
+        // Ignore a lone ESC. The next byte is decoded as a separate key.
         _ => Some((None, 1)),
     }
 }

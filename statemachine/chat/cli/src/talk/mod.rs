@@ -1,4 +1,4 @@
-//! The interactive mode, `chat` without a command: a *talk*, which sends typed lines while it shows pushed messages.
+//! The interactive mode, `chat` without a subcommand, which sends typed lines while it displays pushed messages.
 //!
 //! ```text
 //! terminal | lines ──input──▶ Talk ──jobs──▶ worker ──▶ session: each request until it has an outcome
@@ -7,11 +7,11 @@
 //!                               └──── contacts: typing and presence notices
 //! ```
 //!
-//! [`Talk`] makes all decisions. It first shows a message, then marks it as read, and then saves the position in the
-//! events. So if a talk is killed in between, the next one shows the message again, like `chat listen`.
+//! [`Talk`] makes all decisions. It first displays a message, then marks it as read, and then saves the subscription
+//! cursor. So if the process is killed in between, the next run displays the message again, like `chat listen`.
 //!
-//! At a terminal, [`rooms`] has a room for each conversation, [`screen`] composes what is shown, and [`terminal`] draws
-//! it.
+//! In a terminal, [`rooms`] keeps a view (a *room*) for each conversation, [`screen`] lays out the frame, and
+//! [`terminal`] draws it.
 
 mod commands;
 mod contacts;
@@ -63,17 +63,17 @@ use crate::{
     output::{count, visible},
 };
 
-/// Limit on the jobs in the worker's queue. A line is only read while there is room.
+/// Capacity of the worker's job queue. Must exceed `LINES_MAX`, to leave space for background jobs.
 const JOBS_MAX: usize = 64;
-/// Limit on the lines that are being sent at once from a terminal.
+/// Maximum number of typed lines in flight, in a terminal. Piped input sends one line at a time.
 const LINES_MAX: usize = 32;
 /// Limit on the events in the feed's queue.
 const EVENTS_MAX: usize = 256;
-/// Maximum number of messages whose conversations are remembered, so that the user can refer to them by id.
+/// Maximum size of the cache from message id to conversation, which `/reply` and `/edit` use.
 const PLACES_MAX: usize = 10_000;
-/// Interval of the checks for overdue answers.
+/// Interval of the checks for slow responses and presence timeouts.
 const TICK: Duration = Duration::from_millis(250);
-/// After this time without an answer, the user is told that the answer is late.
+/// If a request has been in flight for this long, the user is told that it is being retried.
 const SLOW: Duration = Duration::from_secs(2);
 
 /// Runs the interactive mode until the user ends it.
@@ -150,8 +150,8 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
     talk.finish().await
 }
 
-/// The tasks that listen and send notices for one session. Dropping the connection ends them, so that late events of an
-/// old session are never taken for those of a new one.
+/// The background tasks of one session: event feed, notices and keep-alive. Dropping the connection ends them, so that
+/// late events of an old session are never mistaken for events of a new session.
 struct Connection {
     session: Session,
     notices: Notices,
@@ -161,8 +161,7 @@ struct Connection {
 }
 
 impl Connection {
-    /// Starts the tasks, none of which uses up a sequence number of the session. `topics` are those of the user's
-    /// groups.
+    /// Spawns the tasks, none of which consumes a sequence number. `topics` are the topics of the user's groups.
     fn start(session: Session, account: &str, topics: &BTreeSet<String>) -> Self {
         let (sender, feed_events) = mpsc::channel(EVENTS_MAX);
         let mut feeds = JoinSet::new();
@@ -186,41 +185,41 @@ struct Talk {
     topics: BTreeSet<String>,
     /// The conversations of the latest messages that were shown or sent, by the messages' ids.
     places: BTreeMap<u64, Conversation>,
-    /// Whether the conversation that the user wants to open is still being looked up. Further lines wait, because they
-    /// may be meant for it.
+    /// Whether the name given to `/to` is still being looked up. Further lines wait, because they may be meant for that
+    /// conversation.
     opening: bool,
     contacts: Contacts,
     /// How many unread messages weren't shown yet.
     unread: u64,
     shown: ShownMessages,
-    /// Id of the first message shown if older unread ones were left out, else 0.
+    /// Id of the first message displayed at startup if older unread messages were skipped, and otherwise 0.
     first: u64,
     /// Events that are held back until older messages have been fetched. None if nothing is being fetched.
     held: Option<Vec<(chat_push::Event, Cursor)>>,
     /// Ids of messages that were shown and aren't marked as read yet.
     unmarked: Vec<u64>,
-    /// The last message that the user has read in each conversation, until it is marked as read.
+    /// Pending `ReadUpTo` requests: the id of the last seen message, by conversation id.
     read_up_to: BTreeMap<u64, u64>,
-    /// Position in the log up to which events were shown. None if nothing new must be saved.
+    /// Subscription cursor up to which events were displayed. `None` if it hasn't advanced since it was saved.
     cursor: Option<Cursor>,
     marking: bool,
     renewing: bool,
-    /// Whether the login has ended, and only the user can renew it.
+    /// Whether the login has ended and couldn't be renewed automatically, so that the user must type `/login`.
     logged_out: bool,
-    /// Start times of the jobs that typed lines have requested.
+    /// Start times of the unfinished jobs for typed lines, oldest first.
     in_flight: VecDeque<Instant>,
     slow_reported: bool,
     /// Jobs that failed because the login had ended. They are repeated after it is renewed.
     awaiting_login: VecDeque<Job>,
-    /// Jobs requested after the login had ended. They must run after those in `awaiting_login`.
+    /// Jobs requested after the login had ended. They must run after the jobs in `awaiting_login`.
     queued_after_login: VecDeque<Job>,
-    /// When to print the answer to `/who`.
+    /// When to print the result of `/who`, after contacts have had time to respond.
     presence_deadline: Option<Instant>,
     node: Option<String>,
     is_disconnected: bool,
-    /// Whether the latest messages of the mailbox were shown at the start.
+    /// Whether the initial fetch of the newest messages has completed.
     began: bool,
-    /// Whether the next line has been requested from the view.
+    /// Whether the event loop is ready to accept the next input line.
     is_line_requested: bool,
     /// Whether the user has asked to quit. The program still waits until all lines are sent.
     ending: bool,
@@ -231,8 +230,8 @@ struct Talk {
 }
 
 impl Talk {
-    /// Does what has become possible after an event: marks shown messages as read, requests the next line, or ends the
-    /// interactive mode.
+    /// Runs after every event: marks displayed messages as read, requests the next line or ends the interactive mode if
+    /// possible, and updates the terminal.
     fn advance(&mut self) {
         if self.conversations.are_listed {
             self.unread = self.conversations.unread().map(|(_, unread)| unread).sum();
@@ -240,7 +239,7 @@ impl Talk {
         self.mark();
         let room = if self.view.is_terminal() { LINES_MAX } else { 1 };
         let waiting = self.awaiting_login.len() + self.queued_after_login.len();
-        // Without a login, no messages can be shown first, but the user must be able to type `/login`.
+        // Input normally waits for the initial fetch. That needs a login, so accept `/login` before it.
         let has_begun = self.began || self.logged_out;
         let is_free = self.presence_deadline.is_none() && !self.opening;
         let ready = has_begun && is_free && self.in_flight.len() + waiting < room;
@@ -248,7 +247,7 @@ impl Talk {
             self.is_line_requested = true;
         }
         let waits = waiting > 0 && !self.logged_out;
-        // While no server answers, `/quit` doesn't wait for messages that are being fetched.
+        // While disconnected, `/quit` doesn't wait for the catch-up fetch.
         let fetching = self.held.is_some() && !self.is_disconnected;
         let quiet =
             self.in_flight.is_empty() && !self.marking && !waits && !fetching && self.presence_deadline.is_none();
@@ -302,15 +301,16 @@ impl Talk {
         }
     }
 
-    /// Queues a job for the worker. The queue has room, because lines are only read while it has, and other jobs are
-    /// few.
+    /// Queues a job for the worker. The queue shouldn't be full, because `LINES_MAX` bounds the jobs for typed lines
+    /// and other jobs are few. If it is, the interactive mode ends with an error.
     fn queue_job(&mut self, job: Job) {
         if self.jobs.try_send(job).is_err() {
             self.end.get_or_insert_with(|| Err(anyhow::anyhow!("this program has lost count of its jobs")));
         }
     }
 
-    /// Queues a job that a typed line requests. If earlier jobs wait for a login, it must wait behind them.
+    /// Queues a job for a typed line. While the login is being renewed, the job is deferred, to preserve the order of
+    /// lines.
     fn queue_line_job(&mut self, job: Job) {
         if self.renewing || !(self.awaiting_login.is_empty() && self.queued_after_login.is_empty()) {
             self.queued_after_login.push_back(job);
@@ -320,10 +320,9 @@ impl Talk {
         self.queue_job(job);
     }
 
-    /// Requests a job that marks shown messages as read, and saves the position in the events.
+    /// Queues a job that marks displayed messages as read, and saves the subscription cursor.
     fn mark(&mut self) {
-        // The user hasn't seen messages in rooms of the terminal that aren't open. Neither they nor any later message
-        // may count as shown.
+        // Messages in background rooms are unseen. The saved position must not advance past the first of them.
         let unseen = self.conversations.first_unseen();
         let has_cursor = self.cursor.is_some() && unseen.is_none();
         let is_idle = self.unmarked.is_empty() && self.read_up_to.is_empty() && !has_cursor;
@@ -333,7 +332,7 @@ impl Talk {
         self.marking = true;
         let count = self.unmarked.len().min(PAGE as usize);
         let message_ids = self.unmarked.drain(..count).collect();
-        // The position in the log is saved only with the last batch of messages that were shown before it.
+        // Save the cursor only with the last batch of the messages that precede it.
         let cursor = if self.unmarked.is_empty() && has_cursor { self.cursor.take() } else { None };
         let first = if self.unread == 0 { 0 } else { self.first };
         let last = unseen.map_or(self.shown.last(), |unseen| self.shown.last().min(unseen - 1));
@@ -341,7 +340,7 @@ impl Talk {
         self.queue_job(Job::Mark { message_ids, up_to, cursor, first, last });
     }
 
-    /// Requests a new login, unless one is being made already.
+    /// Queues a job to log in again, unless one is already pending.
     fn renew(&mut self) {
         if !self.renewing {
             self.renewing = true;
@@ -356,7 +355,8 @@ impl Talk {
         waiting
     }
 
-    /// Reports late answers, and prints the answer to `/who` when it is due.
+    /// Periodic checks: reports slow requests and contacts who went offline, and prints the result of `/who` when it is
+    /// due.
     fn tick(&mut self) -> Result<()> {
         let now = Instant::now();
         if !self.slow_reported && self.in_flight.front().is_some_and(|since| now.duration_since(*since) > SLOW) {

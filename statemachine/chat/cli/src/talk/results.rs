@@ -70,7 +70,7 @@ impl Talk {
                 match found.accounts.into_iter().next() {
                     Some(account) => self.open(Some(Conversation::with(&account))),
                     None => {
-                        // Texts that were typed ahead must not reach the conversation that was open before.
+                        // Leave the previous conversation, so that lines typed ahead aren't sent to it.
                         self.open(None)?;
                         let why =
                             format!("there is no account or group called {}; /list shows all accounts", visible(&name));
@@ -205,7 +205,7 @@ impl Talk {
             id: sent.message_id,
             from: self.name.clone(),
             text,
-            // Modules before version 3 don't say when they accepted a message.
+            // Module versions before 3 don't return the message's timestamp.
             time_us: if sent.time_us == 0 { now_us() } else { sent.time_us },
             conversation: to.id,
             reply_to: self.view.terminal().and_then(|terminal| terminal.rooms.quote(reply_to)),

@@ -1,10 +1,11 @@
-//! What a terminal shows: one room for each conversation, and the lobby, where everything appears.
+//! The terminal's views: one *room* for each conversation, and the *lobby*, which shows the messages of all
+//! conversations.
 
 use replicator_proto::chat::v1::{Message, Quote, ReactionNotice};
 
 use super::{conversations::Conversation, editor::Draft};
 
-/// Limit on the lines that a room keeps. Older ones are fetched again.
+/// Maximum number of lines per room. Above it, the older half is dropped, and fetched again on demand.
 const LINES_MAX: usize = 5_000;
 
 /// A line of a room. It may take several rows of the terminal.
@@ -12,7 +13,7 @@ const LINES_MAX: usize = 5_000;
 pub(super) enum Line {
     /// A message, and the name of its conversation.
     Message(Box<Message>, String),
-    /// A remark, or the result of a command.
+    /// A status message, or the output of a command.
     Note(String),
 }
 
@@ -20,14 +21,14 @@ pub(super) enum Line {
 pub(super) struct Room {
     /// The conversation that the room shows. None for the lobby.
     pub(super) conversation: Option<Conversation>,
-    /// *Invariant:* messages ascend by their ids. Notes, such as the results of commands, stand where they appeared.
+    /// The room's content. *Invariant:* messages are in ascending id order. Notes stay where they were added.
     pub(super) lines: Vec<Line>,
     /// The unfinished text that the user was writing here before opening another room.
     pub(super) draft: Draft,
     /// How far the room is scrolled up: the number of rows below the screen.
     pub(super) scrolled: usize,
-    /// None if the conversation's history wasn't fetched yet. Otherwise the message id before which older messages can
-    /// be fetched, or None if there are none.
+    /// `None` until the history is fetched. Then `Some(Some(id))` if older messages exist before `id`, or else
+    /// `Some(None)`.
     pub(super) history: Option<Option<u64>>,
 }
 
@@ -39,8 +40,8 @@ pub(super) struct Rooms {
 }
 
 impl Room {
-    /// Adds a message, or replaces it if it is there. `place` is the name of its conversation. Returns whether it is
-    /// new.
+    /// Inserts `message` in id order, or replaces the message with the same id. `place` is its conversation's name.
+    /// Returns true if the message is new.
     pub(super) fn put(&mut self, message: Message, place: &str) -> bool {
         let later =
             self.lines.iter().rposition(|line| matches!(line, Line::Message(there, _) if there.id <= message.id));
@@ -92,7 +93,8 @@ impl Room {
     pub(super) fn put_history(&mut self, messages: Vec<Message>, place: &str, older: Option<u64>) {
         let first = messages.first().map_or(0, |message| message.id);
         if self.history.is_none() && older.is_some() {
-            // Removes the messages before the page: they come from the mailbox, which lacks the user's own.
+            // Drop messages older than the page. They came from the mailbox, so the user's own messages are missing
+            // among them.
             self.lines.retain(|line| !matches!(line, Line::Message(message, _) if message.id < first));
         }
         for message in messages {
@@ -161,14 +163,14 @@ impl Rooms {
         self.current().is(conversation)
     }
 
-    /// Returns the beginning of a message, to quote it in an answer.
+    /// Returns the first 50 characters of message `id`, as the quote for a reply.
     pub(super) fn quote(&self, id: u64) -> Option<Quote> {
         let message = self.rooms.iter().flat_map(Room::messages).find(|message| message.id == id && id != 0)?;
         let text = message.text.chars().take(50).collect();
         Some(Quote { message_id: id, from: message.from.clone(), text })
     }
 
-    /// Adds a message to its conversation and to the lobby. Returns whether the user can see it.
+    /// Adds a message to its conversation's room and to the lobby. Returns true if one of the two is on the screen.
     pub(super) fn add(&mut self, message: &Message, place: &Conversation) -> bool {
         self.room(place).put(message.clone(), &place.name);
         self.rooms[0].put(message.clone(), &place.name);
@@ -192,7 +194,7 @@ impl Rooms {
         });
     }
 
-    /// Closes the room of a conversation that was left.
+    /// Removes the room of conversation `id`, after the user has left the group.
     pub(super) fn close(&mut self, id: u64) {
         if let Some(at) = self.rooms.iter().position(|room| room.conversation.as_ref().is_some_and(|own| own.id == id))
         {
@@ -211,7 +213,7 @@ impl Rooms {
         self.current = at.min(self.rooms.len() - 1);
     }
 
-    /// Shows a reaction to a message in a conversation of two, and returns whether the message is there.
+    /// Applies a reaction to a direct message in all rooms. Returns false if no room has the message.
     pub(super) fn react(&mut self, notice: &ReactionNotice) -> bool {
         self.change_copies(notice.message_id, |message| {
             notice.reaction.clone_into(&mut message.reaction);
@@ -219,12 +221,12 @@ impl Rooms {
         })
     }
 
-    /// Shows the new text of a message that the user has edited, and returns whether the message is there.
+    /// Applies the user's edit of message `id` in all rooms. Returns false if no room has the message.
     pub(super) fn edit(&mut self, id: u64, text: &str) -> bool {
         self.change_copies(id, |message| (message.text, message.edited_us) = (text.to_owned(), 1))
     }
 
-    /// Changes a message wherever it is shown, and returns whether it is.
+    /// Applies `change` to every room's copy of message `id`. Returns false if no room has the message.
     fn change_copies(&mut self, id: u64, change: impl Fn(&mut Message)) -> bool {
         let mut is_there = false;
         for line in self.rooms.iter_mut().flat_map(|room| &mut room.lines) {

@@ -1,12 +1,12 @@
-//! Breaks text into the rows of a terminal.
+//! Wraps text to the width of a terminal.
 
 use unicode_segmentation::UnicodeSegmentation as _;
 use unicode_width::UnicodeWidthStr as _;
 
-/// Switches all colours off. Every coloured text of this program ends with it.
+/// The ANSI reset sequence. Every styled text of this program ends with it.
 const PLAIN: &str = "\x1b[0m";
 
-/// A part of a text that stays in one row: a character as people see it, or an escape sequence that changes the colour.
+/// An unbreakable unit of text: a grapheme cluster, or an ANSI escape sequence that sets the style.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Piece<'a> {
     Visible(&'a str),
@@ -22,7 +22,7 @@ impl<'a> Piece<'a> {
 
     fn columns(self) -> usize {
         match self {
-            // Some fonts draw a sequence of emoji as a single one, which takes two columns.
+            // An emoji sequence may be drawn as a single glyph, so cap the width at two columns.
             Piece::Visible(text) => text.width().min(2),
             Piece::Colour(_) => 0,
         }
@@ -52,8 +52,8 @@ pub(super) fn cut(text: &str, columns: usize) -> String {
     rows(text, columns, 0).swap_remove(0)
 }
 
-/// Breaks a text into rows, between words where that is possible. Rows that continue a line begin with `indent` spaces.
-/// Each row switches its colours off at the end.
+/// Wraps `text` to `columns`, at spaces where possible. Continuation rows are indented by `indent` spaces. Each row
+/// resets its ANSI styles at the end.
 pub(super) fn rows(text: &str, columns: usize, indent: usize) -> Vec<String> {
     let (mut rows, mut colours, columns) = (Vec::new(), String::new(), columns.max(2));
     for line in text.split('\n') {
@@ -85,7 +85,8 @@ pub(super) fn rows(text: &str, columns: usize, indent: usize) -> Vec<String> {
     rows
 }
 
-/// How many pieces go into the next row: all, or those up to the last space, or as many as fit.
+/// Returns how many `pieces` go into the next row: all if they fit, or else up to the last space, or else as many as
+/// fit.
 fn fitting(pieces: &[Piece<'_>], columns: usize) -> usize {
     let (mut used, mut after_space) = (0, None);
     for (at, piece) in pieces.iter().enumerate() {

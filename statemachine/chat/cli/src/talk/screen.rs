@@ -1,4 +1,4 @@
-//! Composes what a terminal shows: the messages of a room, the status row, and the text that is being written.
+//! Lays out a terminal frame: the current room's messages, the status row, and the input area.
 
 use jiff::{Timestamp, tz::TimeZone};
 use replicator_proto::chat::v1::Message;
@@ -26,11 +26,11 @@ pub(super) struct Parts<'a> {
     pub(super) size: (usize, usize),
 }
 
-/// Composes a frame. Corrects how far the current room is scrolled, and returns whether its top is on the screen.
+/// Lays out a frame, and clamps the current room's scroll offset. Also returns whether the room's first row is visible.
 pub(super) fn compose(rooms: &mut Rooms, parts: &Parts<'_>) -> (Frame, bool) {
     let (height, columns) = (parts.size.0.max(3), parts.size.1.max(10));
     let (mut input, (row, column)) = input(parts, columns);
-    // The text that is being written may take up to half of the screen. The row with the cursor stays visible.
+    // The input area may take up to half of the screen, and scrolls to keep the cursor visible.
     let input_max = (height / 2).max(1);
     let first = (row + 1).saturating_sub(input_max);
     input = input.into_iter().skip(first).take(input_max).collect();
@@ -46,12 +46,12 @@ pub(super) fn compose(rooms: &mut Rooms, parts: &Parts<'_>) -> (Frame, bool) {
     (Frame { rows: shown, cursor }, is_top)
 }
 
-/// The rows of the prompt and the draft, and the cursor in them.
+/// Wraps the prompt and the draft into rows. Also returns the cursor's `(row, column)` within them.
 fn input(parts: &Parts<'_>, columns: usize) -> (Vec<String>, (usize, usize)) {
     let shown = |text: &str| text.split('\n').map(visible).collect::<Vec<_>>().join("\n");
     let before = format!("{}{}", parts.prompt, shown(&parts.draft.text[..parts.draft.cursor]));
     let text = format!("{before}{}", shown(&parts.draft.text[parts.draft.cursor..]));
-    // Breaks rows anywhere, so that words don't jump to the next row while they are written.
+    // Wrap at any character, so that a word doesn't jump to the next row while it is being typed.
     let before = broken(&before, columns);
     let cursor = (before.len() - 1, before.last().map_or(0, |row| width(row)));
     let mut rows = broken(&text, columns);
@@ -63,7 +63,7 @@ fn input(parts: &Parts<'_>, columns: usize) -> (Vec<String>, (usize, usize)) {
     (rows, cursor)
 }
 
-/// Breaks lines where they are full. A full last row is followed by an empty one, for the cursor.
+/// Wraps `text` at exactly `columns`, ignoring words. A full last row is followed by an empty row, for the cursor.
 fn broken(text: &str, columns: usize) -> Vec<String> {
     let mut rows = Vec::new();
     for line in text.split('\n') {
@@ -96,7 +96,7 @@ fn status(rooms: &Rooms, status: &str, columns: usize) -> String {
     format!("{DIM}{}{DIM:#}", cut(&format!("{below}{status}"), columns))
 }
 
-/// The last rows of a room that aren't scrolled away, and whether its first row is among them.
+/// Renders the up to `height` visible rows of `room`. Also returns whether they include the room's first row.
 fn messages(room: &mut Room, is_lobby: bool, height: usize, columns: usize) -> (Vec<String>, bool) {
     let wanted = height + room.scrolled;
     let mut found: Vec<Vec<String>> = Vec::new();
@@ -143,7 +143,7 @@ fn local_time(time_us: i64) -> (String, String) {
 }
 
 fn message_text(message: &Message, time: &str, place: &str) -> String {
-    // The lobby shows all conversations, so a message names its own, unless that is the one with the sender.
+    // In the lobby, append " to CONVERSATION", except for a direct message that the user has received.
     let place =
         if place.is_empty() || place == message.from { String::new() } else { format!(" to {}", visible(place)) };
     let from = visible(&message.from);

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 pub(super) struct ShownMessages {
     /// All messages up to this id count as shown, and aren't shown again when they are pushed.
     pushed: u64,
-    /// Ids above `pushed` of messages that were shown before they are pushed.
+    /// Ids above `pushed` that were already displayed, before their push arrived.
     ahead: BTreeSet<u64>,
 }
 
 impl ShownMessages {
-    /// Records a message that was shown because the user requested it.
+    /// Records a message that was displayed by `/read`, so that its push isn't displayed again.
     pub(super) fn asked_for(&mut self, id: u64) {
         if id > self.pushed {
             self.ahead.insert(id);
@@ -36,7 +36,7 @@ impl ShownMessages {
         self.pushed
     }
 
-    /// Counts all messages up to this id as shown, because they were fetched, or are older than those.
+    /// Counts all messages up to `id` as displayed. Called with the newest id of a fetch.
     pub(super) fn begin(&mut self, id: u64) {
         self.pushed = self.pushed.max(id);
         self.ahead = self.ahead.split_off(&self.pushed.saturating_add(1));

@@ -1,8 +1,7 @@
-//! The terminal: reads its keys, and draws its screen.
+//! The full-screen terminal UI: reads keys, and draws frames.
 //!
-//! The whole screen is composed from what the program knows, so a terminal of another size, or one that was written to
-//! by somebody else, only has to be drawn again. At the end the terminal shows what it had before, and below it the
-//! last messages.
+//! Each frame is rendered entirely from the program's state, so a redraw is enough after a resize or stray output. On
+//! exit, the original screen is restored, and the last messages are printed below it.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -27,9 +26,9 @@ use super::{
     view::Input,
 };
 
-/// Limit on the queued reads of the keyboard.
+/// Capacity of the channel from the thread that reads standard input.
 const READS_MAX: usize = 16;
-/// Minimum time between two events about a changed text.
+/// Minimum interval between two [`Input::Editing`] events, which trigger typing notices.
 const EDITING_EVERY: Duration = Duration::from_millis(500);
 /// Rows and columns of a terminal that doesn't report its size.
 const SIZE: (usize, usize) = (24, 80);
@@ -51,7 +50,7 @@ pub(super) struct Terminal {
     prompt: String,
     /// The prompt for a password, while the terminal asks for one instead of a text. The typed password isn't shown.
     secret: Option<String>,
-    /// Whether the next text was requested. If not, the Enter key waits until it is.
+    /// Whether the event loop accepts another line. If not, an Enter key stays queued until it does.
     is_ready: bool,
     /// Whether a room is being opened. Typed keys wait, because they are meant for that room.
     is_opening: bool,
@@ -75,7 +74,7 @@ pub(super) fn is_available() -> bool {
 impl Terminal {
     pub(super) fn start() -> Result<Self> {
         let (sender, bytes) = mpsc::channel(READS_MAX);
-        // A thread of its own, because a read blocks until a key is pressed.
+        // Read on a dedicated thread, because a read blocks until a key is pressed.
         thread::spawn(move || {
             let mut buffer = [0; 4096];
             loop {
@@ -132,7 +131,7 @@ impl Terminal {
         self.drawn = Frame::default();
     }
 
-    /// Waits for the user's next action. Dropping the future loses nothing.
+    /// Waits for the user's next action. Cancel-safe.
     pub(super) async fn input(&mut self) -> Input {
         loop {
             while let Some(key) = self.keys.pop_front() {
@@ -210,7 +209,7 @@ impl Terminal {
         None
     }
 
-    /// Shows another room. What the user was writing stays in its room.
+    /// Switches rooms by calling `change`. Each room keeps its own unfinished draft.
     pub(super) fn change_room(&mut self, change: impl FnOnce(&mut Rooms)) {
         self.rooms.current_mut().draft = self.editor.replace(Draft::default());
         change(&mut self.rooms);
@@ -234,8 +233,8 @@ impl Terminal {
         }
     }
 
-    /// Sets the prompt and the status row. `is_ready` says whether the next finished text is requested, and
-    /// `is_opening` whether a room is being opened.
+    /// Sets the prompt and the status row, and redraws. `is_ready` is true if the event loop accepts another line, and
+    /// `is_opening` while a conversation is being looked up.
     pub(super) fn update(&mut self, prompt: String, is_ready: bool, is_opening: bool, status: String) {
         (self.prompt, self.is_ready, self.is_opening, self.status) = (prompt, is_ready, is_opening, status);
         self.draw();
@@ -282,7 +281,7 @@ impl Terminal {
         }
         for (at, row) in frame.rows.iter().enumerate() {
             if self.drawn.rows.get(at) != Some(row) {
-                // Erased first: after a full row, some terminals would erase its last character.
+                // Erase before writing: after a full-width row, some terminals would erase its last character.
                 output.push_str(&format!("\x1b[{};1H\x1b[K{}", at + 1, replicator_terminal::escape_output(row)));
             }
         }

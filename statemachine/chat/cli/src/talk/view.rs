@@ -27,7 +27,7 @@ pub(super) enum Input {
     Moved,
     /// The user wants to see the next conversation with unread messages.
     NextUnread,
-    /// The user wants to see what was written before the first message of the room.
+    /// The user has scrolled to the top of the room, so older messages should be fetched.
     Older,
     /// The user discarded the text with Ctrl-C.
     Cleared,
@@ -65,7 +65,7 @@ impl View {
         matches!(self, Self::Terminal(_))
     }
 
-    /// Waits for the user's next action. Dropping the future loses nothing.
+    /// Waits for the user's next action. Cancel-safe.
     pub(super) async fn input(&mut self) -> Input {
         match self {
             Self::Terminal(terminal) => terminal.input().await,
@@ -92,7 +92,7 @@ impl View {
         Ok(())
     }
 
-    /// Prints a notice, such as `typing`, only in JSON. People see it in the status row.
+    /// Prints a notice, such as `typing`, in JSON mode only. A terminal shows this information in the status row.
     pub(super) fn show_notice(&mut self, kind: &str, json: Value) -> Result<()> {
         match self {
             Self::Json(_) => self.show(kind, json, ""),
@@ -100,8 +100,8 @@ impl View {
         }
     }
 
-    /// Shows a remark of this program, such as that the login was renewed: dimmed at a terminal, and on standard error
-    /// with plain text.
+    /// Shows a status message, such as "logged in again": dimmed in a terminal, on standard error in plain text mode,
+    /// or as a JSON event.
     pub(super) fn note(&mut self, kind: &str, json: Value, text: &str) -> Result<()> {
         match self {
             Self::Plain(_) => tell(Format::Table, json, text),
@@ -122,8 +122,8 @@ impl View {
         Ok(())
     }
 
-    /// Shows a message. `history` says whether it was sent before the interactive mode started. Returns whether the
-    /// user can see it.
+    /// Displays a message. `history` is true if it predates the start of the interactive mode. Returns false if the
+    /// message went to a room that isn't on the screen.
     pub(super) fn message(&mut self, message: &Message, place: &Conversation, history: bool) -> Result<bool> {
         if let Self::Terminal(terminal) = self {
             return Ok(terminal.rooms.add(message, place));
@@ -158,7 +158,7 @@ impl View {
         self.show("sent", json, &shown)
     }
 
-    /// Repeats a command above its output at a terminal. Elsewhere the input isn't part of the output.
+    /// Echoes a typed command above its output. Does nothing outside of a terminal.
     pub(super) fn echo(&mut self, line: &str) -> Result<()> {
         match self {
             Self::Terminal(_) => self.note("", json!({}), &format!("> {}", lines_of(line))),

@@ -1,8 +1,8 @@
 //! The worker executes the jobs of the interactive mode one after the other: requests, which use the session's sequence
 //! numbers, and queries between them.
 //!
-//! A request is tried until it has an outcome, however long that takes, so that no typed line is lost or executed
-//! twice. The login is locked only during a job, so that other commands of the account can run meanwhile.
+//! A request is retried without a deadline until it has an outcome, so that no typed line is lost or executed twice.
+//! The login is locked only during a job, so that other commands for the account can run meanwhile.
 
 use std::{
     collections::BTreeMap,
@@ -28,8 +28,8 @@ use crate::{
     output::{self, visible},
 };
 
-/// After this time without a request, the worker checks that the session still exists before it sends the next one. A
-/// request that meets an expired session may have been executed before it expired, but an unsent one certainly wasn't.
+/// After this much idle time, the worker checks that the session is alive before it sends a request. A request that
+/// fails with an expired session may have been executed, whereas an unsent request is safe to retry in a new session.
 const IDLE: Duration = Duration::from_secs(30);
 
 /// A typed text that is to be sent to a conversation.
@@ -37,9 +37,9 @@ const IDLE: Duration = Duration::from_secs(30);
 pub(super) struct Outgoing {
     pub(super) to: Conversation,
     pub(super) text: String,
-    /// Id of the message that the text answers, or 0.
+    /// Id of the message being replied to, or 0.
     pub(super) reply_to: u64,
-    /// Whether the chat module knows conversations. If not, the text is sent by the older request `Send`.
+    /// True to send with `Post`. False if the chat module predates conversations, and supports only `Send`.
     pub(super) is_post: bool,
     pub(super) file: Option<Attachment>,
 }
@@ -48,7 +48,7 @@ pub(super) struct Outgoing {
 pub(super) enum Job {
     /// Sends a typed text.
     Send(Outgoing),
-    /// Changes the text of a message. `is_by_id`: the chat module finds the message without its recipient's name.
+    /// Edits a message. `is_by_id` is false for older chat modules, which also need the recipient's name.
     Edit { to: Conversation, message_id: u64, text: String, is_by_id: bool },
     /// Executes a request of a typed line.
     Execute(Action),
@@ -56,25 +56,27 @@ pub(super) enum Job {
     Query(Query),
     /// Finds an account by its name, to open the conversation with it.
     Find(String),
-    /// Saves the file of a message. `path` is the file or folder that the user has named, and in the job's result the
-    /// path of the saved file.
+    /// Saves a message's attachment. `path` is the file or directory that the user gave. In the [`JobResult`], it is
+    /// the path of the saved file.
     Save { message_id: u64, path: Option<PathBuf> },
     /// Gets the oldest unread messages.
     Read(u32),
     /// Fetches messages of a conversation that was opened.
     History(Conversation, chat::ListHistory),
-    /// Marks messages as read, and records them and the position in the events as shown, see `Login::shown`.
+    /// Marks messages as read, and saves the displayed range `first..=last` and the subscription cursor (see
+    /// `Login::shown`).
     Mark { message_ids: Vec<u64>, up_to: BTreeMap<u64, u64>, cursor: Option<Cursor>, first: u64, last: u64 },
-    /// Lists the conversations, and fetches the messages that were sent before the first event.
+    /// Lists the conversations, and runs this query to fetch the messages from before the subscription started.
     CatchUp(Query),
-    /// Replaces an ended session: with the login that another command has made meanwhile, or by logging in again.
+    /// Replaces the ended session `gone`: with a login that another command has saved meanwhile, or by logging in
+    /// again.
     Renew { gone: SessionId, keys: Option<Keys> },
     /// Deletes the saved login, because the account was deleted.
     Forget,
 }
 
 impl Job {
-    /// Describes to the user what has failed.
+    /// Returns the prefix for this job's error message, such as `not sent to bob ("hi")`.
     pub(super) fn failure_text(&self) -> String {
         match self {
             Self::Send(Outgoing { to, text, file, .. }) => {
@@ -221,8 +223,8 @@ impl Worker {
     /// Executes the request of a typed line.
     async fn execute_line(&mut self, action: Action, done: &mut JobResult) -> Result<Reply> {
         let reply = self.execute(action, done).await?;
-        // Messages that were shown while an earlier command had no known outcome can be marked now. If this fails,
-        // `chat read` shows them again.
+        // Send the mark-as-read requests that were deferred while an earlier request's outcome was unknown. If they
+        // fail, `chat read` shows the messages again.
         while let Some(marking) = self.account.marking_conversation() {
             let _ = self.account.execute(marking).await;
         }
@@ -252,7 +254,7 @@ impl Worker {
     }
 
     async fn renew(&mut self, gone: SessionId, keys: Option<Keys>, done: &mut JobResult) -> Result<Reply> {
-        // The lock is held, so this is the latest login, whichever program made it.
+        // The lock is held, so this is the latest saved login, possibly from another process.
         if self.account.session.id() != gone {
             let me = self.account.who_am_i().await;
             if !me.as_ref().is_err_and(needs_login) {
