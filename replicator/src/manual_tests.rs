@@ -147,12 +147,13 @@ fn every_link_leads_to_a_file_and_a_heading() {
 }
 
 #[test]
-fn index_leads_to_every_page() {
-    let index = Path::new("docs/README.md");
-    let linked: BTreeSet<_> = links(index, &FILES[index]).into_iter().map(|(path, _)| path).collect();
-    let manual = pages().map(|(page, _)| page).filter(|page| page.starts_with("docs") && *page != index);
+fn indexes_lead_to_every_page() {
+    let indexes = ["docs/README.md", "docs/internals/README.md"].map(Path::new);
+    let targets = indexes.into_iter().flat_map(|index| links(index, &FILES[index]));
+    let linked: BTreeSet<_> = targets.map(|(path, _)| path).collect();
+    let manual = pages().map(|(page, _)| page).filter(|page| page.starts_with("docs"));
     let missing: Vec<_> = manual.filter(|page| !linked.contains(*page)).collect();
-    assert!(missing.is_empty(), "the index lacks {missing:?}");
+    assert!(missing.is_empty(), "neither of {indexes:?} links to {missing:?}");
 }
 
 /// Reads the page that a text begins with, and the section that follows as `#anchor` or as `, "Heading"`.
