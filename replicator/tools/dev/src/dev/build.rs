@@ -147,12 +147,22 @@ async fn build_module(folder: &Path, is_first: bool) -> anyhow::Result<PathBuf> 
     if !output.status.success() {
         bail!(NOT_BUILT);
     }
-    let made = String::from_utf8_lossy(&output.stdout).into_owned();
-    let artifacts = made.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let files = artifacts.flat_map(|artifact| artifact["filenames"].as_array().cloned().unwrap_or_default());
-    let modules = files.filter_map(|file| Some(PathBuf::from(file.as_str()?)));
-    let module = modules.filter(|file| file.extension().is_some_and(|ending| ending == "wasm")).max();
+    let manifest = folder.canonicalize()?.join("Cargo.toml");
+    let module = select_module(&String::from_utf8_lossy(&output.stdout), &manifest);
     module.context("the crate makes no module: its Cargo.toml needs [lib] crate-type = [\"cdylib\", \"rlib\"]")
+}
+
+/// Selects the wasm file from Cargo's JSON `messages`. Prefers the package of `manifest`, because a `cdylib` dependency
+/// yields a wasm file too. Falls back to other packages, because `manifest` may be a workspace without a package.
+fn select_module(messages: &str, manifest: &Path) -> Option<PathBuf> {
+    let mut modules = Vec::new();
+    for artifact in messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
+        let is_own = artifact["manifest_path"].as_str().map(Path::new) == Some(manifest);
+        let files = artifact["filenames"].as_array().into_iter().flatten().filter_map(Value::as_str).map(PathBuf::from);
+        let files = files.filter(|file| file.extension().is_some_and(|ending| ending == "wasm"));
+        modules.extend(files.map(|file| (is_own, file)));
+    }
+    modules.into_iter().max().map(|(_, file)| file)
 }
 
 #[cfg(test)]
@@ -160,6 +170,15 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn module_of_the_crate_is_preferred_to_that_of_a_dependency() {
+        let dependency = r#"{"manifest_path":"/zip/Cargo.toml","filenames":["/out/deps/zip.wasm"]}"#;
+        let own = r#"{"manifest_path":"/app/Cargo.toml","filenames":["/out/app.wasm","/out/libapp.rlib"]}"#;
+        let expected = Some(PathBuf::from("/out/app.wasm"));
+        assert_eq!(select_module(&format!("{dependency}\n{own}\n"), Path::new("/app/Cargo.toml")), expected);
+        assert_eq!(select_module(own, Path::new("/workspace/Cargo.toml")), expected);
+    }
 
     #[test]
     fn generated_clients_are_found_in_any_folder() {
