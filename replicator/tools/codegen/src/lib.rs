@@ -167,6 +167,27 @@ mod tests {
         }
     }
 
+    /// Describes a service with one query, `find`, whose arguments are strings with these `names`.
+    fn interface_with_arguments(names: &[&str]) -> Interface {
+        let argument = |name: &&str| json!({ "name": name, "schema": { "type": "string" }, "required": true });
+        let arguments: Vec<Value> = names.iter().map(argument).collect();
+        let method = json!({ "name": "find", "kind": "query", "doc": "", "arguments": arguments, "returns": { "type": "integer" } });
+        let interface = json!({ "app": "shop", "version": "1", "methods": [method], "events": [], "$defs": {} });
+        serde_json::from_value(interface).unwrap()
+    }
+
+    #[test]
+    fn grpc_client_sends_escaped_arguments_under_their_own_names() {
+        let interface = interface_with_arguments(&["crate", "first-row", "type"]);
+        let files = rust::grpc_files(&interface, "https://git.example/replicator");
+        for expected in [
+            "{ #[serde(rename = \"crate\")] crate_: String, ",
+            "#[serde(rename = \"first-row\")] first_row: String, r#type: String }",
+        ] {
+            assert!(files[0].1.contains(expected), "no {expected}\n{}", files[0].1);
+        }
+    }
+
     #[test]
     fn maps_tuples_and_options_keep_their_types() {
         let text = json!({ "type": "string" });

@@ -223,7 +223,14 @@ impl Signature {
         let (prepared, given) = match library.is_async {
             true if arguments.is_empty() => (String::new(), "serde_json::Map::new()".to_owned()),
             true => {
-                let field = |name: &str, kind: &Type| format!("{}: {}", identifier(name), type_text(kind));
+                let field = |name: &str, kind: &Type| {
+                    let (field, kind) = (identifier(name), type_text(kind));
+                    if field.trim_start_matches("r#") == name {
+                        format!("{field}: {kind}")
+                    } else {
+                        format!("#[serde(rename = {name:?})] {field}: {kind}")
+                    }
+                };
                 let fields = format_arguments(arguments, ", ", field);
                 let values = format_arguments(arguments, ", ", |name, _| identifier(name));
                 (
