@@ -189,6 +189,14 @@ mod tests {
     }
 
     #[test]
+    fn python_arguments_do_not_shadow_names_that_the_method_uses() {
+        let files = python::files(&interface_with_arguments(&["self", "Cluster"]));
+        for expected in ["def find(self, self_: str, Cluster_: str)", "{\"self\": self_, \"Cluster\": Cluster_}"] {
+            assert!(files[0].1.contains(expected), "no {expected}\n{}", files[0].1);
+        }
+    }
+
+    #[test]
     fn maps_tuples_and_options_keep_their_types() {
         let text = json!({ "type": "string" });
         let numbered = json!({

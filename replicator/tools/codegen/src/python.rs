@@ -106,7 +106,7 @@ fn client(interface: &Interface) -> String {
 
 fn function(interface: &Interface, method: &Method) -> String {
     let Method { name, kind, doc: told, arguments, returns, fails } = method;
-    let local = |name: &str| escape_reserved(&escape_reserved(name, &KEYWORDS), &["cast"]);
+    let local = |name: &str| escape_reserved(&escape_reserved(name, &KEYWORDS), &["Cluster", "cast", "self"]);
     let required = |required: bool| arguments.iter().filter(move |argument| argument.required == required);
     let first = required(true)
         .map(|argument| format!("{}: {}", local(&argument.name), type_text(&parse_type(&argument.schema))));
