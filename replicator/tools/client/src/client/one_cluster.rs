@@ -19,7 +19,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::SeveralClusters`].
-    pub(super) async fn check_one_cluster(&self) -> Result<()> {
+    pub(crate) async fn check_one_cluster(&self) -> Result<()> {
         let (addresses, has_checked) = (self.endpoints(), &self.shared.has_checked_clusters);
         if addresses.len() < 2 || has_checked.load(Ordering::Relaxed) {
             return Ok(());

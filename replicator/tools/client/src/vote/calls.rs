@@ -76,6 +76,9 @@ impl Client {
         consistency: Consistency,
         session: Option<&Session>,
     ) -> Result<Vote<Answer>> {
+        if session.is_none() {
+            self.check_one_cluster().await?;
+        }
         let (query, lineage) = self.query_request(request.into(), consistency, session);
         let ask = |channel| {
             let query = query.clone();

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use replicator_client::{Consistency, Error, Executed, LogIndex, Sequence, Vote};
 
-use crate::fake::{Cluster, Fault};
+use crate::fake::{Cluster, Fault, Health, LINEAGE};
 
 async fn cluster() -> Cluster {
     let cluster = Cluster::start(3).await;
@@ -42,6 +42,16 @@ async fn query_is_repeated_if_replicas_have_answered_from_different_states() {
     cluster.state().lags_once = true;
     let vote = cluster.client().query_vote("q", Consistency::Linearizable, None).await.unwrap();
     assert_eq!((vote.verdict.to_string(), cluster.state().queries.len()), ("AGREED 3/3".into(), 6));
+}
+
+#[tokio::test(start_paused = true)]
+async fn query_vote_rejects_endpoints_of_several_clusters() {
+    let cluster = cluster().await;
+    cluster.state().health = Some(Health::Serving);
+    cluster.state().lineages.insert(2, LINEAGE + 1);
+    let vote = cluster.client().query_vote("q", Consistency::Local, None).await;
+    assert!(matches!(vote, Err(Error::SeveralClusters { .. })));
+    assert_eq!(cluster.state().queries.len(), 0);
 }
 
 #[tokio::test(start_paused = true)]

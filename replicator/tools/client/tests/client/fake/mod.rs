@@ -116,6 +116,8 @@ pub(crate) struct State {
     pub(crate) statuses: usize,
     /// None for nodes of an older release, which describe nothing.
     pub(crate) health: Option<Health>,
+    /// The lineage that a node describes in place of [`LINEAGE`], by node.
+    pub(crate) lineages: HashMap<usize, u64>,
     /// Time between the execution of a call and its answer.
     pub(crate) delay: Duration,
     /// How long it takes to open a connection.

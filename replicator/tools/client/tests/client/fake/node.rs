@@ -131,7 +131,7 @@ impl server::ReplicatorService for Node {
     ) -> Result<Response<pb::DescribeApplicationResponse>, Status> {
         let health = self.state().health.ok_or_else(|| Status::unimplemented("the fake has no modules"))?;
         let lineage = match health {
-            Health::Serving => LINEAGE,
+            Health::Serving => self.state().lineages.get(&self.name).copied().unwrap_or(LINEAGE),
             Health::CutOff => 0,
             Health::Frozen => std::future::pending().await,
         };
