@@ -53,11 +53,11 @@ pub(super) async fn update(
     // Create a new `Nodes` for each step, so that each step gets the full timeout.
     let nodes = || Nodes::new(client.clone(), STEP_TIMEOUT);
     let upload = async { upload::upload_to_all(&nodes(), build.module.clone(), STEP_TIMEOUT).await };
-    let (loses_data, uploaded) = if build.is_new_code && build.is_compiled {
+    let (may_lose_data, uploaded) = if build.is_new_code && build.is_compiled {
         let check = async { check_module(&build.module, settings, &mut Steps::begin()).await };
         let all = async { tokio::join!(check, compare(&client, cluster, build), upload) };
-        let (checked, loses_data, uploaded) = steps.time("checking", all).await;
-        (loses_data, checked.and(uploaded))
+        let (checked, may_lose_data, uploaded) = steps.time("checking", all).await;
+        (may_lose_data, checked.and(uploaded))
     } else if build.is_new_code {
         steps.time("comparing", async { tokio::join!(compare(&client, cluster, build), upload) }).await
     } else {
@@ -65,11 +65,11 @@ pub(super) async fn update(
     };
     let uploaded = uploaded?;
     upload::judge(&uploaded)?;
-    if loses_data && !tokio::task::spawn_blocking(confirm).await?? {
+    if may_lose_data && !tokio::task::spawn_blocking(confirm).await?? {
         bail!("The version before goes on, with all its data");
     }
     let activated = async {
-        if loses_data {
+        if may_lose_data {
             return activate_and_save(cluster, &uploaded.sha256).await;
         }
         let done = activate_module(&nodes(), &uploaded.sha256, &nodes().active().await?).await?;
@@ -108,7 +108,7 @@ pub(super) async fn update(
 }
 
 /// Replays recent log entries on the running and the new module, and prints notable differences. Returns true if
-/// activation would lose data. If the comparison fails, prints the error and returns false.
+/// activation would lose data, or if the comparison fails.
 async fn compare(client: &Client, cluster: &Cluster, build: &Build) -> bool {
     let compared = async {
         let mut answer = Err(anyhow!("there are no nodes"));
@@ -121,13 +121,25 @@ async fn compare(client: &Client, cluster: &Cluster, build: &Build) -> bool {
         let (endpoint, status) = answer?;
         trial::compare(client, (endpoint, &status), build.module.clone(), COMPARED_ENTRIES).await
     };
-    let text = compared.await.map_err(to_error).unwrap_or_else(|error| {
-        print_line(format_args!("{error:#}"));
-        String::new()
-    });
-    let (lines, loses_data) = select_lines(&text);
-    lines.into_iter().for_each(print_line);
-    loses_data
+    report_comparison(compared.await.map_err(to_error))
+}
+
+/// Prints the notable lines of a comparison, or its error. Returns true if activation may lose data.
+fn report_comparison(compared: anyhow::Result<String>) -> bool {
+    match compared {
+        Ok(text) => {
+            let (lines, loses_data) = select_lines(&text);
+            lines.into_iter().for_each(print_line);
+            loses_data
+        }
+        // Even a module that rejects the state may lose data: the comparison starts from an earlier state, and the
+        // module may accept the current state.
+        Err(error) => {
+            print_line(format_args!("{error:#}"));
+            print_line("the versions couldn't be compared, so an activation may lose data");
+            true
+        }
+    }
 }
 
 /// Selects the lines of a `module diff` report that are worth printing. Also returns true if the report predicts data
@@ -145,8 +157,8 @@ fn select_lines(text: &str) -> (Vec<&str>, bool) {
     (lines, loses_data)
 }
 
-/// Activates an uploaded module, and saves the previous state in the cluster's `saved` directory. Returns the
-/// activation's log index, and how long it paused the state machine.
+/// Activates an uploaded module. If a rehearsal finds data loss, saves the previous state in the cluster's `saved`
+/// directory. Returns the activation's log index, and how long it paused the state machine.
 async fn activate_and_save(cluster: &Cluster, hash: &[u8]) -> anyhow::Result<(u64, Duration)> {
     let (hash, timeout) = (output::hex(hash), STEP_TIMEOUT.as_secs().to_string());
     let mut command = replicator_command()?;
@@ -199,6 +211,12 @@ mod tests {
         assert_eq!(select_lines(&text("all is kept")), (vec!["fuel: 7"], false));
         let expected = vec!["fuel: 7", "data: it would lose:", "  note: 1"];
         assert_eq!(select_lines(&text("it would lose:\n  note: 1")), (expected, true));
+    }
+
+    #[test]
+    fn failed_comparison_counts_as_possible_data_loss() {
+        assert!(report_comparison(Err(anyhow!("the log can't be read"))));
+        assert!(!report_comparison(Ok("data: an activation would keep all of it\n".to_owned())));
     }
 
     #[test]
