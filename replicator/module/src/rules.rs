@@ -12,7 +12,7 @@ pub const fn first_level() -> u8 {
 /// The behaviors enabled at a feature level. A flag that is set at one level is set at all higher levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {
-    /// Log entries can change the limits, so state hashes include the limits and the level.
+    /// Log entries can change the limits, so state hashes include the limits and the feature level.
     pub changes_limits: bool,
     /// Request entries can carry the authenticated user.
     pub names_users: bool,

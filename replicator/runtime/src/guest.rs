@@ -164,7 +164,7 @@ impl Guest {
         Ok(Self { input: self.input, may_fetch: self.may_fetch, allows_long_work: self.allows_long_work, ..view })
     }
 
-    /// Drops an instance over a pinned view, and keeps the mapping for reuse by [`Self::view`].
+    /// Drops an instance that [`Self::view`] has created, but keeps its memory mapping for the next such call.
     pub(crate) fn recycle_view(mut self) {
         let Instance { store, memory, file, marks, .. } = &mut self.instance;
         file.recycle_view(memory.data_mut(store), marks);

@@ -187,7 +187,7 @@ impl Timers {
         self.set(NEVER_US, call)
     }
 
-    /// Stores the response to a fetch, and makes its timer due. Does nothing if the timer was cancelled.
+    /// Stores a fetch's response, and schedules the fetch's callback timer for now, unless that timer was cancelled.
     pub(crate) fn answer(&mut self, number: u64, answer: &[u8], now_us: i64) {
         if let Some(call) = self.calls.remove(&TimerId { due_us: NEVER_US, number }) {
             let answer = Some(answer.to_vec());

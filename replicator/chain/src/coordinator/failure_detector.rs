@@ -370,8 +370,8 @@ impl Coordinator {
     /// True if a learner lacks so few entries that it can fetch them while writes are paused.
     ///
     /// A lagging learner's commit index must also be advancing. It stands still while the learner downloads an image
-    /// (snapshot), and no attempt can supply the purged entries. A learner with a promise for this epoch is exempt: its
-    /// log may have diverged, and only an attempt may truncate it.
+    /// (snapshot), and no reconfiguration can supply the purged entries. A learner that was sealed in this epoch needs
+    /// no advancing commit index: its log may have diverged, and only a reconfiguration may truncate that log.
     ///
     /// Entries of the last three round trips don't count as lag, since a distant learner always lacks them. On a
     /// low-bandwidth link even a few entries take long, so a learner still receiving older entries doesn't qualify.

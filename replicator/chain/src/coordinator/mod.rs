@@ -59,7 +59,7 @@ enum Stage {
     /// Waits for this proposed command, `Attempt` or `Configure`, to show in the configuration record.
     Proposing(ConfigurationCommand),
     Sealing(Round),
-    /// Makes all logs end at the same position, the attempt's target.
+    /// Makes all logs end at the same position, the reconfiguration attempt's target.
     Equalising(Round),
 }
 
@@ -193,7 +193,7 @@ impl Coordinator {
         }
     }
 
-    /// Handles a newly granted attempt in the current epoch, whichever coordinator requested it.
+    /// Handles a newly granted reconfiguration attempt in the current epoch, whichever coordinator requested it.
     fn on_new_attempt(&mut self) {
         let ours = self.record.attempt.by == (self.own, self.nonce);
         match &self.stage {

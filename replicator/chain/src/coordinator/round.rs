@@ -20,11 +20,11 @@ struct SealResponse {
     took: u64,
     /// The end of the replica's log when it responded.
     last: Option<Position>,
-    /// True once the replica has confirmed that its log ends at the attempt's target.
+    /// True once the replica has confirmed that its log ends at the reconfiguration attempt's target.
     equal: bool,
     /// True if this learner can't reach the target, because its source has purged the missing entries.
     needs_image: bool,
-    /// Last tick at which the replica was receiving entries for this attempt. 0 if there is none.
+    /// Last tick at which the replica was receiving entries for this reconfiguration attempt. 0 if there is none.
     last_transfer: u64,
 }
 
@@ -32,13 +32,13 @@ struct SealResponse {
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) promise: Promise,
-    /// Tick at which the attempt was granted.
+    /// Tick at which the reconfiguration attempt was granted.
     granted: u64,
     /// Tick at which `Seal` was first sent to the members. Equals `granted` while `learners_first` is set.
     begun: u64,
     /// True while only learners are sent `Seal`. Writes continue meanwhile, so a learner's slow disk delays no client.
     learners_first: bool,
-    /// Learners that may join the chain in this attempt.
+    /// Learners that may join the chain in this reconfiguration attempt.
     learners: BTreeSet<DiskId>,
     answers: BTreeMap<DiskId, SealResponse>,
     /// The position at which all logs must end. `None` during sealing, and if the target is the empty log.
@@ -102,7 +102,8 @@ impl Coordinator {
                 self.bad_links.keep_for_first_attempt(a, b, until, &self.timing);
                 self.bad_links.record_attempt(a, b, self.now, &self.timing);
             }
-            // A partition that no member has reported yet may be the cause, and the same order would stall again.
+            // Commits may have stalled on a partition that no member has reported yet. A new chain with the members in
+            // the same order would then stall again.
             Some(Reason::Stalled(_)) => {
                 if let Some((a, b)) = self.find_stalling_cut() {
                     self.bad_links.report_failed_probe(a, b, self.now, &self.timing);
@@ -115,7 +116,7 @@ impl Coordinator {
         }
     }
 
-    /// Creates the state of the attempt that this coordinator was just granted.
+    /// Creates the state of the reconfiguration attempt that this coordinator was just granted.
     pub(super) fn begin_round(&mut self) -> Round {
         self.record_reason();
         Round {
@@ -205,7 +206,7 @@ impl Coordinator {
         }
     }
 
-    /// True if no attempt is requested or running, or the running attempt has sent `Seal` only to learners.
+    /// True if no reconfiguration is requested or running, or the running one has sent `Seal` only to learners.
     pub(super) const fn leaves_members_alone(&self) -> bool {
         matches!(self.stage, Stage::Watching | Stage::Sealing(Round { learners_first: true, .. }))
     }
@@ -377,8 +378,8 @@ impl Coordinator {
             return self.return_to_watching();
         }
         let Stage::Equalising(round) = std::mem::take(&mut self.stage) else { return };
-        // A learner that hasn't responded may only be slow, so it gets no rejoin delay. The next attempt seals it
-        // before the members.
+        // A learner that hasn't responded to `Seal` may only be slow, so it may rejoin without a backoff. The next
+        // reconfiguration sends `Seal` to that learner before the members.
         let failed =
             |disk: &DiskId| round.answers.contains_key(disk) && !chain.iter().any(|member| member.disk == *disk);
         self.record_failures(round.learners.iter().copied().filter(failed));
@@ -508,7 +509,7 @@ impl Coordinator {
             && others.all(|disk| is_gone(disk) || if owes(disk) { is_late(disk) } else { self.is_alive(disk) })
     }
 
-    /// The replicas whose response to the attempt's current phase is outstanding.
+    /// The replicas whose response to the reconfiguration attempt's current phase is outstanding.
     pub(super) fn unanswered(&self) -> Vec<DiskId> {
         match &self.stage {
             Stage::Sealing(round) => self.unsealed(round).collect(),

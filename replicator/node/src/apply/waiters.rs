@@ -73,7 +73,7 @@ struct EntryWaiter {
     primary: Option<DiskId>,
     /// The epoch in which the first of `copies` was sent.
     since_epoch: Epoch,
-    /// Number of copies sent to `primary` since `since_epoch`, minus those known to be rejected.
+    /// How often the entry was sent to `primary` since `since_epoch`, minus the known rejections.
     copies: u32,
     /// Whether `primary` is this node.
     is_local: bool,

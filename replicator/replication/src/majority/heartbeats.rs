@@ -219,8 +219,8 @@ impl Followers {
             }
             let has_quorum = self.has_quorum(&raft);
             let blocks = commits.blocks_others(&raft, self.limits.farthest_voter(), |disk| self.is_in_contact(disk));
-            // With a quorum in contact, pauses are longer, because new entries renew the followers' leases early in a
-            // pause. They are also rarer, because reads succeed between pauses.
+            // A leader with a quorum pauses its heartbeats twice as long as usual, because new entries still renew
+            // the followers' leases early in the pause. It also pauses less often, as reads succeed between pauses.
             let phase_length = match (has_quorum, self.is_paused.load(Relaxed)) {
                 (false, _) => self.limits.quiet(),
                 (true, true) => 2 * self.limits.quiet(),

@@ -133,7 +133,7 @@ impl Steward {
         self.is_heard(disk) || self.leadership().in_contact.contains(&disk)
     }
 
-    /// Returns true if the timestamp that `progress` selects is younger than [`WAIT_MAX`] plus the member's allowance.
+    /// Returns true if the timestamp that `progress` selects is younger than [`WAIT_MAX`] plus [`Self::allowance`].
     pub(crate) fn is_recent(&self, disk: DiskId, progress: impl Fn(&Progress) -> Option<Duration>) -> bool {
         let at = self.progress.get(&disk).and_then(progress);
         at.is_some_and(|at| self.now() < at + WAIT_MAX + self.allowance(disk))

@@ -147,7 +147,7 @@ impl Editor {
         text
     }
 
-    /// Replaces the draft, and returns it.
+    /// Replaces the draft, and returns the previous draft.
     pub(super) fn replace(&mut self, draft: Draft) -> Draft {
         self.recalled = None;
         std::mem::replace(&mut self.draft, draft)
