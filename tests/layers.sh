@@ -83,8 +83,8 @@ if [ -n "$undecoded" ]; then
 fi
 # The components of the node crate, lowest layer first. Each may import only earlier ones. lib.rs, start.rs and
 # status.rs combine them, and may import all.
-node_components="backup_stores config folder changes error replica writes addresses clocks repair shelf quarantine apply requests fetches images
-  modules comparison identity founding full_disk stewardship restart recovery"
+node_components="backup_stores config folder changes error replica stalls addresses clocks repair module_cache quarantine apply
+  requests fetches images modules comparison identity founding full_disk stewardship restart recovery"
 upward=$(git ls-files 'replicator/node/src/*.rs' | grep -v 'tests\.rs$' | xargs awk -v components="$node_components" '
   BEGIN { count = split(components, order); for (i = 1; i <= count; i++) layer[order[i]] = i }
   function knows(name) {

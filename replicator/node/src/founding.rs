@@ -18,8 +18,8 @@ use crate::{
     config::{Mode, NODES_MAX},
     error::NodeError,
     identity::NodeIdentity,
+    module_cache::ModuleCache,
     replica::RunningReplica,
-    shelf::ModuleCache,
 };
 
 /// Base timeout for the new group to elect a primary and commit the genesis entry. [`FOUND_WRITES`] times the estimated
@@ -73,7 +73,7 @@ impl ClusterSettings {
     pub(crate) async fn check(
         &self,
         identity: &NodeIdentity,
-        shelf: &Arc<ModuleCache>,
+        module_cache: &Arc<ModuleCache>,
         environment: &Environment,
     ) -> Result<(), FoundingError> {
         let (config, name) = (&identity.config, &identity.config.name);
@@ -128,9 +128,9 @@ impl ClusterSettings {
         // Dry-run the genesis entry on a scratch state machine.
         let command = self.genesis(self.cluster, Lineage(0));
         let entry = Entry { time_us: environment.clock.now_us(), seed: Seed(environment.random()), command };
-        let shelf = shelf.clone();
+        let module_cache = module_cache.clone();
         let tried = tokio::task::spawn_blocking(move || {
-            catch_panic(|| with_apply_stack(|| Machine::new(shelf).apply(Position::new(1, 1), &entry).map(drop)))
+            catch_panic(|| with_apply_stack(|| Machine::new(module_cache).apply(Position::new(1, 1), &entry).map(drop)))
         });
         tried.await.map_err(refused)?.map_err(refused)?.map_err(refused)?.map_err(refused)
     }

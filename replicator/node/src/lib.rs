@@ -20,6 +20,7 @@ mod founding_tests;
 mod full_disk;
 mod identity;
 mod images;
+mod module_cache;
 mod modules;
 mod quarantine;
 mod recovery;
@@ -27,11 +28,10 @@ mod repair;
 mod replica;
 mod requests;
 mod restart;
-mod shelf;
+mod stalls;
 mod start;
 mod status;
 mod stewardship;
-mod writes;
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::{
     apply::ApplyHandle, clocks::Clocks, config::NodeConfig, replica::ReplicaState, restart::StartProgress,
-    start::FoundingCall, writes::CommitWatch,
+    stalls::CommitWatch, start::FoundingCall,
 };
 pub use replicator_scheduler::CallerId;
 
@@ -62,6 +62,7 @@ pub use self::{
     images::{
         ImageHistory, ImageTransfer, LogReading, NodeImages, OutgoingImage, ReadLogError, TakeImageError, TakenImage,
     },
+    module_cache::MODULE_BYTES_MAX,
     modules::{
         ActivateError, ActivationResult, EraseError, ListedModule, Modules, RemoveModuleError, SetLimitsError,
         StoreModuleError,
@@ -79,7 +80,6 @@ pub use self::{
         Requests, ResultTag, RulesVersion, Sessions, UpgradeError,
     },
     restart::StartReport,
-    shelf::MODULE_BYTES_MAX,
     status::{NodeCondition, NodeStatus},
 };
 

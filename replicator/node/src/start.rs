@@ -33,15 +33,15 @@ use crate::{
     full_disk::watch_disk_space,
     identity::{AdmissionError, NodeIdentity},
     images::NodeImages,
+    module_cache::ModuleCache,
     modules::Modules,
     quarantine::Quarantine,
     repair::{DamagedLogs, NodeLogs, open_log},
     replica::{DelayMeter, Replica, ReplicaState, RunningReplica},
     requests::{HealthMonitor, Reads, Requests, Sessions, forward_pushes},
     restart::{StartProgress, StartReport},
-    shelf::ModuleCache,
+    stalls::CommitWatch,
     stewardship::StewardHost,
-    writes::CommitWatch,
 };
 
 /// A `replicator init` request: the new cluster's settings, and the reply channel for the genesis entry's index.
@@ -80,11 +80,11 @@ pub(crate) async fn start(
     if known.is_some() {
         replica.set_stage(ReplicaState::Checking("starting".into()));
     }
-    let shelf = ModuleCache::open(folder.clone(), addresses.clone(), environment.threads.clone())?;
+    let module_cache = ModuleCache::open(folder.clone(), addresses.clone(), environment.threads.clone())?;
     let quarantine = Quarantine::open(folder.clone())?;
     let (ephemeral, pushed) = mpsc::channel(QUERIES_WAITING_MAX);
     let client_memory = ClientMemory::new(config.client_memory_bytes);
-    let applier = ApplyHandle::start(&shelf, Arc::new(quarantine), ephemeral, client_memory, &environment)?;
+    let applier = ApplyHandle::start(&module_cache, Arc::new(quarantine), ephemeral, client_memory, &environment)?;
     applier.reported.extend_to(logs.last_index());
     let group = environment.threads.start_replication_runtime("group")?;
     let log = logs.application.clone();
@@ -103,7 +103,7 @@ pub(crate) async fn start(
     let images = NodeImages::open(
         folder.clone(),
         log.clone(),
-        shelf.clone(),
+        module_cache.clone(),
         applier.clone(),
         addresses.clone(),
         environment.clone(),
@@ -115,7 +115,7 @@ pub(crate) async fn start(
         log,
         replica: replica.clone(),
         addresses: addresses.clone(),
-        shelf: shelf.clone(),
+        module_cache: module_cache.clone(),
         applier: applier.clone(),
         requests: requests.clone(),
         uploads,
@@ -272,7 +272,7 @@ impl Node {
     }
 
     async fn check(&self, founding: &ClusterSettings) -> Result<(), FoundingError> {
-        founding.check(&self.identity, &self.modules.shelf, &self.environment).await
+        founding.check(&self.identity, &self.modules.module_cache, &self.environment).await
     }
 
     /// Waits until this uninitialised node has a cluster, sending join requests to its peers meanwhile. Also returns

@@ -190,7 +190,7 @@ impl ApplyLoop {
             self.publish_results(results); // Don't delay the outcomes of earlier entries.
         }
         self.published.send_modify(|state| state.awaited_module = Some(hash));
-        self.shelf.fetch_until_found(hash).await;
+        self.module_cache.fetch_until_found(hash).await;
         self.published.send_modify(|state| state.awaited_module = None);
         self.end_entry();
     }

@@ -16,7 +16,7 @@ use super::{
     AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, Helpers, LongExecutions, ReplyQueue,
     ReportedEntries, SlowState, StateChanges, SubscriptionHub, WORK_MAX, Waiters, query_queue::QueryQueue,
 };
-use crate::{error::NodeError, quarantine::Quarantine, shelf::ModuleCache};
+use crate::{error::NodeError, module_cache::ModuleCache, quarantine::Quarantine};
 
 /// Number of client requests that may await their outcomes, excluding the reserve for light callers.
 /// `WAITING_BYTES_MAX` limits their total size. Session commands have a separate pool of the same size.
@@ -76,7 +76,7 @@ impl ApplyHandle {
     /// Starts the apply loop on its own thread. Queries' pushes go to `ephemeral`, for forwarding to the other nodes.
     /// Replies are sent by a task on the current runtime.
     pub(crate) fn start(
-        shelf: &Arc<ModuleCache>,
+        module_cache: &Arc<ModuleCache>,
         quarantine: Arc<Quarantine>,
         ephemeral: mpsc::Sender<Vec<Push>>,
         client_memory: ClientMemory,
@@ -90,11 +90,11 @@ impl ApplyHandle {
         let (reported, long_executions) = (ReportedEntries::default(), LongExecutions::default());
         let helpers = Helpers::for_all_cores();
         let applying = ApplyLoop {
-            machine: Machine::new(shelf.clone()),
+            machine: Machine::new(module_cache.clone()),
             waiters: waiters.clone(),
             client_memory: client_memory.clone(),
             quarantine: quarantine.clone(),
-            shelf: shelf.clone(),
+            module_cache: module_cache.clone(),
             state: AppliedState::default(),
             published,
             published_slow_state,

@@ -48,7 +48,7 @@ pub use self::{
     state::AppliedState,
     subscriptions::{PushTarget, Subscription, SubscriptionEvent},
 };
-use crate::{quarantine::Quarantine, shelf::ModuleCache};
+use crate::{module_cache::ModuleCache, quarantine::Quarantine};
 
 /// Capacity, in queries, of the channel that forwards queries' pushes to the other nodes.
 pub(crate) const QUERIES_WAITING_MAX: usize = 1_024;
@@ -60,7 +60,7 @@ struct ApplyLoop {
     waiters: Arc<Waiters>,
     client_memory: ClientMemory,
     quarantine: Arc<Quarantine>,
-    shelf: Arc<ModuleCache>,
+    module_cache: Arc<ModuleCache>,
     /// The state machine's status, which is copied to `published` after each batch.
     state: AppliedState,
     published: watch::Sender<AppliedState>,
@@ -287,7 +287,7 @@ impl ApplyLoop {
         drop(self.queries);
         self.waiters.clear();
         // Free the state machine's memory, whose size may have caused the halt.
-        self.machine = Machine::new(self.shelf.clone());
+        self.machine = Machine::new(self.module_cache.clone());
         while queue.recv().await.is_some() {} // Dropping work closes its reply channel.
     }
 }

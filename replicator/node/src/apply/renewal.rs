@@ -48,7 +48,7 @@ impl ApplyLoop {
     pub(super) fn drop_machine(&mut self) -> bool {
         // A state machine that has applied nothing has no wasm memory yet, and stays usable.
         let Some(at) = self.machine.applied().filter(|_| !self.machine_dropped) else { return false };
-        self.machine = Machine::new(self.shelf.clone());
+        self.machine = Machine::new(self.module_cache.clone());
         self.machine.skip(at);
         self.machine_dropped = true;
         true

@@ -58,7 +58,7 @@ use crate::{
     apply::{ApplyHandle, Work},
     config::ImageConfig,
     folder::{IMAGES, NodeFolder, StartError},
-    shelf::ModuleCache,
+    module_cache::ModuleCache,
 };
 
 /// Default number of retained images.
@@ -148,7 +148,7 @@ pub struct NodeImages {
     folder: NodeFolder,
     store: ImageStore,
     log: Arc<DiskLog>,
-    shelf: Arc<ModuleCache>,
+    module_cache: Arc<ModuleCache>,
     applier: ApplyHandle,
     addresses: Addresses,
     environment: Environment,
@@ -190,7 +190,7 @@ impl NodeImages {
     pub(crate) fn open(
         folder: NodeFolder,
         log: Arc<DiskLog>,
-        shelf: Arc<ModuleCache>,
+        module_cache: Arc<ModuleCache>,
         applier: ApplyHandle,
         addresses: Addresses,
         environment: Environment,
@@ -203,7 +203,7 @@ impl NodeImages {
             backup: ContinuousBackup::open(&folder.dir),
             folder,
             log,
-            shelf,
+            module_cache,
             applier,
             addresses,
             environment,
@@ -354,7 +354,7 @@ impl NodeImages {
             // Use a normal-priority thread, because the node can't serve clients until the image is loaded.
             let read = move || {
                 let mut reader = images.store.open_image(position)?;
-                match Machine::from_image(&mut reader, images.shelf.clone()) {
+                match Machine::from_image(&mut reader, images.module_cache.clone()) {
                     Ok(machine) => Ok(Ok(machine)),
                     Err(ImageError::Refused(Halt::ModuleMissing(hash))) => Ok(Err(hash)),
                     Err(error) => Err(ImageUnusable::from(error)),
@@ -366,7 +366,7 @@ impl NodeImages {
             });
             match read.await.map_err(|ended| ImageUnusable::Refused(ended.to_string()))? {
                 Ok(Ok(machine)) => return Ok(machine),
-                Ok(Err(hash)) => self.shelf.fetch_until_found(hash).await,
+                Ok(Err(hash)) => self.module_cache.fetch_until_found(hash).await,
                 Err(ImageUnusable::TooLarge(why)) => {
                     if self.drop_machine(only_wrong).await {
                         tracing::warn!(%position, why, "freed the old state machine to load an image");
@@ -404,7 +404,7 @@ impl NodeImages {
             (Ok((peer, manifest)), _) => (format!("{peer}'s image"), manifest.position()),
             (Err(_), Some(own)) => ("its own image".to_owned(), own.position()),
             (Err(_), None) if purged.is_none() => {
-                return Ok((Machine::new(self.shelf.clone()), "the whole log".into()));
+                return Ok((Machine::new(self.module_cache.clone()), "the whole log".into()));
             }
             (Err(error), None) => return Err(error),
         };

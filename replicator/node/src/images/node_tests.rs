@@ -46,7 +46,7 @@ async fn alone(data_dir: &Path) -> (Arc<Node>, Arc<RunningReplica>, mpsc::Unboun
 /// Replaces the state machine by a new one, which applies the whole log.
 async fn renew(node: &Node, running: &RunningReplica) {
     let log = CommittedLog { log: node.logs.application.clone(), strategy: running.strategy.clone() };
-    let machine = Box::new(Machine::new(node.modules.shelf.clone()));
+    let machine = Box::new(Machine::new(node.modules.module_cache.clone()));
     let renewed = node.applier.ask(|done| Work::Renew { machine, log, done }).await;
     renewed.expect("the machine is running").expect("the log is complete");
 }

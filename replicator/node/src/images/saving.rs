@@ -125,12 +125,12 @@ impl NodeImages {
         let opened = runtime.spawn_blocking(move || {
             let data = self.store.data_file(position)?;
             let hash = data.manifest().info.module;
-            let module = self.shelf.module(&hash);
+            let module = self.module_cache.module(&hash);
             let module =
                 module.ok_or_else(|| StorageError::NoModule { path: self.folder.dir.path().to_owned(), hash })?;
             // Include the previous module if it is available, so that the new cluster can roll back.
             let previous = self.applier.state.borrow().previous_module().filter(|previous| *previous != hash);
-            let previous = previous.and_then(|previous| self.shelf.module(&previous));
+            let previous = previous.and_then(|previous| self.module_cache.module(&previous));
             Ok(SavedSnapshotSource::new(data, [module].into_iter().chain(previous).collect(), origin))
         });
         opened.await.unwrap_or(Err(TakeImageError::Halted)) // Fails only when the node ends.

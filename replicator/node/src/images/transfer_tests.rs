@@ -157,11 +157,11 @@ fn receiver(dir: &TempDir, environment: &Environment) -> Arc<NodeImages> {
     dir.update(|meta| meta.cluster = Some(CLUSTER)).expect("room");
     let (log, _) = DiskLog::open(&dir, LOG, DiskLogOptions::default()).expect("a log");
     let (folder, addresses) = (NodeFolder::new(dir.clone()), addresses(dir, environment, &[SERVER]));
-    let shelf =
+    let module_cache =
         ModuleCache::open(folder.clone(), addresses.clone(), environment.threads.clone()).expect("a folder of modules");
     let quarantine = Arc::new(Quarantine::open(folder.clone()).expect("a folder"));
     let applier = ApplyHandle::start(
-        &shelf,
+        &module_cache,
         quarantine,
         mpsc::channel(1).0,
         replicator_environment::ClientMemory::new(1 << 30),
@@ -169,7 +169,8 @@ fn receiver(dir: &TempDir, environment: &Environment) -> Arc<NodeImages> {
     )
     .expect("no thread");
     let (log, config) = (Arc::new(log), ImageConfig::default());
-    NodeImages::open(folder, log, shelf, applier, addresses, environment.clone(), config).expect("a folder of images")
+    NodeImages::open(folder, log, module_cache, applier, addresses, environment.clone(), config)
+        .expect("a folder of images")
 }
 
 fn addresses(dir: NodeDir, environment: &Environment, servers: &[(&str, &str)]) -> Addresses {
@@ -511,7 +512,7 @@ fn stopped_node_does_not_wait_for_modules() {
         .block_on(async { receiver(&dir, &Environment { threads: Arc::new(OneThread), ..Environment::real() }) });
     drop(runtime);
     assert!(
-        images.shelf.fetch_until_found(ModuleHash([1; 32])).now_or_never().is_none(),
+        images.module_cache.fetch_until_found(ModuleHash([1; 32])).now_or_never().is_none(),
         "it would be needed again at once"
     );
 }

@@ -248,7 +248,7 @@ impl Modules {
         let modules = self.clone();
         // Run on the module cache's runtime, so that waiting for files and peers doesn't delay replication.
         let prepared =
-            self.shelf.runtime.spawn(async move { modules.prepare_as_primary(&running, module, until).await });
+            self.module_cache.runtime.spawn(async move { modules.prepare_as_primary(&running, module, until).await });
         prepared.await.ok()?
     }
 

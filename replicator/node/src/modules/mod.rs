@@ -3,7 +3,7 @@
 //! 1. An operator uploads a module to one node ([`Modules::store`]), which validates and compiles it, and then persists
 //!    it under its hash.
 //! 2. That node notifies the other replicas ([`spreading`]), which fetch, persist and validate the module
-//!    ([`crate::shelf`]).
+//!    ([`crate::module_cache`]).
 //! 3. A log entry activates the module ([`activation`]). The entry is proposed only after a quorum has the module ready
 //!    (safety rule 21), and after a dry run ([`rehearsal`]). A replica without the module stalls at the entry until it
 //!    has fetched the module.
@@ -40,9 +40,9 @@ use crate::{
     addresses::Addresses,
     apply::ApplyHandle,
     folder::{NodeFolder, blocking},
+    module_cache::{MODULE_BYTES_MAX, ModuleCache},
     replica::Replica,
     requests::Requests,
-    shelf::{MODULE_BYTES_MAX, ModuleCache},
 };
 
 /// Stores, distributes and activates modules.
@@ -51,7 +51,7 @@ pub struct Modules {
     pub(crate) log: Arc<DiskLog>,
     pub(crate) replica: Replica,
     pub(crate) addresses: Addresses,
-    pub(crate) shelf: Arc<ModuleCache>,
+    pub(crate) module_cache: Arc<ModuleCache>,
     pub(crate) applier: ApplyHandle,
     pub(crate) requests: Arc<Requests>,
     /// Queues modules uploaded to this node for [`Self::spread_uploads`], which notifies the other replicas.
@@ -115,16 +115,18 @@ impl Modules {
             return Err(StoreModuleError::TooLarge);
         }
         let unchecked = |why: std::io::Error| StoreModuleError::Unchecked(why.to_string());
-        let (checked, hash) = self.shelf.check_bytes(bytes.clone()).await.map_err(unchecked)?;
+        let (checked, hash) = self.module_cache.check_bytes(bytes.clone()).await.map_err(unchecked)?;
         if let Some(said) = said.filter(|said| *said != hash) {
             return Err(StoreModuleError::Corrupt { said, found: hash });
         }
         let compiled = checked?;
         let description = compiled.info().description.clone();
-        let shelf = self.shelf.clone();
-        blocking(move || shelf.store.put(&bytes)).await.map_err(|error| self.folder.stop_on_failed_fsync(error))?;
+        let module_cache = self.module_cache.clone();
+        blocking(move || module_cache.store.put(&bytes))
+            .await
+            .map_err(|error| self.folder.stop_on_failed_fsync(error))?;
         tracing::info!(%hash, module = description, "stored a module");
-        self.shelf.found_ready(compiled);
+        self.module_cache.found_ready(compiled);
         let _ = self.uploads.send(hash); // Fails only during shutdown.
         Ok((hash, description))
     }
@@ -134,8 +136,8 @@ impl Modules {
     /// # Errors
     /// If the file is unreadable or corrupt.
     pub async fn bytes(&self, hash: ModuleHash) -> Result<Option<Bytes>, StorageError> {
-        let shelf = self.shelf.clone();
-        blocking(move || shelf.store.get(hash)).await
+        let module_cache = self.module_cache.clone();
+        blocking(move || module_cache.store.get(hash)).await
     }
 
     /// Returns the JSON description of the module's methods, which is empty if the module declares none. Returns `None`
@@ -152,6 +154,6 @@ impl Modules {
     /// Returns this node's status of each `wanted` module and, if `all` is set, of every other stored module. Starts to
     /// fetch missing `wanted` modules, and to validate unvalidated modules.
     pub async fn module_statuses(&self, wanted: Vec<ModuleHash>, all: bool) -> Vec<ModuleStatus> {
-        self.shelf.module_statuses(wanted, all).await
+        self.module_cache.module_statuses(wanted, all).await
     }
 }

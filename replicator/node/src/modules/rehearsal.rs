@@ -25,7 +25,7 @@ use replicator_replication::Member;
 use replicator_types::ModuleHash;
 
 use super::Modules;
-use crate::{error::NodeError, folder::blocking, requests::Requests, shelf::ModuleCache};
+use crate::{error::NodeError, folder::blocking, module_cache::ModuleCache, requests::Requests};
 
 /// Timeout of the RPC for a replica's free memory. The transport adds the network delay.
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
@@ -128,9 +128,9 @@ impl Modules {
                 Some(_) => {}
             }
         }
-        let rehearsal = run(node.to_owned(), self.shelf.clone(), self.requests.clone(), change.clone());
+        let rehearsal = run(node.to_owned(), self.module_cache.clone(), self.requests.clone(), change.clone());
         let ending = rehearsal.map(|result| (result, Instant::now())).boxed().shared();
-        self.shelf.runtime.spawn(ending.clone()); // Keeps running if the caller times out.
+        self.module_cache.runtime.spawn(ending.clone()); // Keeps running if the caller times out.
         *current = Some((subject, ending.clone()));
         (true, ending)
     }
@@ -138,13 +138,13 @@ impl Modules {
     /// Returns how many bytes of memory this node has free for a swap.
     pub async fn free_memory(&self) -> u64 {
         // The caller runs on the replication thread, which must not block on file I/O.
-        self.shelf.runtime.spawn_blocking(free_host_memory).await.unwrap_or_default()
+        self.module_cache.runtime.spawn_blocking(free_host_memory).await.unwrap_or_default()
     }
 }
 
 /// Rehearses `change` on this node, at normal thread priority: an operator is waiting, and under load a low priority
 /// would take ten times as long.
-async fn run(node: String, shelf: Arc<ModuleCache>, requests: Arc<Requests>, change: Change) -> RehearsalResult {
+async fn run(node: String, module_cache: Arc<ModuleCache>, requests: Arc<Requests>, change: Change) -> RehearsalResult {
     let failed = |error| match error {
         SwapError::Refused(refusal) => RehearsalError::Refused(refusal),
         SwapError::Halt(Halt::HostMemory(why)) => {
@@ -162,7 +162,7 @@ async fn run(node: String, shelf: Arc<ModuleCache>, requests: Arc<Requests>, cha
     let now_us = requests.cluster_time(requests.deadline(CLUSTER_TIME_TIMEOUT)).await.unwrap_or_default();
     let prepared = match change {
         Change::Module(hash) => {
-            let compile = move || prepare(hash, &shelf.module(&hash).ok_or(Halt::ModuleMissing(hash))?);
+            let compile = move || prepare(hash, &module_cache.module(&hash).ok_or(Halt::ModuleMissing(hash))?);
             let module = blocking(move || contain_panic(compile)).await.map_err(failed)?;
             requests.ask_machine(false, move |machine, _| machine.rehearse_activation(module, now_us).map(Some)).await?
         }

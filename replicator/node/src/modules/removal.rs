@@ -51,21 +51,21 @@ impl Modules {
         let named = blocking(move || last_named(&log, &*running.strategy, module)).await?;
         let needed = needed(&applied, purged, named, module);
         let wanted = || {
-            self.shelf
+            self.module_cache
                 .is_wanted(module)
                 .then(|| "it was asked for within the last minute, and may be about to be activated".to_owned())
         };
         if let Some(why) = needed.or_else(wanted) {
             return Err(RemoveModuleError::Needed(module, why));
         }
-        let shelf = self.shelf.clone();
+        let module_cache = self.module_cache.clone();
         let removed = blocking(move || {
-            let existed = shelf.store.bytes(module)?.is_some();
-            shelf.store.remove(module)?;
+            let existed = module_cache.store.bytes(module)?.is_some();
+            module_cache.store.remove(module)?;
             Ok(existed)
         })
         .await;
-        self.shelf.forget(module);
+        self.module_cache.forget(module);
         Ok(removed.map_err(|error| self.folder.stop_on_failed_fsync(error))?)
     }
 }

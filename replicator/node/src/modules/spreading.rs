@@ -90,7 +90,7 @@ impl Modules {
         let running = self.requests.running_replica()?;
         let mut holders = self.ask_replicas(&running, &[], true).await;
         if all_held(&holders).any(|held| held.readiness == ModuleReadiness::Checking) {
-            self.shelf.wait_for_checks(VALIDATION_TIMEOUT).await;
+            self.module_cache.wait_for_checks(VALIDATION_TIMEOUT).await;
             holders = self.ask_replicas(&running, &[], true).await;
         }
         holders.sort_by(|a, b| a.0.node.cmp(&b.0.node));

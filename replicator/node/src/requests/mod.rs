@@ -9,8 +9,8 @@
 
 mod current;
 mod ephemerals;
+mod forwarded;
 mod gate;
-mod given;
 mod health;
 mod live;
 mod logins;
@@ -74,7 +74,7 @@ pub struct Requests {
     /// Provides the log's last index, and whether its disk has free space.
     log: Arc<dyn Log>,
     proposals: Arc<Proposals>,
-    forwarders: given::Forwarders,
+    forwarders: forwarded::Forwarders,
     labels: RwLock<Arc<Methods>>,
     pub(crate) health: Arc<HealthMonitor>,
 }
@@ -97,7 +97,7 @@ impl Requests {
             clocks,
             log,
             proposals: Arc::default(),
-            forwarders: given::Forwarders::default(),
+            forwarders: forwarded::Forwarders::default(),
             labels: RwLock::default(),
             health,
         })

@@ -132,7 +132,7 @@ impl Node {
             (applied.awaited_module, applied.index())
         };
         if let Some(module) = awaited_module {
-            let why = self.modules.shelf.why_missing(module);
+            let why = self.modules.module_cache.why_missing(module);
             let why = if why.is_empty() { why } else { format!(" ({why})") };
             return Some(format!(
                 "it stands still until it has the module {module}, which its log activates and no peer has given it yet{why}; `replicator module upload` \

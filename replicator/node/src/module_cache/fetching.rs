@@ -45,21 +45,21 @@ impl ModuleCache {
     /// Fetches a module that the state machine needs, from any peer. Retries until it succeeds.
     pub(crate) async fn fetch_until_found(self: &Arc<Self>, hash: ModuleHash) {
         tracing::info!(%hash, "fetching a module that the state machine needs");
-        let shelf = self.clone();
-        // Run on the shelf's runtime, which owns the peer connections. The apply thread has a separate runtime.
+        let module_cache = self.clone();
+        // Run on the cache's runtime, which owns the peer connections. The apply thread has a separate runtime.
         let fetching = self.runtime.spawn(async move {
             // Suppress an initial "no peers" warning: a node that has just joined learns its peers within moments.
             let mut told = FetchError::NoPeers.to_string();
-            while let Err(error) = shelf.fetch(hash).await {
+            while let Err(error) = module_cache.fetch(hash).await {
                 let why = error.to_string();
                 if why != told {
                     tracing::warn!(%hash, why, "can't fetch the module yet");
-                    shelf.fetch_ended(hash, Some(why.clone()));
+                    module_cache.fetch_ended(hash, Some(why.clone()));
                 }
                 told = why;
                 tokio::time::sleep(RETRY).await;
             }
-            shelf.fetch_ended(hash, None);
+            module_cache.fetch_ended(hash, None);
         });
         if fetching.await.is_err_and(|error| error.is_cancelled()) {
             // The node is shutting down. Never return, because the caller would retry in a busy loop.
@@ -87,14 +87,14 @@ impl ModuleCache {
             _ => drop(known.fetches.insert(hash, Fetch::UnderWay)),
         }
         drop(known);
-        let shelf = self.clone();
+        let module_cache = self.clone();
         self.runtime.spawn(async move {
-            let fetched = shelf.fetch(hash).await;
+            let fetched = module_cache.fetch(hash).await;
             match &fetched {
-                Ok(()) => shelf.check(hash),
+                Ok(()) => module_cache.check(hash),
                 Err(why) => tracing::debug!(%hash, %why, "no module"),
             }
-            shelf.fetch_ended(hash, fetched.err().map(|error| error.to_string()));
+            module_cache.fetch_ended(hash, fetched.err().map(|error| error.to_string()));
         });
     }
 

@@ -25,7 +25,7 @@ fn panic_on_the_apply_stack_ends_the_process_unless_the_caller_catches_it() {
         }
         process::exit(SURVIVED);
     }
-    let name = "shelf::panic_tests::panic_on_the_apply_stack_ends_the_process_unless_the_caller_catches_it";
+    let name = "module_cache::panic_tests::panic_on_the_apply_stack_ends_the_process_unless_the_caller_catches_it";
     for (catches, code) in [("true", SURVIVED), ("false", 1)] {
         let mut child = Command::new(env::current_exe().expect("this program has a file"));
         let ended = child.args([name, "--exact", "--nocapture"]).env(CATCHES, catches).status();

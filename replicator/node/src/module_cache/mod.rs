@@ -1,4 +1,4 @@
-//! The *shelf*: this node's stored wasm modules. Validates and compiles them, and fetches missing modules from peers
+//! The module cache: this node's stored wasm modules. Validates and compiles them, and fetches missing modules from peers
 //! ([`fetching`]).
 //!
 //! A module's validity depends only on its bytes and this binary, so the result is cached for the life of the process.
@@ -126,16 +126,16 @@ impl ModuleCache {
     /// Returns the status of each `wanted` module and, if `all` is set, of every other stored module. Starts to fetch
     /// missing `wanted` modules, and to validate unvalidated modules.
     pub(crate) async fn module_statuses(self: &Arc<Self>, wanted: Vec<ModuleHash>, all: bool) -> Vec<ModuleStatus> {
-        let shelf = self.clone();
+        let module_cache = self.clone();
         // The caller may be on the replication thread, which must not block on file I/O.
         let looked = self.runtime.spawn_blocking(move || {
-            let here = if all { shelf.store.list().unwrap_or_default() } else { Vec::new() };
-            let mut held: Vec<ModuleStatus> = here.into_iter().map(|hash| shelf.module_status(hash)).collect();
+            let here = if all { module_cache.store.list().unwrap_or_default() } else { Vec::new() };
+            let mut held: Vec<ModuleStatus> = here.into_iter().map(|hash| module_cache.module_status(hash)).collect();
             for hash in wanted.into_iter().take(WANTED_MAX) {
-                shelf.mark_wanted(hash);
-                let module = shelf.module_status(hash);
+                module_cache.mark_wanted(hash);
+                let module = module_cache.module_status(hash);
                 if matches!(module.readiness, ModuleReadiness::Missing(_)) {
-                    shelf.begin_fetch(hash);
+                    module_cache.begin_fetch(hash);
                 }
                 held.retain(|held| held.hash != hash);
                 held.push(module);
@@ -206,8 +206,9 @@ impl ModuleCache {
         if known.waiting.len() > 1 {
             return; // A thread is already working through the queue.
         }
-        let shelf = self.clone();
-        if let Err(error) = self.threads.start_low_priority("module-check", Box::new(move || shelf.check_waiting(hash)))
+        let module_cache = self.clone();
+        if let Err(error) =
+            self.threads.start_low_priority("module-check", Box::new(move || module_cache.check_waiting(hash)))
         {
             known.waiting.clear(); // The thread couldn't be started. The next request tries again.
             tracing::warn!(%error, "can't start a thread to check a module");
