@@ -102,7 +102,7 @@ pub enum StorageError {
     /// An image (state machine snapshot) is corrupt. The caller may fall back to an older image, or fetch one from a
     /// peer.
     #[error("{}{}: {what}. {IMAGE_DAMAGE_REMEDY}", path.display(), at_byte(*offset))]
-    DamagedSnapshot {
+    DamagedImage {
         path: PathBuf,
         /// Where in the file the corruption begins, if known.
         offset: Option<u64>,
@@ -133,7 +133,7 @@ pub enum StorageError {
     NoModule { path: PathBuf, hash: ModuleHash },
     /// There is no image at this position.
     #[error("{} has no snapshot at {position}; list what it has", path.display())]
-    NoSnapshot { path: PathBuf, position: Position },
+    NoImage { path: PathBuf, position: Position },
     /// A received piece of an image has the wrong offset. Nothing was written.
     #[error("a piece at byte {offset} of a snapshot, and the next one wanted is at {wanted}; send from there")]
     PieceOutOfOrder {
@@ -205,7 +205,7 @@ impl StorageError {
         matches!(
             self,
             Self::Damaged { .. }
-                | Self::DamagedSnapshot { .. }
+                | Self::DamagedImage { .. }
                 | Self::DamagedSave { .. }
                 | Self::Version { .. }
                 | Self::Misread { .. }
@@ -274,12 +274,12 @@ impl StorageError {
         Self::Damaged { path: path.into(), offset: offset.into(), what: what.into() }
     }
 
-    pub(crate) fn damaged_snapshot(
+    pub(crate) fn damaged_image(
         path: impl Into<PathBuf>,
         offset: impl Into<Option<u64>>,
         what: impl Into<String>,
     ) -> Self {
-        Self::DamagedSnapshot { path: path.into(), offset: offset.into(), what: what.into() }
+        Self::DamagedImage { path: path.into(), offset: offset.into(), what: what.into() }
     }
 
     pub(crate) fn damaged_save(

@@ -11,6 +11,7 @@ mod disk_log;
 mod disk_room;
 mod error;
 mod fixed_header;
+mod images;
 mod latency;
 mod lock;
 mod log;
@@ -23,7 +24,6 @@ mod quarantine;
 mod repairs;
 mod saved;
 mod sealed_file;
-mod snapshot;
 mod spare;
 mod stopped_node;
 mod upgrade_hold;
@@ -36,6 +36,10 @@ pub use disk_log::{
     TornTail,
 };
 pub use error::{FirstFailure, StorageError};
+pub use images::{
+    ImageData, ImageInfo, ImageListing, ImageManifest, ImagePiece, ImageReader, ImageReceiver, ImageStore,
+    ImageStoreOptions, ImageWriter,
+};
 pub use latency::{LATENCY_BOUNDS_US, LatencyHistogram, delay_flushes};
 pub use log::{Log, LogCapacity, LogEnds, LogRecord, OnDurable, ReadLog};
 pub use meta::{KnownDisk, KnownMember, Meta};
@@ -44,9 +48,5 @@ pub use node_dir::{NodeDir, restrict_umask};
 pub use node_kind::NodeKind;
 pub use repairs::Repair;
 pub use saved::{SavedModule, SavedOrigin, SavedSnapshot, SavedSnapshotHead, SavedSnapshotSource, SavedSnapshotWriter};
-pub use snapshot::{
-    ImageData, ImageInfo, ImageListing, ImageManifest, ImagePiece, ImageReader, ImageReceiver, ImageStore,
-    ImageStoreOptions, ImageWriter,
-};
 pub use stopped_node::StoppedNode;
 pub use verify::{ImagesReport, ModulesReport, NodeReport};

@@ -45,7 +45,7 @@ struct Shared {
     vote_file: Mutex<VoteFile>,
     /// One lock per [`FileKind`], so that two writers of a file never share its temporary file.
     file_locks: [Mutex<()>; 3],
-    mended: Vec<Repair>,
+    repaired: Vec<Repair>,
     /// Paths of the open logs and image stores, and of the images that are being written.
     claimed: Mutex<BTreeSet<PathBuf>>,
     _lock: DirLock,
@@ -194,13 +194,13 @@ impl NodeDir {
         let meta_files = Mutex::new(MetaFiles { generation, failed: None });
         let vote_file = Mutex::new(VoteFile { stored: vote::read(&path), failed: None });
         let (file_locks, claimed) = (Default::default(), Mutex::default());
-        let mended = damages.into_iter().filter_map(|damage| match damage {
+        let repaired = damages.into_iter().filter_map(|damage| match damage {
             StorageError::Damaged { path, offset, what } => {
                 Some(Repair { path, offset, what: format!("{what}; written again from its copy") })
             }
             _ => None, // `meta::read` reports only `Damaged` here.
         });
-        let mended = mended.collect();
+        let repaired = repaired.collect();
         let dir = Self {
             shared: Arc::new(Shared {
                 path,
@@ -209,24 +209,24 @@ impl NodeDir {
                 meta_files,
                 vote_file,
                 file_locks,
-                mended,
+                repaired,
                 claimed,
                 _lock: lock,
             }),
         };
-        if !dir.shared.mended.is_empty() {
-            for repair in &dir.shared.mended {
+        if !dir.shared.repaired.is_empty() {
+            for repair in &dir.shared.repaired {
                 tracing::warn!("mended {repair}");
             }
-            dir.note_repairs(&dir.shared.mended)?;
+            dir.note_repairs(&dir.shared.repaired)?;
         }
         Ok(dir)
     }
 
     /// Returns the repairs made on open, where a corrupt `meta` file was restored from its copy.
     #[must_use]
-    pub fn mended(&self) -> &[Repair] {
-        &self.shared.mended
+    pub fn repaired(&self) -> &[Repair] {
+        &self.shared.repaired
     }
 
     /// True if opening the data directory initialized it, so that no peer knows its disk id yet.
@@ -404,7 +404,7 @@ impl NodeDir {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FileKind {
     Modules,
-    Snapshots,
+    Images,
     Repairs,
 }
 

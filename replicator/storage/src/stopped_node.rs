@@ -6,10 +6,10 @@ use bytes::Bytes;
 use replicator_types::ModuleHash;
 
 use crate::{
-    ImageListing, ImageManifest, ImageReader, Meta, StoppedLog, StorageError, disk_log,
+    ImageListing, ImageManifest, ImageReader, Meta, StoppedLog, StorageError, disk_log, images,
     lock::DirLock,
     meta::{self, FoundMeta},
-    module_store, snapshot,
+    module_store,
 };
 
 /// A read-only handle to a stopped node's data directory. If the directory has a lock file, the handle holds a shared
@@ -68,15 +68,15 @@ impl StoppedNode {
 
     /// Lists the images in the directory, oldest first, without checking their data files.
     pub fn images(&self) -> Result<Vec<ImageListing>, StorageError> {
-        snapshot::entries(&self.path.join(snapshot::FOLDER))
+        images::entries(&self.path.join(images::FOLDER))
     }
 
     /// Opens an image for reading.
     ///
     /// # Errors
-    /// [`StorageError::DamagedSnapshot`] or [`StorageError::Version`] if its beginning can't be read.
+    /// [`StorageError::DamagedImage`] or [`StorageError::Version`] if its beginning can't be read.
     pub fn image(&self, manifest: ImageManifest) -> Result<ImageReader, StorageError> {
-        ImageReader::open(&self.path.join(snapshot::FOLDER), manifest)
+        ImageReader::open(&self.path.join(images::FOLDER), manifest)
     }
 
     /// Returns a module's verified bytes, or `None` if the directory doesn't have it.

@@ -8,10 +8,10 @@ use std::{
 use replicator_types::{LogIndex, ModuleHash};
 
 use crate::{
-    ImageListing, LogDump, LogReport, Meta, NodeDir, StorageError, atomic_file, disk_log,
+    ImageListing, LogDump, LogReport, Meta, NodeDir, StorageError, atomic_file, disk_log, images,
     lock::{DirLock, LOCK_FILE},
     meta::{self, FoundMeta},
-    module_store, repairs, snapshot,
+    module_store, repairs,
 };
 
 /// The result of verifying a node's data directory.
@@ -100,8 +100,8 @@ impl NodeDir {
             ModulesReport::default()
         });
         let mut snapshots = Vec::new();
-        for folder in folders.iter().filter(|name| snapshot::is_folder_name(name)).map(|name| path.join(name)) {
-            match snapshot::check_folder(&folder) {
+        for folder in folders.iter().filter(|name| images::is_folder_name(name)).map(|name| path.join(name)) {
+            match images::check_folder(&folder) {
                 Ok(report) => snapshots.push(report),
                 Err(error) => unreadable.push(error),
             }

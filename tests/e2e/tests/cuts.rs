@@ -86,7 +86,7 @@ struct ActiveCut {
 struct CutMeasurements {
     silence: Duration,
     problem: Option<(Duration, String)>,
-    mended: Duration,
+    repaired: Duration,
     epochs: u64,
 }
 
@@ -294,12 +294,12 @@ async fn run_cut(
     ensure!(links.packets_lost()? > lost, "nothing was lost: the cut cuts nothing");
     links.heal()?;
     watching.abort();
-    let mending = Instant::now();
+    let repairing = Instant::now();
     let order = wait_for_all_members(cluster).await?;
     residents.advance(&order, ADVANCE, ADVANCE).await.context("after healing")?;
-    let mended = mending.elapsed();
+    let repaired = repairing.elapsed();
     let epochs = cluster.status(order[0]).await?.epoch - epoch;
-    Ok(CutMeasurements { silence, problem: told.get().cloned(), mended, epochs })
+    Ok(CutMeasurements { silence, problem: told.get().cloned(), repaired, epochs })
 }
 
 /// Creates a cluster. For a chain, the seed selects the persist order.
@@ -353,7 +353,7 @@ fn cuts(name: &str, chain: bool, cuts: &[Cut]) {
             of_this.len(),
             spread(of_this.iter().map(|one| one.silence.as_millis()), "ms"),
             spread(of_this.iter().map(|one| one.epochs.into()), ""),
-            spread(of_this.iter().map(|one| one.mended.as_millis()), "ms"),
+            spread(of_this.iter().map(|one| one.repaired.as_millis()), "ms"),
             spread(told.clone().map(|(at, _)| at.as_millis()), "ms"),
             told.clone().count(),
         );

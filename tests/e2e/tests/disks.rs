@@ -353,7 +353,7 @@ impl Ext4 {
     }
 
     /// Unmounts the file system, enlarges its device, repairs it and mounts it again.
-    fn mend(&self, device_bytes: u64) -> Result<()> {
+    fn repair(&self, device_bytes: u64) -> Result<()> {
         command("umount", &[&self.path.display().to_string()])?;
         self.device.resize(device_bytes)?;
         let image = self.device.path().join("image").display().to_string();
@@ -403,7 +403,7 @@ fn lost_ext4_device_loses_no_acknowledged_write() {
             if !cluster[1].has_ended() {
                 cluster.kill(&[1])?;
             }
-            disk.mend(300 << 20)?;
+            disk.repair(300 << 20)?;
             cluster.restart(1).await?;
             let done = wait_recovered(&cluster, residents).await;
             drop(cluster);

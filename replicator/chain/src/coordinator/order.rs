@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn mended_link_is_kept_between_members_but_keeps_no_learner_out() {
+    fn repaired_link_is_kept_between_members_but_keeps_no_learner_out() {
         let mut links = bad(&[(1, 2), (1, 3)]);
         links.keep_for_first_attempt(DiskId(1), DiskId(3), 1_000, &ChainTiming::default());
         let chain = [1, 3].map(|disk| MemberId { disk: DiskId(disk), incarnation: replicator_types::Incarnation(1) });

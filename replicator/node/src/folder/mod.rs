@@ -37,7 +37,7 @@ pub(crate) struct NodeFolder {
 impl NodeFolder {
     /// Wraps an open data directory. The list of repairs starts with those made while opening it.
     pub(crate) fn new(dir: NodeDir) -> Self {
-        let recent = dir.mended().iter().map(ToString::to_string).collect();
+        let recent = dir.repaired().iter().map(ToString::to_string).collect();
         Self { dir, recent_repairs: Arc::new(Mutex::new(recent)), failed: Arc::default() }
     }
 

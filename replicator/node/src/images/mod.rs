@@ -106,7 +106,7 @@ enum ImageUnusable {
 impl From<StorageError> for ImageUnusable {
     fn from(error: StorageError) -> Self {
         match error {
-            StorageError::DamagedSnapshot { .. } | StorageError::NoSnapshot { .. } => Self::Damaged(error.to_string()),
+            StorageError::DamagedImage { .. } | StorageError::NoImage { .. } => Self::Damaged(error.to_string()),
             StorageError::Misread { what, .. } => Self::Misread(what),
             error if error.is_unread() => Self::Unread(error),
             _ => Self::Refused(error.to_string()),

@@ -78,7 +78,7 @@ fn lose_each_block(is_closed: bool) -> ([usize; 3], [usize; 3]) {
     let made = names().filter(|file| file.extension().is_none_or(|ending| ending != "new"));
     let files: Vec<_> = made.map(|file| (file.clone(), fs::read(&file).unwrap())).collect();
 
-    let (mut mended, mut refused) = ([0; 3], [0; 3]);
+    let (mut repaired, mut refused) = ([0; 3], [0; 3]);
     for (file, bytes) in &files {
         for (block, helper) in (0..bytes.len() / BLOCK_BYTES).flat_map(|block| [(block, 0), (block, 1), (block, 2)]) {
             let what = format!("block {block} of {}, helped by {}", file.display(), HELPERS[helper]);
@@ -88,7 +88,7 @@ fn lose_each_block(is_closed: bool) -> ([usize; 3], [usize; 3]) {
             if let Err(StorageError::Damaged { .. }) = opened {
                 let records = if helper > 0 { &all[..] } else { &[] };
                 match DiskLog::repair_with_peers(&dir, LOG, None, &mut Peer { records, tells_newest: helper == 2 }) {
-                    Ok(_) => mended[helper] += 1,
+                    Ok(_) => repaired[helper] += 1,
                     Err(RepairError::Storage(StorageError::Io { .. })) => {
                         refused[helper] += 1;
                         assert!(fs::read(file).unwrap() == lost, "{what}: it was changed");
@@ -103,21 +103,21 @@ fn lose_each_block(is_closed: bool) -> ([usize; 3], [usize; 3]) {
             files.iter().for_each(|(file, bytes)| fs::write(file, bytes).unwrap());
         }
     }
-    println!("closed: {is_closed}, with the help of {HELPERS:?}: {mended:?} mended, {refused:?} refused");
-    (mended, refused)
+    println!("closed: {is_closed}, with the help of {HELPERS:?}: {repaired:?} mended, {refused:?} refused");
+    (repaired, refused)
 }
 
 #[test]
 fn unreadable_block_loses_no_entry() {
-    let (mended, refused) = lose_each_block(false);
-    assert!(mended[0] > 0 && mended[1] > mended[0] + 3 && refused[1] > 0, "{mended:?} {refused:?}");
-    assert!(mended[2] > mended[1] && refused[2] < refused[1], "{mended:?} {refused:?}");
+    let (repaired, refused) = lose_each_block(false);
+    assert!(repaired[0] > 0 && repaired[1] > repaired[0] + 3 && refused[1] > 0, "{repaired:?} {refused:?}");
+    assert!(repaired[2] > repaired[1] && refused[2] < refused[1], "{repaired:?} {refused:?}");
 }
 
 #[test]
 fn unreadable_end_of_a_closed_log_is_repaired_from_one_peer() {
-    let (mended, refused) = lose_each_block(true);
-    assert!(mended[1] > mended[0] && refused[1] == 0, "{mended:?} {refused:?}");
+    let (repaired, refused) = lose_each_block(true);
+    assert!(repaired[1] > repaired[0] && refused[1] == 0, "{repaired:?} {refused:?}");
 }
 
 #[test]

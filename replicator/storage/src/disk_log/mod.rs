@@ -19,13 +19,13 @@ mod inspect;
 #[cfg(test)]
 mod lost_tests;
 mod matching;
-mod mend;
 mod open;
 mod options;
 mod preparation;
 mod queue;
 mod reader;
 mod record;
+mod recovery;
 mod repair;
 mod replay;
 mod room;
@@ -58,8 +58,8 @@ pub use self::{
     flush_times::FlushLatency,
     inspect::{LogReport, SegmentReport},
     matching::AnchoredEntries,
-    mend::{DamagedLog, EntriesUnavailable, EntrySource, PeerEntries, RepairError},
     options::{DiskLogOptions, OpenReport},
+    repair::{DamagedLog, EntriesUnavailable, EntrySource, PeerEntries, RepairError},
     stopped::StoppedLog,
     tear::TornTail,
     writer::FlushCheck,

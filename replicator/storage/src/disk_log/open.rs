@@ -33,7 +33,7 @@ impl DiskLog {
         let (mut watermark, found) = WatermarkFile::open(&path, tag)?;
         let scan = Scan::read(&path, tag, found.watermark).map_err(StorageError::unread_is_damage)?;
         warn_of(&path, &scan, found.one_slot_lost);
-        scan.repair(&path, options.direct)?;
+        scan.recover(&path, options.direct)?;
         let gauge = Arc::<FreeSpaceGauge>::default();
         let creator = SegmentCreator {
             dir: path.clone(),

@@ -121,7 +121,7 @@ impl SavedSnapshot {
     /// Opens the image for reading.
     ///
     /// # Errors
-    /// [`StorageError::DamagedSnapshot`] or [`StorageError::Version`] if its beginning can't be read.
+    /// [`StorageError::DamagedImage`] or [`StorageError::Version`] if its beginning can't be read.
     pub fn image(&self) -> Result<ImageReader, StorageError> {
         ImageReader::within(&self.path, self.clone_file()?, self.data_at(), self.head.manifest.clone())
     }
@@ -140,7 +140,7 @@ impl SavedSnapshot {
         self.modules()?;
         let read = self.image().and_then(ImageReader::read_to_end_checked);
         read.map_err(|error| match error {
-            StorageError::DamagedSnapshot { path, offset, what } => {
+            StorageError::DamagedImage { path, offset, what } => {
                 StorageError::DamagedSave { path, offset: offset.or(Some(self.data_at())), what }
             }
             other => other,

@@ -7,7 +7,7 @@ use replicator_types::{LogIndex, ModuleHash};
 
 use super::{SavedOrigin, SavedSnapshotHead};
 use crate::{
-    ImageData, ImageManifest, ImagePiece, ImageReader, NodeDir, StoppedNode, StorageError, module_store, snapshot,
+    ImageData, ImageManifest, ImagePiece, ImageReader, NodeDir, StoppedNode, StorageError, images, module_store,
 };
 
 /// Size of an image's prefix before the payload of its head frame: magic (7), version (1), frame kind (1), and payload
@@ -71,7 +71,7 @@ impl NodeDir {
     /// keeps the data directory locked. Returns `None` if there is no such image.
     ///
     /// # Errors
-    /// [`StorageError::Locked`] if a node is running there, [`StorageError::DamagedSnapshot`] or
+    /// [`StorageError::Locked`] if a node is running there, [`StorageError::DamagedImage`] or
     /// [`StorageError::Damaged`] if the image or the module is corrupt, or [`StorageError::NoModule`] if the module is
     /// missing.
     pub fn saved(
@@ -92,7 +92,7 @@ impl NodeDir {
         image.read_to_end_checked()?;
         let missing = || StorageError::NoModule { path: node.path().to_owned(), hash };
         let module = node.module(hash)?.ok_or_else(missing)?;
-        let data = ImageData::open(&node.path().join(snapshot::FOLDER), manifest)?;
+        let data = ImageData::open(&node.path().join(images::FOLDER), manifest)?;
         let mode = node.meta().mode.map(|part| part.to_string()).unwrap_or_default();
         let origin = SavedOrigin { node: node.meta().node.clone(), mode, program: program.to_owned(), saved_us };
         Ok(Some(SavedSnapshotSource {

@@ -8,7 +8,7 @@ use std::{
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{SavedSnapshot, SavedSnapshotHead};
-use crate::{ImagePiece, StorageError, atomic_file, disk_room, snapshot::GrowingFile};
+use crate::{ImagePiece, StorageError, atomic_file, disk_room, images::GrowingFile};
 
 /// Receives the bytes of a saved snapshot piece by piece. If it is dropped before [`Self::finish`], it leaves no file.
 #[derive(Debug)]

@@ -30,14 +30,14 @@ fn manifest_path(path: &Path) -> PathBuf {
 /// file `path`.
 fn assert_found(store: &ImageStore, path: &Path, what: &str) {
     let verified = store.verify(position());
-    let Err(StorageError::DamagedSnapshot { path: named, .. }) = &verified else {
+    let Err(StorageError::DamagedImage { path: named, .. }) = &verified else {
         panic!("{what} of {}: {verified:?}", path.display())
     };
     assert_eq!(named, path, "{what}");
     let read = store.open_image(position()).map_err(std::io::Error::other).and_then(read);
     let error = read.expect_err(what);
     let inner = error.get_ref().and_then(|error| error.downcast_ref::<StorageError>());
-    assert!(matches!(inner, Some(StorageError::DamagedSnapshot { .. })), "{what}: {error}");
+    assert!(matches!(inner, Some(StorageError::DamagedImage { .. })), "{what}: {error}");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn damaged_image_is_repaired_by_writing_it_again() {
     bytes[32 + 32 + 5] ^= 1; // a byte of the first chunk
     fs::write(&path, &bytes).unwrap();
     let error = store.verify(position()).unwrap_err();
-    assert!(matches!(error, StorageError::DamagedSnapshot { offset: Some(32), .. }), "{error}");
+    assert!(matches!(error, StorageError::DamagedImage { offset: Some(32), .. }), "{error}");
     assert!(error.to_string().contains("from a peer"), "{error}");
     // Write the same image again, which replaces the damaged one.
     write(&store, INDEX, &image);
@@ -172,7 +172,7 @@ fn damaged_image_is_repaired_from_a_peer() {
     take();
     let paths = [only_image(ours.path()), manifest_path(ours.path())];
     let whole = [fs::read(only_image(theirs.path())).unwrap(), fs::read(manifest_path(theirs.path())).unwrap()];
-    let mut mended = 0;
+    let mut repaired = 0;
     for (path, bytes) in paths.iter().zip(&whole) {
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();
@@ -182,10 +182,10 @@ fn damaged_image_is_repaired_from_a_peer() {
             our_store.remove(position()).unwrap();
             take();
             assert!(paths.iter().map(|path| fs::read(path).unwrap()).eq(whole.iter().cloned()), "byte {at}");
-            mended += 1;
+            repaired += 1;
         }
     }
-    println!("snapshot: {mended} bytes flipped, all found, and the same again from a peer");
+    println!("snapshot: {repaired} bytes flipped, all found, and the same again from a peer");
 }
 
 #[test]

@@ -97,7 +97,7 @@ fn unexpected_or_damaged_pieces_are_refused_without_effect() {
         assert!(matches!(receiver.take(&damaged), Err(StorageError::PieceDamaged { offset: 100 })));
     }
     let beyond = ImagePiece::new(100, vec![0; data.len()].into());
-    assert!(matches!(receiver.take(&beyond), Err(StorageError::DamagedSnapshot { .. })));
+    assert!(matches!(receiver.take(&beyond), Err(StorageError::DamagedImage { .. })));
     receiver.take(&piece(&data, 100, data.len() - 1)).unwrap();
     let error = receiver.finish().unwrap_err();
     assert!(matches!(error, StorageError::PieceOutOfOrder { wanted, .. } if wanted == manifest.data_bytes - 1));
@@ -133,7 +133,7 @@ fn transfer_with_a_wrong_hash_restarts_from_the_next_peer() {
     let mut lie = data.to_vec();
     lie[10_000] ^= 1;
     receiver.take(&ImagePiece::new(0, lie.into())).unwrap();
-    assert!(matches!(receiver.finish(), Err(StorageError::DamagedSnapshot { .. })));
+    assert!(matches!(receiver.finish(), Err(StorageError::DamagedImage { .. })));
     assert_eq!(names(scratch.path()), [""; 0]);
     assert_eq!(store.receive(manifest.clone()).unwrap().resume_at(), 0);
     complete(&store, &manifest, &data);

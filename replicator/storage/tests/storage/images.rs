@@ -132,7 +132,7 @@ fn unfinished_image_is_discarded() {
     drop(writer);
     assert_eq!(names(scratch.path()), [""; 0]);
     write(&store, 1, b"now");
-    assert!(matches!(store.open_image(Position::new(3, 2)), Err(StorageError::NoSnapshot { .. })));
+    assert!(matches!(store.open_image(Position::new(3, 2)), Err(StorageError::NoImage { .. })));
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn retention_ignores_damaged_manifests() {
     assert_eq!(indexes(&store), [1, 2, 3]);
     fs::rename(manifest(2), manifest(9)).unwrap();
     let error = store.verify(Position::new(3, 9)).unwrap_err();
-    assert!(matches!(&error, StorageError::DamagedSnapshot { what, .. } if what.contains("2@3")), "{error}");
+    assert!(matches!(&error, StorageError::DamagedImage { what, .. } if what.contains("2@3")), "{error}");
 }
 
 #[test]

@@ -46,14 +46,14 @@ fn closed() -> (TempDir, [PathBuf; 2], Meta) {
     (scratch, paths, meta)
 }
 
-/// Checks that the folder opens with the content `meta`, that opening repairs the number `mended` of files, and that
+/// Checks that the folder opens with the content `meta`, that opening repairs the number `repaired` of files, and that
 /// both files are intact afterwards.
-fn heals(path: &Path, meta: &Meta, mended: usize, what: &str) {
+fn heals(path: &Path, meta: &Meta, repaired: usize, what: &str) {
     let verified = verify(path);
-    assert_eq!(verified.damages().count(), mended, "{what}: {verified:?}");
+    assert_eq!(verified.damages().count(), repaired, "{what}: {verified:?}");
     let dir = open_dir(path).unwrap_or_else(|error| panic!("{what}: {error}"));
     assert_eq!(*dir.meta(), *meta, "{what}");
-    assert_eq!(dir.mended().len(), mended, "{what}");
+    assert_eq!(dir.repaired().len(), repaired, "{what}");
     drop(dir);
     assert!(verify(path).is_whole(), "{what}");
     let [one, other] = NAMES.map(|name| fs::read(path.join(name)).unwrap());

@@ -274,7 +274,7 @@ fn damaged_running_or_incomplete_folders_are_not_saved() {
     let mut images: Vec<_> = images.filter(|path| path.extension().is_some_and(|ending| ending == "image")).collect();
     images.sort();
     fs::write(images.last().unwrap(), b"damaged").unwrap();
-    assert!(matches!(source(node.path(), None), Err(StorageError::DamagedSnapshot { .. })));
+    assert!(matches!(source(node.path(), None), Err(StorageError::DamagedImage { .. })));
     assert!(matches!(source(folder().path(), None), Err(StorageError::NoNode { .. })));
 }
 

@@ -215,9 +215,10 @@ fn text(nodes: &[NodeSurvey]) -> String {
                     output::bytes(status.memory_bytes),
                     endpoint.clone(),
                 ]);
-                let mended = status.restart.iter().flat_map(|restart| &restart.repaired);
+                let repaired = status.restart.iter().flat_map(|restart| &restart.repaired);
                 let told = status.restart.as_ref().filter(|_| !status.excluded).and_then(catching_up).into_iter();
-                let told = told.chain(mended.map(|repaired| format!("mended {repaired}"))).chain(problem_lines(status));
+                let told =
+                    told.chain(repaired.map(|repaired| format!("mended {repaired}"))).chain(problem_lines(status));
                 remarks.extend(told.map(|remark| (status.node_id.as_str(), remark)));
             }
             Err(error) => {

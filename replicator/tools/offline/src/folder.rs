@@ -94,7 +94,7 @@ impl History for Folder {
     fn image(&self, at: Position) -> Result<Box<dyn Read + '_>, OfflineError> {
         let node = &self.modules.node;
         let manifest = self.images.iter().find(|image| image.position() == at);
-        let missing = || StorageError::NoSnapshot { path: node.path().to_owned(), position: at };
+        let missing = || StorageError::NoImage { path: node.path().to_owned(), position: at };
         Ok(Box::new(node.image(manifest.ok_or_else(missing)?.clone())?))
     }
 

@@ -198,7 +198,7 @@ pub(super) fn into_io(error: StorageError) -> io::Error {
     let kind = match &error {
         StorageError::Io { source, .. } => source.kind(),
         StorageError::Full { .. } => io::ErrorKind::StorageFull,
-        StorageError::DamagedSnapshot { .. } => io::ErrorKind::InvalidData,
+        StorageError::DamagedImage { .. } => io::ErrorKind::InvalidData,
         _ => io::ErrorKind::Other,
     };
     io::Error::new(kind, error)

@@ -15,7 +15,7 @@ const REWRITE_BYTES: usize = 1 << 20;
 impl Scan {
     /// Prepares the log for appends: deletes unused files, rewrites everything above the watermark, and zeroes the torn
     /// tail so that it can never reappear. All of this is durable on return.
-    pub(crate) fn repair(&self, dir: &Path, direct: bool) -> Result<(), StorageError> {
+    pub(crate) fn recover(&self, dir: &Path, direct: bool) -> Result<(), StorageError> {
         for path in self.removed.iter().chain(&segment::unfinished(dir)?) {
             atomic_file::remove(path)?;
         }

@@ -59,7 +59,7 @@ impl EntrySource for &Peer {
     }
 }
 
-pub(crate) fn mend(dir: &NodeDir, mut peer: &Peer) -> Result<Vec<Repair>, RepairError> {
+pub(crate) fn repair(dir: &NodeDir, mut peer: &Peer) -> Result<Vec<Repair>, RepairError> {
     DiskLog::repair_with_peers(dir, LOG, None, &mut peer)
 }
 
@@ -67,10 +67,11 @@ pub(crate) fn mend(dir: &NodeDir, mut peer: &Peer) -> Result<Vec<Repair>, Repair
 /// whether the repaired segments have the same bytes as the original ones.
 fn heals(log: &CrashedLog, peer: &Peer, what: &str) -> bool {
     assert!(is_damaged(&open(&log.dir)), "{what}: not found");
-    let repairs = mend(&log.dir, peer).unwrap_or_else(|error| panic!("{what}: {error}"));
+    let repairs = repair(&log.dir, peer).unwrap_or_else(|error| panic!("{what}: {error}"));
     assert!(!repairs.is_empty(), "{what}: nothing is said to be mended");
-    let mended = files(&log.log_dir);
-    let same = segments(&log.files).iter().all(|segment| mended.get(&segment.path) == Some(&log.files[&segment.path]));
+    let repaired = files(&log.log_dir);
+    let same =
+        segments(&log.files).iter().all(|segment| repaired.get(&segment.path) == Some(&log.files[&segment.path]));
     let (opened, report) = open(&log.dir).unwrap_or_else(|error| panic!("{what}: {error}; after {repairs:?}"));
     assert_eq!(report.torn_tail, None, "{what}");
     let (ends, found) = (opened.ends(), read_all(&opened));
@@ -214,7 +215,7 @@ fn random_damage_is_repaired_or_refused_but_never_wrong() {
         state ^= state << 17;
         (state % below as u64) as usize
     };
-    let (mut mended, mut refused, mut harmless) = (0, 0, 0);
+    let (mut repaired, mut refused, mut harmless) = (0, 0, 0);
     for round in 0..600 {
         for _ in 0..=random(4) {
             let segment = &segments[random(segments.len())];
@@ -231,8 +232,8 @@ fn random_damage_is_repaired_or_refused_but_never_wrong() {
         if open(&log.dir).is_ok() {
             harmless += 1; // The damaged bytes weren't durable.
         } else {
-            match mend(&log.dir, &peer) {
-                Ok(_) => mended += 1,
+            match repair(&log.dir, &peer) {
+                Ok(_) => repaired += 1,
                 Err(RepairError::Storage(StorageError::Damaged { .. })) => refused += 1,
                 Err(error) => panic!("round {round}: {error}"),
             }
@@ -245,8 +246,8 @@ fn random_damage_is_repaired_or_refused_but_never_wrong() {
         }
         restore(&log.log_dir, &log.files);
     }
-    println!("damaged at random: {mended} mended, {refused} refused, {harmless} not durable");
-    assert!(mended > 500 && refused < 30, "{mended} mended, {refused} refused");
+    println!("damaged at random: {repaired} mended, {refused} refused, {harmless} not durable");
+    assert!(repaired > 500 && refused < 30, "{repaired} mended, {refused} refused");
 }
 
 #[test]
@@ -280,15 +281,15 @@ fn interrupted_repair_is_resumed() {
             }
         }
         restore(&log.log_dir, &damaged);
-        mend(&log.dir, &peer).unwrap();
-        let mended = files(&log.log_dir);
+        repair(&log.dir, &peer).unwrap();
+        let repaired = files(&log.log_dir);
         for done in 0..=segments.len() {
             restore(&log.log_dir, &damaged);
             for segment in segments.iter().rev().take(done) {
-                fs::write(&segment.path, &mended[&segment.path]).unwrap();
+                fs::write(&segment.path, &repaired[&segment.path]).unwrap();
             }
             fs::write(segments[0].path.with_added_extension("new"), b"half of it").unwrap();
-            mend(&log.dir, &peer).unwrap();
+            repair(&log.dir, &peer).unwrap();
             let (opened, _) = open(&log.dir).unwrap();
             assert!(read_all(&opened).ends_with(&log.all), "{lost:?} lost, and {done} segments were mended");
             drop(opened);
@@ -317,7 +318,7 @@ fn image_replaces_damaged_entries_before_it_without_a_peer() {
     };
     for index in [21, 30, 60, 79] {
         let repairs = spoiled(index).unwrap();
-        let mended = files(&log.log_dir);
+        let repaired = files(&log.log_dir);
         let (opened, _) = open(&log.dir).unwrap();
         assert_eq!(opened.ends().purged, Some(image), "{repairs:?}");
         assert_eq!(read_all(&opened), log.all[60..], "entry {index}: those after 80");
@@ -328,7 +329,7 @@ fn image_replaces_damaged_entries_before_it_without_a_peer() {
         assert!(spoiled(index).is_ok());
         let (path, _) = find(&log, &record(3, 119).payload);
         restore(&log.log_dir, &log.files);
-        fs::write(&path, &mended[&path]).unwrap();
+        fs::write(&path, &repaired[&path]).unwrap();
         let (opened, _) = open(&log.dir).unwrap();
         assert_eq!(opened.ends().purged, Some(image));
         drop(opened);
@@ -369,8 +370,8 @@ fn purge_record_in_a_torn_tail_is_ignored() {
     bytes[at] ^= 1;
     fs::write(path, bytes).unwrap();
     let silent = Peer { records: Vec::new(), purged: None, calls: Cell::new(0) };
-    assert!(mend(&log.dir, &silent).is_err(), "entry 60 is wanted, as the purge isn't durable");
-    mend(&log.dir, &Peer::of(&log)).unwrap();
+    assert!(repair(&log.dir, &silent).is_err(), "entry 60 is wanted, as the purge isn't durable");
+    repair(&log.dir, &Peer::of(&log)).unwrap();
     let (opened, report) = open(&log.dir).unwrap();
     assert!(report.torn_tail.is_some());
     assert_eq!(read_all(&opened), log.all);
@@ -396,7 +397,7 @@ fn torn_tail_after_the_damage_is_still_reported() {
     bytes[torn] ^= 1;
     fs::write(&last.path, bytes).unwrap();
     assert!(is_damaged(&open(&log.dir)));
-    mend(&log.dir, &peer).unwrap();
+    repair(&log.dir, &peer).unwrap();
     let (opened, report) = open(&log.dir).unwrap();
     let tail = report.torn_tail.expect("a torn tail");
     assert!((tail.offset..tail.offset + tail.bytes).contains(&(torn as u64)), "{tail:?} has {torn}");
@@ -413,7 +414,7 @@ fn entries_without_proof_from_a_peer_are_refused() {
     let refused = |peer: &Peer, why: &str| {
         fs::write(&segments[1].path, &bytes).unwrap();
         let before = files(&log.log_dir);
-        let error = mend(&log.dir, peer).unwrap_err();
+        let error = repair(&log.dir, peer).unwrap_err();
         assert!(
             matches!(&error, RepairError::Storage(StorageError::Damaged { what, .. }) if what.contains(why)),
             "{error}"
@@ -439,7 +440,7 @@ fn entries_without_proof_from_a_peer_are_refused() {
 fn unreadable_watermark_is_not_repaired() {
     let log = crashed(&[]);
     fs::write(log.log_dir.join("durable"), [0; 8192]).unwrap();
-    let error = mend(&log.dir, &Peer::of(&log)).unwrap_err();
+    let error = repair(&log.dir, &Peer::of(&log)).unwrap_err();
     assert!(matches!(error, RepairError::Storage(StorageError::Damaged { .. })), "{error}");
 }
 

@@ -69,7 +69,7 @@ impl ImageReceiver {
     ///
     /// # Errors
     /// [`StorageError::PieceOutOfOrder`] if it has the wrong offset, or [`StorageError::PieceDamaged`] if its checksum
-    /// is wrong; nothing has changed then. [`StorageError::DamagedSnapshot`] if it extends beyond the file's end.
+    /// is wrong; nothing has changed then. [`StorageError::DamagedImage`] if it extends beyond the file's end.
     /// [`StorageError::Full`] or another error if it can't be written; then drop this receiver, and receive again when
     /// the cause is gone.
     pub fn take(&mut self, piece: &ImagePiece) -> Result<(), StorageError> {
@@ -83,7 +83,7 @@ impl ImageReceiver {
         let end = received + bytes.len() as u64;
         if end > self.manifest.data_bytes {
             let what = format!("a piece up to byte {end}, beyond the {} of its manifest", self.manifest.data_bytes);
-            return Err(StorageError::damaged_snapshot(path, *offset, what));
+            return Err(StorageError::damaged_image(path, *offset, what));
         }
         if let Err(error) = self.file.append(bytes) {
             self.failed = true;
@@ -97,7 +97,7 @@ impl ImageReceiver {
     ///
     /// # Errors
     /// [`StorageError::PieceOutOfOrder`] if bytes are missing; the received part is kept.
-    /// [`StorageError::DamagedSnapshot`] if the file doesn't match its manifest; it is deleted, and receiving starts
+    /// [`StorageError::DamagedImage`] if the file doesn't match its manifest; it is deleted, and receiving starts
     /// over. Other errors if something can't be written or fsynced.
     pub fn finish(self) -> Result<ImageManifest, StorageError> {
         let Self { store, manifest, mut file, sha256, failed, _claim } = self;
@@ -108,7 +108,7 @@ impl ImageReceiver {
         if <[u8; 32]>::from(sha256.finalize()) != manifest.data_sha256 {
             drop(file);
             delete_partial_image(&store.path)?;
-            return Err(StorageError::damaged_snapshot(
+            return Err(StorageError::damaged_image(
                 path,
                 None,
                 "what was received has another SHA-256 than its manifest says",

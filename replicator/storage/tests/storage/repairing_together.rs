@@ -41,7 +41,7 @@ fn damage(log: &CrashedLog, (segment, at): (usize, usize)) {
 fn logs_damaged_at_the_same_time_repair_each_other() {
     let (log, other) = (crashed(&[]), crashed(&[]));
     assert_eq!(log.all, other.all);
-    let (mut mended, mut later, mut never) = (0, 0, 0);
+    let (mut repaired, mut later, mut never) = (0, 0, 0);
     for theirs in places(&other, 463) {
         damage(&other, theirs);
         let mut peer = DamagedPeer(DamagedLog::read(&other.dir, LOG).unwrap());
@@ -49,7 +49,7 @@ fn logs_damaged_at_the_same_time_repair_each_other() {
             damage(&log, ours);
             match DiskLog::repair_with_peers(&log.dir, LOG, None, &mut peer) {
                 Ok(_) => {
-                    mended += 1;
+                    repaired += 1;
                     let (opened, _) = open(&log.dir).unwrap();
                     let found = read_all(&opened).into_iter().filter(|record| record.position.index.0 > 20);
                     assert!(found.eq(log.all.iter().cloned()), "{ours:?} by a log damaged at {theirs:?}");
@@ -63,6 +63,6 @@ fn logs_damaged_at_the_same_time_repair_each_other() {
         }
         restore(&other.log_dir, &other.files);
     }
-    println!("mended: {mended}, only after the other log: {later}, the same entry lost in both: {never}");
-    assert!(mended > 10 * (later + never), "{mended} {later} {never}");
+    println!("mended: {repaired}, only after the other log: {later}, the same entry lost in both: {never}");
+    assert!(repaired > 10 * (later + never), "{repaired} {later} {never}");
 }

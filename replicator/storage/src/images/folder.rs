@@ -43,7 +43,7 @@ pub(super) fn manifest(dir: &Path, position: Position) -> Result<Option<ImageMan
     let found = ImageManifest::read(&path)?;
     match found.as_ref().map(ImageManifest::position) {
         Some(other) if other != position => {
-            Err(StorageError::damaged_snapshot(path, None, format!("it is the manifest of the snapshot at {other}")))
+            Err(StorageError::damaged_image(path, None, format!("it is the manifest of the snapshot at {other}")))
         }
         _ => Ok(found),
     }

@@ -116,7 +116,7 @@ impl ImageStore {
     /// Opens the image at `position` for reading. The reader stays usable even if the image is removed.
     ///
     /// # Errors
-    /// [`StorageError::NoSnapshot`] if there is none, or [`StorageError::DamagedSnapshot`] or [`StorageError::Version`]
+    /// [`StorageError::NoImage`] if there is none, or [`StorageError::DamagedImage`] or [`StorageError::Version`]
     /// if it can't be read.
     pub fn open_image(&self, position: Position) -> Result<ImageReader, StorageError> {
         self.open_listed(position, |manifest| ImageReader::open(&self.path, manifest))
@@ -176,21 +176,21 @@ impl ImageStore {
 
     /// Durably removes an image. The caller must ensure that the log or another image covers its state.
     pub fn remove(&self, position: Position) -> Result<(), StorageError> {
-        let _changing = self.dir.lock_files(FileKind::Snapshots);
+        let _changing = self.dir.lock_files(FileKind::Images);
         folder::remove(&self.path, position)
     }
 
     /// Durably removes temporary files and data files without a manifest. The caller must ensure that the log or an
     /// image covers their state, and that no image is being written.
     pub fn remove_unlisted(&self) -> Result<(), StorageError> {
-        let _changing = self.dir.lock_files(FileKind::Snapshots);
+        let _changing = self.dir.lock_files(FileKind::Images);
         folder::clean(&self.path, true)
     }
 
     /// Keeps the `max(kept, 1)` newest images with an intact manifest, and durably removes all older images, intact or
     /// not. Returns the removed positions, oldest first.
     pub fn retain(&self, kept: usize) -> Result<Vec<Position>, StorageError> {
-        let _changing = self.dir.lock_files(FileKind::Snapshots);
+        let _changing = self.dir.lock_files(FileKind::Images);
         let entries = folder::entries(&self.path)?;
         let whole = entries.iter().rev().filter(|entry| entry.manifest.is_ok()).map(|entry| entry.position);
         let Some(from) = whole.take(kept.max(1)).last() else { return Ok(Vec::new()) };
@@ -207,9 +207,9 @@ impl ImageStore {
         position: Position,
         open: impl FnOnce(ImageManifest) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        let _changing = self.dir.lock_files(FileKind::Snapshots);
+        let _changing = self.dir.lock_files(FileKind::Images);
         let manifest = folder::manifest(&self.path, position)?;
-        open(manifest.ok_or_else(|| StorageError::NoSnapshot { path: self.path.clone(), position })?)
+        open(manifest.ok_or_else(|| StorageError::NoImage { path: self.path.clone(), position })?)
     }
 
     /// Claims `file` for a single writer. `what` ("written" or "received") goes into the [`StorageError::Busy`] error.
@@ -220,7 +220,7 @@ impl ImageStore {
 
     /// Renames a durable data file to its final name, and writes its manifest.
     fn install(&self, from: &Path, manifest: &ImageManifest) -> Result<(), StorageError> {
-        let _changing = self.dir.lock_files(FileKind::Snapshots);
+        let _changing = self.dir.lock_files(FileKind::Images);
         folder::install(&self.path, from, manifest)
     }
 }

@@ -55,7 +55,7 @@ impl DataFile {
 
     /// Opens a data file that occupies `bytes` bytes of `file`, beginning at `base`.
     fn within(path: &Path, file: File, base: u64, bytes: u64) -> Result<Self, StorageError> {
-        let damaged = |what: &str| StorageError::damaged_snapshot(path, base, what);
+        let damaged = |what: &str| StorageError::damaged_image(path, base, what);
         let start = read_header(path, &file, base, base + bytes)?.ok_or_else(|| damaged("its header is cut"))?;
         let header = FileHeader::decode(&start)
             .map_err(StorageError::version(path))?
@@ -66,14 +66,14 @@ impl DataFile {
 
     /// Creates the error for corruption of the chunk at offset `at` of the data file.
     fn damaged(&self, at: u64, what: impl Into<String>) -> StorageError {
-        StorageError::damaged_snapshot(&self.path, self.base + at, what)
+        StorageError::damaged_image(&self.path, self.base + at, what)
     }
 
     /// Reads and verifies the next chunk or the end mark. Returns its header, and puts its payload, still compressed,
     /// into `stored`.
     ///
     /// # Errors
-    /// [`StorageError::DamagedSnapshot`] if the chunk is corrupt. The next call reads the same chunk again.
+    /// [`StorageError::DamagedImage`] if the chunk is corrupt. The next call reads the same chunk again.
     pub(super) fn next(&mut self, stored: &mut Vec<u8>) -> Result<ChunkHeader, StorageError> {
         let damaged = |what: &str| self.damaged(self.at, what);
         let start = read_header(&self.path, &self.file, self.base + self.at, self.base + self.bytes)?;
@@ -142,7 +142,7 @@ impl ImageReader {
                 return Err(self.data.damaged(at, what));
             }
             if <[u8; 32]>::from(mem::take(&mut self.data.sha256).finalize()) != data_sha256 {
-                return Err(StorageError::damaged_snapshot(&self.data.path, None, "its SHA-256 is not its manifest's"));
+                return Err(StorageError::damaged_image(&self.data.path, None, "its SHA-256 is not its manifest's"));
             }
             self.ended = true;
         }
@@ -175,13 +175,13 @@ impl Read for ImageReader {
 
 /// Opens the data file of a manifest. Fails if the file is missing or has another size.
 pub(super) fn open_image(path: &Path, manifest: &ImageManifest) -> Result<File, StorageError> {
-    let missing = || StorageError::damaged_snapshot(path, None, "the file is missing, and its manifest is there");
+    let missing = || StorageError::damaged_image(path, None, "the file is missing, and its manifest is there");
     let file = none_if_missing(File::open(path)).map_err(StorageError::io("open", path))?.ok_or_else(missing)?;
     let bytes = file.metadata().map_err(StorageError::io("ask for the size of", path))?.len();
     if bytes != manifest.data_bytes {
         let at = bytes.min(manifest.data_bytes);
         let what = format!("the file has {bytes} bytes, and was written with {}", manifest.data_bytes);
-        return Err(StorageError::damaged_snapshot(path, at, what));
+        return Err(StorageError::damaged_image(path, at, what));
     }
     Ok(file)
 }

@@ -21,7 +21,7 @@ use super::{
     rewrite::RewritePlan,
     survey::{MissingStart, SegmentPlan, Survey},
 };
-use crate::{Repair, StorageError, meta::LogTag, snapshot};
+use crate::{Repair, StorageError, images, meta::LogTag};
 
 /// Repairs one corrupt log, using the node's images and its peers.
 pub(super) struct LogRebuilder<'a> {
@@ -81,7 +81,7 @@ impl LogRebuilder<'_> {
     /// The positions of all intact images, the newest first.
     fn images(&self) -> Result<Vec<Position>, StorageError> {
         let Some(folder) = self.images.as_ref().filter(|folder| folder.is_dir()) else { return Ok(Vec::new()) };
-        let entries = snapshot::check_folder(folder)?.snapshots;
+        let entries = images::check_folder(folder)?.snapshots;
         Ok(entries.iter().rev().filter(|entry| entry.manifest.is_ok()).map(|entry| entry.position).collect())
     }
 

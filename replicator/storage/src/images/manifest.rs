@@ -67,7 +67,7 @@ impl ImageManifest {
     /// Reads the manifest at `path`. `None` if the file doesn't exist.
     pub(super) fn read(path: &Path) -> Result<Option<Self>, StorageError> {
         let Some(bytes) = atomic_file::read(path)? else { return Ok(None) };
-        let damaged = |what| StorageError::damaged_snapshot(path, None, what);
+        let damaged = |what| StorageError::damaged_image(path, None, what);
         let manifest: Self = sealed_file::decode(&MAGIC, path, &bytes, damaged)?;
         manifest.check_version(path)?;
         Ok(Some(manifest))
