@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use replicator_replication::{
     Placement,
-    steward::{self, Answer, Change, Condition, Host},
+    steward::{self, Change, ChangeResult, Condition, Host},
 };
 use replicator_storage::Log as _;
 use replicator_types::{LogIndex, is_planted};
@@ -84,8 +84,8 @@ pub(crate) async fn stop(identity: &NodeIdentity, running: &RunningReplica) {
     let give_up_duties = async {
         loop {
             match steward.ask_here(Change::Stop).await {
-                Answer::Waiting(why) => tracing::info!(why, "this node waits for a successor"),
-                Answer::Refused(why) | Answer::Unknown(why) => {
+                ChangeResult::Waiting(why) => tracing::info!(why, "this node waits for a successor"),
+                ChangeResult::Refused(why) | ChangeResult::Unknown(why) => {
                     return tracing::info!(why, "this node stops without a handover");
                 }
                 _ if was_primary && !running.is_primary() => {

@@ -18,7 +18,7 @@ use replicator_machine::Push;
 use replicator_node::{DamagedLogs, EnvelopeError, Node};
 use replicator_replication::{
     PeerMessageError,
-    steward::{Answer, Change},
+    steward::{Change, ChangeResult},
     transport::{
         self, AppendSender, Arrivals, Frame, Frames, Hello, ImagePart, Join, LogEntries, PEER_MESSAGE_BYTES_MAX,
         Payload, PeerRequest, TransportError,
@@ -144,9 +144,9 @@ async fn answer(
             let running = node.identity.admit_member(&envelope).map_err(envelope_error)?;
             let steward = running.strategy.group().steward();
             single_answer(match steward.ask_here(Change::Claim(envelope.from, flush_latency)).await {
-                Answer::Done => Ok(()),
-                Answer::Waiting(why) | Answer::Refused(why) | Answer::Unknown(why) => Err(why),
-                Answer::Elsewhere(_) => Err("the primary has changed".to_owned()),
+                ChangeResult::Done => Ok(()),
+                ChangeResult::Waiting(why) | ChangeResult::Refused(why) | ChangeResult::Unknown(why) => Err(why),
+                ChangeResult::Elsewhere(_) => Err("the primary has changed".to_owned()),
             })
         }
         PeerRequest::Members(history) => single_answer(node.identity.on_members(history)),

@@ -22,7 +22,7 @@ pub enum Event {
     /// number.
     Asked(u64, Change),
     /// The result of the operation that an [`Effect`] started.
-    Ended(Answer),
+    Ended(ChangeResult),
 }
 
 /// A node's view of itself and of its Raft group.
@@ -88,7 +88,7 @@ pub enum Change {
 
 /// The result of a [`Change`]. Sent between nodes, so new variants must be added last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum ChangeResult {
     Done,
     /// Not done yet, for a reason that is probably transient. The caller may retry.
     Waiting(String),
@@ -120,7 +120,7 @@ pub enum Effect {
     /// Append a no-op entry to the Raft log, to test which members persist it.
     Probe,
     /// Respond to the [`Event::Asked`] with this request number.
-    Answer(u64, Answer),
+    Answer(u64, ChangeResult),
     /// Log and record an automatic change, which no operator requested.
     Record {
         /// The node or the setting that has caused the change.

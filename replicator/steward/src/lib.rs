@@ -40,7 +40,9 @@ mod report;
 mod role;
 mod steward;
 
-pub use interface::{Answer, Change, Effect, Event, Leadership, MemberChange, MembershipState, Situation, Standing};
+pub use interface::{
+    Change, ChangeResult, Effect, Event, Leadership, MemberChange, MembershipState, Situation, Standing,
+};
 pub use member::{Join, MEMBERS_MAX, Member, Placement};
 pub use report::{Condition, HANG_MIN, Lag, Peer, Report, Tenure};
 pub use steward::Steward;

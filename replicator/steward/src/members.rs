@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use replicator_types::{DiskId, is_planted};
 
 use crate::{
-    Answer, Effect, Join, MEMBERS_MAX, Member, MemberChange, MembershipState, Placement, Steward,
+    ChangeResult, Effect, Join, MEMBERS_MAX, Member, MemberChange, MembershipState, Placement, Steward,
     keeping_up::Need,
     steward::{Hold, Obstacle, Request, Step, done, refused},
 };
@@ -169,7 +169,7 @@ impl Steward {
             }
             Some(known) if join.differs_from(known) => describe_update(known, &member),
             Some(known) if known.voter || known.never_votes() => return Err(done()),
-            Some(_) if !request.completed.is_empty() => return Err(Hold::Answer(Answer::Waiting(LEARNS.into()))),
+            Some(_) if !request.completed.is_empty() => return Err(Hold::Answer(ChangeResult::Waiting(LEARNS.into()))),
             Some(_) => return Err(Hold::Learning(join.disk)),
         };
         self.check_settled()?;

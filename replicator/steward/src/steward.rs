@@ -16,7 +16,7 @@ use replicator_types::DiskId;
 use self::knowledge::{PeerRecord, Progress};
 pub(crate) use self::request::{Hold, Obstacle, Request, Step, Task, done, refused};
 use crate::{
-    Answer, Change, Effect, Event, MembershipState, Report, Situation, Standing, Tenure, keeping_up::Marks,
+    Change, ChangeResult, Effect, Event, MembershipState, Report, Situation, Standing, Tenure, keeping_up::Marks,
     role::RoleWatch,
 };
 
@@ -29,7 +29,7 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 const TAKEOVER_MAX: Duration = Duration::from_secs(15);
 /// Delay before retrying a failed step, or a probe that wasn't appended.
 const RETRY: Duration = Duration::from_millis(250);
-/// Queue length at which new requests, except [`Change::Stop`], get [`Answer::Waiting`].
+/// Queue length at which new requests, except [`Change::Stop`], get [`ChangeResult::Waiting`].
 const REQUESTS_MAX: usize = 64;
 
 /// One node's steward: a state machine without I/O that decides membership changes and leadership transfers.
@@ -115,7 +115,7 @@ impl Steward {
         if change == Change::Stop {
             self.situation.report.is_stopping = true;
         } else if self.requests.len() >= REQUESTS_MAX {
-            return self.effects.push(Effect::Answer(number, Answer::Waiting(Obstacle::another_change().why)));
+            return self.effects.push(Effect::Answer(number, ChangeResult::Waiting(Obstacle::another_change().why)));
         }
         self.requests.push(Request::new(Some(number), Task::Asked(change), self.now()));
     }
@@ -180,7 +180,7 @@ impl Steward {
             return self.requests.push(request);
         }
         let Obstacle { why, is_passing } = obstacle;
-        self.answer(&request, if is_passing { Answer::Waiting(why) } else { Answer::Refused(why) });
+        self.answer(&request, if is_passing { ChangeResult::Waiting(why) } else { ChangeResult::Refused(why) });
     }
 
     fn may_retry(&self, request: &Request, failed_at: Duration) -> bool {
@@ -221,22 +221,22 @@ impl Steward {
         let vote = Request::new(None, Task::Vote(disk), self.now());
         let answer = match self.plan(&vote) {
             Err(Hold::Answer(answer)) => answer,
-            Err(Hold::Blocked(obstacle)) => Answer::Waiting(format!("learns: {}", obstacle.why)),
+            Err(Hold::Blocked(obstacle)) => ChangeResult::Waiting(format!("learns: {}", obstacle.why)),
             _ => {
                 if !self.has_task(&vote.task) {
                     self.advance(vote);
                 }
-                Answer::Waiting("becomes a voter".into())
+                ChangeResult::Waiting("becomes a voter".into())
             }
         };
         self.answer(join, answer);
     }
 
-    fn answer(&mut self, request: &Request, answer: Answer) {
+    fn answer(&mut self, request: &Request, answer: ChangeResult) {
         self.effects.extend(request.number.map(|number| Effect::Answer(number, answer)));
     }
 
-    fn on_ended(&mut self, answer: Answer) {
+    fn on_ended(&mut self, answer: ChangeResult) {
         let (now, is_chain) = (self.now(), self.situation.chain.is_some());
         let running = self.running.as_mut().expect("each change ends once, and only one runs at a time");
         assert!(running.handed_over_at.is_none(), "{:?} ends a second time", running.step);
@@ -245,7 +245,7 @@ impl Steward {
             Effect::Resign(_) => true,
             _ => false,
         };
-        if answer == Answer::Done && starts_election {
+        if answer == ChangeResult::Done && starts_election {
             running.handed_over_at = Some(now);
         } else {
             self.end_step(answer);
@@ -258,7 +258,7 @@ impl Steward {
     }
 
     /// Ends a running transfer once its election is decided or has timed out. If a step is overdue and no quorum
-    /// responds, sends its caller [`Answer::Unknown`] and leaves the step running.
+    /// responds, sends its caller [`ChangeResult::Unknown`] and leaves the step running.
     fn watch_running(&mut self) {
         let Some(Running { request, step, holder, handed_over_at }) = &self.running else { return };
         let successor = if let Effect::Transfer(disk) | Effect::Resign(disk) = step.effect { disk } else { self.own };
@@ -267,15 +267,15 @@ impl Steward {
             // A primary with a hung disk can't persist the next term, so it learns of its successor only from reports.
             match self.holder_for(&step.effect).filter(|next| Some(*next) > *holder) {
                 Some(next) if next.disk == successor || matches!(step.effect, Effect::Resign(_)) => {
-                    return self.end_step(Answer::Done);
+                    return self.end_step(ChangeResult::Done);
                 }
                 Some(next) => {
                     let why = format!("{name} did not take over, and the voters have elected {}", self.name(next.disk));
-                    return self.end_step(Answer::Unknown(why));
+                    return self.end_step(ChangeResult::Unknown(why));
                 }
                 None if self.now() > at + TAKEOVER_MAX + 2 * self.largest_allowance() => {
                     let why = format!("{name} did not take over in time; `replicator status` shows the primary");
-                    return self.end_step(Answer::Unknown(why));
+                    return self.end_step(ChangeResult::Unknown(why));
                 }
                 None => {}
             }
@@ -284,29 +284,29 @@ impl Steward {
             && let Err(Hold::Blocked(Obstacle { why, .. })) = self.check_majority_answers()
             && let Some(number) = self.running.as_mut().and_then(|running| running.request.number.take())
         {
-            self.effects.push(Effect::Answer(number, Answer::Unknown(format!("it has begun, but {why}"))));
+            self.effects.push(Effect::Answer(number, ChangeResult::Unknown(format!("it has begun, but {why}"))));
         }
     }
 
     /// Finishes the running step. Responds to its request, or puts the request at the front of the queue to be planned
     /// again.
-    fn end_step(&mut self, answer: Answer) {
+    fn end_step(&mut self, answer: ChangeResult) {
         let Running { mut request, step, .. } = self.running.take().expect("a step is running");
         let (now, is_last) = (self.now(), request.ends_with(&step.effect));
         let obstacle = match answer {
-            Answer::Done => {
+            ChangeResult::Done => {
                 self.effects.extend(step.record.map(|(cause, what)| Effect::Record { cause, what }));
                 if is_last {
-                    return self.answer(&request, Answer::Done);
+                    return self.answer(&request, ChangeResult::Done);
                 }
                 request.completed.push(step.effect);
                 (request.waits_since, request.probe, request.failure) = (now, None, None);
                 return self.requests.insert(0, request);
             }
-            Answer::Unknown(_) if !request.is_stop() => return self.answer(&request, answer),
-            Answer::Refused(why) | Answer::Unknown(why) => Obstacle::lasting(why),
-            Answer::Waiting(why) => Obstacle::passing(why),
-            Answer::Elsewhere(_) => Obstacle::passing("the primary is changing"),
+            ChangeResult::Unknown(_) if !request.is_stop() => return self.answer(&request, answer),
+            ChangeResult::Refused(why) | ChangeResult::Unknown(why) => Obstacle::lasting(why),
+            ChangeResult::Waiting(why) => Obstacle::passing(why),
+            ChangeResult::Elsewhere(_) => Obstacle::passing("the primary is changing"),
         };
         if !request.failed.contains(&step.effect) {
             request.failed.push(step.effect);

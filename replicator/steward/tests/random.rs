@@ -160,10 +160,14 @@ impl Run {
         let (dice, disk) = (&mut self.dice, DiskId(number % 7));
         if self.running.is_some() && dice.one_in(3) {
             let (why, other) = (String::new, dice.disk());
-            let failures =
-                [Answer::Waiting(why()), Answer::Refused(why()), Answer::Unknown(why()), Answer::Elsewhere(other)];
-            let answer = failures.into_iter().nth(dice.below(10) as usize).unwrap_or(Answer::Done);
-            if answer == Answer::Done {
+            let failures = [
+                ChangeResult::Waiting(why()),
+                ChangeResult::Refused(why()),
+                ChangeResult::Unknown(why()),
+                ChangeResult::Elsewhere(other),
+            ];
+            let answer = failures.into_iter().nth(dice.below(10) as usize).unwrap_or(ChangeResult::Done);
+            if answer == ChangeResult::Done {
                 self.carry_out();
             }
             return Some(Event::Ended(answer));

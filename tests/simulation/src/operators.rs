@@ -11,7 +11,7 @@ use std::{
 
 use replicator_replication::{
     Strategy,
-    steward::{self, Answer, Change},
+    steward::{self, Change, ChangeResult},
     transport::Peers,
 };
 use replicator_types::DiskId;
@@ -42,11 +42,13 @@ pub(crate) fn awaits_answer(cluster: &Cluster) -> bool {
 }
 
 /// Asks for a change as `replicator member` does: again while it waits, for a minute at most.
-pub(crate) async fn ask(strategy: Arc<dyn Strategy>, change: Change) -> Answer {
+pub(crate) async fn ask(strategy: Arc<dyn Strategy>, change: Change) -> ChangeResult {
     let began = Instant::now();
     loop {
         match steward::ask(strategy.clone(), change.clone()).await {
-            Answer::Waiting(_) if began.elapsed() < Duration::from_secs(60) => sleep(Duration::from_millis(100)).await,
+            ChangeResult::Waiting(_) if began.elapsed() < Duration::from_secs(60) => {
+                sleep(Duration::from_millis(100)).await
+            }
             answer => return answer,
         }
     }
@@ -62,7 +64,7 @@ fn give(cluster: &mut Cluster, primary: usize, change: Change) {
     let unanswered = cluster.mistakes.commands.clone();
     cluster.spawn(at, async move {
         let answer = ask(strategy, change.clone()).await;
-        count("accepted_commands", (answer == Answer::Done).into());
+        count("accepted_commands", (answer == ChangeResult::Done).into());
         tell(format!("{} answers {change:?} with {answer:?}", name(at)));
         drop(unanswered);
     });

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use replicator_replication::{
     ChangeError, Member, ProposalOutcome, ReplicaRole, Strategy,
-    steward::{Answer, Change},
+    steward::{Change, ChangeResult},
 };
 use replicator_storage::Log as _;
 
@@ -223,10 +223,10 @@ fn describe_write(outcome: ProposalOutcome) -> String {
     text.to_owned()
 }
 
-fn describe_answer(answer: Answer) -> String {
+fn describe_answer(answer: ChangeResult) -> String {
     match answer {
-        Answer::Done => "is done".to_owned(),
-        Answer::Refused(why) => format!("is refused: {why}"),
+        ChangeResult::Done => "is done".to_owned(),
+        ChangeResult::Refused(why) => format!("is refused: {why}"),
         other => format!("has no result: {other:?}"),
     }
 }

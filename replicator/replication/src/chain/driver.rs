@@ -20,7 +20,7 @@ use replicator_chain::{
     ChangeRequest, CommandResult, ConfigurationCommand, ConfigurationRecord, Coordinator, CoordinatorEffect,
     CoordinatorEvent, Measurements, MemberId, Message, Replica, ReplicaEvent,
 };
-use replicator_steward::{Answer, Change};
+use replicator_steward::{Change, ChangeResult};
 use replicator_storage::Log;
 use replicator_types::{DiskId, Epoch, LogIndex, codec};
 use serde::{Deserialize, Serialize};
@@ -465,7 +465,7 @@ impl Driver {
         }
         let (group, inputs, crossing) = (self.parts.group.clone(), self.parts.inputs.clone(), 2 * self.parts.tick);
         self.removal = Some(tokio::spawn(async move {
-            if let Answer::Refused(why) = group.steward().ask_here(Change::Remove(disk)).await {
+            if let ChangeResult::Refused(why) = group.steward().ask_here(Change::Remove(disk)).await {
                 // Sending fails only during shutdown.
                 let _ = inputs.send(Input::Reply(from, DriverMessage::Refused(ChangeRequest::Remove(disk), why)));
                 tokio::time::sleep(crossing + group.round_trip_max()).await; // Ignore retransmissions in flight.

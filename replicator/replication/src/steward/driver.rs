@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use replicator_steward::{Answer, Change, Effect, Event, Peer, Report, Situation, Steward, Tenure};
+use replicator_steward::{Change, ChangeResult, Effect, Event, Peer, Report, Situation, Steward, Tenure};
 use replicator_types::DiskId;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -27,13 +27,13 @@ const BUSY_PERIOD: Duration = Duration::from_millis(100);
 /// An event in the driver's queue. Timer ticks and changes of the group arrive separately.
 pub(super) enum Input {
     /// A local or forwarded request for a change, and the channel for its result.
-    Ask(Change, oneshot::Sender<Answer>),
+    Ask(Change, oneshot::Sender<ChangeResult>),
     /// A peer's request for this node's status report.
     Report(oneshot::Sender<Report>),
     /// The result of requesting a member's status report.
     Reported(DiskId, Peer),
     /// The result of the change that the steward has started.
-    Ended(Answer),
+    Ended(ChangeResult),
 }
 
 pub(super) struct Driver {
@@ -44,7 +44,7 @@ pub(super) struct Driver {
     /// The membership last shown to the steward. Its version is the precondition of the steward's membership changes.
     members: (Arc<[Member]>, MembersVersion),
     /// The channels for the results of pending change requests, by request number.
-    callers: BTreeMap<u64, oneshot::Sender<Answer>>,
+    callers: BTreeMap<u64, oneshot::Sender<ChangeResult>>,
     next_number: u64,
     /// When each member's status report was last requested.
     asked_at: BTreeMap<DiskId, Instant>,
@@ -175,19 +175,19 @@ impl Driver {
     }
 
     /// Spawns `change`, and reports its result to the steward as [`Input::Ended`].
-    fn start(&self, change: impl Future<Output = Answer> + Send + 'static) {
+    fn start(&self, change: impl Future<Output = ChangeResult> + Send + 'static) {
         let inputs = self.handle().inputs.clone();
         tokio::spawn(async move { inputs.send(Input::Ended(change.await)) });
     }
 }
 
 /// Asks `primary`, which runs release 0.6, to transfer leadership to this node. `flush` is this node's fsync latency.
-async fn claim(strategy: Arc<dyn Strategy>, primary: DiskId, flush: Duration) -> Answer {
+async fn claim(strategy: Arc<dyn Strategy>, primary: DiskId, flush: Duration) -> ChangeResult {
     let links = &strategy.group().steward().links;
     let envelope = Envelope { to: primary, ..links.envelope };
     match async { links.peers.member(primary, "")?.claim_primary(envelope, flush, CHANGE_MAX).await }.await {
-        Ok(Ok(())) => Answer::Done,
-        Ok(Err(why)) => Answer::Refused(why),
-        Err(error) => Answer::Unknown(error.to_string()),
+        Ok(Ok(())) => ChangeResult::Done,
+        Ok(Err(why)) => ChangeResult::Refused(why),
+        Err(error) => ChangeResult::Unknown(error.to_string()),
     }
 }

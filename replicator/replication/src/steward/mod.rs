@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
-pub use replicator_steward::{Answer, Change, Condition, HANG_MIN, Lag, MEMBERS_MAX, Standing};
+pub use replicator_steward::{Change, ChangeResult, Condition, HANG_MIN, Lag, MEMBERS_MAX, Standing};
 use replicator_steward::{Peer, Report};
 use replicator_types::{
     DiskId, LogIndex,
@@ -59,7 +59,7 @@ pub trait Host: Send + Sync + 'static {
 enum StewardQuestion {
     /// Requests the receiver's status. Response: [`Report`].
     Report,
-    /// Requests a change, which the receiver doesn't forward. Response: [`Answer`].
+    /// Requests a change, which the receiver doesn't forward. Response: [`ChangeResult`].
     Change(Change),
 }
 
@@ -124,8 +124,8 @@ impl StewardHandle {
     }
 
     /// Requests `change` from this node's steward, without forwarding it. The result may be a redirect,
-    /// [`Answer::Elsewhere`].
-    pub fn ask_here(&self, change: Change) -> BoxFuture<'static, Answer> {
+    /// [`ChangeResult::Elsewhere`].
+    pub fn ask_here(&self, change: Change) -> BoxFuture<'static, ChangeResult> {
         let (answer, answered) = oneshot::channel();
         let _ = self.inputs.send(Input::Ask(change, answer)); // Then `answered` fails too.
         answered.map(|answer| answer.unwrap_or_else(|_| to_answer(Err(ChangeError::Stopping)))).boxed()
@@ -160,9 +160,9 @@ pub fn start(strategy: Arc<dyn Strategy>, host: Arc<dyn Host>) {
     handle.runtime.spawn(driver.run(inbox.expect("a node starts its steward once")));
 }
 
-/// Requests `change`, forwarding it to the leader's steward if necessary. Returns [`Answer::Elsewhere`] only if the
+/// Requests `change`, forwarding it to the leader's steward if necessary. Returns [`ChangeResult::Elsewhere`] only if the
 /// leader runs a release without a steward.
-pub fn ask(strategy: Arc<dyn Strategy>, change: Change) -> BoxFuture<'static, Answer> {
+pub fn ask(strategy: Arc<dyn Strategy>, change: Change) -> BoxFuture<'static, ChangeResult> {
     let runtime = strategy.group().steward().runtime.clone();
     let (answer, answered) = oneshot::channel();
     runtime.spawn(async move {
@@ -175,31 +175,35 @@ pub fn ask(strategy: Arc<dyn Strategy>, change: Change) -> BoxFuture<'static, An
     answered.map(|answer| answer.unwrap_or_else(|_| to_answer(Err(ChangeError::Stopping)))).boxed()
 }
 
-async fn pass_on(strategy: &dyn Strategy, change: Change) -> Answer {
+async fn pass_on(strategy: &dyn Strategy, change: Change) -> ChangeResult {
     let (handle, began) = (strategy.group().steward(), Instant::now());
     // After a failed RPC, the change may be in progress on that node, so a later rejection isn't definite.
     let mut may_have_begun = false;
     while began.elapsed() < CHANGE_MAX {
         let mut answer = handle.ask_here(change.clone()).await;
-        if let Answer::Elsewhere(leader) = answer {
+        if let ChangeResult::Elsewhere(leader) = answer {
             match ask_leader(strategy, leader, change.clone()).await {
                 Ok(Some(remote)) => answer = remote,
                 Ok(None) => return ask_without_steward(strategy, leader, &change).await,
-                Err(TransportError::Refused(why)) => return Answer::Refused(why),
+                Err(TransportError::Refused(why)) => return ChangeResult::Refused(why),
                 Err(_) => may_have_begun = true,
             }
         }
         match answer {
-            Answer::Elsewhere(_) => sleep(RETRY).await,
-            Answer::Refused(why) if may_have_begun => return Answer::Unknown(why),
+            ChangeResult::Elsewhere(_) => sleep(RETRY).await,
+            ChangeResult::Refused(why) if may_have_begun => return ChangeResult::Unknown(why),
             answer => return answer,
         }
     }
-    Answer::Unknown("no leader has answered; `replicator status` tells why".into())
+    ChangeResult::Unknown("no leader has answered; `replicator status` tells why".into())
 }
 
 /// Forwards `change` to `leader`. Fails if `leader` doesn't respond soon after another leader is elected.
-async fn ask_leader(strategy: &dyn Strategy, leader: DiskId, change: Change) -> Result<Option<Answer>, TransportError> {
+async fn ask_leader(
+    strategy: &dyn Strategy,
+    leader: DiskId,
+    change: Change,
+) -> Result<Option<ChangeResult>, TransportError> {
     let (group, question) = (strategy.group(), StewardQuestion::Change(change));
     let (mut view, silent) = (group.view(), || TransportError::Unreachable("the leader has changed".into()));
     let member = view.borrow_and_update().members.iter().find(|member| member.disk == leader).cloned();
@@ -215,10 +219,10 @@ async fn ask_leader(strategy: &dyn Strategy, leader: DiskId, change: Change) -> 
 }
 
 /// The fallback for a `leader` of release 0.6. Only a removal from the chain works; other changes return a redirect.
-async fn ask_without_steward(strategy: &dyn Strategy, leader: DiskId, change: &Change) -> Answer {
+async fn ask_without_steward(strategy: &dyn Strategy, leader: DiskId, change: &Change) -> ChangeResult {
     match change {
         Change::Remove(disk) if strategy.chain().is_some() => to_answer(strategy.remove_from_chain(*disk).await),
-        _ => Answer::Elsewhere(leader),
+        _ => ChangeResult::Elsewhere(leader),
     }
 }
 
@@ -228,15 +232,15 @@ pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
     let view = group.view().borrow().clone();
     let answer = match view.role {
         ReplicaRole::Primary => group.steward().ask_here(Change::Join(join)).await,
-        _ => Answer::Elsewhere(view.primary.unwrap_or_default()),
+        _ => ChangeResult::Elsewhere(view.primary.unwrap_or_default()),
     };
     let members = group.state().members;
     let find = |disk| members.iter().find(|member| member.disk == disk);
     let (accepted, detail, leader) = match answer {
-        Answer::Done => (true, String::new(), None),
-        Answer::Waiting(why) => (find(disk).is_some(), why, None),
-        Answer::Refused(why) | Answer::Unknown(why) => (false, why, None),
-        Answer::Elsewhere(leader) => (false, JoinAnswer::NOT_PRIMARY.to_owned(), find(leader)),
+        ChangeResult::Done => (true, String::new(), None),
+        ChangeResult::Waiting(why) => (find(disk).is_some(), why, None),
+        ChangeResult::Refused(why) | ChangeResult::Unknown(why) => (false, why, None),
+        ChangeResult::Elsewhere(leader) => (false, JoinAnswer::NOT_PRIMARY.to_owned(), find(leader)),
     };
     // A new node stops requesting its addition once it is accepted, so the addition must be committed first.
     let is_newcomer = accepted && is_invited && find(disk).is_some_and(|member| !member.voter);
@@ -247,12 +251,12 @@ pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
     JoinAnswer { accepted, detail, primary_peer_address, cluster: None }
 }
 
-fn to_answer(result: Result<(), ChangeError>) -> Answer {
+fn to_answer(result: Result<(), ChangeError>) -> ChangeResult {
     match result {
-        Ok(()) => Answer::Done,
-        Err(ChangeError::NotPrimary) => Answer::Waiting("the primary is changing".into()),
-        Err(error @ ChangeError::Interrupted) => Answer::Waiting(error.to_string()),
-        Err(error @ (ChangeError::TimedOut | ChangeError::Stopping)) => Answer::Unknown(error.to_string()),
-        Err(ChangeError::Refused(why)) => Answer::Refused(why),
+        Ok(()) => ChangeResult::Done,
+        Err(ChangeError::NotPrimary) => ChangeResult::Waiting("the primary is changing".into()),
+        Err(error @ ChangeError::Interrupted) => ChangeResult::Waiting(error.to_string()),
+        Err(error @ (ChangeError::TimedOut | ChangeError::Stopping)) => ChangeResult::Unknown(error.to_string()),
+        Err(ChangeError::Refused(why)) => ChangeResult::Refused(why),
     }
 }

@@ -10,7 +10,7 @@ use replicator_node::{AdmissionError, Node};
 use replicator_proto::WAITING_KEY;
 use replicator_replication::{
     Member,
-    steward::{self, Answer, Change},
+    steward::{self, Change, ChangeResult},
 };
 use replicator_types::DiskId;
 use tonic::{Request, Status};
@@ -39,12 +39,12 @@ fn wait_until<T>(request: &Request<T>) -> Instant {
     Instant::now() + if request.metadata().contains_key(WAITING_KEY) { Duration::ZERO } else { asked }
 }
 
-/// Requests `change` from the steward, and retries on [`Answer::Waiting`] up to the deadline `until`.
-async fn ask(node: &Node, change: Change, until: Instant) -> Result<Answer, Status> {
+/// Requests `change` from the steward, and retries on [`ChangeResult::Waiting`] up to the deadline `until`.
+async fn ask(node: &Node, change: Change, until: Instant) -> Result<ChangeResult, Status> {
     let running = node.running().map_err(|error| errors::error_with_details(node, error))?;
     loop {
         match steward::ask(running.strategy.clone(), change.clone()).await {
-            Answer::Waiting(_) if Instant::now() < until => tokio::time::sleep(Duration::from_millis(100)).await,
+            ChangeResult::Waiting(_) if Instant::now() < until => tokio::time::sleep(Duration::from_millis(100)).await,
             answer => return Ok(answer),
         }
     }
@@ -62,21 +62,21 @@ async fn is_confirmed(node: &Node) -> bool {
 async fn conclude(
     node: &Node,
     record: OperatorChange,
-    answer: Result<Answer, Status>,
+    answer: Result<ChangeResult, Status>,
     refused: impl Fn(String) -> Status,
 ) -> Result<(), Status> {
     let (record, answer) = record.check(answer).await?;
     let error = match answer {
-        Answer::Done => return record.end(Ok::<_, Status>(())).await,
-        Answer::Unknown(why) => return Err(refused(why)), // The record keeps its unknown outcome.
-        Answer::Refused(why) => refused(why),
-        Answer::Waiting(why) => {
+        ChangeResult::Done => return record.end(Ok::<_, Status>(())).await,
+        ChangeResult::Unknown(why) => return Err(refused(why)), // The record keeps its unknown outcome.
+        ChangeResult::Refused(why) => refused(why),
+        ChangeResult::Waiting(why) => {
             let mut status = refused(why);
             status.metadata_mut().insert(WAITING_KEY, 1.into());
             status
         }
         // The leader runs a release without a steward, so the change can't be forwarded.
-        Answer::Elsewhere(_) => {
+        ChangeResult::Elsewhere(_) => {
             let primary =
                 node.redirect_target().map_or_else(|| "unknown".to_owned(), |(name, at)| format!("{name} at {at}"));
             Status::failed_precondition(format!("this node isn't the primary; ask it: {primary}"))
@@ -107,15 +107,15 @@ impl AdminApi {
         let (node, until) = (&*self.node, wait_until(request));
         let record = self.change(request, format!("add {} at {}", member.node, member.client_address)).await;
         let mut answer = match node.identity.check_invitation(&member).await {
-            Some(why) => Ok(Answer::Refused(why)),
+            Some(why) => Ok(ChangeResult::Refused(why)),
             None => ask(node, Change::Add(member.clone()), until).await,
         };
-        if matches!(answer, Ok(Answer::Elsewhere(_))) {
+        if matches!(answer, Ok(ChangeResult::Elsewhere(_))) {
             answer = Ok(match node.identity.invite(&member).await {
-                Ok(()) => Answer::Done,
+                Ok(()) => ChangeResult::Done,
                 // Only in this case may the change have happened, with the primary's response lost.
-                Err(error @ AdmissionError::NoPrimary) => Answer::Unknown(error.to_string()),
-                Err(error) => Answer::Refused(error.to_string()),
+                Err(error @ AdmissionError::NoPrimary) => ChangeResult::Unknown(error.to_string()),
+                Err(error) => ChangeResult::Refused(error.to_string()),
             });
         }
         conclude(node, record, answer, Status::failed_precondition).await

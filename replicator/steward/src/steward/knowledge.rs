@@ -8,7 +8,7 @@ use std::{
 use replicator_types::{DiskId, LogIndex};
 
 use super::{Hold, Obstacle, Request, Steward, WAIT_MAX};
-use crate::{Answer, Leadership, Member, MembershipState, Peer, Report, Situation, Tenure, keeping_up::Marks};
+use crate::{ChangeResult, Leadership, Member, MembershipState, Peer, Report, Situation, Tenure, keeping_up::Marks};
 
 /// The empty leader state, used while this node isn't the Raft leader.
 static NO_LEADERSHIP: Leadership = Leadership {
@@ -174,7 +174,9 @@ impl Steward {
     /// blocks otherwise.
     pub(crate) fn check_leads(&self) -> Result<(), Hold> {
         match self.latest(|report| report.leader).map(|leader| leader.disk) {
-            Some(leader) if leader != self.own && self.is_heard(leader) => Err(Hold::Answer(Answer::Elsewhere(leader))),
+            Some(leader) if leader != self.own && self.is_heard(leader) => {
+                Err(Hold::Answer(ChangeResult::Elsewhere(leader)))
+            }
             leader => {
                 self.check_majority_answers()?;
                 let leads = leader == Some(self.own) && self.situation.leadership.is_some();

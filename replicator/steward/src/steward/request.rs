@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator_types::{DiskId, LogIndex};
 
-use crate::{Answer, Change, Effect, Tenure};
+use crate::{Change, ChangeResult, Effect, Tenure};
 
 /// The goal of a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl From<Effect> for Step {
 #[derive(Debug)]
 pub(crate) enum Hold {
     /// The request is finished, with this response.
-    Answer(Answer),
+    Answer(ChangeResult),
     /// The required members seem caught up, but too few have persisted the request's probe yet.
     Probing,
     Blocked(Obstacle),
@@ -106,11 +106,11 @@ pub(crate) enum Hold {
 }
 
 pub(crate) const fn done() -> Hold {
-    Hold::Answer(Answer::Done)
+    Hold::Answer(ChangeResult::Done)
 }
 
 pub(crate) fn refused(why: impl Into<String>) -> Hold {
-    Hold::Answer(Answer::Refused(why.into()))
+    Hold::Answer(ChangeResult::Refused(why.into()))
 }
 
 /// The reason why a [`Request`] is blocked.
@@ -118,7 +118,7 @@ pub(crate) fn refused(why: impl Into<String>) -> Hold {
 pub(crate) struct Obstacle {
     pub(crate) why: String,
     /// True if the obstacle is transient, like the lag of a member that is catching up. On timeout, the response is
-    /// then [`Answer::Waiting`] instead of [`Answer::Refused`].
+    /// then [`ChangeResult::Waiting`] instead of [`ChangeResult::Refused`].
     pub(crate) is_passing: bool,
 }
 

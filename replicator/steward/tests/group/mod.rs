@@ -193,7 +193,7 @@ impl Group {
         }
     }
 
-    fn carry_out(&mut self, at: DiskId, effect: Effect) -> Answer {
+    fn carry_out(&mut self, at: DiskId, effect: Effect) -> ChangeResult {
         let chain_without = |disk| self.chain.iter().flatten().copied().filter(|it| *it != disk).collect::<Vec<_>>();
         match effect {
             Effect::ChangeMembers(MemberChange { set, voters, removed }) => {
@@ -211,11 +211,11 @@ impl Group {
             }
             Effect::Claim(_) => self.elect(at),
             _ => match chain_without(if let Effect::RemoveFromChain(disk) = effect { disk } else { at }) {
-                rest if rest.is_empty() => return Answer::Refused("it has the chain's last copy".into()),
+                rest if rest.is_empty() => return ChangeResult::Refused("it has the chain's last copy".into()),
                 rest => self.link(rest),
             },
         }
-        Answer::Done
+        ChangeResult::Done
     }
 
     fn node(&mut self, disk: DiskId) -> &mut Node {
@@ -279,25 +279,25 @@ impl Group {
         assert_eq!(self.node(at).running.replace(running), None, "a second change starts");
     }
 
-    fn on_answer(&mut self, at: DiskId, number: u64, answer: &Answer) {
+    fn on_answer(&mut self, at: DiskId, number: u64, answer: &ChangeResult) {
         let (what, change) = self.requests[number as usize].clone();
         let text = match answer {
-            Answer::Done => format!("{what} is done"),
-            Answer::Waiting(why) => format!("{what} must wait: {why}"),
-            Answer::Refused(why) => format!("{what} is refused: {why}"),
-            Answer::Unknown(why) => format!("{what} has no known result: {why}"),
-            Answer::Elsewhere(other) => format!("{what} is up to {}", label(*other)),
+            ChangeResult::Done => format!("{what} is done"),
+            ChangeResult::Waiting(why) => format!("{what} must wait: {why}"),
+            ChangeResult::Refused(why) => format!("{what} is refused: {why}"),
+            ChangeResult::Unknown(why) => format!("{what} has no known result: {why}"),
+            ChangeResult::Elsewhere(other) => format!("{what} is up to {}", label(*other)),
         };
         if let Change::Join(join) = &change {
             let (joining, gist) = (&mut self.node(join.disk).joining, text.replace(char::is_numeric, ""));
             if joining.as_mut().is_some_and(|(_, last)| std::mem::replace(last, gist.clone()) == gist) {
                 return;
             }
-            joining.take_if(|_| *answer == Answer::Done);
+            joining.take_if(|_| *answer == ChangeResult::Done);
         }
         self.print(at, &text);
         match *answer {
-            Answer::Elsewhere(other) if self.has_steward(other) => self.ask(other, what, change),
+            ChangeResult::Elsewhere(other) if self.has_steward(other) => self.ask(other, what, change),
             _ if change == Change::Stop => drop(self.states.insert((at, "dead"))),
             _ => {}
         }

@@ -21,5 +21,5 @@ pub use self::{
     escape::{escape, escape_lines, escape_output, is_unsafe},
     text::{bytes, count, date_time, hex, paint, print_stderr, print_text, table, table_text, utc},
     variables::with_plain_variables,
-    vote::{Answer, Ballot, vote_text},
+    vote::{Ballot, ReplicaResponse, vote_text},
 };

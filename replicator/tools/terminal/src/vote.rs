@@ -11,14 +11,14 @@ pub struct Ballot {
     /// The replica's name and address.
     pub server: String,
     /// The answer, or the reason why there is none.
-    pub answer: Result<Answer, String>,
+    pub answer: Result<ReplicaResponse, String>,
     /// Whether the command prints this answer as its result.
     pub is_shown: bool,
 }
 
 /// A replica's response as text, and the log index and digest of its state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct ReplicaResponse {
     pub text: String,
     /// Log index of the state that the answer comes from. 0 if it isn't known.
     pub log_index: u64,
@@ -28,7 +28,7 @@ pub struct Answer {
 
 impl Ballot {
     /// Converts a ballot of the client library. `describe` formats the module's response.
-    pub fn new<T>(ballot: &replicator_client::Ballot<T>, describe: impl FnOnce(&T) -> Answer) -> Self {
+    pub fn new<T>(ballot: &replicator_client::Ballot<T>, describe: impl FnOnce(&T) -> ReplicaResponse) -> Self {
         let server = match ballot.node_id.as_str() {
             "" => ballot.endpoint.clone(),
             name => format!("{name} ({})", ballot.endpoint),
@@ -36,7 +36,9 @@ impl Ballot {
         let answer = match &ballot.answer {
             Ok(answer) => Ok(describe(answer)),
             // A trap is an outcome that replicas can agree on.
-            Err(trap) if ballot.is_answered() => Ok(Answer { text: escape(&trap.to_string()), ..Answer::default() }),
+            Err(trap) if ballot.is_answered() => {
+                Ok(ReplicaResponse { text: escape(&trap.to_string()), ..ReplicaResponse::default() })
+            }
             Err(error) => Err(escape(&error.to_string())),
         };
         Self { server, answer, is_shown: false }
@@ -55,8 +57,8 @@ pub fn vote_text<'a>(verdict: Verdict, ballots: impl IntoIterator<Item = &'a Bal
     for Ballot { server, answer, is_shown } in ballots {
         let mark = if *is_shown { "shown" } else { "" };
         let (log_index, digest, text) = match answer {
-            Ok(Answer { text, log_index: 0, digest }) => ("-".to_owned(), digest.as_deref(), text.clone()),
-            Ok(Answer { text, log_index, digest }) => (log_index.to_string(), digest.as_deref(), text.clone()),
+            Ok(ReplicaResponse { text, log_index: 0, digest }) => ("-".to_owned(), digest.as_deref(), text.clone()),
+            Ok(ReplicaResponse { text, log_index, digest }) => (log_index.to_string(), digest.as_deref(), text.clone()),
             Err(reason) => ("-".to_owned(), None, format!("no answer: {reason}")),
         };
         table.add_row([mark, server, &log_index, digest.unwrap_or("-"), &text]);
@@ -70,7 +72,7 @@ mod tests {
 
     #[test]
     fn table_shows_answers_and_silent_replicas() {
-        let answer = Answer { text: "7".into(), log_index: 12, digest: Some("ab".into()) };
+        let answer = ReplicaResponse { text: "7".into(), log_index: 12, digest: Some("ab".into()) };
         let ballots = [
             Ballot { server: "n1".into(), answer: Ok(answer), is_shown: true },
             Ballot { server: "n2".into(), answer: Err("down".into()), is_shown: false },

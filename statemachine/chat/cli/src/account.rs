@@ -11,7 +11,7 @@ use replicator_client::{Client, Consistency, Error, Executed, Session};
 use replicator_proto::chat::v1::{
     self as chat, ChatQuery, ChatRequest, ChatResponse, chat_query, chat_request, chat_response,
 };
-use replicator_terminal::Answer;
+use replicator_terminal::ReplicaResponse;
 
 use crate::{
     args::Global,
@@ -296,7 +296,7 @@ pub(crate) async fn execute(
     let request = ChatRequest { action: Some(action) }.encode_to_vec();
     let outcome = if global.vote {
         session.execute_vote(request).await.and_then(|vote| {
-            global.votes.record(Vote::new(&vote, |executed| Answer {
+            global.votes.record(Vote::new(&vote, |executed| ReplicaResponse {
                 text: describe_answer(&executed.response),
                 log_index: executed.log_index.0,
                 digest: Some(executed.state_digest.to_string()),
@@ -326,7 +326,7 @@ pub(crate) async fn query(
     let request = ChatQuery { action: Some(action) }.encode_to_vec();
     let answered = if global.vote {
         client.query_vote(request, Consistency::Linearizable, session).await.and_then(|vote| {
-            global.votes.record(Vote::new(&vote, |answer| Answer {
+            global.votes.record(Vote::new(&vote, |answer| ReplicaResponse {
                 text: describe_answer(&answer.response),
                 log_index: answer.log_index.0,
                 digest: None,

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use replicator_client::{Error, Verdict};
-use replicator_terminal::{Answer, Ballot, Format, vote_text};
+use replicator_terminal::{Ballot, Format, ReplicaResponse, vote_text};
 use serde_json::{Value, json};
 
 /// Maximum number of characters shown of each server's response.
@@ -22,7 +22,10 @@ pub(crate) struct Vote {
 
 impl Vote {
     /// Converts a vote from the client library. `describe` formats a server's response as text.
-    pub(crate) fn new<T: PartialEq>(vote: &replicator_client::Vote<T>, describe: impl Fn(&T) -> Answer) -> Self {
+    pub(crate) fn new<T: PartialEq>(
+        vote: &replicator_client::Vote<T>,
+        describe: impl Fn(&T) -> ReplicaResponse,
+    ) -> Self {
         let mut ballots: Vec<_> = vote.ballots.iter().map(|ballot| Ballot::new(ballot, &describe)).collect();
         if let Some(shown) = vote.ballots.iter().position(|ballot| is_same(&ballot.answer, &vote.answer)) {
             ballots[shown].is_shown = true;
@@ -134,10 +137,10 @@ impl Votes {
 
 fn ballot_json(Ballot { server, answer, .. }: &Ballot) -> Value {
     match answer {
-        Ok(Answer { text, log_index, digest: Some(digest) }) => {
+        Ok(ReplicaResponse { text, log_index, digest: Some(digest) }) => {
             json!({ "server": server, "answer": format!("at log index {log_index}, digest {digest}: {text}") })
         }
-        Ok(Answer { text, .. }) => json!({ "server": server, "answer": text }),
+        Ok(ReplicaResponse { text, .. }) => json!({ "server": server, "answer": text }),
         Err(reason) => json!({ "server": server, "silent": reason }),
     }
 }
@@ -149,7 +152,9 @@ mod tests {
     fn vote(verdict: Verdict, answers: &[Result<&str, &str>]) -> Vote {
         let ballots = answers.iter().zip(1..).map(|(answer, n)| Ballot {
             server: format!("n{n}"),
-            answer: answer.map(|text| Answer { text: text.to_owned(), ..Answer::default() }).map_err(str::to_owned),
+            answer: answer
+                .map(|text| ReplicaResponse { text: text.to_owned(), ..ReplicaResponse::default() })
+                .map_err(str::to_owned),
             is_shown: false,
         });
         Vote { verdict, ballots: ballots.collect() }

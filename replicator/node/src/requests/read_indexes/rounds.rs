@@ -54,11 +54,11 @@ impl Limits {
     }
 }
 
-type Answer = Result<LogIndex, NoReadIndex>;
+type ReadIndexResult = Result<LogIndex, NoReadIndex>;
 
 /// The I/O that [`run`] needs. Tests mock it.
 pub(super) trait Cluster: Sync {
-    fn ask_primary(&self) -> BoxFuture<'_, Answer>;
+    fn ask_primary(&self) -> BoxFuture<'_, ReadIndexResult>;
     /// Polls the other members. Returns `Some` if the cluster rejects this node.
     fn ask_members(&self) -> BoxFuture<'_, Option<Exclusion>>;
     fn limits(&self) -> Limits;
@@ -68,7 +68,7 @@ pub(super) trait Cluster: Sync {
 struct Round<'a> {
     number: u64,
     began: Instant,
-    answer: BoxFuture<'a, Answer>,
+    answer: BoxFuture<'a, ReadIndexResult>,
 }
 
 struct Read {
@@ -135,7 +135,7 @@ pub(super) async fn run(cluster: &dyn Cluster, mut incoming: mpsc::Receiver<Read
 }
 
 /// Waits until any round finishes, and removes that round from `in_flight`.
-async fn next_answer<'a>(in_flight: &mut VecDeque<Round<'a>>) -> (Round<'a>, Answer) {
+async fn next_answer<'a>(in_flight: &mut VecDeque<Round<'a>>) -> (Round<'a>, ReadIndexResult) {
     poll_fn(|context| {
         for position in 0..in_flight.len() {
             if let Poll::Ready(answer) = in_flight[position].answer.poll_unpin(context) {
@@ -182,7 +182,7 @@ impl<'a> Rounds<'a> {
         self.next_number += 1;
     }
 
-    fn on_answer(&mut self, round: &Round<'_>, answer: Answer) {
+    fn on_answer(&mut self, round: &Round<'_>, answer: ReadIndexResult) {
         let (now, covered) = (Instant::now(), self.reads.partition_point(|read| read.round <= round.number));
         match answer {
             Ok(index) => {

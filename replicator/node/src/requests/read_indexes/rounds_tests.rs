@@ -23,7 +23,7 @@ struct Primary {
 }
 
 impl Cluster for Primary {
-    fn ask_primary(&self) -> BoxFuture<'_, Answer> {
+    fn ask_primary(&self) -> BoxFuture<'_, ReadIndexResult> {
         let number = self.rounds.fetch_add(1, Relaxed);
         sleep(Duration::from_millis((self.round_ms)(number))).map(move |()| Ok(LogIndex(number))).boxed()
     }

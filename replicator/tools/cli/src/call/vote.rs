@@ -76,7 +76,7 @@ fn print_as_text<T: PartialEq>(vote: &Vote<T>, format_answer: AnswerFormatter<T>
         ballots.extend(vote.ballots.iter().map(|ballot| {
             terminal::Ballot::new(ballot, |answer| {
                 let (response, json) = format_answer(answer);
-                terminal::Answer {
+                terminal::ReplicaResponse {
                     text: print::readable(response, true),
                     log_index: json["log_index"].as_u64().unwrap_or_default(),
                     digest: json["state_digest"].as_str().map(str::to_owned),

@@ -20,7 +20,7 @@ const TABLES_QUERY: &[u8] = br#"{"$tables": {}}"#;
 /// The response to [`TABLES_QUERY`].
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Answer {
+enum TablesResponse {
     Ok {
         migrations: Vec<String>,
         statements: u64,
@@ -132,23 +132,23 @@ pub(super) fn check_statements(
 /// database.
 pub(crate) fn find_risks(state: &ModuleState, machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
     let answer = state.database().map(|_| describe(machine)).transpose()?;
-    let Some(Answer::Ok { risks, .. }) = answer else { return Ok(Vec::new()) };
+    let Some(TablesResponse::Ok { risks, .. }) = answer else { return Ok(Vec::new()) };
     Ok(risks.into_iter().map(|what| Loss { what, kind: LossKind::Risk, count: 1, moved_to: None }).collect())
 }
 
-fn describe(machine: &mut Machine) -> Result<Answer, OfflineError> {
+fn describe(machine: &mut Machine) -> Result<TablesResponse, OfflineError> {
     let operator = User::try_from(SQL_OPERATOR.to_owned()).expect("the name is short");
     Ok(match machine.query_as(Some(&operator), None, TABLES_QUERY).map_err(OfflineError::Query)? {
         QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } => {
-            serde_json::from_slice(&reply).unwrap_or_else(|error| Answer::Error(error.to_string()))
+            serde_json::from_slice(&reply).unwrap_or_else(|error| TablesResponse::Error(error.to_string()))
         }
-        other => Answer::Error(format!("{other:?}")),
+        other => TablesResponse::Error(format!("{other:?}")),
     })
 }
 
-fn judge(answer: Answer, report: &mut Report) {
+fn judge(answer: TablesResponse, report: &mut Report) {
     match answer {
-        Answer::Ok { migrations, statements, faults, scans, risks } if faults.is_empty() => {
+        TablesResponse::Ok { migrations, statements, faults, scans, risks } if faults.is_empty() => {
             let last = migrations.last().map_or("no migration", String::as_str);
             report.add("statements", Finding::Ok, format!("all {statements} fit the tables after {last}"));
             risks.into_iter().for_each(|risk| report.add("migrations", Finding::Warn, risk));
@@ -158,12 +158,12 @@ fn judge(answer: Answer, report: &mut Report) {
                 report.add("plans", finding, format!("{at} may read the whole table {tables}: {sql}"));
             }
         }
-        Answer::Ok { faults, .. } => {
+        TablesResponse::Ok { faults, .. } => {
             for Fault { sql, at, error } in faults {
                 let sql = sql.split_whitespace().collect::<Vec<_>>().join(" ");
                 report.add("statements", Finding::Refused, format!("{at}: {error}, in: {sql}"));
             }
         }
-        Answer::Error(why) => report.add("statements", Finding::Warn, format!("they can't be listed: {why}")),
+        TablesResponse::Error(why) => report.add("statements", Finding::Warn, format!("they can't be listed: {why}")),
     }
 }
