@@ -26,11 +26,11 @@ pub struct ChainTiming {
     pub slow_ticks: u64,
     /// Initial value of the exponential backoffs: before an excluded member may rejoin, before another reconfiguration
     /// for the same link or slow disk, and before another request for an image (snapshot).
-    pub patience_min_ticks: u64,
+    pub backoff_min_ticks: u64,
     /// Cap on all exponential backoffs, including `Fetch` retries. A member that stays in the chain for this long has
     /// its rejoin backoff reset. Also the last-resort timeout for a stall, and for a replica without which writes can't
     /// resume.
-    pub patience_max_ticks: u64,
+    pub backoff_max_ticks: u64,
     /// Maximum number of committed entries that a learner may lack when it joins. A chain that urgently needs a replica
     /// accepts up to `window_entries_max`.
     pub join_lag_max: u64,
@@ -60,8 +60,8 @@ impl Default for ChainTiming {
             cold_ticks: 100,
             stall_ticks: 100,
             slow_ticks: 200,
-            patience_min_ticks: 20,
-            patience_max_ticks: 1_200,
+            backoff_min_ticks: 20,
+            backoff_max_ticks: 1_200,
             join_lag_max: 1_000,
             window_entries_max: 16_384,
             message_bytes_max: 1 << 20,

@@ -32,7 +32,7 @@ pub(crate) async fn watch_disk_space(
         if let Err(error) = blocking(move || keeping.reserve_disk_space()).await {
             tracing::warn!(%error, "can't reserve disk space for this node's votes and promises");
         }
-        let room = identity.logs.application.room();
+        let room = identity.logs.application.capacity();
         if room.open {
             if was_full {
                 tracing::warn!(free_bytes = room.free_bytes, "the disk has free space again");

@@ -177,7 +177,7 @@ impl Node {
             committed: LogIndex(0),
             applied,
             chain: None,
-            room: self.logs.application.room(),
+            room: self.logs.application.capacity(),
             divergence: self.applier.quarantine.divergence(),
             purged: ends.purged.map(|at| at.index),
             refusal: self.refusal(),

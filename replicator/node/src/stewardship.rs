@@ -60,7 +60,7 @@ impl Host for StewardHost {
             applied,
             is_sound: goes_on && !self.applier.quarantine.is_silent(),
             has_started,
-            has_room: logs.application.room().open,
+            has_room: logs.application.capacity().open,
             flush: logs.flush_latency(),
             completed_flush: logs.completed_flush_latency(),
             recent_elections: self.changes.count_own_elections(FLAPPING_PERIOD),

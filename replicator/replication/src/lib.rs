@@ -320,7 +320,7 @@ pub enum ProposalOutcome {
     /// No entry was appended, so this proposal will never commit.
     Refused,
     /// No entry was appended, because the primary's disk is full.
-    NoRoom,
+    DiskFull,
     /// Each entry may be lost, or may still be committed, possibly by a later primary.
     Unknown,
 }

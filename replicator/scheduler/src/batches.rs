@@ -38,7 +38,7 @@ impl BatchPlanner {
 
     /// Returns true if a batch of size `queries` should take another group of queries.
     #[must_use]
-    pub fn has_room(&self, queries: usize) -> bool {
+    pub fn has_capacity(&self, queries: usize) -> bool {
         self.shares(queries, BATCH_TIME) < self.usable_cores && queries < THREAD_QUERIES_MAX * self.threads(queries)
     }
 
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn batch_takes_a_millisecond_of_each_core() {
-        let size = |planner: BatchPlanner| (0..).find(|queries| !planner.has_room(*queries));
+        let size = |planner: BatchPlanner| (0..).find(|queries| !planner.has_capacity(*queries));
         let planners = [planner(1, 100), planner(8, 100), planner(8, 0)];
         assert_eq!(planners.map(size), [Some(11), Some(81), Some(256)]);
     }
@@ -89,7 +89,7 @@ mod tests {
     fn batches_shrink_and_grow_with_the_threads_that_memory_allows() {
         let mut planner = planner(8, 100);
         let sizes = [1, 1, 8, 8, 8, 8].map(|allowed| {
-            let size = (0..1_000).find(|queries| !planner.has_room(*queries)).unwrap();
+            let size = (0..1_000).find(|queries| !planner.has_capacity(*queries)).unwrap();
             let wanted = planner.threads(size);
             planner.record_threads(wanted, wanted.min(allowed));
             size

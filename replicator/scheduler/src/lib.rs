@@ -4,7 +4,7 @@
 //! connections, and on overload the busiest caller is rejected first. So a flood barely affects a quiet caller.
 //!
 //! ```text
-//! requests, imports ──▶ Places ──▶ Gate ──▶ log ──┐
+//! requests, imports ──▶ Slots ───▶ Gate ──▶ log ──┐
 //!                                                 ├─▶ MachineTurns ──▶ the apply thread, and helpers
 //! queries ─────────────────────┬──▶ BriefQueue ───┘                       │ not over after half a millisecond
 //! live queries ──▶ LiveQueue ──┘                                          ▼
@@ -21,8 +21,8 @@ mod brief;
 mod fair_queue;
 mod live;
 mod long;
-mod places;
 mod requests;
+mod slots;
 mod steps;
 mod trials;
 
@@ -34,8 +34,8 @@ pub use self::{
     brief::{BriefQueue, GROUP_TIME, MachineTurns},
     live::{LIVE_INTERVAL_MIN, LiveGroup, LiveId, LiveQueue},
     long::LongQueue,
-    places::{Amount, Places},
     requests::{Backlog, Charge, Gate, HeldRequests, MethodId, MethodUse, Ticket, TimeUse},
+    slots::{Amount, Slots},
     steps::{Started, StepQueue},
     trials::{TRIAL_TIME, TrialQueue},
 };

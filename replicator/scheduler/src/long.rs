@@ -14,9 +14,9 @@ use crate::{CallerId, FairQueue};
 /// While memory suffices, there are `max(threads, COMMON_MIN)` common slots.
 const COMMON_MIN: usize = 8;
 /// Number of extra slots that are open to any connection without a running query.
-const CONNECTION_PLACES: usize = 4;
-/// Total number of extra slots. Those beyond [`CONNECTION_PLACES`] are only for callers without a running query.
-const CALLER_PLACES: usize = 24;
+const CONNECTION_SLOTS: usize = 4;
+/// Total number of extra slots. Those beyond [`CONNECTION_SLOTS`] are only for callers without a running query.
+const CALLER_SLOTS: usize = 24;
 /// Maximum number of queued long queries.
 const WAITING_MAX: usize = 1_024;
 /// Time charged for starting a query, so that several free slots don't all go to one caller.
@@ -65,15 +65,15 @@ impl<T> LongQueue<T> {
         let has_none = |caller| started.iter().all(|id| id.caller != caller);
         let (caller, query) = match started.len().checked_sub(self.common) {
             None => self.waiting.pop(),
-            Some(0..CONNECTION_PLACES) => self
+            Some(0..CONNECTION_SLOTS) => self
                 .waiting
                 .pop_where(|caller| caller != CallerId::REPEATER || has_none(caller), |id| !started.contains(&id)),
-            Some(CONNECTION_PLACES..CALLER_PLACES) => self.waiting.pop_where(has_none, |_| true),
+            Some(CONNECTION_SLOTS..CALLER_SLOTS) => self.waiting.pop_where(has_none, |_| true),
             Some(_) => None,
         }?;
         self.started.push(caller);
-        let (started, places) = (self.started.len(), self.common_max + CALLER_PLACES);
-        assert!(started <= places, "{started} long queries have started in {places} places");
+        let (started, slots) = (self.started.len(), self.common_max + CALLER_SLOTS);
+        assert!(started <= slots, "{started} long queries have started in {slots} places");
         self.waiting.charge(caller, START_TIME);
         Some((caller, query))
     }

@@ -9,7 +9,7 @@ use std::{
 use proptest::prelude::*;
 use replicator_scheduler::{
     Amount, Backlog, BriefQueue, CallerId, Charge, Gate, HeldRequests, LiveGroup, LiveQueue, LongQueue, MachineTurns,
-    MethodId, Places, StepQueue, Ticket,
+    MethodId, Slots, StepQueue, Ticket,
 };
 use replicator_types::SessionId;
 
@@ -52,7 +52,7 @@ struct Log {
     now: Instant,
     backlog: Backlog,
     entries: VecDeque<(Charge, Work)>,
-    places: Places,
+    slots: Slots,
     refused: Vec<Work>,
 }
 
@@ -74,7 +74,7 @@ impl HeldRequests<Work> for Log {
     }
 
     fn refuse(&mut self, work: Work, _: Duration) {
-        self.places.release(Some(work.caller), 0);
+        self.slots.release(Some(work.caller), 0);
         self.refused.push(work);
     }
 }
@@ -103,9 +103,9 @@ struct Node {
 
 impl Node {
     fn new(now: Instant) -> Self {
-        let places = Places::new(Amount { count: 1_024, bytes: 0 });
+        let slots = Slots::new(Amount { count: 1_024, bytes: 0 });
         Self {
-            log: Log { now, backlog: Backlog::default(), entries: VecDeque::new(), places, refused: Vec::new() },
+            log: Log { now, backlog: Backlog::default(), entries: VecDeque::new(), slots, refused: Vec::new() },
             gate: Gate::default(),
             turns: MachineTurns::default(),
             brief: BriefQueue::default(),
@@ -123,8 +123,8 @@ impl Node {
     fn send(&mut self, work: Work, connections: u64) {
         let Work { number, kind, caller, .. } = work;
         match kind {
-            Kind::Request | Kind::Import if self.log.places.has_room(Some(caller), 0) => {
-                self.log.places.take(Some(caller), 0);
+            Kind::Request | Kind::Import if self.log.slots.has_capacity(Some(caller), 0) => {
+                self.log.slots.take(Some(caller), 0);
                 let session = if kind == Kind::Import && number > 0 { 1 + number % connections } else { number };
                 let (session, deadline) = (SessionId(u128::from(session).to_le_bytes()), self.log.now + 10_000 * MS);
                 self.gate.hold(Ticket { caller, session, method: work.method(), deadline }, work, &self.log.backlog);
@@ -176,7 +176,7 @@ impl Node {
             (self.log.now, self.times[0]) = (self.log.now + work.cost, self.times[0] + work.cost);
             self.log.backlog.release(charge);
             self.log.backlog.on_applied(charge, Some(work.cost));
-            self.log.places.release(Some(work.caller), 0);
+            self.log.slots.release(Some(work.caller), 0);
             self.answered.push(work);
         }
         self.log.backlog.on_results(self.log.now, self.times[0], self.times[1]);

@@ -65,13 +65,13 @@ pub trait Log: Send + Sync + 'static {
 
     /// Returns the disk space available to the log, unlimited by default. Cheap enough to call for each batch of
     /// entries.
-    fn room(&self) -> LogCapacity {
+    fn capacity(&self) -> LogCapacity {
         LogCapacity::default()
     }
 
-    /// True while a flush is blocked on a full disk ([`LogCapacity::stalled`]). Cheaper than [`Self::room`].
+    /// True while a flush is blocked on a full disk ([`LogCapacity::stalled`]). Cheaper than [`Self::capacity`].
     fn is_stalled(&self) -> bool {
-        self.room().stalled
+        self.capacity().stalled
     }
 
     /// Returns the current flush latency, or zero if the log doesn't measure it.

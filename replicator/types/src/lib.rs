@@ -13,7 +13,7 @@ mod user;
 
 pub use disk::{SLOW_FLUSH, STALLED_FLUSH};
 pub use identity::{ClusterId, Digest, DiskId, FetchId, HexError, Lineage, LoginHash, ModuleHash, Seed, SessionId};
-pub use link::crossing_time;
+pub use link::transmission_time;
 pub use planted::is_planted;
 pub use position::{Epoch, Incarnation, LogIndex, Position, Sequence};
 pub use user::{USER_BYTES_MAX, User, UserTooLong};

@@ -8,6 +8,6 @@ const LINK_BYTES_PER_SEC: u64 = 256 << 10;
 /// Returns the transmission time of `bytes` on the slowest supported link. Clients and nodes add it to their timeouts,
 /// because an earlier retry would only queue behind the first copy.
 #[must_use]
-pub const fn crossing_time(bytes: usize) -> Duration {
+pub const fn transmission_time(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64 * 1_000_000 / LINK_BYTES_PER_SEC)
 }

@@ -13,7 +13,7 @@ use replicator_client::{
     Client, ErrorReason,
     proto::{Consistency, QueryRequest, StatusResponse, replicator_service_client::ReplicatorServiceClient},
 };
-use replicator_cluster::PATIENCE;
+use replicator_cluster::DEFAULT_TIMEOUT;
 use replicator_types::FEATURE_LEVEL;
 use serde_json::Value;
 use tonic::transport::Channel;
@@ -97,7 +97,7 @@ impl Cluster {
 
     /// A new client of all nodes, with a long deadline and a short timeout for each attempt.
     pub fn client(&self) -> Result<Client> {
-        let client = self.builder().endpoints(self.endpoints()).deadline(PATIENCE);
+        let client = self.builder().endpoints(self.endpoints()).deadline(DEFAULT_TIMEOUT);
         Ok(client.attempt_timeout(Duration::from_millis(500)).build()?)
     }
 
@@ -112,7 +112,7 @@ impl Cluster {
         if stat.is_none_or(|stat| stat.contains(") T ")) {
             return self.processes.status(index).await;
         }
-        Ok(self.observer().with_deadline(PATIENCE).status(&self[index].client_address, false).await?)
+        Ok(self.observer().with_deadline(DEFAULT_TIMEOUT).status(&self[index].client_address, false).await?)
     }
 
     /// A gRPC client of one node.

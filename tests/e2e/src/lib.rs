@@ -36,7 +36,7 @@ pub use load::{Load, advance, settle};
 pub use old::OldHistory;
 pub use programs::{cache_dir, chat, find_program, module, python, replicator, source, wrong_replicator};
 pub use progress::{wait_until, wait_until_within, wait_while_advancing, wait_while_growing};
-pub use replicator_cluster::{NodeProcess, PATIENCE, Proxy, SmallDisk, free_ports};
+pub use replicator_cluster::{DEFAULT_TIMEOUT, NodeProcess, Proxy, SmallDisk, free_ports};
 pub use residents::Residents;
 pub use sandbox::without_userfaultfd;
 pub use scenario::{MODES, Scenario, scenario};

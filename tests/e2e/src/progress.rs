@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Result;
-use replicator_cluster::PATIENCE;
+use replicator_cluster::DEFAULT_TIMEOUT;
 
 thread_local! {
     /// When the test of this thread last made progress.
@@ -25,9 +25,10 @@ pub(crate) fn time_without_progress() -> Duration {
     LAST_PROGRESS.get().elapsed()
 }
 
-/// Waits for one step, such as an election: calls `probe` until it succeeds. After [`PATIENCE`], returns its last error.
+/// Waits for one step, such as an election: calls `probe` until it succeeds. After [`DEFAULT_TIMEOUT`], returns its
+/// last error.
 pub async fn wait_until<T>(what: &str, probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    wait_until_within(PATIENCE, what, probe).await
+    wait_until_within(DEFAULT_TIMEOUT, what, probe).await
 }
 
 /// [`wait_until`] with another time limit.
@@ -36,13 +37,13 @@ pub async fn wait_until_within<T>(limit: Duration, what: &str, probe: impl Async
 }
 
 /// Waits for work of many steps that writes to `folder`: calls `probe` until it succeeds. Returns its last error if the
-/// files in `folder` haven't grown for [`PATIENCE`].
+/// files in `folder` haven't grown for [`DEFAULT_TIMEOUT`].
 pub async fn wait_while_growing<T>(folder: &Path, what: &str, probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     wait_while_advancing(async || total_bytes(folder), what, probe).await
 }
 
 /// Waits for work of many steps: calls `probe` until it succeeds. Returns its last error if `progress` hasn't increased
-/// for [`PATIENCE`].
+/// for [`DEFAULT_TIMEOUT`].
 pub async fn wait_while_advancing<T>(
     progress: impl AsyncFn() -> u64,
     what: &str,

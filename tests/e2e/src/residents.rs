@@ -21,7 +21,7 @@ use replicator_cluster::load::{self, Application, Load};
 use tokio::task::JoinSet;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::{Cluster, PATIENCE, reason, within};
+use crate::{Cluster, DEFAULT_TIMEOUT, reason, within};
 
 /// Pause between two requests of one resident, so that the logs stay short.
 const PACE: Duration = Duration::from_millis(2);
@@ -30,7 +30,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How long a node may take to answer a read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a write is repeated.
-const WRITE_DEADLINE: Duration = PATIENCE.saturating_mul(4);
+const WRITE_DEADLINE: Duration = DEFAULT_TIMEOUT.saturating_mul(4);
 
 /// Counts the starts of residents, so that each start uses new counters.
 static STARTS: AtomicU64 = AtomicU64::new(0);
@@ -135,7 +135,7 @@ impl Residents {
             });
             match behind {
                 None => return Ok(()),
-                Some(((_, resident), _)) if began.elapsed() > PATIENCE => {
+                Some(((_, resident), _)) if began.elapsed() > DEFAULT_TIMEOUT => {
                     let refusal = resident.last_refusal.lock().unwrap_or_else(PoisonError::into_inner);
                     bail!("no progress: {}, whose node last said {refusal:?}", resident.name)
                 }
@@ -173,7 +173,7 @@ impl Residents {
     }
 
     /// How many calls were refused because the primary's disk was full, at all replicas.
-    pub fn refused_for_room(&self) -> u64 {
+    pub fn refused_for_full_disk(&self) -> u64 {
         self.residents.iter().map(|resident| resident.disk_full.load(Ordering::Acquire)).sum()
     }
 

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{
-    Browser, Cluster, PATIENCE, Scenario, Tab, module, read_http_request, replicator, run, scenario, source,
+    Browser, Cluster, DEFAULT_TIMEOUT, Scenario, Tab, module, read_http_request, replicator, run, scenario, source,
 };
 use serde_json::{Value, json};
 use tokio::{io::AsyncWriteExt as _, net::TcpListener, time::timeout};
@@ -148,7 +148,7 @@ async fn manage_an_account(s: &Scenario, module: &Path) -> Result<()> {
     browser.shows(&home, "message.textContent", json!("Reminders go to bob@example.org.")).await?;
     browser.shows(&phone, "login.hidden", json!(false)).await?;
     send_login(&mut browser, &phone, "forgot", "bob", "").await?;
-    let mail = timeout(PATIENCE, receive_mail(&mail_server)).await.context("no e-mail")??;
+    let mail = timeout(DEFAULT_TIMEOUT, receive_mail(&mail_server)).await.context("no e-mail")??;
     let code = mail.rsplit(' ').next().context("no code")?.to_lowercase();
     browser.evaluate(&phone, &format!("login.elements.code.value = '{code}'")).await?;
     send_login(&mut browser, &phone, "setPassword", "bob", "battery staple").await?;

@@ -17,8 +17,8 @@ use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
 use replicator_client::proto::{EraseRequest, RollbackModuleRequest, UpgradeEngineRequest};
 use replicator_tests::{
-    Cluster, Load, PATIENCE, Scenario, module, python, replicator, run, run_command, scenario, source, wait_until,
-    wait_until_within,
+    Cluster, DEFAULT_TIMEOUT, Load, Scenario, module, python, replicator, run, run_command, scenario, source,
+    wait_until, wait_until_within,
 };
 use serde_json::Value;
 
@@ -33,7 +33,7 @@ async fn age(cluster: &Cluster) -> Result<Duration> {
 /// Waits until the first node says that all writes so far are in the store.
 pub(crate) async fn wait_backed_up(cluster: &Cluster) -> Result<()> {
     let began = Instant::now();
-    wait_until_within(3 * PATIENCE, "the backup is complete", async || {
+    wait_until_within(3 * DEFAULT_TIMEOUT, "the backup is complete", async || {
         let (waited, age) = (began.elapsed(), age(cluster).await?);
         // The node takes the report for as much newer as it was under way.
         ensure!(age + Duration::from_millis(300) < waited, "it is {age:?} old");
@@ -477,7 +477,7 @@ fn s3_with_more_objects_than_one_listing_is_restored_and_pruned() {
         {
             let mut follow = store.command(&["backup", "follow", location, "--endpoints", &endpoint]);
             follow.env("AWS_SECRET_ACCESS_KEY", password);
-            run_command(follow, PATIENCE).await?.exits(1)?.complains_of(&[why])?;
+            run_command(follow, DEFAULT_TIMEOUT).await?.exits(1)?.complains_of(&[why])?;
         }
         let mut follow = store.follow(&cluster, &[])?;
         store.wait_for_note("the backup begins").await?;

@@ -12,8 +12,8 @@ use replicator_client::{
     proto::{Chain, Consistency, NodeState, QueryRequest},
 };
 use replicator_tests::{
-    Cluster, Load, PATIENCE, Proxy, Requests as _, advance, module, reason, replicator, request, run, scenario, settle,
-    until_reached, wait_until, within,
+    Cluster, DEFAULT_TIMEOUT, Load, Proxy, Requests as _, advance, module, reason, replicator, request, run, scenario,
+    settle, until_reached, wait_until, within,
 };
 use tonic::Code;
 
@@ -452,7 +452,7 @@ fn member_behind_slow_link_stays_while_a_large_entry_arrives() {
         link.slow_down();
         let mut node = cluster.node(0).await?.max_decoding_message_size(16 << 20).max_encoding_message_size(16 << 20);
         let (session, mut reader, began) = (node.session(0).await?, node.clone(), Instant::now());
-        let write = node.execute(within(PATIENCE, request(&session, 1, vec![b'x'; 8_000_000])));
+        let write = node.execute(within(DEFAULT_TIMEOUT, request(&session, 1, vec![b'x'; 8_000_000])));
         let read = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             reader.query(within(Duration::from_secs(2), query("anything"))).await.map(|_| began.elapsed())

@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf, process::Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, CommandOutput, PATIENCE, Scenario, chat, module, run, scenario, wait_until};
+use replicator_tests::{Cluster, CommandOutput, DEFAULT_TIMEOUT, Scenario, chat, module, run, scenario, wait_until};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
@@ -195,14 +195,16 @@ impl Talk {
             }
             anyhow::bail!("the talk ended")
         };
-        let came = timeout(PATIENCE, waiting).await.context("it did not come").flatten();
+        let came = timeout(DEFAULT_TIMEOUT, waiting).await.context("it did not come").flatten();
         came.with_context(|| format!("{kind} after {:?}", self.heard))
     }
 
     /// Closes the input. Returns the texts of all messages and of all acknowledgements.
     async fn end(mut self) -> Result<(Vec<String>, Vec<String>)> {
         self.input = None;
-        while let Some(line) = timeout(PATIENCE, self.output.next_line()).await.context("the talk does not end")?? {
+        while let Some(line) =
+            timeout(DEFAULT_TIMEOUT, self.output.next_line()).await.context("the talk does not end")??
+        {
             self.heard.push(serde_json::from_str(&line)?);
         }
         let status = self.child.wait().await?;

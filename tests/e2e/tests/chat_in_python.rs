@@ -8,7 +8,9 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{PATIENCE, Scenario, chat, command_with, module, python, run, run_command, scenario, source};
+use replicator_tests::{
+    DEFAULT_TIMEOUT, Scenario, chat, command_with, module, python, run, run_command, scenario, source,
+};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
     process::Command,
@@ -74,12 +76,14 @@ impl Example {
         let mut child = self.command(typed_name, typed_password)?.stdout(Stdio::piped()).spawn()?;
         let mut stdout = BufReader::new(child.stdout.take().context("no standard output")?);
         let mut printed = String::new();
-        timeout(PATIENCE, stdout.read_line(&mut printed)).await.context("the example sends nothing")??;
+        timeout(DEFAULT_TIMEOUT, stdout.read_line(&mut printed)).await.context("the example sends nothing")??;
         let read = self.chat(&["read"]).await?;
         ensure!(read.contains(name) && read.contains("Hello from Python"), "after {printed:?}, bob reads {read:?}");
 
         self.chat(&["send", name, "Hello, Alice"]).await?;
-        timeout(PATIENCE, stdout.read_to_string(&mut printed)).await.context("the example gets no message")??;
+        timeout(DEFAULT_TIMEOUT, stdout.read_to_string(&mut printed))
+            .await
+            .context("the example gets no message")??;
         ensure!(printed == self.block("text\nsent to")?, "the example prints {printed:?}");
         ensure!(child.wait().await?.success(), "the example has failed");
         Ok(())
@@ -102,7 +106,7 @@ fn python_example_logs_in_sends_and_gets_a_message() {
         example.talks_to_bob("Zo\u{eb}", "\u{ff3a}oe\u{308}", "u\u{308}ber\u{a0}\u{ff21}\u{3000}secret").await?;
 
         // Full-width letters are replaced only in names, so this password is another one.
-        let refused = run_command(example.command("alice", "\u{fc}ber A secret")?, PATIENCE).await?;
+        let refused = run_command(example.command("alice", "\u{fc}ber A secret")?, DEFAULT_TIMEOUT).await?;
         refused.exits(1)?.complains_of(&["WRONG_PASSWORD"])?;
         Ok(())
     });

@@ -1,7 +1,7 @@
 //! The chat's web page, as two people use it in a browser.
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Browser, PATIENCE, Tab, Way, chat, module, run, scenario};
+use replicator_tests::{Browser, DEFAULT_TIMEOUT, Tab, Way, chat, module, run, scenario};
 use serde_json::json;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -126,7 +126,8 @@ fn two_people_talk_in_browsers_while_a_node_dies() {
         browser.evaluate(&bob, to_carol).await?;
         browser.shows(&bob, "document.querySelector('.title h2')?.innerText", json!("carol")).await?;
         say(&mut browser, &bob, "A message that nobody reads").await?;
-        let (head, body) = timeout(PATIENCE, take_notification(&push_service)).await.context("no notification")??;
+        let (head, body) =
+            timeout(DEFAULT_TIMEOUT, take_notification(&push_service)).await.context("no notification")??;
         ensure!(head.starts_with("POST /carol ") && head.contains("authorization: vapid t="), "{head}");
         let told = browser.evaluate(&carol, &format!("decrypt({})", json!(body))).await?;
         let told = told.as_str().context("no text")?;

@@ -15,7 +15,9 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use replicator_tests::{Address, Cluster, PATIENCE, Scenario, Way, module, number, run, run_command, scenario, source};
+use replicator_tests::{
+    Address, Cluster, DEFAULT_TIMEOUT, Scenario, Way, module, number, run, run_command, scenario, source,
+};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
     process::Child,
@@ -50,7 +52,7 @@ impl Watcher {
         let mut lines = BufReader::new(self.program.stdout.take().context("no output")?).lines();
         let mut free = 1_001;
         while free > 800 {
-            let line = tokio::time::timeout(PATIENCE, lines.next_line()).await;
+            let line = tokio::time::timeout(DEFAULT_TIMEOUT, lines.next_line()).await;
             let Some(line) = line.with_context(|| format!("{way}: nothing comes after {free}"))?? else {
                 let mut told = String::new();
                 self.program.stderr.take().context("no errors")?.read_to_string(&mut told).await?;

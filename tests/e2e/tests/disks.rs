@@ -100,7 +100,7 @@ async fn write_on(cluster: &Cluster, residents: &mut Residents, full: Full, vict
     let others = without(cluster, victim);
     if full != Full::Backup {
         wait_until("writes are refused for want of room", async || {
-            let now = residents.refused_for_room();
+            let now = residents.refused_for_full_disk();
             ensure!(now > 10, "{now} were refused; the primary: {:?}", capacity_status(cluster, victim).await);
             Ok(())
         })
@@ -229,7 +229,7 @@ fn full_disk_refuses_writes_but_not_reads_and_recovers_by_itself() {
                 println!(
                     "{}: {meanwhile} acknowledged and {} refused meanwhile, all go on {:.1} s after there is room",
                     what(),
-                    residents.refused_for_room(),
+                    residents.refused_for_full_disk(),
                     freed.elapsed().as_secs_f64()
                 );
                 let done = wait_recovered(&cluster, residents).await.with_context(what);

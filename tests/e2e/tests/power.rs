@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use replicator_client::Consistency;
 use replicator_tests::{
-    Blackout, Cluster, Load, Mode, PATIENCE, PowerLoss, Scenario, advance, module, number, scenario, settle,
+    Blackout, Cluster, DEFAULT_TIMEOUT, Load, Mode, PowerLoss, Scenario, advance, module, number, scenario, settle,
     wait_until, wait_until_within, wait_while_advancing,
 };
 
@@ -25,7 +25,7 @@ const IMAGES: &str = "[images]\nlog_bytes = 65536\n";
 /// How many requests of each load are acknowledged between two power losses.
 const ADVANCE: u64 = 20;
 /// The longest backoff before a chain readmits a replica that it has excluded, for example as too slow
-/// (`ChainTiming::patience_max_ticks`).
+/// (`ChainTiming::backoff_max_ticks`).
 const REJOIN_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 async fn cluster(s: &Scenario, mode: Mode) -> Result<Cluster> {
@@ -90,7 +90,7 @@ async fn read_at_any_replica(cluster: &Cluster, name: &str) -> Result<u64> {
 async fn read_after_rejoin(cluster: &Cluster, replica: usize, name: &str) -> Result<u64> {
     let read = async || cluster.counter_at(replica, name).await;
     let is_chain = cluster.iter().any(|node| node.witness);
-    let limit = if is_chain { REJOIN_BACKOFF_MAX + PATIENCE } else { PATIENCE };
+    let limit = if is_chain { REJOIN_BACKOFF_MAX + DEFAULT_TIMEOUT } else { DEFAULT_TIMEOUT };
     let found = wait_until_within(limit, "the replica serves again", read).await;
     found.context("TIMEOUT, and other replicas have all acknowledged requests")
 }

@@ -9,7 +9,7 @@ use std::{fs, time::Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{
-    Cluster, NodeProcess, PATIENCE, Proxy, Requests as _, module, number, replicator, request, run, scenario,
+    Cluster, DEFAULT_TIMEOUT, NodeProcess, Proxy, Requests as _, module, number, replicator, request, run, scenario,
     wait_until_within,
 };
 
@@ -60,7 +60,7 @@ async fn images(node: &NodeProcess) -> Result<Vec<u64>> {
 /// broke, and how often the node was killed.
 async fn take(cluster: &mut Cluster, proxies: &[Proxy], limits: &[u64]) -> Result<(u64, u64)> {
     let count = |of: fn(&Proxy) -> u64| proxies.iter().map(of).sum::<u64>();
-    let (cuts, carried) = (count(Proxy::cuts), count(Proxy::carried));
+    let (cuts, carried) = (count(Proxy::cuts), count(Proxy::bytes_forwarded));
     for (at, limit) in limits.iter().enumerate() {
         proxies[at % proxies.len()].cut_after([*limit]);
     }
@@ -70,7 +70,7 @@ async fn take(cluster: &mut Cluster, proxies: &[Proxy], limits: &[u64]) -> Resul
     }
     cluster[2].start(&[])?;
     let (mut looks, mut kills) = (0, 0);
-    let whole = wait_until_within(8 * PATIENCE, "it goes on from the whole state", async || {
+    let whole = wait_until_within(8 * DEFAULT_TIMEOUT, "it goes on from the whole state", async || {
         looks += 1;
         let status = cluster.status(2).await;
         let restart = status.ok().and_then(|status| status.restart);
@@ -93,7 +93,7 @@ async fn take(cluster: &mut Cluster, proxies: &[Proxy], limits: &[u64]) -> Resul
     .await;
     let (received, total) = whole?;
     ensure!(received == [total] && total > 100_000_000, "{received:?} of {total} bytes");
-    let (cuts, carried) = (count(Proxy::cuts) - cuts, count(Proxy::carried) - carried);
+    let (cuts, carried) = (count(Proxy::cuts) - cuts, count(Proxy::bytes_forwarded) - carried);
     // Killing the receiver breaks connections too.
     let most = total + (cuts + kills + 2) * IN_VAIN_BYTES_MAX;
     ensure!(carried <= most, "{carried} bytes came for {total} with {cuts} cuts and {kills} kills");

@@ -11,7 +11,7 @@ use replicator_proto::replicator::v1::{
     self as pb, admin_service_client::AdminServiceClient, replicator_service_client::ReplicatorServiceClient,
 };
 use replicator_tests::{
-    Browser, Cluster, Habits, PATIENCE, Provider, Scenario, Way, module, scenario, until_reached, wait_until,
+    Browser, Cluster, DEFAULT_TIMEOUT, Habits, Provider, Scenario, Way, module, scenario, until_reached, wait_until,
 };
 use replicator_tls::Tls;
 use serde_json::{Value, json};
@@ -215,7 +215,7 @@ fn each_browser_and_each_login_is_a_user() {
         events.write_all(format!("GET /v1/events/{topic} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await?;
         events.read_exact(&mut [0; "HTTP/1.1 200".len()]).await?;
         cluster.replicator(&["logout", name]).await?.exits(0)?;
-        let ended = tokio::time::timeout(PATIENCE, events.read_to_end(&mut Vec::new())).await;
+        let ended = tokio::time::timeout(DEFAULT_TIMEOUT, events.read_to_end(&mut Vec::new())).await;
         ended.context("the stream of events goes on after the log-out")??;
         wait_until("the operator has ended the other login", async || is_stranger(&eve).await).await?;
 

@@ -184,7 +184,7 @@ impl Log for SimulatedLog {
         LogEnds { purged: state.written.purged, last: state.written.last(), durable: state.durable }
     }
 
-    fn room(&self) -> LogCapacity {
+    fn capacity(&self) -> LogCapacity {
         let is_full = self.0.speed.is_full();
         LogCapacity { open: !is_full, stalled: is_full, ..LogCapacity::default() }
     }

@@ -316,7 +316,7 @@ impl Coordinator {
 
     /// Detects that entries are pending but none commit. If all members have received the first uncommitted entry, a
     /// live member's disk hangs, and `stall_ticks` applies. Otherwise a large entry may be crossing a slow link, so the
-    /// timeout is `patience_max_ticks` without any transfer.
+    /// timeout is `backoff_max_ticks` without any transfer.
     fn find_stall(&self, configuration: &Configuration) -> Option<Reason> {
         let primary = *configuration.chain.first().filter(|_| configuration.chain.len() > 1)?;
         let last_progress = self.active_member_beat(primary).filter(|_| self.is_alive(primary.disk))?.last_progress;
@@ -325,7 +325,7 @@ impl Coordinator {
         let is_stalled = if hangs {
             self.now - last_progress >= stall_ticks
         } else {
-            self.now - last_progress.max(self.detector.last_transfer) >= self.timing.patience_max_ticks
+            self.now - last_progress.max(self.detector.last_transfer) >= self.timing.backoff_max_ticks
         };
         is_stalled.then_some(Reason::Stalled(primary.disk))
     }

@@ -43,7 +43,7 @@ impl BadLinks {
     pub(super) fn report_bad_link(&mut self, from: DiskId, to: DiskId, now: u64, timing: &ChainTiming) {
         let until = now + timing.cold_ticks;
         let probes_count_from = now + timing.ticks(PROBE_LAG).min(timing.cold_ticks);
-        let new = BadLink { until, kept_until: now, next_try: now, wait: timing.patience_min_ticks, probes_count_from };
+        let new = BadLink { until, kept_until: now, next_try: now, wait: timing.backoff_min_ticks, probes_count_from };
         let bad = self.pairs.entry(pair(from, to)).or_insert(new);
         bad.until = bad.until.max(until);
     }
@@ -67,7 +67,7 @@ impl BadLinks {
     /// Only neighbours report their link, so the chain could otherwise alternate between two stuck orders. Repeated
     /// attempts extend nothing, or an unavoidable bad link would keep recovered links marked forever.
     pub(super) fn keep_for_first_attempt(&mut self, a: DiskId, b: DiskId, until: u64, timing: &ChainTiming) {
-        if self.pairs.get(&pair(a, b)).is_some_and(|bad| bad.wait == timing.patience_min_ticks) {
+        if self.pairs.get(&pair(a, b)).is_some_and(|bad| bad.wait == timing.backoff_min_ticks) {
             for bad in self.pairs.values_mut() {
                 bad.kept_until = bad.kept_until.max(until);
             }
@@ -78,7 +78,7 @@ impl BadLinks {
     pub(super) fn record_attempt(&mut self, a: DiskId, b: DiskId, now: u64, timing: &ChainTiming) {
         if let Some(bad) = self.pairs.get_mut(&pair(a, b)) {
             bad.next_try = now + bad.wait;
-            bad.wait = (2 * bad.wait).min(timing.patience_max_ticks);
+            bad.wait = (2 * bad.wait).min(timing.backoff_max_ticks);
         }
     }
 

@@ -38,7 +38,7 @@ impl Rejoins {
     /// replicas, the delay applies only after a stall or failed join.
     pub(super) fn may_join(&self, member: MemberId, is_urgent: bool, now: u64, timing: &ChainTiming) -> bool {
         let waited = |rejoin: &Rejoin| {
-            let wait = if rejoin.member == member { rejoin.wait } else { timing.patience_min_ticks };
+            let wait = if rejoin.member == member { rejoin.wait } else { timing.backoff_min_ticks };
             is_urgent && !rejoin.failed || rejoin.since + wait <= now
         };
         !self.removed.contains_key(&member.disk) && self.disks.get(&member.disk).is_none_or(waited)
@@ -57,9 +57,9 @@ impl Rejoins {
     pub(super) fn record_exclusion(&mut self, member: MemberId, failed: bool, now: u64, timing: &ChainTiming) {
         let counts = |before: &&Rejoin| before.member == member && (before.failed || !failed);
         let wait = match self.disks.get(&member.disk).filter(counts) {
-            None => timing.patience_min_ticks,
+            None => timing.backoff_min_ticks,
             Some(before) if before.since + before.wait > now => before.wait,
-            Some(before) => (2 * before.wait).min(timing.patience_max_ticks),
+            Some(before) => (2 * before.wait).min(timing.backoff_max_ticks),
         };
         self.disks.insert(member.disk, Rejoin { member, since: now, wait, joined: None, failed });
     }
@@ -68,7 +68,7 @@ impl Rejoins {
     /// and must not rejoin meanwhile.
     pub(super) fn record_stop(&mut self, disk: DiskId, timing: &ChainTiming) {
         if let Some(rejoin) = self.disks.get_mut(&disk) {
-            rejoin.wait = timing.patience_max_ticks;
+            rejoin.wait = timing.backoff_max_ticks;
         }
     }
 
@@ -94,9 +94,9 @@ impl Rejoins {
         }
     }
 
-    /// Resets the backoff of replicas that have been back in the chain for `patience_max_ticks`.
+    /// Resets the backoff of replicas that have been back in the chain for `backoff_max_ticks`.
     pub(super) fn remove_expired(&mut self, now: u64, timing: &ChainTiming) {
-        self.disks.retain(|_, rejoin| rejoin.joined.is_none_or(|joined| now - joined < timing.patience_max_ticks));
+        self.disks.retain(|_, rejoin| rejoin.joined.is_none_or(|joined| now - joined < timing.backoff_max_ticks));
     }
 
     /// Counts a tick, and cancels removals that haven't been requested again for `ticks_max`. The configuration group

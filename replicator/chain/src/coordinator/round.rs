@@ -220,7 +220,7 @@ impl Coordinator {
     fn conclude_learner_sealing(&mut self) {
         let urgent = self.find_reason().filter(|reason| !matches!(reason, Reason::Learner(_)));
         let (joiners, is_short) = (self.joiners(), self.configuration().is_some_and(|now| self.is_short(now)));
-        let ChainTiming { answer_ticks, patience_max_ticks, .. } = self.timing;
+        let ChainTiming { answer_ticks, backoff_max_ticks, .. } = self.timing;
         let cold_ticks = self.cold_ticks();
         let farthest = joiners.iter().map(|disk| self.distance_ticks(*disk)).max().unwrap_or_default();
         let Stage::Sealing(round) = &mut self.stage else { return };
@@ -231,7 +231,7 @@ impl Coordinator {
         };
         let (promised, waited) = (joiners.iter().filter(has_promised).count(), self.now - round.granted);
         let timeout = match promised {
-            0 if is_short => patience_max_ticks,
+            0 if is_short => backoff_max_ticks,
             0 => 3 * cold_ticks, // A promise takes three flushes, and may wait for three others.
             promised if promised < joiners.len() => answer_ticks + farthest,
             _ => 0,
@@ -417,10 +417,10 @@ impl Coordinator {
     /// `idle_timeout` since its log last changed. Arriving entries restart both, except `bound` for a learner that the
     /// chain can do without (safety rule 10).
     fn is_waited_for(&self, round: &Round, disk: DiskId, copies: usize) -> bool {
-        let ChainTiming { answer_ticks, alone_ticks, cold_ticks, patience_max_ticks, .. } = self.timing;
+        let ChainTiming { answer_ticks, alone_ticks, cold_ticks, backoff_max_ticks, .. } = self.timing;
         let is_spare = copies >= self.copies_min() && round.learners.contains(&disk);
         let bound = match copies {
-            copies if copies < self.record.least_chain as usize => patience_max_ticks,
+            copies if copies < self.record.least_chain as usize => backoff_max_ticks,
             _ if is_spare => alone_ticks.max(SLOWDOWN_MAX * self.first_response_ticks(round)),
             _ => cold_ticks,
         };

@@ -68,7 +68,7 @@ impl SlowDisks {
                     fast_since: None,
                     has_lasted: false,
                     next_try: now,
-                    wait: timing.patience_min_ticks,
+                    wait: timing.backoff_min_ticks,
                 });
             }
             let Some(known) = self.disks.get_mut(disk) else { continue };
@@ -105,7 +105,7 @@ impl SlowDisks {
     pub(super) fn record_attempt(&mut self, disk: DiskId, now: u64, timing: &ChainTiming) {
         if let Some(known) = self.disks.get_mut(&disk) {
             known.next_try = now + known.wait;
-            known.wait = (2 * known.wait).min(timing.patience_max_ticks);
+            known.wait = (2 * known.wait).min(timing.backoff_max_ticks);
         }
     }
 }

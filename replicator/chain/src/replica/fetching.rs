@@ -84,7 +84,7 @@ impl Fetching {
         let timeout = self.timeout_ticks.max(base_timeout_ticks);
         let again = self.request.is_some() && self.waited_ticks >= timeout;
         if again {
-            self.timeout_ticks = (2 * timeout).min(timing.patience_max_ticks);
+            self.timeout_ticks = (2 * timeout).min(timing.backoff_max_ticks);
             self.source_index += 1;
         }
         again
@@ -315,13 +315,13 @@ impl Replica {
 
     pub(super) fn on_image_loaded(&mut self, position: Option<Position>, log: &dyn LogView) {
         let image = position.filter(|position| self.may_enter(*position));
-        let ChainTiming { patience_min_ticks, patience_max_ticks, .. } = self.timing;
+        let ChainTiming { backoff_min_ticks, backoff_max_ticks, .. } = self.timing;
         let fetching = &mut self.fetching;
         fetching.awaits_image = false;
         let Some(image) = image else {
             // Try the next source at the next tick, and back off before requesting another image.
             fetching.source_index += 1;
-            fetching.image_wait_ticks = (2 * fetching.image_wait_ticks).clamp(patience_min_ticks, patience_max_ticks);
+            fetching.image_wait_ticks = (2 * fetching.image_wait_ticks).clamp(backoff_min_ticks, backoff_max_ticks);
             fetching.image_pause_ticks = fetching.image_wait_ticks;
             return;
         };

@@ -165,7 +165,7 @@ impl Successor {
         }
         if self.gap_pause_ticks == 0 && !self.in_flight.is_empty() {
             self.gap_pause_ticks = self.gap_backoff_ticks.max(2 * round_trip_ticks);
-            self.gap_backoff_ticks = (2 * self.gap_pause_ticks + 1).min(timing.patience_max_ticks);
+            self.gap_backoff_ticks = (2 * self.gap_pause_ticks + 1).min(timing.backoff_max_ticks);
             self.rewind();
         }
     }

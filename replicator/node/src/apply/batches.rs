@@ -59,7 +59,7 @@ impl ApplyLoop {
     /// Dequeues and evaluates one batch. An item for a long query ends the batch, and is served after it.
     pub(super) fn answer_batch(&mut self) -> Result<(), Halt> {
         let (mut groups, mut count, mut for_long) = (Vec::new(), 0, None);
-        while for_long.is_none() && self.planner.has_room(count) {
+        while for_long.is_none() && self.planner.has_capacity(count) {
             match self.queries.pop() {
                 Some((_, QueryWork::Answer(group))) if group.reply.is_closed() => {}
                 Some((_, QueryWork::Answer(group))) => {

@@ -15,11 +15,11 @@ use std::{
 };
 
 use replicator_machine::{Outcome, RequestRefusal};
-use replicator_scheduler::{Amount, Backlog, Places};
+use replicator_scheduler::{Amount, Backlog, Slots};
 use replicator_types::{Digest, DiskId, Epoch, Position, Seed, SessionId, is_planted};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use self::admissions::{AbandonedEntry, Admission, Place};
+use self::admissions::{AbandonedEntry, Admission, Slot};
 pub(crate) use self::admissions::{Added, Admissions, EntryKind};
 use super::{
     latency::{ExecutionTimes, RequestMetrics},
@@ -64,7 +64,7 @@ impl ReplyTo {
 
 struct EntryWaiter {
     reply: ReplyTo,
-    place: Place,
+    slot: Slot,
     admission: Admission,
     /// Number of copies of the entry sent to any primary, minus those known to be rejected. While this is nonzero, the
     /// entry may execute even if no outcome arrives (safety rule 14).
@@ -140,8 +140,8 @@ impl Hasher for SeedHasher {
 #[derive(Default)]
 struct Waitlist {
     entries: BySeed<EntryWaiter>,
-    request_places: Places,
-    session_places: Places,
+    request_slots: Slots,
+    session_slots: Slots,
     answers: RequestMetrics,
     backlog: Backlog,
     /// Number of `entries` that admission control holds back.
@@ -157,7 +157,7 @@ struct Waitlist {
 impl Waitlist {
     fn remove(&mut self, seed: Seed) -> Option<EntryWaiter> {
         let waiter = self.entries.remove(&seed)?;
-        self.release_place(waiter.place);
+        self.release_slot(waiter.slot);
         self.release(waiter.admission);
         let (held, waiting) = (self.held, self.entries.len());
         assert!(held <= waiting, "{held} requests are held, but only {waiting} entries wait");
@@ -177,9 +177,8 @@ pub(crate) struct Waiters {
 
 impl Waiters {
     pub(crate) fn new(entries_max: usize, bytes_max: usize) -> Self {
-        let places = || Places::new(Amount { count: entries_max, bytes: bytes_max });
-        let waiting =
-            Mutex::new(Waitlist { request_places: places(), session_places: places(), ..Waitlist::default() });
+        let slots = || Slots::new(Amount { count: entries_max, bytes: bytes_max });
+        let waiting = Mutex::new(Waitlist { request_slots: slots(), session_slots: slots(), ..Waitlist::default() });
         Self { waiting, room: Notify::new(), has_orphans: Notify::new(), replies_full: Notify::new() }
     }
 
@@ -206,7 +205,7 @@ impl Waiters {
         waiting.advance(arrived_at);
         let mut added = Added { count: 0, admitted: 0 };
         for (seed, bytes, kind, reply) in entries {
-            let Some(place) = waiting.take_place(kind, bytes) else { break };
+            let Some(slot) = waiting.take_slot(kind, bytes) else { break };
             let admission = waiting.admit_or_hold(kind, arrived_at);
             if !matches!(admission, Admission::Held(_)) {
                 assert_eq!(added.admitted, added.count, "the entry {seed} is admitted behind a held one");
@@ -214,7 +213,7 @@ impl Waiters {
             }
             let waiter = EntryWaiter {
                 reply,
-                place,
+                slot,
                 admission,
                 proposed: 0,
                 primary: None,
@@ -393,7 +392,7 @@ impl Waiters {
             let mut waiting = self.lock();
             let entries = std::mem::take(&mut waiting.entries);
             for waiter in entries.values() {
-                waiting.release_place(waiter.place);
+                waiting.release_slot(waiter.slot);
                 waiting.release(waiter.admission);
             }
             assert_eq!(waiting.held, 0, "requests are held without a waiter");

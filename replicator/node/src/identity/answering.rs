@@ -96,7 +96,7 @@ impl NodeIdentity {
             // If this node's log is shorter than the peer's, it may lack the entry that added the peer. So it can't
             // conclude that the peer was replaced.
             replaced: hello.cluster.is_some() && same_name && !member && last_log_index >= hello.last_log_index,
-            disk_full: !self.logs.application.room().open,
+            disk_full: !self.logs.application.capacity().open,
         })
     }
 

@@ -1,5 +1,5 @@
-//! The module cache: this node's stored wasm modules. Validates and compiles them, and fetches missing modules from peers
-//! ([`fetching`]).
+//! The module cache: this node's stored wasm modules. Validates and compiles them, and fetches missing modules from
+//! peers ([`fetching`]).
 //!
 //! A module's validity depends only on its bytes and this binary, so the result is cached for the life of the process.
 //! Stored modules are validated one at a time, on a low-priority thread.

@@ -10,7 +10,7 @@ use std::{
 use futures::{StreamExt, stream::FuturesUnordered};
 use replicator_machine::Push;
 use replicator_replication::Member;
-use replicator_types::{DiskId, crossing_time};
+use replicator_types::{DiskId, transmission_time};
 use tokio::sync::mpsc;
 
 use super::Requests;
@@ -81,7 +81,7 @@ pub(crate) async fn forward_pushes(replica: Replica, addresses: Addresses, mut p
 
 async fn send_pushes(running: Arc<RunningReplica>, addresses: Addresses, member: Member, pushes: Vec<Push>) -> DiskId {
     if let Ok(channel) = addresses.member(&member) {
-        let bound = RPC_TIMEOUT + crossing_time(pushes.iter().map(|push| push.payload.len()).sum());
+        let bound = RPC_TIMEOUT + transmission_time(pushes.iter().map(|push| push.payload.len()).sum());
         let pushes = pushes.into_iter().map(|push| (push.to, push.payload)).collect();
         if let Err(error) = channel.deliver_pushes(running.envelope_to(member.disk), pushes, bound).await {
             tracing::debug!(%error, peer = member.node, "ephemeral pushes were lost");

@@ -85,7 +85,7 @@ async fn await_outcome(outcome: BoxFuture<'static, ProposalOutcome>) -> Result<F
         // The follower learns the outcome by applying the entries, and retries if they never arrive.
         Ok(ProposalOutcome::Applied) | Err(_) => Ok(ForwardResult::Taken),
         Ok(ProposalOutcome::Refused) => Ok(ForwardResult::NotPrimary),
-        Ok(ProposalOutcome::NoRoom) => Ok(ForwardResult::NoRoom),
+        Ok(ProposalOutcome::DiskFull) => Ok(ForwardResult::DiskFull),
         Ok(ProposalOutcome::Unknown) => {
             Err(EnvelopeError::NotReady("the primary has changed; propose them again".into()))
         }

@@ -118,7 +118,7 @@ impl SendState {
 
     /// Sets `retry_at = now + retry_timeout + write latency + transmission time of the sent entries`.
     fn reset_retry_timer(&mut self, now: Instant, delays: Delays) {
-        self.retry_at = now + self.retry_timeout + delays.write + self.pending.crossing_time();
+        self.retry_at = now + self.retry_timeout + delays.write + self.pending.transmission_time();
     }
 
     /// Drops the in-flight batches, cancelling their RPCs, and marks all pending entries as unsent.
@@ -169,7 +169,7 @@ impl Proposer {
                 }
                 () = pacer.wait_for_release() => {}
                 // Entries were applied, so the gate may admit held requests.
-                () = self.waiters.wait_for_room() => {}
+                () = self.waiters.wait_for_capacity() => {}
                 () = async { tokio::time::sleep(GATE_POLL_INTERVAL).await }, if !gate.is_empty() => {}
                 () = self.proposals.wait_for_entries(entries_needed.max(1)), if has_capacity => {}
                 // A batch is ready and waits only for the backoff.
@@ -232,7 +232,7 @@ impl Proposer {
         match outcome {
             ProposalOutcome::Applied => state.pending.mark_accepted(end, logged_by),
             ProposalOutcome::Refused => self.waiters.unmark_proposed(seeds.into_iter()),
-            ProposalOutcome::NoRoom => self.waiters.refuse(seeds.into_iter(), &self.disk_full_error()),
+            ProposalOutcome::DiskFull => self.waiters.refuse(seeds.into_iter(), &self.disk_full_error()),
             ProposalOutcome::Unknown => state.requeue_all(&self.waiters),
         }
         if state.pending.is_oldest_batch(start) {
@@ -303,7 +303,7 @@ impl Proposer {
             order.follows = batch_order.is_some();
             let envelope = self.running.envelope_to(primary.disk);
             let factor = TRANSMISSION_FACTOR * u32::try_from(view.members.len()).unwrap_or(1);
-            let timeout = RETRY_TIMEOUT_MAX + self.running.delays().write + factor * pending.crossing_time();
+            let timeout = RETRY_TIMEOUT_MAX + self.running.delays().write + factor * pending.transmission_time();
             forward_to_primary(self.addresses.clone(), primary.clone(), envelope, batch_order, batch, timeout).boxed()
         };
         let end = pending.next_offset();
@@ -324,8 +324,8 @@ pub(super) async fn propose(
     clocks: &Clocks,
     mut entries: Vec<Bytes>,
 ) -> BoxFuture<'static, ProposalOutcome> {
-    if running.is_primary() && !log.room().open {
-        return std::future::ready(ProposalOutcome::NoRoom).boxed();
+    if running.is_primary() && !log.capacity().open {
+        return std::future::ready(ProposalOutcome::DiskFull).boxed();
     }
     // Until a quorum has reported its clocks, entries would get a stale time (safety rule 15).
     if clocks.awaits_answers() {
@@ -351,7 +351,7 @@ async fn forward_to_primary(
     match proposed {
         Ok((ForwardResult::Taken, last_index)) => (ProposalOutcome::Applied, last_index),
         Ok((ForwardResult::NotPrimary, last_index)) => (ProposalOutcome::Refused, last_index),
-        Ok((ForwardResult::NoRoom, last_index)) => (ProposalOutcome::NoRoom, last_index),
+        Ok((ForwardResult::DiskFull, last_index)) => (ProposalOutcome::DiskFull, last_index),
         Err(error) => {
             tracing::debug!(%error, primary = primary.node, "passing entries on failed");
             (ProposalOutcome::Unknown, LogIndex(0))

@@ -160,8 +160,8 @@ pub fn start(strategy: Arc<dyn Strategy>, host: Arc<dyn Host>) {
     handle.runtime.spawn(driver.run(inbox.expect("a node starts its steward once")));
 }
 
-/// Requests `change`, forwarding it to the leader's steward if necessary. Returns [`ChangeResult::Elsewhere`] only if the
-/// leader runs a release without a steward.
+/// Requests `change`, forwarding it to the leader's steward if necessary. Returns [`ChangeResult::Elsewhere`] only if
+/// the leader runs a release without a steward.
 pub fn ask(strategy: Arc<dyn Strategy>, change: Change) -> BoxFuture<'static, ChangeResult> {
     let runtime = strategy.group().steward().runtime.clone();
     let (answer, answered) = oneshot::channel();

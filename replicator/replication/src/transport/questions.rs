@@ -225,7 +225,7 @@ pub enum ForwardResult {
     /// rejected batch.
     NotPrimary,
     /// No entry was proposed, because the primary's disk is full.
-    NoRoom,
+    DiskFull,
 }
 
 /// One message of an image download.

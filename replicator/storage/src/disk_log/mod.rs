@@ -87,7 +87,7 @@ impl Log for DiskLog {
         LogEnds { purged: state.ends.purged, last: state.ends.last, durable: state.durable }
     }
 
-    fn room(&self) -> LogCapacity {
+    fn capacity(&self) -> LogCapacity {
         let (pending, stalled) = {
             let state = self.shared.lock();
             (state.pending.len() as u64, state.stalled)

@@ -43,7 +43,7 @@ fn new_folder_keeps_its_identity() {
     found.incarnation = written.incarnation;
     assert_eq!(found, *written);
     assert_eq!(found.disk, disk);
-    assert!(open(&dir).unwrap().0.room().free_bytes > 0);
+    assert!(open(&dir).unwrap().0.capacity().free_bytes > 0);
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn unlimit_files() {
 fn wait_for(log: &DiskLog, what: &str, so: impl Fn(&LogCapacity) -> bool) -> LogCapacity {
     let begun = Instant::now();
     loop {
-        let room = log.room();
+        let room = log.capacity();
         if so(&room) {
             return room;
         }
@@ -77,13 +77,13 @@ fn child_fills_its_disk() {
     limit_files();
     // The first segment has 1 MiB. The second one would have 2 MiB, which is more than the limit for files.
     append(&log, (0..500).map(kib).collect());
-    assert!(log.room().open);
+    assert!(log.capacity().open);
     append(&log, (500..600).map(kib).collect());
     let room = wait_for(&log, "without room", |room| !room.open);
     assert!(!room.stalled && room.reserved_bytes > 300 << 10, "so much is left for what is in flight: {room:?}");
     // When the first segment is full, the log continues in smaller segments than usual.
     append(&log, (600..1500).map(kib).collect());
-    assert!(!log.room().open);
+    assert!(!log.capacity().open);
     // Append a record that fits into no segment, because the size of files is limited.
     let waiting = append_later(&log, sized(1500, 2 << 20));
     let after = append_later(&log, kib(1501));
@@ -119,7 +119,7 @@ fn child_lacks_space_for_existing_blocks() {
     assert!(wait.try_recv().is_err(), "nobody was told");
     unlimit_files();
     wait.recv_timeout(PATIENCE).unwrap().unwrap();
-    assert!(!log.room().stalled);
+    assert!(!log.capacity().stalled);
     append(&log, (9..12).map(|index| sized(index, 300 << 10)).collect());
     println!("it wrote them again");
 }
@@ -292,7 +292,7 @@ fn filling_and_freeing_a_small_disk_loses_no_entry() {
         next += 1;
         sized(next - 1, 64 << 10)
     };
-    while log.room().open {
+    while log.capacity().open {
         append(&log, vec![entry()]);
     }
     // Simulate the appends that were in flight when the log refused new ones. They use only two thirds of the reserve.
@@ -359,7 +359,7 @@ fn full_btrfs_is_no_damage_and_loses_no_entry() {
     disk.fill();
     let mut waiting = Vec::new();
     // There is room in the segment, and none on the disk for a changed block.
-    while !log.room().stalled {
+    while !log.capacity().stalled {
         let next = 300 + waiting.len() as u64;
         assert!(next < 100_000, "the disk is never full");
         waiting.push(append_later(&log, kib(next)));

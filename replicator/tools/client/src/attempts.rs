@@ -9,7 +9,7 @@ use std::{
 
 use futures::{FutureExt as _, future::Shared};
 use replicator_proto::replicator::v1 as pb;
-use replicator_types::{Sequence, crossing_time};
+use replicator_types::{Sequence, transmission_time};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
@@ -166,7 +166,7 @@ impl<'a> Attempts<'a> {
 
     /// Returns the time at which an attempt times out if its request of `bytes` is sent now.
     pub(crate) fn due(&self, bytes: usize) -> Instant {
-        let first = self.pool.attempt_timeout.saturating_add(crossing_time(bytes));
+        let first = self.pool.attempt_timeout.saturating_add(transmission_time(bytes));
         after(first.saturating_mul(2_u32.saturating_pow(self.timeout_count)).min(ATTEMPT_TIMEOUT_MAX.max(first)))
     }
 

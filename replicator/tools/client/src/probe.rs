@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use replicator_proto::replicator::v1 as pb;
-use replicator_types::crossing_time;
+use replicator_types::transmission_time;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::{
@@ -36,7 +36,7 @@ pub(crate) fn delay_copy(
     if LinkKind::of(bytes) == LinkKind::General {
         return None;
     }
-    let (limit, crossing) = (pool.attempt_timeout, crossing_time(bytes));
+    let (limit, crossing) = (pool.attempt_timeout, transmission_time(bytes));
     let last_start = deadline.checked_sub(limit.saturating_add(crossing)).filter(|&start| start > due)?;
     // Start probing early, so that a frozen node has been detected by the time the attempt times out.
     let first = due.checked_sub(limit)?;

@@ -19,7 +19,7 @@ use replicator_client::{
 use replicator_tls::{Authority, Role};
 
 use crate::{
-    NodeProcess, PATIENCE, Proxy, SmallDisk, free_ports, links::Links, ports::stable_ports, wait_until,
+    DEFAULT_TIMEOUT, NodeProcess, Proxy, SmallDisk, free_ports, links::Links, ports::stable_ports, wait_until,
     wait_until_within,
 };
 
@@ -338,7 +338,7 @@ impl Cluster {
         what: &str,
         wanted: impl Fn(&StatusResponse) -> bool,
     ) -> Result<StatusResponse> {
-        self.wait_status_within(PATIENCE, index, what, wanted).await
+        self.wait_status_within(DEFAULT_TIMEOUT, index, what, wanted).await
     }
 
     /// Like [`Cluster::wait_status`], with the timeout `limit`.

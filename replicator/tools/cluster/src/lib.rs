@@ -21,7 +21,7 @@ pub use self::{
     node::NodeProcess,
     ports::free_ports,
     proxy::Proxy,
-    wait::{PATIENCE, wait_until, wait_until_within},
+    wait::{DEFAULT_TIMEOUT, wait_until, wait_until_within},
 };
 
 /// Removes the `REPLICATOR_*` and `CHAT_*` variables from the environment of `command`. Keeps `REPLICATOR_PERF_MAP`, so

@@ -50,7 +50,7 @@ struct Shared {
     /// For each upcoming connection, the number of bytes from the node after which the proxy closes it. Connections
     /// beyond the end of this queue have no limit.
     limits: Mutex<VecDeque<u64>>,
-    carried: AtomicU64,
+    bytes_forwarded: AtomicU64,
     cuts: AtomicU64,
     delay_us: AtomicU64,
     /// Simulated connection setup time.
@@ -279,8 +279,8 @@ impl Proxy {
     }
 
     /// How many bytes from the node were forwarded so far.
-    pub fn carried(&self) -> u64 {
-        self.shared.carried.load(Ordering::Acquire)
+    pub fn bytes_forwarded(&self) -> u64 {
+        self.shared.bytes_forwarded.load(Ordering::Acquire)
     }
 }
 
@@ -319,7 +319,9 @@ async fn forward(caller: TcpStream, ports: [u16; 2], node: TcpStream, shared: Ar
     // The connection ends as soon as one direction does.
     tokio::select! {
         _ = copy(from_caller, to_node, u64::MAX, &connection, &shared, &shared.to_nodes, &uncounted) => {}
-        whole = copy(from_node, to_caller, limit, &connection, &shared, &shared.from_nodes, &shared.carried) => {
+        whole = copy(
+            from_node, to_caller, limit, &connection, &shared, &shared.from_nodes, &shared.bytes_forwarded,
+        ) => {
             shared.cuts.fetch_add(u64::from(!whole), Ordering::AcqRel);
         }
     }

@@ -74,7 +74,7 @@ async fn connections_share_a_thin_line_evenly() {
         let (is_searched, caller) = Default::default();
         let connection = Connection { number: 0, ports: [0; 2], opened: began, is_searched, caller };
         let (data, to) = (vec![0; bytes], tokio::io::sink());
-        copy(&data[..], to, u64::MAX, &connection, &shared, &shared.to_nodes, &shared.carried).await;
+        copy(&data[..], to, u64::MAX, &connection, &shared, &shared.to_nodes, &shared.bytes_forwarded).await;
         (began.elapsed().as_millis() + 50) / 100
     };
     assert_eq!(tokio::join!(tenths_to_send(300_000), tenths_to_send(100_000), tenths_to_send(10)), (40, 20, 0));
@@ -99,7 +99,7 @@ async fn end_of_a_connection_is_delayed_like_its_bytes() {
         let connection = Connection { number: 0, ports: [0; 2], opened: Instant::now(), is_searched, caller };
         let (to, receiver) = tokio::io::duplex(1);
         drop(receiver);
-        copy(data.as_bytes(), to, u64::MAX, &connection, &shared, &shared.to_nodes, &shared.carried).await;
+        copy(data.as_bytes(), to, u64::MAX, &connection, &shared, &shared.to_nodes, &shared.bytes_forwarded).await;
         assert_eq!(connection.opened.elapsed().as_millis() / 100, tenths);
     }
 }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 /// Default timeout for operations such as a start, an election or a catch-up. Generous, to tolerate a loaded host.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
-/// Calls `probe` until it succeeds. After [`PATIENCE`], returns its last error.
+/// Calls `probe` until it succeeds. After [`DEFAULT_TIMEOUT`], returns its last error.
 pub async fn wait_until<T>(what: &str, probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    wait_until_within(PATIENCE, what, probe).await
+    wait_until_within(DEFAULT_TIMEOUT, what, probe).await
 }
 
 /// Like [`wait_until`], with the timeout `limit`.

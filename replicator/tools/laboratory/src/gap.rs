@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use replicator_cluster::PATIENCE;
+use replicator_cluster::DEFAULT_TIMEOUT;
 
 /// Polling interval of the acknowledgement counter, and so the resolution of a measured outage.
 const POLL: Duration = Duration::from_millis(1);
@@ -10,11 +10,11 @@ const POLL: Duration = Duration::from_millis(1);
 const OUTAGE_MIN: Duration = Duration::from_millis(50);
 
 /// Returns the longest interval in which `count` doesn't increase. Observes for `watched`, and beyond that while an
-/// outage lasts, up to `PATIENCE` in total.
+/// outage lasts, up to `DEFAULT_TIMEOUT` in total.
 pub(crate) async fn longest_gap(count: impl Fn() -> u64, watched: Duration) -> Duration {
     let began = Instant::now();
     let (mut last, mut at, mut longest) = (count(), began, Duration::ZERO);
-    while began.elapsed() < watched || (at.elapsed() > OUTAGE_MIN && began.elapsed() < PATIENCE) {
+    while began.elapsed() < watched || (at.elapsed() > OUTAGE_MIN && began.elapsed() < DEFAULT_TIMEOUT) {
         tokio::time::sleep(POLL).await;
         let now = count();
         longest = longest.max(at.elapsed());

@@ -29,24 +29,25 @@ impl FuelUse {
 
 /// The request that has used the most fuel.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DearestCall {
+pub struct CostliestCall {
     pub request: Bytes,
     pub fuel: FuelUse,
 }
 
-impl DearestCall {
-    /// Replaces `dearest` if the entry just applied is a request that has used more fuel. Ignores deduplicated retries.
+impl CostliestCall {
+    /// Replaces `costliest` if the entry just applied is a request that has used more fuel. Ignores deduplicated
+    /// retries.
     pub(crate) fn update(
-        dearest: &mut Option<Self>,
+        costliest: &mut Option<Self>,
         machine: &Machine,
         position: Position,
         (entry, applied): (&Entry, &AppliedEntry),
     ) {
         if let Command::Request { request, .. } | Command::UserRequest { request, .. } = &entry.command
             && matches!(applied.outcome, Outcome::Executed { position: executed, .. } if executed == position)
-            && dearest.as_ref().is_none_or(|dearest| dearest.fuel.used < machine.last_call_fuel())
+            && costliest.as_ref().is_none_or(|costliest| costliest.fuel.used < machine.last_call_fuel())
         {
-            *dearest = Some(Self { request: request.clone(), fuel: FuelUse::of(machine.last_call_fuel(), machine) });
+            *costliest = Some(Self { request: request.clone(), fuel: FuelUse::of(machine.last_call_fuel(), machine) });
         }
     }
 
@@ -57,7 +58,7 @@ impl DearestCall {
     }
 }
 
-impl fmt::Display for DearestCall {
+impl fmt::Display for CostliestCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let method = self.method().map(|method| format!(", of {:.64},", method.escape_debug().to_string()));
         let (FuelUse { used, limit }, percent) = (self.fuel, self.fuel.percent());

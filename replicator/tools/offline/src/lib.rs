@@ -45,7 +45,7 @@ pub use downloaded_history::DownloadedHistory;
 pub use error::OfflineError;
 pub use fixture::{Fixture, FixtureError, FixtureHead, FixtureTail, FixtureWriter, Verified};
 pub use folder::{Folder, Framing};
-pub use fuel::{DearestCall, FuelUse};
+pub use fuel::{CostliestCall, FuelUse};
 pub use history::{History, HistoryEntry, Modules, RecordedDigest};
 pub use in_memory_history::InMemoryHistory;
 pub use known_bugs::BuiltWith;

@@ -18,7 +18,7 @@ use replicator_machine::{ActivationRefusal, AppliedEntry, Command, Entry, Machin
 use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{
-    DearestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, ShownEntry, StateDifferences,
+    CostliestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, ShownEntry, StateDifferences,
     StrandedRuns, Tally, client_response,
     history::first_entry,
     rehearsal::{assess_takeover, take_over},
@@ -176,7 +176,7 @@ pub struct ModuleComparison {
     /// The waiting workflow runs that the new module couldn't continue if it were activated after the last entry.
     pub stranded: StrandedRuns,
     /// The request for which the new module has used the most fuel.
-    pub dearest_call: Option<DearestCall>,
+    pub costliest_call: Option<CostliestCall>,
     /// Time that the new module took to restore the old module's state. A real swap would pause the state machine that
     /// long.
     pub takeover: Duration,
@@ -260,7 +260,7 @@ struct NewMachine {
     takeover: Duration,
     tally: Tally,
     differences: Differences,
-    dearest_call: Option<DearestCall>,
+    costliest_call: Option<CostliestCall>,
     /// The old state machine's trap count when the comparison started.
     traps: u64,
 }
@@ -282,7 +282,7 @@ impl NewMachine {
             takeover: began.elapsed(),
             tally,
             differences,
-            dearest_call: None,
+            costliest_call: None,
             traps,
         })
     }
@@ -292,7 +292,7 @@ impl NewMachine {
         match old {
             None => {
                 self.machine.skip(position);
-                self.tally.add_own();
+                self.tally.add_internal();
             }
             // Any swap in the compared range was rejected, so it changed nothing.
             Some((Entry { command: Command::Activate { .. }, .. }, _)) => self.machine.skip(position),
@@ -300,7 +300,7 @@ impl NewMachine {
                 self.tally.add(entry, old);
                 let new = self.machine.apply(position, entry).map(AppliedEntry::without_parts);
                 let new = new.map_err(|source| OfflineError::Halt { position, source })?;
-                DearestCall::update(&mut self.dearest_call, &self.machine, position, (entry, &new));
+                CostliestCall::update(&mut self.costliest_call, &self.machine, position, (entry, &new));
                 self.differences.compare(position, entry, old, new);
             }
         }
@@ -335,7 +335,7 @@ impl NewMachine {
             state_differences: None,
             losses: Losses::default(),
             stranded: StrandedRuns::default(),
-            dearest_call: self.dearest_call,
+            costliest_call: self.costliest_call,
             takeover: self.takeover,
             notes,
         };

@@ -184,7 +184,7 @@ impl<'h> Replay<'h> {
                 let applied = entry.as_ref().map(|entry| self.apply(position, entry)).transpose()?;
                 if applied.is_none() {
                     self.machine.skip(position);
-                    self.tally.add_own();
+                    self.tally.add_internal();
                 }
                 self.compare_with_cluster(position)?;
                 self.next = position.index.next();

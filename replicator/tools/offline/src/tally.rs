@@ -36,7 +36,7 @@ impl Tally {
     }
 
     /// Counts a replication-internal entry, which the state machine doesn't apply.
-    pub const fn add_own(&mut self) {
+    pub const fn add_internal(&mut self) {
         count(&mut self.kinds, (REPLICATION_INTERNAL, "strategy's own"));
     }
 

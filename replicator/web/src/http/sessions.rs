@@ -15,7 +15,7 @@ use replicator_environment::contain_panics;
 use replicator_machine::RequestRefusal;
 use replicator_node::{CallerId, Node, NodeError, Request};
 use replicator_proto::replicator::v1 as pb;
-use replicator_scheduler::{Amount, Places};
+use replicator_scheduler::{Amount, Slots};
 use replicator_types::{Sequence, SessionId, User};
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -27,7 +27,7 @@ use crate::{errors, memory::overloaded};
 /// that is configured very low.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// Limit on concurrent anonymous calls, not counting the reserve of [`Places`]. Each call needs a session, and the
+/// Limit on concurrent anonymous calls, not counting the reserve of [`Slots`]. Each call needs a session, and the
 /// cluster's sessions are limited.
 const ANONYMOUS_MAX: usize = 512;
 
@@ -48,7 +48,7 @@ struct SessionPool {
     node: Arc<Node>,
     /// The idle sessions, least recently used first.
     idle: Mutex<VecDeque<IdleSession>>,
-    anonymous: Mutex<Places>,
+    anonymous: Mutex<Slots>,
 }
 
 /// Permit for one in-flight anonymous call, released on drop.
@@ -56,9 +56,9 @@ struct AnonymousPermit(Arc<SessionPool>, CallerId);
 
 impl AnonymousPermit {
     fn take(pool: &Arc<SessionPool>, caller: CallerId) -> Option<Self> {
-        let mut places = pool.anonymous.lock().unwrap_or_else(PoisonError::into_inner);
-        places.has_room(Some(caller), 0).then(|| {
-            places.take(Some(caller), 0);
+        let mut slots = pool.anonymous.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.has_capacity(Some(caller), 0).then(|| {
+            slots.take(Some(caller), 0);
             Self(pool.clone(), caller)
         })
     }
@@ -98,7 +98,7 @@ impl Drop for Execution {
 
 impl Sessions {
     pub fn new(node: Arc<Node>) -> Self {
-        let anonymous = Mutex::new(Places::new(Amount { count: ANONYMOUS_MAX, bytes: 0 }));
+        let anonymous = Mutex::new(Slots::new(Amount { count: ANONYMOUS_MAX, bytes: 0 }));
         Self(Arc::new(SessionPool { node, idle: Mutex::default(), anonymous }))
     }
 

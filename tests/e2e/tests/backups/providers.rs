@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use replicator_tests::{PATIENCE, run_command, scenario, wait_until};
+use replicator_tests::{DEFAULT_TIMEOUT, run_command, scenario, wait_until};
 use serde_json::Value;
 
 use super::{
@@ -19,7 +19,7 @@ fn locked_bucket_is_followed_with_rotated_keys_and_restored() {
         let (mut store, mut cluster) = store_and_counter(s, Kind::Moto).await?;
         let mut list = store.command(&["backup", "list", &store.location]);
         list.env("AWS_ENDPOINT_URL", format!("http://{}/backups", store.address));
-        run_command(list, PATIENCE).await?.exits(1)?.complains_of(&["without the bucket"])?;
+        run_command(list, DEFAULT_TIMEOUT).await?.exits(1)?.complains_of(&["without the bucket"])?;
 
         let keys = |id: &str| format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = of-{id}\n");
         let file = s.file("credentials", keys("first"))?.display().to_string();

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{
-    Cluster, CommandOutput, PATIENCE, Scenario, command_with, find_program, free_ports, python, replicator, run,
+    Cluster, CommandOutput, DEFAULT_TIMEOUT, Scenario, command_with, find_program, free_ports, python, replicator, run,
     run_command, source, wait_until,
 };
 use tokio::{
@@ -78,7 +78,7 @@ impl TestStore {
 
     async fn wait_for_moto(&mut self) -> Result<()> {
         let output = self.moto.as_mut().and_then(|moto| moto.stdout.as_mut()).context("this store isn't in moto")?;
-        let line = timeout(4 * PATIENCE, BufReader::new(output).lines().next_line()).await??;
+        let line = timeout(4 * DEFAULT_TIMEOUT, BufReader::new(output).lines().next_line()).await??;
         let log = fs::read_to_string(self.dir.join("moto.log"))?;
         ensure!(line.is_some(), "moto, which tests/install.sh installs, has ended: {log}");
         Ok(())
@@ -135,8 +135,11 @@ impl TestStore {
 
     /// Runs `replicator backup VERB STORE -o json` with further flags.
     pub(crate) async fn run(&self, verb: &str, flags: &[&str]) -> Result<CommandOutput> {
-        run_command(self.command(&[&["backup", verb, &self.location, "-o", "json"], flags].concat()), 4 * PATIENCE)
-            .await
+        run_command(
+            self.command(&[&["backup", verb, &self.location, "-o", "json"], flags].concat()),
+            4 * DEFAULT_TIMEOUT,
+        )
+        .await
     }
 
     /// Starts `backup follow`, which is told only of the first node.

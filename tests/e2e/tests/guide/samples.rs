@@ -7,7 +7,7 @@
 use std::{fs, net::TcpListener, os::unix::fs::symlink, process::Stdio, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use replicator_tests::{Cluster, PATIENCE, scenario, source, wait_until};
+use replicator_tests::{Cluster, DEFAULT_TIMEOUT, scenario, source, wait_until};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},
     process::{Child, ChildStdout},
@@ -107,13 +107,13 @@ pub(super) async fn check_counter_samples(author: &Reader<'_>) -> Result<()> {
         listener.next_line(Duration::from_secs(1)).await
     })
     .await?;
-    let (mut events, mut results) = (Vec::new(), vec![watcher.next_line(PATIENCE).await?]);
+    let (mut events, mut results) = (Vec::new(), vec![watcher.next_line(DEFAULT_TIMEOUT).await?]);
     for amount in [3, 4] {
         reader.run(&format!("replicator call add {amount}")).await?.exits(0)?;
-        results.push(watcher.next_line(PATIENCE).await?);
+        results.push(watcher.next_line(DEFAULT_TIMEOUT).await?);
     }
     while events.len() < 2 {
-        events.extend(Some(listener.next_line(PATIENCE).await?).filter(|event| *event != unchanged));
+        events.extend(Some(listener.next_line(DEFAULT_TIMEOUT).await?).filter(|event| *event != unchanged));
     }
     ensure!(events == listen.output && results == watch.output, "they printed {events:?} and {results:?}");
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use replicator_machine::Outcome;
-use replicator_scheduler::{Backlog, CallerId, Charge, MethodId, Places, TimeUse};
+use replicator_scheduler::{Backlog, CallerId, Charge, MethodId, Slots, TimeUse};
 use replicator_types::{Seed, SessionId};
 
 use super::{EntryOutcome, EntryWaiter, Waiters, Waitlist};
@@ -68,7 +68,7 @@ pub(super) struct AbandonedEntry {
 
 /// A waiter's slot in the limits on the number and size of waiting entries.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct Slot {
     kind: EntryKind,
     /// The request's caller. Tracked only under contention: if requests were held, or the shared slots were exhausted.
     caller: Option<CallerId>,
@@ -76,30 +76,30 @@ pub(super) struct Place {
 }
 
 impl Waitlist {
-    fn places(&mut self, kind: EntryKind) -> Option<&mut Places> {
+    fn slots(&mut self, kind: EntryKind) -> Option<&mut Slots> {
         match kind {
             EntryKind::Node => None,
-            EntryKind::Session => Some(&mut self.session_places),
-            EntryKind::Request(..) => Some(&mut self.request_places),
+            EntryKind::Session => Some(&mut self.session_slots),
+            EntryKind::Request(..) => Some(&mut self.request_slots),
         }
     }
 
     /// Allocates a slot for a new entry of size `bytes`. Returns `None` if no slot is available to its caller.
-    pub(super) fn take_place(&mut self, kind: EntryKind, bytes: usize) -> Option<Place> {
-        let is_busy = self.held > 0 || !self.request_places.has_room(None, bytes);
+    pub(super) fn take_slot(&mut self, kind: EntryKind, bytes: usize) -> Option<Slot> {
+        let is_busy = self.held > 0 || !self.request_slots.has_capacity(None, bytes);
         let caller = match kind {
             EntryKind::Request(caller, _) if is_busy => Some(caller),
             _ => None,
         };
-        if let Some(places) = self.places(kind) {
-            places.has_room(caller, bytes).then(|| places.take(caller, bytes))?;
+        if let Some(slots) = self.slots(kind) {
+            slots.has_capacity(caller, bytes).then(|| slots.take(caller, bytes))?;
         }
-        Some(Place { kind, caller, bytes })
+        Some(Slot { kind, caller, bytes })
     }
 
-    pub(super) fn release_place(&mut self, Place { kind, caller, bytes }: Place) {
-        if let Some(places) = self.places(kind) {
-            places.release(caller, bytes);
+    pub(super) fn release_slot(&mut self, Slot { kind, caller, bytes }: Slot) {
+        if let Some(slots) = self.slots(kind) {
+            slots.release(caller, bytes);
         }
     }
 
@@ -239,7 +239,7 @@ impl Waiters {
     }
 
     /// Completes when entries were applied while requests are held.
-    pub(crate) async fn wait_for_room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         self.room.notified().await;
     }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use replicator_types::{LogIndex, crossing_time};
+use replicator_types::{LogIndex, transmission_time};
 
 use crate::{
     apply::Waiters,
@@ -99,8 +99,8 @@ impl Unapplied {
     }
 
     /// Returns the transmission time of the sent batches on the slowest supported link.
-    pub(super) fn crossing_time(&self) -> Duration {
-        crossing_time(self.sent.iter().map(|batch| batch.bytes).sum())
+    pub(super) fn transmission_time(&self) -> Duration {
+        transmission_time(self.sent.iter().map(|batch| batch.bytes).sum())
     }
 
     pub(super) fn unsent_count(&self) -> usize {

@@ -13,7 +13,7 @@ use replicator_machine::QueryEnd;
 use replicator_scheduler::CallerId;
 use tokio::time::timeout_at;
 
-use super::pool::{Finished, Place};
+use super::pool::{Finished, Slot};
 use crate::{
     apply::{EvaluatedQuery, QueryOrigin, QueryRequest},
     error::NodeError,
@@ -29,7 +29,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const TOO_LARGE_MAX: Duration = Duration::from_secs(4);
 const TOO_LARGE_ATTEMPTS: usize = 3;
 
-const NO_PLACE: &str = "too many long queries are running; try again, or another node";
+const NO_SLOT: &str = "too many long queries are running; try again, or another node";
 const NO_MEMORY: &str = "other work takes the memory that the query needs; try again, or another node";
 const NO_THREAD: &str = "the system gives no thread for a long query; try again, or another node";
 const TOO_SLOW: &str =
@@ -64,12 +64,12 @@ impl Reads {
         let (counted, mut backoff) = (self.requests.count_queries(slice::from_ref(read)), BACKOFF_MIN);
         let (mut caller, mut too_large_at) = (first_caller, Vec::new());
         loop {
-            let run = |place| self.run_long(place, read, &counted, may_read_time, deadline);
+            let run = |slot| self.run_long(slot, read, &counted, may_read_time, deadline);
             let trial = async { run(self.query_pool.trial(caller, counted.method()).await?).await.ok() };
             let (origin, (end, took)) = tokio::select! {
                 biased;
-                place = timeout_at(deadline.into(), self.query_pool.place(caller)) => {
-                    run(place.ok().flatten().ok_or_else(|| not_ready(NO_PLACE))?).await?
+                slot = timeout_at(deadline.into(), self.query_pool.slot(caller)) => {
+                    run(slot.ok().flatten().ok_or_else(|| not_ready(NO_SLOT))?).await?
                 }
                 Some(answered @ (_, (Ok(QueryEnd::Answered(_)), _))) = trial, if caller == first_caller => answered,
             };
@@ -93,13 +93,13 @@ impl Reads {
 
     async fn run_long(
         &self,
-        place: Place,
+        slot: Slot,
         read: &QueryRequest,
         counted: &CountedQueries,
         may_read_time: bool,
         deadline: Instant,
     ) -> Result<(QueryOrigin, Finished), NodeError> {
-        let caller = place.caller;
+        let caller = slot.caller;
         let time = if may_read_time {
             self.advance_query_time(deadline).await
         } else {
@@ -109,7 +109,7 @@ impl Reads {
             timeout_at(deadline.into(), self.requests.applier.detach_query(caller, read.clone(), time.earliest_us));
         let (query, origin) = detached.await.ok().flatten().ok_or_else(|| self.requests.why_no_answer())??;
 
-        let running = self.query_pool.run(query, place, counted.start(), &*self.requests.environment.threads);
+        let running = self.query_pool.run(query, slot, counted.start(), &*self.requests.environment.threads);
         let finished = timeout_at(deadline.into(), running.map_err(|_| not_ready(NO_THREAD))?).await;
         Ok((origin, finished.ok().and_then(Result::ok).ok_or_else(|| not_ready(TOO_SLOW))?))
     }

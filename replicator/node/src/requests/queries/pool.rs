@@ -1,4 +1,4 @@
-//! The thread pool for long queries, and the slots ([`Place`]) that limit how many run concurrently.
+//! The thread pool for long queries, and the slots ([`Slot`]) that limit how many run concurrently.
 //!
 //! There is up to one low-priority thread per core. A thread runs one time slice of the next scheduled query, and
 //! requeues the query. It cancels the query instead if the caller has stopped waiting, or if the query's trial is over.
@@ -35,7 +35,7 @@ pub(super) struct QueryPool {
 struct State {
     /// The regular slots. A waiting query's sender fires when its slot is granted, and is dropped if the query is
     /// rejected.
-    places: LongQueue<oneshot::Sender<()>>,
+    slots: LongQueue<oneshot::Sender<()>>,
     trials: TrialQueue<oneshot::Sender<()>>,
     /// The started queries that are waiting for a thread.
     ready: StepQueue<Job>,
@@ -43,16 +43,16 @@ struct State {
     idle_threads: usize,
 }
 
-/// A started query. Must not be dropped while the pool is locked, because dropping `place` takes the lock.
+/// A started query. Must not be dropped while the pool is locked, because dropping `slot` takes the lock.
 struct Job {
     query: DetachedQuery,
     counted: RunningQuery,
-    place: Place,
+    slot: Slot,
     finished: oneshot::Sender<Finished>,
 }
 
 /// A slot for running a long query, or a pending request for a slot. Dropping it frees the slot or cancels the request.
-pub(super) struct Place {
+pub(super) struct Slot {
     pool: Arc<QueryPool>,
     pub(super) caller: CallerId,
     /// The query's method if this is a trial slot, which is limited to [`TRIAL_TIME`] of CPU time.
@@ -66,7 +66,7 @@ impl Default for QueryPool {
         // Use at least two threads, so that one write-heavy time slice doesn't delay all other queries.
         let threads_max = thread::available_parallelism().map_or(1, NonZero::get).clamp(2, THREADS_MAX);
         let (trials, ready) = Default::default();
-        let state = State { places: LongQueue::new(threads_max), trials, ready, threads: 0, idle_threads: 0 };
+        let state = State { slots: LongQueue::new(threads_max), trials, ready, threads: 0, idle_threads: 0 };
         Self { state: Mutex::new(state), has_work: Condvar::new(), threads_max }
     }
 }
@@ -77,29 +77,29 @@ impl QueryPool {
     }
 
     /// Waits for a regular slot for a query of `caller`. Returns `None` if too many queries are waiting.
-    pub(super) async fn place(self: &Arc<Self>, caller: CallerId) -> Option<Place> {
+    pub(super) async fn slot(self: &Arc<Self>, caller: CallerId) -> Option<Slot> {
         self.claim(caller, None).await
     }
 
-    /// Waits for a trial slot: a short attempt for a query that is still waiting in [`Self::place`].
-    pub(super) async fn trial(self: &Arc<Self>, caller: CallerId, method: MethodId) -> Option<Place> {
+    /// Waits for a trial slot: a short attempt for a query that is still waiting in [`Self::slot`].
+    pub(super) async fn trial(self: &Arc<Self>, caller: CallerId, method: MethodId) -> Option<Slot> {
         self.claim(caller, Some(method)).await
     }
 
-    async fn claim(self: &Arc<Self>, caller: CallerId, trial: Option<MethodId>) -> Option<Place> {
+    async fn claim(self: &Arc<Self>, caller: CallerId, trial: Option<MethodId>) -> Option<Slot> {
         let (grant, granted) = oneshot::channel();
-        let mut place = Place { pool: self.clone(), caller, trial, granted, is_granted: false };
+        let mut slot = Slot { pool: self.clone(), caller, trial, granted, is_granted: false };
         {
             let mut state = self.lock();
             if let Some(method) = trial {
                 state.trials.push(caller, method, grant);
             } else {
-                drop(state.places.push(caller, grant));
+                drop(state.slots.push(caller, grant));
             }
-            state.grant_places();
+            state.grant_slots();
         }
-        place.is_granted = (&mut place.granted).await.is_ok();
-        place.is_granted.then_some(place)
+        slot.is_granted = (&mut slot.granted).await.is_ok();
+        slot.is_granted.then_some(slot)
     }
 
     /// Starts `query` on the pool. Dropping the returned receiver cancels the query. Fails if a needed thread can't be
@@ -108,14 +108,14 @@ impl QueryPool {
     pub(super) fn run(
         self: &Arc<Self>,
         query: DetachedQuery,
-        place: Place,
+        slot: Slot,
         counted: RunningQuery,
         threads: &dyn Threads,
     ) -> io::Result<oneshot::Receiver<Finished>> {
-        assert!(place.is_granted, "a long query of {:?} starts without a slot", place.caller);
+        assert!(slot.is_granted, "a long query of {:?} starts without a slot", slot.caller);
         let (finished, receiver) = oneshot::channel();
         let mut state = self.lock();
-        state.ready.start(place.caller, Job { query, counted, place, finished });
+        state.ready.start(slot.caller, Job { query, counted, slot, finished });
         let needs_thread = state.ready.len() > state.idle_threads && state.threads < self.threads_max;
         state.threads += usize::from(needs_thread);
         drop(state);
@@ -139,18 +139,18 @@ impl QueryPool {
             job.counted.add_time(took);
             let mut state = self.lock();
             state.ready.charge(&mut started, took);
-            if state.places.charge(started.caller, took) {
-                state.grant_places();
+            if state.slots.charge(started.caller, took) {
+                state.grant_slots();
             }
             let Some(end) = stepped.map(|(_, end)| end).transpose() else {
-                if started.query.place.trial.is_none() || started.took < TRIAL_TIME {
+                if started.query.slot.trial.is_none() || started.took < TRIAL_TIME {
                     state.ready.put_back(started);
                 }
                 drop(state);
                 continue;
             };
             if end == Ok(QueryEnd::GaveWay) {
-                state.places.note_shortage();
+                state.slots.note_shortage();
             }
             drop(state);
             let _ = started.query.finished.send((end, started.took)); // Fails only if the caller no longer waits.
@@ -173,24 +173,24 @@ impl QueryPool {
 }
 
 impl State {
-    fn grant_places(&mut self) {
-        while let Some(grant) = self.places.start().map(|(_, grant)| grant).or_else(|| self.trials.start()) {
+    fn grant_slots(&mut self) {
+        while let Some(grant) = self.slots.start().map(|(_, grant)| grant).or_else(|| self.trials.start()) {
             grant.send(()).expect("a place leaves the queue before its receiver is dropped");
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         let mut state = self.pool.lock();
         self.granted.close();
         match (self.is_granted || self.granted.try_recv().is_ok(), self.trial) {
-            (true, None) => state.places.end(self.caller),
+            (true, None) => state.slots.end(self.caller),
             (true, Some(_)) => state.trials.end(self.caller),
-            (false, None) => return state.places.remove(self.caller, oneshot::Sender::is_closed),
+            (false, None) => return state.slots.remove(self.caller, oneshot::Sender::is_closed),
             (false, Some(method)) => return state.trials.remove(self.caller, method, oneshot::Sender::is_closed),
         }
-        state.grant_places();
+        state.grant_slots();
     }
 }
 
@@ -203,17 +203,17 @@ mod tests {
     #[test]
     fn queries_beyond_the_limits_wait_or_are_refused_and_those_that_leave_make_room() {
         let (pool, ann) = (Arc::new(QueryPool::default()), CallerId::new("ann", 0));
-        let take_all = || std::iter::from_fn(|| pool.place(ann).now_or_never().flatten()).collect::<Vec<_>>();
+        let take_all = || std::iter::from_fn(|| pool.slot(ann).now_or_never().flatten()).collect::<Vec<_>>();
         let running = take_all();
-        let mut waiting: Vec<_> = (0..1_024).map(|_| Box::pin(pool.place(ann))).collect();
-        assert!(waiting.iter_mut().all(|place| place.now_or_never().is_none()));
-        assert!(matches!(pool.place(ann).now_or_never(), Some(None)), "one more is refused");
-        assert!(matches!(pool.place(CallerId::new("bob", 0)).now_or_never(), Some(Some(_))));
+        let mut waiting: Vec<_> = (0..1_024).map(|_| Box::pin(pool.slot(ann))).collect();
+        assert!(waiting.iter_mut().all(|slot| slot.now_or_never().is_none()));
+        assert!(matches!(pool.slot(ann).now_or_never(), Some(None)), "one more is refused");
+        assert!(matches!(pool.slot(CallerId::new("bob", 0)).now_or_never(), Some(Some(_))));
 
-        let places = running.len();
+        let slots = running.len();
         drop(running);
         assert!(matches!(waiting.remove(0).now_or_never(), Some(Some(_))));
-        drop(waiting); // Some have got places that they have never seen.
-        assert_eq!(take_all().len(), places);
+        drop(waiting); // Some have got slots that they have never seen.
+        assert_eq!(take_all().len(), slots);
     }
 }

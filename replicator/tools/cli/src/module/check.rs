@@ -182,7 +182,7 @@ fn print_report(report: &Report, format: Format) -> Result<(), Failure> {
         "compile_ms": report.compile_time.map(|time| (time.as_secs_f64() * 1e3).round()),
         "refused": report.has(Finding::Refused),
         "nondeterministic": report.has(Finding::Nondeterministic),
-        "dearest_call": report.dearest_call.as_ref().map(super::diff::dearest_json),
+        "dearest_call": report.costliest_call.as_ref().map(super::diff::costliest_json),
         "checks": checks.collect::<Vec<_>>(),
         "floats": floats.collect::<Vec<_>>(),
     });

@@ -10,7 +10,7 @@ use std::{
 use clap::Args;
 use replicator_machine::keep_memory_once;
 use replicator_offline::{
-    DearestCall, History, ShownEntry,
+    CostliestCall, History, ShownEntry,
     module_comparison::{DifferenceKind, DifferingEntry, ModuleComparison, StateComparison, compare_modules},
 };
 use replicator_types::LogIndex;
@@ -149,7 +149,7 @@ pub(super) fn text(compared: &ModuleComparison, took: Duration) -> String {
     let heading = "if the new module had run these entries, which an activation doesn't do, these values would differ";
     let values = compared.state_differences.as_ref().map(|values| replay::changes::state_text(values, heading));
     let values = values.unwrap_or_default();
-    let fuel = compared.dearest_call.as_ref().map(|dearest| format!("fuel:    {dearest}\n")).unwrap_or_default();
+    let fuel = compared.costliest_call.as_ref().map(|costliest| format!("fuel:    {costliest}\n")).unwrap_or_default();
     let losses = match (states, compared.losses.list.is_empty()) {
         (StateComparison::Refused(_), _) => String::new(),
         (_, true) => "data:    an activation would keep all of it\n".to_owned(),
@@ -194,9 +194,9 @@ fn differing_parts(example: &DifferingEntry, shown: &[ShownEntry; 2]) -> Differi
     DifferingParts::new([&example.old, &example.new], shown.each_ref().map(|shown| &shown.applied))
 }
 
-pub(super) fn dearest_json(dearest: &DearestCall) -> Value {
-    let (request, fuel) = (dearest.method().unwrap_or_else(|| preview(&dearest.request)), dearest.fuel);
-    json!({ "request": request, "fuel": fuel.used, "fuel_limit": fuel.limit, "text": dearest.to_string() })
+pub(super) fn costliest_json(costliest: &CostliestCall) -> Value {
+    let (request, fuel) = (costliest.method().unwrap_or_else(|| preview(&costliest.request)), costliest.fuel);
+    json!({ "request": request, "fuel": fuel.used, "fuel_limit": fuel.limit, "text": costliest.to_string() })
 }
 
 fn compared_json(compared: &ModuleComparison, took: Duration) -> Value {
@@ -239,7 +239,7 @@ fn compared_json(compared: &ModuleComparison, took: Duration) -> Value {
         "losses": losses_json(&compared.losses),
         "stranded_runs": compared.stranded,
         "migrates": compared.losses.migrates,
-        "dearest_call": compared.dearest_call.as_ref().map(dearest_json),
+        "dearest_call": compared.costliest_call.as_ref().map(costliest_json),
         "swap_us": (!matches!(states, StateComparison::Refused(_))).then_some(takeover.as_micros() as u64),
         "requests_per_second": rate(tally.requests(), took).round(),
     })

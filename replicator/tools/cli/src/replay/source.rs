@@ -37,7 +37,7 @@ impl Source {
         let mut file = File::open(path).with_context(unreadable)?;
         let mut start = [0; 8];
         let read = file.read(&mut start).with_context(unreadable)?;
-        if !Fixture::is_one(&start[..read]) {
+        if !Fixture::has_magic(&start[..read]) {
             return Ok(Self::Log(Box::new(SavedSnapshot::open(path).and_then(InMemoryHistory::from_saved_snapshot)?)));
         }
         let bytes = file.metadata().map_or(u64::MAX, |meta| meta.len());

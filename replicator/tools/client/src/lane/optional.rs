@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use replicator_types::crossing_time;
+use replicator_types::transmission_time;
 use tokio::time::Instant;
 
 use super::{CallFailure, Lane, PendingCall, Traffic};
@@ -83,7 +83,7 @@ impl<T: Traffic> TrackedCall<'_, T> {
         let lane = self.lane.as_ref()?;
         let now = Instant::now();
         // The stream's first call gets only a quarter of the time, leaving the rest for the unary fallback.
-        let trial_end = || now + limit.saturating_duration_since(now) / 4 + crossing_time(T::bytes(request));
+        let trial_end = || now + limit.saturating_duration_since(now) / 4 + transmission_time(T::bytes(request));
         let limit = if self.is_trial { limit.min(trial_end()) } else { limit };
         Some(lane.call(request.clone(), limit))
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use replicator_cli::chain;
-use replicator_cluster::{Cluster, PATIENCE};
+use replicator_cluster::{Cluster, DEFAULT_TIMEOUT};
 use replicator_launcher::local_cluster::{found_cluster, survey};
 use replicator_proto::replicator::v1::NodeState;
 
@@ -127,8 +127,8 @@ async fn print_chain(cluster: &Cluster, length: usize) -> anyhow::Result<()> {
             print_line(format_args!("    {drawn}"));
             return Ok(());
         }
-        if began.elapsed() > PATIENCE {
-            bail!("the chain did not come to have {length} members within {} s: {drawn}", PATIENCE.as_secs());
+        if began.elapsed() > DEFAULT_TIMEOUT {
+            bail!("the chain did not come to have {length} members within {} s: {drawn}", DEFAULT_TIMEOUT.as_secs());
         }
         tokio::time::sleep(POLL).await;
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use replicator_cli::status::{self, ReplicaComparison};
-use replicator_cluster::{Cluster, PATIENCE, wait_until};
+use replicator_cluster::{Cluster, DEFAULT_TIMEOUT, wait_until};
 use replicator_launcher::local_cluster::{found_cluster, survey};
 
 use super::{
@@ -109,7 +109,7 @@ pub(super) async fn conclude(
 
 /// Compares the states of all replicas. Retries, because a replica on a loaded host may time out.
 async fn compare_replicas(cluster: &Cluster) -> anyhow::Result<ReplicaComparison> {
-    let client = cluster.observer().with_deadline(PATIENCE);
+    let client = cluster.observer().with_deadline(DEFAULT_TIMEOUT);
     wait_until("all replicas are compared", async || {
         let comparison = status::verify(&client, &survey(cluster).await).await;
         let is_complete = match comparison {

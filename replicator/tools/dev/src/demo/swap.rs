@@ -10,7 +10,7 @@ use replicator_cli::module::{
     upload,
 };
 use replicator_client::{Client, proto as pb};
-use replicator_cluster::{Cluster, PATIENCE};
+use replicator_cluster::{Cluster, DEFAULT_TIMEOUT};
 
 use super::{
     step,
@@ -35,7 +35,7 @@ pub(super) async fn run(cluster: &Cluster, chat: &Chat, talk: &mut Conversation,
         began.elapsed().as_millis(),
         waited.as_millis()
     ));
-    let replicas = Nodes::new(client, PATIENCE);
+    let replicas = Nodes::new(client, DEFAULT_TIMEOUT);
     let expected = replicas.active().await?;
     let (done, waited) = talk.send_during(activate::activate_module(&replicas, &uploaded.sha256, &expected)).await?;
     ensure!(!done.already, "it was active already");
@@ -64,7 +64,9 @@ pub(super) async fn run(cluster: &Cluster, chat: &Chat, talk: &mut Conversation,
 /// take minutes on a loaded host.
 async fn upload_and_compile(client: &Client, module: &Bytes) -> anyhow::Result<pb::Module> {
     loop {
-        let uploaded = upload::upload_to_all(&Nodes::new(client.clone(), PATIENCE), module.clone(), PATIENCE).await?;
+        let uploaded =
+            upload::upload_to_all(&Nodes::new(client.clone(), DEFAULT_TIMEOUT), module.clone(), DEFAULT_TIMEOUT)
+                .await?;
         if uploaded.nodes.iter().all(|node| node.state() != pb::ModuleState::Checking) {
             return Ok(uploaded);
         }

@@ -187,8 +187,8 @@ pub(super) async fn check_module(module: &Bytes, settings: &Settings, steps: &mu
         let (word, ..) = trial::finding_style(result.finding);
         print_line(format_args!("{word} {}: {}", result.name, result.message));
     }
-    if let Some(dearest) = &report.dearest_call {
-        print_line(format_args!("check:   {dearest}"));
+    if let Some(costliest) = &report.costliest_call {
+        print_line(format_args!("check:   {costliest}"));
     }
     trial::judge(&report).map_err(to_error)
 }

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use replicator_client::ClientBuilder;
-use replicator_cluster::{Cluster, PATIENCE};
+use replicator_cluster::{Cluster, DEFAULT_TIMEOUT};
 use replicator_proto::replicator::v1 as pb;
 
 use super::load::{self, Load, LoadMeasurement, Work};
@@ -53,7 +53,7 @@ impl FilledCluster {
     pub(super) async fn new(cluster: &Cluster, mib: u32) -> anyhow::Result<Self> {
         let primary = cluster.wait_primary().await?;
         let clients = cluster.builder_of(primary);
-        let client = clients.clone().deadline(PATIENCE).build()?;
+        let client = clients.clone().deadline(DEFAULT_TIMEOUT).build()?;
         let session = client.open_session(None).await?;
         let bar = progress::bar("filling the state", mib.into(), "MiB");
         let mut left = u64::from(mib);

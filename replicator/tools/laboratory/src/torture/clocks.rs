@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use replicator_client::{Error, Session};
-use replicator_cluster::PATIENCE;
+use replicator_cluster::DEFAULT_TIMEOUT;
 
 /// A session TTL below any cluster's minimum, so the session gets the minimum TTL.
 pub(super) const SHORTEST_TTL: Duration = Duration::from_millis(1);
@@ -19,7 +19,7 @@ pub(super) async fn wait_expired(session: &Session) -> anyhow::Result<()> {
         match session.execute("about").await {
             Err(Error::SessionExpired { .. }) => return Ok(()),
             Err(error) => return Err(error).context("can't find out whether an idle session has expired"),
-            Ok(_) if began.elapsed() > PATIENCE => break,
+            Ok(_) if began.elapsed() > DEFAULT_TIMEOUT => break,
             Ok(_) => {}
         }
     }

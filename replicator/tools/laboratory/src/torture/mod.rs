@@ -34,7 +34,7 @@ use indicatif::ProgressBar;
 use replicator_cli::{CLOCK_AHEAD, Failure, Output, output::Format, status};
 use replicator_client::Consistency;
 use replicator_cluster::{
-    Cluster, PATIENCE, SmallDisk,
+    Cluster, DEFAULT_TIMEOUT, SmallDisk,
     load::{Application, Runs},
 };
 use replicator_launcher::{
@@ -390,10 +390,10 @@ async fn torture(
     })
 }
 
-/// Waits until the subscribers have received all events, but no longer than [`PATIENCE`]. Returns the requests that the
-/// cluster has executed, for each writer.
+/// Waits until the subscribers have received all events, but no longer than [`DEFAULT_TIMEOUT`]. Returns the requests
+/// that the cluster has executed, for each writer.
 async fn wait_for_subscribers(run: &Run) -> anyhow::Result<Vec<Runs>> {
-    let client = run.client().deadline(PATIENCE).build()?;
+    let client = run.client().deadline(DEFAULT_TIMEOUT).build()?;
     let began = Instant::now();
     loop {
         let mut executed = Vec::new();
@@ -403,7 +403,7 @@ async fn wait_for_subscribers(run: &Run) -> anyhow::Result<Vec<Runs>> {
                 client.query(run.load.application.query(&writer_name(writer)), Consistency::Linearizable, None).await?;
             executed.push(run.load.application.executed(&answer.response)?);
         }
-        if run.load.ledger().all_received(&executed) || began.elapsed() > PATIENCE {
+        if run.load.ledger().all_received(&executed) || began.elapsed() > DEFAULT_TIMEOUT {
             return Ok(executed);
         }
         tokio::time::sleep(POLL).await;

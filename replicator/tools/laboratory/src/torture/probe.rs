@@ -3,7 +3,7 @@
 
 use anyhow::Context as _;
 use replicator_client::{Client, Consistency, Session};
-use replicator_cluster::{PATIENCE, load};
+use replicator_cluster::{DEFAULT_TIMEOUT, load};
 
 use super::{
     run::Run,
@@ -20,7 +20,7 @@ pub(super) struct Probe {
 
 impl Probe {
     pub(super) async fn open(run: &Run) -> anyhow::Result<Self> {
-        let client = run.client().deadline(PATIENCE).build()?;
+        let client = run.client().deadline(DEFAULT_TIMEOUT).build()?;
         let session = Some(client.open_session(Some(SESSION_TTL)).await?);
         Ok(Self { client, session, writer: load::Writer { is_strict: true, ..ledger_writer(run, run.writers) } })
     }

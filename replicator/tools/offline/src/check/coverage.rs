@@ -7,7 +7,7 @@ use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Finding, Report, Workload, generated_log::INVALID, join_some};
-use crate::{DearestCall, Replay, client_response, service_call::ServiceCall};
+use crate::{CostliestCall, Replay, client_response, service_call::ServiceCall};
 
 /// Maximum number of never-successful methods that the report lists.
 const METHODS_SHOWN: usize = 8;
@@ -28,7 +28,7 @@ pub(super) struct Coverage {
     traps: BTreeMap<String, u64>,
     /// Message of the latest trap in a timer. None if no timer has trapped.
     pub(super) timer_trap: Option<String>,
-    pub(super) dearest_call: Option<DearestCall>,
+    pub(super) costliest_call: Option<CostliestCall>,
     /// The state machine's trap count as of the previous `add_traps` call.
     traps_before: u64,
 }
@@ -83,10 +83,10 @@ impl Coverage {
             self.refused,
             commonest.map(|(trap, times)| format!(", {times} of them: {trap}")).unwrap_or_default(),
         );
-        if let Some(dearest) = &self.dearest_call {
-            told += &format!("; {dearest}");
+        if let Some(costliest) = &self.costliest_call {
+            told += &format!("; {costliest}");
         }
-        report.dearest_call.clone_from(&self.dearest_call);
+        report.costliest_call.clone_from(&self.costliest_call);
         let untested: Vec<&String> =
             self.methods.iter().filter(|(_, succeeded)| !**succeeded).map(|(name, _)| name).collect();
         if !untested.is_empty() {

@@ -23,7 +23,7 @@ use replicator_types::{LogIndex, ModuleHash, Position, User};
 
 use super::{Finding, Report, Workload, coverage::Coverage, generated_log, hazards, tables, variables};
 use crate::{
-    DearestCall, History, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences,
+    CostliestCall, History, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences,
     module_comparison::{Differences, copy},
     rehearsal::take_over,
 };
@@ -240,7 +240,7 @@ impl Comparison {
             return Ok(());
         };
         self.coverage.add_traps(first, entry);
-        DearestCall::update(&mut self.coverage.dearest_call, first, position, (entry, applied));
+        CostliestCall::update(&mut self.coverage.costliest_call, first, position, (entry, applied));
         for other in others {
             other.apply(position, entry, applied)?;
         }

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use replicator_machine::ModuleInfo;
 use replicator_types::User;
 
-use crate::{DearestCall, History, OfflineError, Progress};
+use crate::{CostliestCall, History, OfflineError, Progress};
 
 pub(crate) use self::tables::{find_risks, finish_backfills};
 pub use self::{
@@ -72,7 +72,7 @@ pub struct Report {
     /// Functions that calculate with floats.
     pub floats: Vec<FloatFunction>,
     /// The request that has used the most fuel.
-    pub dearest_call: Option<DearestCall>,
+    pub costliest_call: Option<CostliestCall>,
 }
 
 impl Report {

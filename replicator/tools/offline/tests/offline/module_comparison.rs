@@ -82,16 +82,19 @@ fn comparison_restarts_after_an_activation() {
 }
 
 #[test]
-fn comparison_of_the_last_entries_names_the_dearest_call() {
+fn comparison_of_the_last_entries_names_the_costliest_call() {
     let (mut log, mut client) = log();
     for request in ["aone", "atwo", "athree"] {
         log.send(&mut client, request.as_bytes());
     }
     let last = log.last().unwrap().index;
     let compared = compare_modules(&log, V2.wasm().into(), LogIndex(last.0 - 1)..=last, &mut |_| {}, &mut || {});
-    let ModuleComparison { tally, dearest_call: Some(dearest), .. } = compared.unwrap() else { panic!("no call") };
-    assert_eq!((tally.requests(), &dearest.request[..], dearest.fuel.limit), (1, &b"athree"[..], limits().apply_fuel));
-    assert!((1..dearest.fuel.limit).contains(&dearest.fuel.used));
+    let ModuleComparison { tally, costliest_call: Some(costliest), .. } = compared.unwrap() else { panic!("no call") };
+    assert_eq!(
+        (tally.requests(), &costliest.request[..], costliest.fuel.limit),
+        (1, &b"athree"[..], limits().apply_fuel)
+    );
+    assert!((1..costliest.fuel.limit).contains(&costliest.fuel.used));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::{
 use anyhow::ensure;
 use futures::future::{try_join, try_join_all};
 use replicator_client::{Client, Consistency, Session};
-use replicator_cluster::{Cluster, PATIENCE};
+use replicator_cluster::{Cluster, DEFAULT_TIMEOUT};
 
 use super::{Figures, cpu_us_each, quantile_ms};
 use crate::bench::{
@@ -42,7 +42,7 @@ pub(super) async fn steps_for(client: &Client, time: Duration) -> anyhow::Result
 }
 
 pub(super) async fn long_query(cluster: &Cluster, primary: usize) -> anyhow::Result<Figures> {
-    let connect = || cluster.builder_of(primary).deadline(PATIENCE).attempt_timeout(PATIENCE).build();
+    let connect = || cluster.builder_of(primary).deadline(DEFAULT_TIMEOUT).attempt_timeout(DEFAULT_TIMEOUT).build();
     let (reader, session) = (connect()?, connect()?.open_session(None).await?);
     session.execute("fill 1").await?;
     let (steps, is_running) = (steps_for(&reader, Duration::from_secs(1)).await?, Cell::new(true));
@@ -83,7 +83,7 @@ pub(super) async fn large_memory(cluster: &Cluster, state_mib: u32, seconds: f64
     let (mut figures, mut cpu_us) = (Figures::new(), [0.0; 2]);
     for ((mib, added_mib), cpu_us) in [(1, 1), (state_mib, state_mib - 1)].into_iter().zip(&mut cpu_us) {
         let filled = FilledCluster::new(cluster, added_mib).await?;
-        let client = cluster.builder_of(filled.primary).deadline(PATIENCE).build()?;
+        let client = cluster.builder_of(filled.primary).deadline(DEFAULT_TIMEOUT).build()?;
         // Fault in the whole state through requests first, as on a long-running node.
         let reading = (0..READERS).map(async |reader| {
             let session = client.open_session(None).await?;

@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use replicator_cli::FLUSH_DELAY;
 use replicator_client::Session;
-use replicator_cluster::{Cluster, LinkFault, NodeProcess, PATIENCE, Proxy, SmallDisk, wait_until};
+use replicator_cluster::{Cluster, DEFAULT_TIMEOUT, LinkFault, NodeProcess, Proxy, SmallDisk, wait_until};
 use replicator_launcher::local_cluster::survey;
 use replicator_proto::replicator::v1::StatusResponse;
 use tokio::process::Command;
@@ -286,7 +286,7 @@ impl<'a> FaultInjector<'a> {
     pub(super) async fn change_clock(&mut self, index: usize, ahead_s: i64) -> anyhow::Result<()> {
         // Opening a session is a write, which the cluster must reject while all its disks are full.
         if self.full.len() < self.cluster.len() {
-            let client = self.run.client().deadline(PATIENCE).build()?;
+            let client = self.run.client().deadline(DEFAULT_TIMEOUT).build()?;
             self.idle = Some(client.open_session(Some(clocks::SHORTEST_TTL)).await?);
         }
         self.note(format!("move the clock of {} by {ahead_s} s", self.cluster[index].name));
@@ -452,7 +452,7 @@ impl<'a> FaultInjector<'a> {
         let restart = loop {
             let restart = self.cluster.wait_healthy(index).await?.restart;
             let caught_up = restart.as_ref().is_some_and(|restart| restart.caught_up);
-            if caught_up || began.elapsed() > PATIENCE {
+            if caught_up || began.elapsed() > DEFAULT_TIMEOUT {
                 break restart;
             }
             tokio::time::sleep(POLL).await;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use replicator_cluster::PATIENCE;
+use replicator_cluster::DEFAULT_TIMEOUT;
 use replicator_proto::replicator::v1::TransferPrimaryRequest;
 
 use super::FaultInjector;
@@ -50,7 +50,7 @@ impl FaultInjector<'_> {
             let has_met_change = self.wiped.is_some()
                 || self.full.contains(&primary)
                 || self.cluster.wait_answers(primary).await?.epoch != before.epoch;
-            if !has_met_change || began.elapsed() > PATIENCE {
+            if !has_met_change || began.elapsed() > DEFAULT_TIMEOUT {
                 return Err(refusal);
             }
         }
@@ -61,8 +61,8 @@ impl FaultInjector<'_> {
         let mut admin = self.cluster.observer().admin(&self.run.endpoints[primary]).await?;
         let asked = Instant::now();
         let request = TransferPrimaryRequest { node_id: self.cluster[target].name.clone() };
-        let answer = tokio::time::timeout(PATIENCE, admin.transfer_primary(request)).await;
-        answer.with_context(|| format!("no answer within {} s", PATIENCE.as_secs()))??;
+        let answer = tokio::time::timeout(DEFAULT_TIMEOUT, admin.transfer_primary(request)).await;
+        answer.with_context(|| format!("no answer within {} s", DEFAULT_TIMEOUT.as_secs()))??;
         Ok(asked.elapsed())
     }
 }

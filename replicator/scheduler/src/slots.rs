@@ -40,14 +40,14 @@ impl Amount {
 /// Slots for in-flight work, limited by count and bytes. Work without a caller is cheaper to track, but can't use the
 /// reserve.
 #[derive(Debug, Default)]
-pub struct Places {
+pub struct Slots {
     common: Amount,
     taken: Amount,
     callers: BTreeMap<u64, Amount>,
     connections: BTreeMap<CallerId, Amount>,
 }
 
-impl Places {
+impl Slots {
     #[must_use]
     pub fn new(common: Amount) -> Self {
         Self { common, ..Self::default() }
@@ -56,7 +56,7 @@ impl Places {
     /// Returns true if `caller` may take a slot for an item of size `bytes`.
     #[must_use]
     #[inline]
-    pub fn has_room(&self, caller: Option<CallerId>, bytes: usize) -> bool {
+    pub fn has_capacity(&self, caller: Option<CallerId>, bytes: usize) -> bool {
         let fits = |measure: fn(Amount) -> usize| {
             let (taken, common) = (measure(self.taken.with(bytes)), measure(self.common));
             taken <= common
@@ -105,22 +105,22 @@ mod tests {
     use super::*;
 
     /// Takes places until one is refused, and returns their number.
-    fn fill(places: &mut Places, name: &str, connection: u32, bytes: usize) -> usize {
+    fn fill(slots: &mut Slots, name: &str, connection: u32, bytes: usize) -> usize {
         let caller = Some(CallerId::new(name, connection));
-        (0..).map_while(|_| places.has_room(caller, bytes).then(|| places.take(caller, bytes))).count()
+        (0..).map_while(|_| slots.has_capacity(caller, bytes).then(|| slots.take(caller, bytes))).count()
     }
 
     #[test]
     fn flood_over_many_connections_leaves_places_for_other_callers() {
         for (common, bytes) in [(Amount { count: 800, bytes: 1 << 20 }, 1), (Amount { count: 9_999, bytes: 8_000 }, 10)]
         {
-            let mut places = Places::new(common);
-            assert_eq!(fill(&mut places, "ann", 0, bytes), 800);
-            assert_eq!((1..500).map(|connection| fill(&mut places, "ann", connection, bytes)).sum::<usize>(), 100);
-            assert_eq!(["bob", "cy"].map(|name| fill(&mut places, name, 0, bytes)), [50, 25]);
+            let mut slots = Slots::new(common);
+            assert_eq!(fill(&mut slots, "ann", 0, bytes), 800);
+            assert_eq!((1..500).map(|connection| fill(&mut slots, "ann", connection, bytes)).sum::<usize>(), 100);
+            assert_eq!(["bob", "cy"].map(|name| fill(&mut slots, name, 0, bytes)), [50, 25]);
 
-            (0..100).for_each(|_| places.release(Some(CallerId::new("ann", 0)), bytes));
-            assert_eq!(["ann", "bob"].map(|name| fill(&mut places, name, 0, bytes)), [0, 38], "the busiest shrinks");
+            (0..100).for_each(|_| slots.release(Some(CallerId::new("ann", 0)), bytes));
+            assert_eq!(["ann", "bob"].map(|name| fill(&mut slots, name, 0, bytes)), [0, 38], "the busiest shrinks");
         }
     }
 }
