@@ -118,7 +118,7 @@ pub enum Effect {
     /// Ask this primary, which runs release 0.6, to transfer leadership to this node.
     Claim(DiskId),
     /// Append a no-op entry to the Raft log, to test which members persist it.
-    Probe,
+    AppendCanary,
     /// Respond to the [`Event::Asked`] with this request number.
     Answer(u64, ChangeResult),
     /// Log and record an automatic change, which no operator requested.

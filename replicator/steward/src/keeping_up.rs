@@ -142,15 +142,17 @@ impl Steward {
         self.check_disk(member, request)
     }
 
-    /// Succeeds if every need is met by caught-up members that have persisted the probe of `request`. Returns
-    /// [`Hold::Probing`] if only the probe is outstanding. Only for the Raft leader.
+    /// Succeeds if every need is met by caught-up members that have persisted the canary of `request`. Returns
+    /// [`Hold::AwaitingCanary`] if only the canary is outstanding. Only for the Raft leader.
     pub(crate) fn check_needs(&self, needs: &[Need], request: &Request) -> Result<(), Hold> {
         let mut is_confirmed = true;
         for Need { among, count, lack } in needs {
-            let (mut missed, mut probed) = (Vec::new(), 0);
+            let (mut missed, mut with_canary) = (Vec::new(), 0);
             for member in among {
                 match self.check_keeps_up(member, request) {
-                    Ok(()) => probed += usize::from(request.is_probed(self.leadership().stored.get(&member.disk))),
+                    Ok(()) => {
+                        with_canary += usize::from(request.has_canary(self.leadership().stored.get(&member.disk)));
+                    }
                     Err(obstacle) => missed.push((member.node.as_str(), obstacle)),
                 }
             }
@@ -160,9 +162,9 @@ impl Steward {
                 let why = if lack.is_empty() { why } else { format!("{lack} {}; {why}", names.join(", ")) };
                 return Err(Hold::Blocked(Obstacle { why, is_passing }));
             }
-            is_confirmed &= probed >= *count;
+            is_confirmed &= with_canary >= *count;
         }
-        if is_confirmed { Ok(()) } else { Err(Hold::Probing) }
+        if is_confirmed { Ok(()) } else { Err(Hold::AwaitingCanary) }
     }
 }
 

@@ -5,16 +5,16 @@
 //! every later write would wait for n2. The steward rejects that, by the first of its two rules:
 //!
 //! 1. **A change may depend only on caught-up members** ([`keeping_up`]), which have persisted all entries older than a
-//!    few seconds. Before changing the voters, the steward appends a no-op entry, the *probe*. It proceeds once
-//!    caught-up members that form a quorum of both the old and the new voters have persisted the probe. The next
+//!    few seconds. Before changing the voters, the steward appends a no-op entry, the *canary*. It proceeds once
+//!    caught-up members that form a quorum of both the old and the new voters have persisted the canary. The next
 //!    primary must be caught up too, and a lagging node fails its readiness check.
 //! 2. **One ranking chooses the next primary** ([`ranking`]). Leadership moves to the best replica when the primary
 //!    stops, is removed or can't serve clients, and when a preferred node has ranked first for a while.
 //!
 //! ```text
-//! Asked(Remove(n3))                  → Probe
-//! Observed(n1 and n3 have the probe) → nothing yet
-//! Observed(5 s later, n2 lacks it)   → Answer(Refused("the 2 nodes that would be left have no majority …"))
+//! Asked(Remove(n3))                    → AppendCanary
+//! Observed(n1 and n3 have the canary)  → nothing yet
+//! Observed(5 s later, n2 lacks it)     → Answer(Refused("the 2 nodes that would be left have no majority …"))
 //! ```
 //!
 //! The steward is a state machine without I/O: [`Steward::step`] takes an [`Event`] and returns [`Effect`]s. Every node

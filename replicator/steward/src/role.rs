@@ -119,7 +119,7 @@ impl Steward {
         })
     }
 
-    /// Returns the transfer to `member` once it has persisted the probe. Chain mode needs no probe, because every
+    /// Returns the transfer to `member` once it has persisted the canary. Chain mode needs no canary, because every
     /// commit proves that all chain members persist entries.
     fn transfer_to(&self, member: &Member, request: &Request) -> Result<Effect, Hold> {
         if self.situation.chain.is_none() {
@@ -163,19 +163,19 @@ impl Steward {
         Ok(needs_transfer.then_some(Effect::Transfer(successor.disk)))
     }
 
-    /// In chain mode, returns the transfer of Raft leadership that must precede the leader's own removal. A probe shows
-    /// only which voters the leader reaches, not whether they reach each other, so the new leader must decide the
+    /// In chain mode, returns the transfer of Raft leadership that must precede the leader's own removal. A canary
+    /// shows only which voters the leader reaches, not whether they reach each other, so the new leader must decide the
     /// removal. Returns `None` in majority mode, where the primary's transfer has the same effect, or if no other voter
     /// is caught up and runs a steward.
     pub(crate) fn plan_resignation(&self, request: &Request) -> Result<Option<Effect>, Hold> {
-        let has_probe = |voter: &Member| request.is_probed(self.leadership().stored.get(&voter.disk));
+        let has_canary = |voter: &Member| request.has_canary(self.leadership().stored.get(&voter.disk));
         let able = self.voters().filter(|voter| voter.disk != self.own && self.check_keeps_up(voter, request).is_ok());
         let mut able = Vec::from_iter(able.filter(|voter| self.peer(voter.disk) != &Peer::Old));
         if self.situation.chain.is_none() || able.is_empty() {
             return Ok(None);
         }
         let reached = |voter: &Member| self.report_of(voter.disk).map(|report| report.round_trips.len());
-        able.sort_by_key(|voter| Reverse((has_probe(voter), reached(voter))));
+        able.sort_by_key(|voter| Reverse((has_canary(voter), reached(voter))));
         let mut steps = able.into_iter().map(|voter| Effect::Resign(voter.disk));
         let untried = steps.find(|step| !request.completed.contains(step) && !request.failed.contains(step));
         let why = "no other node takes over as the coordinator: check the network between them";

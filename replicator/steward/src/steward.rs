@@ -27,7 +27,7 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a successor to win its election after a leadership transfer.
 const TAKEOVER_MAX: Duration = Duration::from_secs(15);
-/// Delay before retrying a failed step, or a probe that wasn't appended.
+/// Delay before retrying a failed step, or a canary that wasn't appended.
 const RETRY: Duration = Duration::from_millis(250);
 /// Queue length at which new requests, except [`Change::Stop`], get [`ChangeResult::Waiting`].
 const REQUESTS_MAX: usize = 64;
@@ -152,15 +152,15 @@ impl Steward {
     /// Starts the next step of `request`, responds to it, or requeues it.
     fn advance(&mut self, mut request: Request) {
         let now = self.now();
-        // A probe's index is meaningful only in the log of the leader that assigned it.
-        request.probe = request.probe.filter(|(tenure, _)| Some(*tenure) == self.report().leader);
+        // A canary's index is meaningful only in the log of the leader that assigned it.
+        request.canary = request.canary.filter(|(tenure, _)| Some(*tenure) == self.report().leader);
         let obstacle = match self.plan(&request) {
             Err(Hold::Answer(answer)) => return self.answer(&request, answer),
             Err(Hold::Learning(disk)) => return self.ask_for_vote(&request, disk),
             Err(Hold::Blocked(obstacle)) => obstacle,
-            Ok(_) | Err(Hold::Probing) if self.running.is_some() => Obstacle::another_change(),
-            Err(Hold::Probing) if self.probe(&mut request) => return self.requests.push(request),
-            Err(Hold::Probing) => Obstacle::passing("the primary appends no entries"),
+            Ok(_) | Err(Hold::AwaitingCanary) if self.running.is_some() => Obstacle::another_change(),
+            Err(Hold::AwaitingCanary) if self.append_canary(&mut request) => return self.requests.push(request),
+            Err(Hold::AwaitingCanary) => Obstacle::passing("the primary appends no entries"),
             Ok(step) => match request.failure.clone() {
                 Some((at, obstacle)) if request.failed.contains(&step.effect) && !self.may_retry(&request, at) => {
                     obstacle
@@ -202,16 +202,16 @@ impl Steward {
         awaited.map(|voter| self.allowance(voter.disk)).max().unwrap_or_default()
     }
 
-    /// Assigns `request` a probe index, and emits [`Effect::Probe`] until the log reaches it. Returns false if there is
-    /// no leader, or the probe isn't appended within [`WAIT_MAX`].
-    fn probe(&mut self, request: &mut Request) -> bool {
+    /// Assigns `request` a canary index, and emits [`Effect::AppendCanary`] until the log reaches it. Returns false if
+    /// there is no leader, or the canary isn't appended within [`WAIT_MAX`].
+    fn append_canary(&mut self, request: &mut Request) -> bool {
         let (Some(leader), last, now) = (self.report().leader, self.leadership().last, self.now()) else {
             return false;
         };
-        let (_, index) = *request.probe.get_or_insert((leader, last.next()));
-        if last < index && request.probed_at.is_none_or(|at| now >= at + RETRY) {
-            request.probed_at = Some(now);
-            self.effects.push(Effect::Probe);
+        let (_, index) = *request.canary.get_or_insert((leader, last.next()));
+        if last < index && request.canary_appended_at.is_none_or(|at| now >= at + RETRY) {
+            request.canary_appended_at = Some(now);
+            self.effects.push(Effect::AppendCanary);
         }
         last >= index || now < request.waits_since + WAIT_MAX
     }
@@ -300,7 +300,7 @@ impl Steward {
                     return self.answer(&request, ChangeResult::Done);
                 }
                 request.completed.push(step.effect);
-                (request.waits_since, request.probe, request.failure) = (now, None, None);
+                (request.waits_since, request.canary, request.failure) = (now, None, None);
                 return self.requests.insert(0, request);
             }
             ChangeResult::Unknown(_) if !request.is_stop() => return self.answer(&request, answer),

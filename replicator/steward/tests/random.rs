@@ -215,7 +215,7 @@ impl Run {
         for effect in self.steward.step(event) {
             match &effect {
                 Effect::Answer(number, _) => assert!(self.open.remove(number).is_some(), "{effect:?} comes again"),
-                Effect::Probe => self.log.last.0 += u64::from(!self.dice.one_in(4)),
+                Effect::AppendCanary => self.log.last.0 += u64::from(!self.dice.one_in(4)),
                 Effect::Record { .. } | Effect::Unfit(_) => {}
                 _ => {
                     if let Effect::ChangeMembers(change) = &effect {
@@ -244,8 +244,8 @@ impl Run {
         let joined = new.difference(&old).filter_map(|disk| self.joined.get(disk));
         let before = asked.chain(joined).min().expect("somebody has asked for the change");
         for voters in [&old, new] {
-            let probed = voters.iter().filter(|disk| self.log.stored.get(disk) > Some(before)).count();
-            assert!(2 * probed > voters.len(), "{probed} of {voters:?} have an entry after {before}");
+            let with_canary = voters.iter().filter(|disk| self.log.stored.get(disk) > Some(before)).count();
+            assert!(2 * with_canary > voters.len(), "{with_canary} of {voters:?} have an entry after {before}");
         }
         self.checked += 1;
     }

@@ -160,7 +160,7 @@ impl Driver {
                     self.start(async move { to_answer(strategy.remove_from_chain(disk).await) });
                 }
                 Effect::Claim(primary) => self.start(claim(strategy, primary, self.host.condition().flush)),
-                Effect::Probe => drop(tokio::spawn(async move { strategy.group().append_blank().await })),
+                Effect::AppendCanary => drop(tokio::spawn(async move { strategy.group().append_blank().await })),
                 Effect::Answer(number, answer) => {
                     let caller = self.callers.remove(&number).expect("each request is answered once");
                     let _ = caller.send(answer); // Fails if the caller has gone.

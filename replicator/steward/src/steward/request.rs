@@ -29,11 +29,11 @@ pub(crate) struct Request {
     pub(crate) task: Task,
     /// When the request arrived or its last step succeeded. Its timeout counts from here.
     pub(crate) waits_since: Duration,
-    /// The probe: a Raft leader, and the first index of its log that was still unwritten when probing began. Any entry
-    /// at that index serves as the probe.
-    pub(crate) probe: Option<(Tenure, LogIndex)>,
-    /// When the last [`Effect::Probe`] was returned for this request.
-    pub(crate) probed_at: Option<Duration>,
+    /// The canary: a Raft leader, and the first index of its log that was still unwritten when the canary was chosen.
+    /// Any entry at that index serves as the canary.
+    pub(crate) canary: Option<(Tenure, LogIndex)>,
+    /// When the last [`Effect::AppendCanary`] was returned for this request.
+    pub(crate) canary_appended_at: Option<Duration>,
     /// The steps that have succeeded.
     pub(crate) completed: Vec<Effect>,
     /// The steps that have failed.
@@ -45,7 +45,16 @@ pub(crate) struct Request {
 impl Request {
     pub(crate) fn new(number: Option<u64>, task: Task, now: Duration) -> Self {
         let (completed, failed) = (Vec::new(), Vec::new());
-        Self { number, task, waits_since: now, probe: None, probed_at: None, completed, failed, failure: None }
+        Self {
+            number,
+            task,
+            waits_since: now,
+            canary: None,
+            canary_appended_at: None,
+            completed,
+            failed,
+            failure: None,
+        }
     }
 
     pub(crate) const fn is_stop(&self) -> bool {
@@ -57,9 +66,9 @@ impl Request {
         self.completed.is_empty() && self.failed.is_empty()
     }
 
-    /// Returns true if a member whose match index is `stored` has persisted the probe.
-    pub(crate) fn is_probed(&self, stored: Option<&LogIndex>) -> bool {
-        self.probe.is_some_and(|(_, probe)| stored >= Some(&probe))
+    /// Returns true if a member whose match index is `stored` has persisted the canary.
+    pub(crate) fn has_canary(&self, stored: Option<&LogIndex>) -> bool {
+        self.canary.is_some_and(|(_, canary)| stored >= Some(&canary))
     }
 
     /// Returns true if the success of `step` completes the request. Otherwise the request is planned again.
@@ -98,8 +107,8 @@ impl From<Effect> for Step {
 pub(crate) enum Hold {
     /// The request is finished, with this response.
     Answer(ChangeResult),
-    /// The required members seem caught up, but too few have persisted the request's probe yet.
-    Probing,
+    /// The required members seem caught up, but too few have persisted the request's canary yet.
+    AwaitingCanary,
     Blocked(Obstacle),
     /// The request is a join by this learner, which awaits promotion.
     Learning(DiskId),

@@ -259,7 +259,8 @@ impl Group {
     fn on_effect(&mut self, at: DiskId, effect: Effect) {
         let text = match &effect {
             Effect::Answer(number, answer) => return self.on_answer(at, *number, answer),
-            Effect::Probe => return self.print(at, "probes"), // The next entry of the clients serves as the probe.
+            // The next entry of the clients serves as the canary.
+            Effect::AppendCanary => return self.print(at, "appends a canary"),
             Effect::Record { cause, what } => return self.print(at, &format!("records \"{what}\", caused by {cause}")),
             Effect::Unfit(_) if at != self.leader => return,
             Effect::Unfit(disks) => return self.print(at, &format!("tells failover to avoid [{}]", labels(disks))),
