@@ -1,6 +1,6 @@
 //! Rehearsal: a dry run of a *swap*, in which a new module instance takes over the state, before its entry is proposed.
 //!
-//! A real swap pauses every replica's state machine even if it is rejected, and halts a replica that runs out of
+//! A real swap pauses every replica's state machine even if it is rejected, and stalls or halts a replica that lacks
 //! memory. So the node that the operator called first runs the swap on a copy of its state, while its state machine
 //! keeps running. It then checks that the other replicas have the memory that the swap needed. The log entry still
 //! decides the outcome, because the state may change after the rehearsal.
