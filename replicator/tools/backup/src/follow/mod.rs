@@ -238,8 +238,8 @@ impl Follower {
         self.caught_up_at.is_none_or(|at| at.elapsed() + PERIOD / 2 >= interval)
     }
 
-    /// Reads the entries after the stored log, and uploads them if they include writes, are part of a backlog, or
-    /// `is_urgent`.
+    /// Reads the entries after the stored log. Uploads them if they include writes or are part of a backlog, if
+    /// `is_urgent`, or if the last upload was about `IDLE_PERIOD` ago.
     async fn upload(&mut self, offers: &Offers, is_urgent: bool) -> anyhow::Result<Next> {
         let (is_urgent, has_paused) = (is_urgent || self.is_due(IDLE_PERIOD), self.is_due(2 * PERIOD));
         let Some((tail, audit)) = &mut self.tail else { return Ok(Next::AtOnce) };

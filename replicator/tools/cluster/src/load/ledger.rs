@@ -91,7 +91,7 @@ pub struct Ledger {
     writers: Vec<WriterRecord>,
     /// True if the module emits an event for each execution, so that event delivery is checked too.
     has_events: bool,
-    /// Number of successful reads, by reader name.
+    /// Number of read bursts that the reader's own node has answered, by reader name.
     answered_reads: BTreeMap<String, u64>,
     counts: Counts,
     /// Descriptions of the first defects of each kind.
