@@ -26,13 +26,16 @@ pub(super) struct AnonymousSessions(Mutex<Usage>);
 #[derive(Default)]
 struct Usage {
     sessions: HashMap<SessionId, InUse>,
-    /// The caller's IP network for each [`Reservation`] that exists.
-    reserved: Vec<IpAddr>,
+    /// Slots for sessions whose ids are unknown, by the number of their [`Reservation`].
+    reserved: HashMap<u64, InUse>,
+    next_reservation: u64,
 }
 
-/// A slot of the quota for a session whose id may not be known yet. Dropping it frees the slot.
+/// A slot of the quota for a session that is being opened. If it is dropped, the slot stays taken for [`TTL_MAX`],
+/// because the entry of a call that is cancelled or times out may still commit.
 pub(super) struct Reservation<'a> {
     quota: &'a AnonymousSessions,
+    number: u64,
     network: IpAddr,
 }
 
@@ -58,13 +61,15 @@ impl AnonymousSessions {
     /// If the node's quota, or `network`'s share of it, is used up.
     pub(super) fn reserve(&self, network: IpAddr, max: usize, now: Instant) -> Result<Reservation<'_>, Status> {
         let mut usage = self.lock();
-        let Usage { sessions, reserved } = &mut *usage;
-        sessions.retain(|_, session| session.until > now);
-        let networks = sessions.values().map(|session| session.network).chain(reserved.iter().copied());
-        let in_network = networks.filter(|other| *other == network).count();
+        let Usage { sessions, reserved, next_reservation } = &mut *usage;
+        sessions.retain(|_, slot| slot.until > now);
+        reserved.retain(|_, slot| slot.until > now);
+        let in_network = sessions.values().chain(reserved.values()).filter(|slot| slot.network == network).count();
         if sessions.len() + reserved.len() < max && in_network < max.div_ceil(NETWORKS_MIN) {
-            reserved.push(network);
-            return Ok(Reservation { quota: self, network });
+            let number = *next_reservation;
+            *next_reservation += 1;
+            reserved.insert(number, InUse { network, until: now + TTL_MAX });
+            return Ok(Reservation { quota: self, number, network });
         }
         Err(Status::resource_exhausted("too many sessions of anonymous callers are open: try again later, or log in"))
     }
@@ -87,15 +92,14 @@ impl AnonymousSessions {
 impl Reservation<'_> {
     /// Gives the slot to `session`, which then counts against the quota for [`TTL_MAX`].
     pub(super) fn assign(self, session: SessionId, now: Instant) {
-        self.quota.lock().sessions.insert(session, InUse { network: self.network, until: now + TTL_MAX });
-    }
-}
-
-impl Drop for Reservation<'_> {
-    fn drop(&mut self) {
         let mut usage = self.quota.lock();
-        let at = usage.reserved.iter().position(|network| *network == self.network);
-        usage.reserved.swap_remove(at.expect("each reservation has an element"));
+        usage.reserved.remove(&self.number);
+        usage.sessions.insert(session, InUse { network: self.network, until: now + TTL_MAX });
+    }
+
+    /// Frees the slot, after a call that has certainly opened no session.
+    pub(super) fn release(self) {
+        self.quota.lock().reserved.remove(&self.number);
     }
 }
 
@@ -129,7 +133,10 @@ mod tests {
         let first: Vec<_> = (0..100).filter_map(|_| reserve(0)).collect();
         let others: Vec<_> = (1..100).filter_map(reserve).collect();
         assert_eq!((first.len(), others.len()), (4, 60));
-        drop(first);
-        assert!(reserve(0).is_some(), "a call that fails frees its slot");
+        drop(others);
+        assert!(reserve(1).is_none(), "the entry of a cancelled call may still commit");
+        first.into_iter().for_each(Reservation::release);
+        assert_eq!((0..100).filter_map(|_| reserve(0)).count(), 4, "a rejected call frees its slot");
+        assert!(sessions.reserve(IpAddr::from([192, 0, 2, 1]), 64, now + TTL_MAX).is_ok(), "the slots have expired");
     }
 }

@@ -158,10 +158,13 @@ impl ReplicatorService for ClientApi {
             ttl_us = if ttl_us == 0 { ttl_max_us } else { ttl_us.min(ttl_max_us) };
         }
         let opened = async {
-            let (session, ttl_us, window, index) = self.node.sessions.open_session(ttl_us, deadline).await?;
-            if let Some(slot) = slot {
-                slot.assign(session, Instant::now());
+            let opened = self.node.sessions.open_session(ttl_us, deadline).await;
+            match (slot, &opened) {
+                (Some(slot), Ok((session, ..))) => slot.assign(*session, Instant::now()),
+                (None, _) | (Some(_), Err(NodeError::OutcomeUnknown)) => {}
+                (Some(slot), Err(_)) => slot.release(),
             }
+            let (session, ttl_us, window, index) = opened?;
             Ok(pb::OpenSessionResponse {
                 session_id: Bytes::copy_from_slice(&session.0),
                 ttl_ms: ttl_us / 1_000,
