@@ -255,11 +255,15 @@ impl Quarantine {
         self: &Arc<Self>,
         found: &Divergence,
     ) -> Result<(), StorageError> {
+        let mut has_warned = false;
         loop {
-            let (quarantine, found) = (self.clone(), found.clone());
-            match blocking(move || quarantine.store_divergence(&found)).await {
+            let (quarantine, divergence) = (self.clone(), found.clone());
+            match blocking(move || quarantine.store_divergence(&divergence)).await {
                 Err(error) if error.is_full() => {
-                    tracing::warn!(%error, "can't store this node's quarantine yet; it answers no client anyway");
+                    if !std::mem::replace(&mut has_warned, true) {
+                        let found = found.describe();
+                        tracing::error!(%error, "{found}; this node answers no client, and its repair needs free space");
+                    }
                 }
                 stored => return stored,
             }
