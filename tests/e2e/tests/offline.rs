@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_client::proto::ReadLogRequest;
-use replicator_tests::{Cluster, CommandOutput, Load, Scenario, module, replicator, run, scenario};
+use replicator_tests::{Cluster, CommandOutput, Load, Scenario, module, replicator, run, scenario, wait_until};
 use serde_json::Value;
 
 /// Runs `replicator` with these arguments.
@@ -285,6 +285,13 @@ async fn compare_online(s: &Scenario, mode: &str, settings: &str, writes: usize)
     let written = load.stop().await?.len();
     ensure!(written > acknowledged, "the cluster stood still");
     cluster.expect_counter("written", written as u64).await?;
+    cluster.replicator(&["module", "activate", &original]).await?.exits(0)?;
+    wait_until("the comparison begins after the last request", async || {
+        let idle = cluster.replicator(&["module", "diff", &rebuilt]).await?.exits(0)?;
+        ensure!(idle.stderr.contains("no response was compared"), "{}", idle.stderr);
+        Ok(())
+    })
+    .await?;
     Ok(told)
 }
 

@@ -106,6 +106,14 @@ pub(crate) fn compare(
         Ok((compared, reached.saturating_duration_since(began)))
     })?;
     compared.notes.iter().for_each(|note| output::print_remark(format, note));
+    if compared.tally.requests() == 0 {
+        let note = format!(
+            "no response was compared, because there is no request after entry {}. A comparison begins at the newest \
+             image or activation, so repeat it once clients have made calls",
+            compared.from.index
+        );
+        output::print_remark(format, &note);
+    }
     output::print(format, compared_json(&compared, took), || text(&compared, took))
 }
 
