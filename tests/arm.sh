@@ -50,13 +50,16 @@ replay() {
   CACHE_DIRECTORY=$target/tmp/cache-arm qemu-aarch64 "$target/$triple/debug/replicator" replay "$dir/run.fixture"
 }
 
-replay_archive() { # replay_archive ARCHIVE DATA_DIR: replays a stored log from its newest image, and from its genesis entry.
+# replay_archive ARCHIVE DATA_DIR: replays a stored log from its newest image, and then without that image. A node keeps
+# its log back to the previous image, or to the genesis entry if there is none.
+replay_archive() {
   rm -rf "$dir/stored"
   mkdir "$dir/stored"
   tar -xf "$1" --no-same-owner -C "$dir/stored"
-  replay "$1, from its image" "$dir/stored/$2"
-  rm "$dir/stored/$2"/snapshots/*
-  replay "$1, from its first entry" "$dir/stored/$2"
+  replay "$1, from its newest image" "$dir/stored/$2"
+  local manifests=("$dir/stored/$2"/snapshots/*.manifest)
+  rm "${manifests[-1]%.manifest}".*
+  replay "$1, from the start of its log" "$dir/stored/$2"
 }
 
 record_chat >/dev/null </dev/null

@@ -90,17 +90,18 @@ impl BareModule {
     }
 
     /// Returns three sizes in bytes for each function: the counted size of its stack frame, the native size that this
-    /// covers, and the native size in the compiled code. Empty on other processors than x86-64 and AArch64.
+    /// covers, and the native size in the compiled code. Empty if any native size can't be read, as on other
+    /// processors than x86-64 and AArch64.
     #[must_use]
     pub fn frames(&self) -> Vec<(u64, u64, u64)> {
         let text = self.counted.module.text();
         let native = self.counted.module.functions().filter_map(|function| {
             let index = function.index.as_u32() as usize;
-            let code = text.get(function.offset..function.offset + function.len)?;
             let counted = *self.counted_bytes.get(index)?; // wrappers come last and aren't counted
-            Some((counted, counted * u64::from(instrument::NATIVE_BYTES_MAX), native_frame::size_bytes(code)?))
+            let native = native_frame::size_bytes(&text[function.offset..][..function.len]);
+            Some(native.map(|native| (counted, counted * u64::from(instrument::NATIVE_BYTES_MAX), native)))
         });
-        native.collect()
+        native.collect::<Option<_>>().unwrap_or_default()
     }
 
     /// Creates an instance and calls its exports in order, each given by name and arguments. Nothing is rolled back

@@ -168,6 +168,8 @@ fn no_frame_uses_more_stack_than_calculated_and_the_deepest_recursion_fits() {
         let trial = BareModule::load(&module(&text)).unwrap_or_else(|error| panic!("{name}: {error}"));
         let frames = trial.frames();
         assert!(!frames.is_empty(), "{name}: no native frame size can be read on this processor");
+        // Each function calls the host when its fuel runs out, so none is a leaf with only the 16 bytes of linkage.
+        assert!(frames.iter().all(|frame| frame.2 > 16), "{name}: a prologue is misread: {frames:?}");
         let worst_before = worst;
         for &(counted, most, native) in &frames {
             assert!(native <= most, "{name}: a frame of {native} bytes counts as {counted}, which covers {most}");
