@@ -53,7 +53,7 @@ step_clusters() { # Further end-to-end tests, and those that need browsers, prox
     RUST_TEST_THREADS=$((2 * $(nproc))) run_tests --test end_to_end
 }
 step_speed() { # End-to-end tests that need optimised programs and idle cores, so they run one at a time.
-  speed_tests | xargs -r "${test[@]}" --test end_to_end -- --ignored --test-threads 1
+  speed_tests | SHARES=1 tests/share.sh | xargs -r "${test[@]}" --test end_to_end -- --ignored --test-threads 1
 }
 step_judge() { # TypeScript gives the same results in a module as with tsc and Node.js. Shares the cache of the clusters.
   basename -a tests/typescript/judge/{programs,generators}/* | tests/share.sh |

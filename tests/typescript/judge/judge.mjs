@@ -40,7 +40,7 @@ for (const name of names) if (!(await judge(name))) failed.push(name);
 if (failed.length === 0) {
   fs.rmSync(scratch, { recursive: true });
 } else {
-  const command = `JUDGE_SEEDS=${SEEDS} node tests/typescript/judge/judge.mjs ${failed.join(" ")}`;
+  const command = `REPLICATOR=${REPLICATOR} JUDGE_SEEDS=${SEEDS} node tests/typescript/judge/judge.mjs ${failed.join(" ")}`;
   console.log(`The files are in ${scratch}. To repeat: ${command}`);
   process.exitCode = 1;
 }
