@@ -10,6 +10,7 @@ mod chat;
 mod languages;
 mod operations;
 mod samples;
+mod team;
 mod typescript;
 
 use std::{
