@@ -29,6 +29,22 @@ pub(super) const PEOPLE: [&str; 2] = ["alice", "bob"];
 pub(super) const GUEST: &str = "guest";
 const HOST: &str = "host";
 
+/// Installs both programs. With `--git`, Cargo ignores `.cargo/config.toml`, so the command sets SQLite's flags itself.
+const INSTALL_COMMAND: &str =
+    "LIBSQLITE3_FLAGS=SQLITE_ENABLE_MATH_FUNCTIONS cargo install --locked --git URL replicator chat";
+
+/// Returns the path of the `chat` executable in the directory of the executable `replicator`.
+fn find_chat_beside(replicator: &Path) -> anyhow::Result<PathBuf> {
+    let chat = replicator.with_file_name("chat");
+    ensure!(
+        chat.is_file(),
+        "{} is not there; install both programs with `{INSTALL_COMMAND}`, where URL is replicator's Git repository, or \
+         run `make demo` in a checkout",
+        chat.display()
+    );
+    Ok(chat)
+}
+
 /// Runs the `chat` command-line client, with its login state in the demo's directory.
 pub(super) struct Chat {
     program: PathBuf,
@@ -40,8 +56,7 @@ pub(super) struct Chat {
 impl Chat {
     /// Locates the `chat` executable next to the current executable.
     pub(super) fn of(cluster: &Cluster) -> anyhow::Result<Self> {
-        let program = std::env::current_exe()?.with_file_name("chat");
-        ensure!(program.is_file(), "{} is not there; run `make`", program.display());
+        let program = find_chat_beside(&std::env::current_exe()?)?;
         let endpoints = cluster.replica_endpoints().join(",");
         let tls = cluster.tls().map(Path::to_owned);
         Ok(Self { program, endpoints, tls, state_dir: cluster.dir().join("chat-logins") })
@@ -307,5 +322,26 @@ impl std::fmt::Display for DeliveryReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { acknowledged, lost, doubled, unknown } = self;
         write!(f, "acknowledged={acknowledged} lost={lost} doubled={doubled} unknown={unknown}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_chat_is_reported_with_the_install_command_of_the_manual() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = find_chat_beside(&dir.path().join("replicator")).unwrap_err().to_string();
+        assert!(error.contains(INSTALL_COMMAND), "{error}");
+        let manual = include_str!("../../../../../docs/operations/installing.md");
+        assert!(manual.lines().any(|line| line == INSTALL_COMMAND), "the manual has another command");
+    }
+
+    #[test]
+    fn install_command_sets_the_sqlite_flags_of_a_checkout() {
+        let config = include_str!("../../../../../.cargo/config.toml");
+        let flags = config.lines().find_map(|line| line.strip_prefix("LIBSQLITE3_FLAGS = ")).unwrap().trim_matches('"');
+        assert!(INSTALL_COMMAND.starts_with(&format!("LIBSQLITE3_FLAGS={flags} cargo ")), "a checkout sets {flags}");
     }
 }
