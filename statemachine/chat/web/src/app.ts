@@ -7,7 +7,8 @@ import { addDevice, logIn, type LoggedIn, logInAsDevice, register } from "./acco
 import { forgetLogin, leaveTab, storedLogin, storeLogin, useInTab } from "./account/stored";
 import { setRecoveryCode } from "./account/password";
 import { Chat } from "./chat/chat";
-import { Refused } from "./chat/client";
+import { Refused, Restored } from "./chat/client";
+import type { Outgoing } from "./chat/outbox";
 import { announceMessage, showUnread, subscribe } from "./notifications";
 import type { Conversation, Message } from "./generated/chat/v1/chat_pb";
 
@@ -60,15 +61,22 @@ export async function enterWith(name: string, password: string, how: { isNew: bo
   if (how.isNew) recoveryOffer.value = () => setRecoveryCode(chat.value!.client, login.account, password);
 }
 
-function enter(login: LoggedIn) {
+function enter(login: LoggedIn, unsent?: readonly Outgoing[]) {
   if (path.value === LOGIN) go("/");
   useInTab(login.account);
   loginReason.value = "";
   const announce = (message: Message, about: Conversation) => void announceMessage(message, about, login.account);
-  chat.value = new Chat(login, announce, (error) => {
+  const ended = (error: unknown) => {
+    if (error instanceof Restored) {
+      // Ids have another meaning now, also the route's. So begin again, and keep only the unsent messages.
+      chat.value!.close();
+      go("/");
+      return enter({ ...login, session: error.session }, chat.value!.outbox.items.value);
+    }
     if (error instanceof Refused) forgetLogin(login.account);
     leave(error instanceof Refused ? "This browser has been logged out." : String(error));
-  });
+  };
+  chat.value = new Chat(login, announce, ended, unsent);
 }
 
 /** Closes the chat, and shows the login form with a reason. */

@@ -5,7 +5,7 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 
 import { excerpt } from "../src/chat/excerpt";
 import { begunMention, isMentioned, matchingNames } from "../src/chat/mentions";
-import { isNews, noticeText, summary } from "../src/chat/notices";
+import { noticeText, summary } from "../src/chat/notices";
 import { GroupChange, MessageSchema } from "../src/generated/chat/v1/chat_pb";
 import { filesIn } from "../src/view/dropped";
 
@@ -20,12 +20,6 @@ test("changes of a group are told to each member", () => {
   equal(told(GroupChange.APPOINTED, ["bob"]), "ann made you an admin");
   equal(told(GroupChange.RENAMED, [], "Team"), "ann named the group “Team”");
   equal(noticeText(message({ notice: { change: GroupChange.LEFT } }), "ann"), "You left the group");
-});
-
-test("notices are news only for the accounts that were added", () => {
-  const told = (change: GroupChange, account: string) => isNews(message({ notice: { change, accounts: ["bob"] } }), account);
-  deepEqual([told(GroupChange.ADDED, "bob"), told(GroupChange.ADDED, "carl"), told(GroupChange.REMOVED, "bob")], [true, false, false]);
-  equal(isNews(message({}), "carl"), true);
 });
 
 test("a message is told in one line", () => {

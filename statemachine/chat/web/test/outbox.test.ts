@@ -4,23 +4,23 @@ import { deepEqual } from "node:assert/strict";
 import { test } from "node:test";
 
 import type { Client } from "../src/chat/client";
-import { Outbox } from "../src/chat/outbox";
+import { Outbox, type Outgoing } from "../src/chat/outbox";
 
 const tick = () => new Promise(setImmediate);
 
 /** An outbox whose uploads wait until `nextPart` is called. `sent` lists the messages that were stored. */
-function create() {
+function create(inherited: Outgoing[] = []) {
   const sent: string[] = [];
   const waiting: (() => void)[] = [];
   const client = {
-    session: { id: new Uint8Array(16) },
+    session: { id: new Uint8Array(16), lineage: 2n },
     executeOnce: async ({ case: kind, value }: { case: string; value: { text: string; file?: { name: string } } }) => {
       if (kind === "upload") return new Promise<void>((resolve) => waiting.push(resolve));
       if (value.text === "refused") throw new Error("no");
       return { messageId: BigInt(sent.push(value.file?.name ?? value.text)) };
     },
   };
-  const outbox = new Outbox(client as unknown as Client, "ann", () => 0n, async () => {});
+  const outbox = new Outbox(client as unknown as Client, "ann", () => 0n, async () => {}, inherited);
   const add = (text: string, file?: File) => outbox.add({ conversation: 1n, to: "bob", text, file });
   const nextPart = async () => {
     await tick();
@@ -60,4 +60,15 @@ test("a file isn't mistaken for an equal one that was sent just before", async (
   await nextPart();
   await nextPart();
   deepEqual([sent, outbox.items.value.map(({ sentAfter }) => sentAfter)], [["photo.jpg"], [1n]]);
+});
+
+test("a message from before a restore loses its ids, and waits for the user", async () => {
+  const replyTo = { messageId: 7n, from: "bob", text: "?" };
+  const { outbox, sent } = create([{ key: "a", lineage: 1n, conversation: 5n, to: "team", text: "old", replyTo, time: 0 }]);
+  await tick();
+  const [item] = outbox.items.value;
+  deepEqual([sent, item.conversation, item.replyTo, Boolean(item.error)], [[], 0n, undefined, true]);
+  outbox.retry("a", 6n);
+  await tick();
+  deepEqual([sent, outbox.items.value], [["old"], []]);
 });

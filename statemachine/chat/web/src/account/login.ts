@@ -1,6 +1,6 @@
 // Logs in with a password or with this device's key, and creates accounts.
 
-import { execute, query, Refused } from "../chat/client";
+import { execute, isRefused, query } from "../chat/client";
 import { Session } from "../net/session";
 import { ChatErrorCode } from "../generated/chat/v1/chat_pb";
 import { nameForms, normalizedName, normalizedPassword, passwordForms } from "./forms";
@@ -33,11 +33,9 @@ async function logInWith(account: string, keys: KeyPair, session: Session) {
   await execute(session, { case: "login", value: { account, signature } }, "loggedIn");
 }
 
-export const isWrongPassword = (error: unknown) =>
-  error instanceof Refused && error.code === ChatErrorCode.WRONG_PASSWORD;
+export const isWrongPassword = (error: unknown) => isRefused(error, ChatErrorCode.WRONG_PASSWORD);
 
-export const needsInvitation = (error: unknown): boolean =>
-  error instanceof Refused && error.code === ChatErrorCode.INVITATION_NEEDED;
+export const needsInvitation = (error: unknown): boolean => isRefused(error, ChatErrorCode.INVITATION_NEEDED);
 
 /** Returns the names of accounts that the user may mean, the likeliest first. Phones write "Bob" for bob. */
 export async function accountsFor(session: Session, typedName: string): Promise<string[]> {

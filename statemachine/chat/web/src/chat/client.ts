@@ -12,9 +12,9 @@ import {
   ChatResponseSchema,
 } from "../generated/chat/v1/chat_pb";
 
-type Action = NonNullable<MessageInitShape<typeof ChatRequestSchema>["action"]>;
+export type Action = NonNullable<MessageInitShape<typeof ChatRequestSchema>["action"]>;
 type Query = NonNullable<MessageInitShape<typeof ChatQuerySchema>["action"]>;
-type Result = ChatResponse["result"];
+export type Result = ChatResponse["result"];
 type Value<Case> = Extract<Result, { case: Case }>["value"];
 
 /** How long a notice is repeated before it is dropped. */
@@ -27,6 +27,16 @@ export class Refused extends Error {
     message: string,
   ) {
     super(message);
+  }
+}
+
+export const isRefused = (error: unknown, code: ChatErrorCode) => error instanceof Refused && error.code === code;
+
+/** The cluster was restored from a backup, and uses ids again. So no request of the old `Client` may be repeated. */
+export class Restored extends Error {
+  /** `session` is logged in, and has the new lineage. */
+  constructor(readonly session: Session) {
+    super("The chat was restored from a backup.");
   }
 }
 
@@ -58,6 +68,7 @@ export async function query<Case extends Result["case"]>(session: Session, actio
 
 export class Client {
   #renewing: Promise<Session> | undefined;
+  #restored: Restored | undefined;
 
   constructor(
     public session: Session,
@@ -87,13 +98,21 @@ export class Client {
     this.session.query(encodedQuery(action), NOTICE_MS).catch(() => {});
   }
 
-  /** Replaces a session that has ended, unless another call has done so already. Returns the current session. */
+  /**
+   * Replaces a session that has ended, unless another call has done so already. Returns the current session. Throws
+   * `Restored`, now and in all later calls, if the new session has another lineage.
+   */
   async renew(ended: Session): Promise<Session> {
+    if (this.#restored) throw this.#restored;
     if (this.session !== ended) return this.session;
     ended.forget();
     this.#renewing ??= this.logIn().finally(() => (this.#renewing = undefined));
-    this.session = await this.#renewing;
-    return this.session;
+    const next = await this.#renewing.catch((error) => {
+      if (!(error instanceof CallError && error.endsSession)) throw error;
+    });
+    if (!next) return this.renew(ended); // The new session has ended too, before its login.
+    if (next.lineage !== ended.lineage) throw (this.#restored ??= new Restored(next));
+    return (this.session = next);
   }
 
   /** Sends a last notice while the page is closing, and closes the session. */
@@ -106,11 +125,10 @@ export class Client {
     try {
       return await ask(session);
     } catch (error) {
-      const hasEnded =
-        (error instanceof CallError && error.endsSession) ||
-        (error instanceof Refused && error.code === ChatErrorCode.NOT_LOGGED_IN);
+      const hasEnded = (error instanceof CallError && error.endsSession) || isRefused(error, ChatErrorCode.NOT_LOGGED_IN);
       if (!hasEnded) throw error;
-      return ask(await this.renew(session));
+      await this.renew(session);
+      return this.#withRenewal(ask);
     }
   }
 }

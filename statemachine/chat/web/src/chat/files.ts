@@ -5,16 +5,18 @@ import type { Client } from "./client";
 /** Maximum size of the cache, in bytes. If it is exceeded, the cache is cleared. */
 const CACHE_BYTES_MAX = 64 << 20;
 
-const cache = new Map<bigint, Promise<Blob>>();
+/** The files by lineage and message id. A restored cluster uses ids again. */
+const cache = new Map<string, Promise<Blob>>();
 let cacheBytes = 0;
 
 /** Returns the file of a message from the cache, or downloads it. */
 export function readFile(client: Client, messageId: bigint, type: string): Promise<Blob> {
-  let file = cache.get(messageId);
+  const key = `${client.session.lineage} ${messageId}`;
+  let file = cache.get(key);
   if (!file) {
     file = download(client, messageId, type);
-    cache.set(messageId, file);
-    file.then(countBytes, () => cache.delete(messageId));
+    cache.set(key, file);
+    file.then(countBytes, () => cache.delete(key));
   }
   return file;
 }

@@ -35,10 +35,6 @@ export function noticeText({ from, notice, text }: Message, account: string) {
   }
 }
 
-/** Whether a message of another account counts as unread. A notice does so only for the accounts that were added. */
-export const isNews = ({ notice }: Message, account: string) =>
-  !notice || ([GroupChange.CREATED, GroupChange.ADDED].includes(notice.change) && notice.accounts.includes(account));
-
 /** Returns a message in one line, without its sender. */
 export function summary(message: Message, account: string) {
   return message.notice ? noticeText(message, account) : plainText(message.text) || (message.file?.name ?? "");

@@ -9,8 +9,8 @@ import { signal } from "@preact/signals";
 
 import { fromHex, hex, randomName } from "../hex";
 import { closeSession, type Session } from "../net/session";
-import { ChatErrorCode, type Message, type Quote } from "../generated/chat/v1/chat_pb";
-import { type Client, OutcomeUnknown, Refused } from "./client";
+import { ChatErrorCode, type Quote } from "../generated/chat/v1/chat_pb";
+import { type Client, isRefused, OutcomeUnknown } from "./client";
 import { storeUnsent, takeUnsent } from "./unsent";
 
 /** Sizes of the parts in which a file is uploaded. On slow lines they are small, because other calls wait behind them. */
@@ -24,6 +24,8 @@ export type Quoted = Pick<Quote, "messageId" | "from" | "text">;
 /** A message that isn't acknowledged yet. */
 export interface Outgoing {
   key: string;
+  /** The lineage in which the ids of this message are valid. Not set by earlier versions of the page. */
+  lineage?: bigint;
   /** Id of the conversation. 0 if this is the first message to `to`. */
   conversation: bigint;
   to: string;
@@ -39,9 +41,6 @@ export interface Outgoing {
   time: number;
 }
 
-/** Confirms that a message was stored. */
-export type Acknowledgement = Pick<Message, "conversation" | "timeUs"> & { messageId: bigint };
-
 export class Outbox {
   readonly items = signal<readonly Outgoing[]>([]);
   /** How much of the current file has been uploaded, in bytes. */
@@ -49,22 +48,24 @@ export class Outbox {
   #isSending = { texts: false, files: false };
   /** Id of the last message that this page has sent. */
   #lastSent = 0n;
+  #isStopped = false;
 
   constructor(
     private readonly client: Client,
     private readonly account: string,
     private readonly newestIn: (conversation: bigint) => bigint,
-    /** Shows a message in its conversation. */
-    private readonly acknowledged: (item: Outgoing, sent: Acknowledgement) => Promise<void>,
+    /** Waits until the conversations show the acknowledged messages. */
+    private readonly acknowledged: () => Promise<void>,
+    inherited: readonly Outgoing[] = [],
   ) {
     void takeUnsent(account).then((items) => {
-      this.#set([...items, ...this.items.value]);
+      this.#set([...[...items, ...inherited].map((item) => this.#adopt(item)), ...this.items.value]);
       this.#send();
     });
   }
 
   add(item: Pick<Outgoing, "conversation" | "to" | "text" | "replyTo" | "file">) {
-    this.#set([...this.items.value, { ...item, key: randomName(), time: Date.now() }]);
+    this.#set([...this.items.value, { ...item, lineage: this.client.session.lineage, key: randomName(), time: Date.now() }]);
     this.#send();
   }
 
@@ -73,14 +74,27 @@ export class Outbox {
     this.#set(this.items.value.filter((item) => item.key !== key));
   }
 
-  retry(key: string) {
-    this.#change(key, { error: undefined });
+  /** Sends a refused message again, to the conversation in which the user sees it. */
+  retry(key: string, conversation: bigint) {
+    this.#change(key, { error: undefined, conversation, lineage: this.client.session.lineage });
     this.#send();
+  }
+
+  /** Stops sending and storing, so that another outbox can take over the messages. */
+  stop() {
+    this.#isStopped = true;
+  }
+
+  /** Drops the ids of a message from before a restore, which may now stand for another conversation or message. */
+  #adopt(item: Outgoing): Outgoing {
+    if (item.lineage === undefined || item.lineage === this.client.session.lineage) return item;
+    const error = "The chat was restored from a backup before this message was confirmed.";
+    return { ...item, error, conversation: 0n, replyTo: undefined, sentAfter: undefined, session: undefined };
   }
 
   #set(items: readonly Outgoing[]) {
     this.items.value = items;
-    storeUnsent(this.account, items);
+    if (!this.#isStopped) storeUnsent(this.account, items);
   }
 
   #change(key: string, change: Partial<Outgoing>) {
@@ -98,7 +112,7 @@ export class Outbox {
     this.#isSending[kind] = true;
     for (;;) {
       const item = this.items.value.find(({ error, file }) => error === undefined && Boolean(file) === (kind === "files"));
-      if (!item) break;
+      if (!item || this.#isStopped) break;
       try {
         await this.#sendOne(item);
       } catch (error) {
@@ -122,17 +136,17 @@ export class Outbox {
       if (file && !(await this.#upload(item.key, file, session))) return;
       const described = file && { name: file.name, mediaType: file.type };
       const post = { conversation, to: conversation ? "" : to, text, replyTo: replyTo?.messageId, file: described };
-      await this.#acknowledge(item, await this.client.executeOnce({ case: "post", value: post }, "sent", session));
+      const { messageId } = await this.client.executeOnce({ case: "post", value: post }, "sent", session);
+      await this.#acknowledge(item, messageId);
     } catch (error) {
-      const isLoggedOut = error instanceof Refused && error.code === ChatErrorCode.NOT_LOGGED_IN;
-      if (!isLoggedOut && !(error instanceof OutcomeUnknown)) throw error;
+      if (!isRefused(error, ChatErrorCode.NOT_LOGGED_IN) && !(error instanceof OutcomeUnknown)) throw error;
       await this.client.renew(session); // The next attempt searches for the message first.
     }
   }
 
-  async #acknowledge(item: Outgoing, sent: Acknowledgement) {
-    if (sent.messageId > this.#lastSent) this.#lastSent = sent.messageId;
-    await this.acknowledged(item, sent);
+  async #acknowledge(item: Outgoing, messageId: bigint) {
+    if (messageId > this.#lastSent) this.#lastSent = messageId;
+    await this.acknowledged();
     this.remove(item.key);
   }
 
@@ -152,8 +166,8 @@ export class Outbox {
     return true;
   }
 
-  /** Closes an earlier session, and searches the history for a message that it may have sent. */
-  async #findSent(item: Outgoing, session: string): Promise<Acknowledgement | undefined> {
+  /** Closes an earlier session, and searches the history for a message that it may have sent. Returns its id. */
+  async #findSent(item: Outgoing, session: string): Promise<bigint | undefined> {
     await closeSession(fromHex(session));
     let { conversation, sentAfter: afterId = 0n } = item;
     if (!conversation) {
@@ -167,7 +181,7 @@ export class Outbox {
       const found = messages.find(
         ({ from, text, file }) => from === this.account && text === item.text && file?.name === item.file?.name,
       );
-      if (found) return { conversation, messageId: found.id, timeUs: found.timeUs };
+      if (found) return found.id;
       if (!more) return undefined;
       afterId = nextId;
     }

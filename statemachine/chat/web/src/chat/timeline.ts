@@ -1,10 +1,11 @@
 // The loaded part of a conversation's history. It is a sliding window of limited size, so that long conversations need
 // no more time and memory than short ones.
 
-import { signal } from "@preact/signals";
+import { batch, signal } from "@preact/signals";
 
-import type { Message } from "../generated/chat/v1/chat_pb";
+import { type Change, ChangeKind, type Message } from "../generated/chat/v1/chat_pb";
 import { CallError } from "../net/calls";
+import type { Queue } from "../queue";
 import type { Client } from "./client";
 
 const PAGE = 60;
@@ -38,19 +39,18 @@ export class Timeline {
   isOpening = false;
   /** Id of the first visible message. */
   firstVisible = 0n;
-  /** Changed copy of `messages`, which `publish` shows. */
-  #changed: Message[] | undefined;
-  #loading: Promise<void> | undefined;
-  /** Messages that arrived as events while a page was being loaded, so that the page may lack them. */
-  #arrived = new Map<bigint, Message>();
+  /** Whether unread messages precede the visible ones, so that the read mark can't advance. */
+  readonly hasSkipped = signal(false);
 
   constructor(
     private readonly client: Client,
     readonly conversation: bigint,
+    /** `Feed.queue`. The window changes only in its tasks, so no change is applied while a page is in flight. */
+    private readonly queue: Queue,
   ) {}
 
   /** Opens the conversation at the first message after `readUpTo`. Without `readUpTo`, opens it at the newest message. */
-  async open(readUpTo?: bigint) {
+  async open(readUpTo?: bigint): Promise<void> {
     this.isFollowing = this.isOpening = true;
     const [first = 0n, last = 0n] = [this.messages.value[0]?.id, this.messages.value.at(-1)?.id];
     const isLoaded =
@@ -62,139 +62,106 @@ export class Timeline {
       return;
     }
     this.isReady.value = false;
-    await this.reload(readUpTo);
+    await this.queue.run(() => this.reload(readUpTo)).catch((error) => {
+      if (!(error instanceof CallError && error.isTemporary)) throw error;
+      return this.open(readUpTo); // No node has responded before the deadline, so try again.
+    });
   }
 
-  /** Loads the messages again, because events were lost. If the reader is at the end, this is like `open`. */
-  async reload(readUpTo?: bigint): Promise<void> {
-    try {
-      if (!this.isFollowing) await this.loadAround(this.firstVisible);
-      else if (readUpTo === undefined) await this.loadLatest();
-      else await this.loadAround(readUpTo, true);
-    } catch (error) {
-      if (!(error instanceof CallError && error.isTemporary)) throw error;
-      await this.reload(readUpTo); // No node has responded before the deadline, so try again.
-    }
+  /** Loads the messages again. If the reader is at the end, this is like `open`. Call it only in a task of `queue`. */
+  reload(readUpTo?: bigint) {
+    if (!this.isFollowing) return this.#showAround(this.firstVisible, false);
+    return readUpTo === undefined ? this.#showLatest() : this.#showAround(readUpTo, true);
   }
 
   /** Loads the newest messages. */
   loadLatest() {
-    return this.#replace(async () => {
-      const page = await this.#page({});
-      this.#show(page.messages, page.more, false);
-    });
+    return this.queue.run(() => this.#showLatest());
+  }
+
+  /** Loads a message, with those before and after it. */
+  loadAround(id: bigint) {
+    return this.queue.run(() => this.#showAround(id, false));
   }
 
   loadOlder() {
-    const first = this.messages.value[0];
-    if (!first || !this.hasOlder.value) return Promise.resolve();
-    return this.#load(async () => {
-      const page = await this.#page({ beforeId: first.id });
-      const all = [...page.messages, ...this.#current().filter(({ id }) => id >= first.id)];
+    return this.queue.run(async () => {
+      if (!this.hasOlder.value) return;
+      const page = await this.#page({ beforeId: this.messages.value[0]?.id });
+      const all = [...page.messages, ...this.messages.value];
       this.#show(all.slice(0, WINDOW_MAX), page.more, this.hasNewer.value || all.length > WINDOW_MAX);
     });
   }
 
   loadNewer() {
-    const last = this.messages.value.at(-1);
-    if (!last || !this.hasNewer.value) return Promise.resolve();
-    return this.#load(async () => {
-      const page = await this.#page({ afterId: last.id });
-      const all = [...this.#current().filter(({ id }) => id <= last.id), ...page.messages];
+    return this.queue.run(async () => {
+      if (!this.hasNewer.value) return;
+      const page = await this.#page({ afterId: this.messages.value.at(-1)?.id });
+      const all = [...this.messages.value, ...page.messages];
       this.#show(all.slice(-WINDOW_MAX), this.hasOlder.value || all.length > WINDOW_MAX, page.more);
     });
   }
 
-  /** Loads a message, with those before and after it. If `isOpening` is true, the reader starts at the one after it. */
-  loadAround(around: bigint, isOpening = false) {
-    const id = around || 1n; // 0 has another meaning for the servers, and no message has it.
-    return this.#replace(async () => {
-      const [before, after] = await Promise.all([this.#page({ beforeId: id + 1n }), this.#page({ afterId: id })]);
-      this.isFollowing = false;
-      this.isOpening = isOpening;
-      this.#show([...before.messages, ...after.messages], before.more, after.more);
-    });
-  }
-
-  /** Adds a message, or replaces its old version. `publish` shows the change. */
-  take(message: Message) {
-    if (this.#loading) this.#arrived.set(message.id, message);
-    const messages = this.#current();
-    const place = indexOfId(messages, message.id);
-    const isKnown = messages[place]?.id === message.id;
-    if (!isKnown && place === messages.length) {
-      if (!this.isFollowing && messages.length >= WINDOW_MAX) this.hasNewer.value = true;
-      if (this.hasNewer.value) return;
-    } else if (!isKnown && place === 0 && this.hasOlder.value) return;
-    this.#changing().splice(place, isKnown ? 1 : 0, message);
-  }
-
-  has(id: bigint) {
-    const messages = this.#current();
-    return messages[indexOfId(messages, id)]?.id === id;
-  }
-
-  /** Changes a message, if it is loaded. `publish` shows the change. */
-  change(id: bigint, change: (message: Message) => Message) {
-    if (!this.has(id)) return;
-    const messages = this.#changing();
-    const place = indexOfId(messages, id);
-    messages[place] = change(messages[place]);
-  }
-
-  remove(id: bigint) {
-    this.#arrived.delete(id);
-    if (!this.has(id)) return;
-    const messages = this.#changing();
-    messages.splice(indexOfId(messages, id), 1);
-  }
-
-  /** Shows the changes since the last call. */
-  publish() {
-    let messages = this.#changed;
-    if (!messages) return;
-    this.#changed = undefined;
-    if (this.isFollowing && messages.length > WINDOW_MAX) {
-      messages = messages.slice(-WINDOW_MAX / 2);
-      this.hasOlder.value = true;
+  /** Applies this conversation's part of a page of the feed. Returns false if the window must be reloaded instead. */
+  apply(page: readonly Change[]): boolean {
+    const changes = page.filter(({ conversation }) => conversation === this.conversation);
+    if (changes.length === 0) return true;
+    const messages = [...this.messages.value];
+    let hasNewer = this.hasNewer.value;
+    // After a long absence, stay at the first new message, which the others would push out of the window.
+    if (changes.filter(({ kind }) => kind === ChangeKind.NEW).length > WINDOW_MAX / 2) this.isFollowing = false;
+    for (const { kind, messageId, message } of changes) {
+      // The feed lacks what was sent while the account was no member, and the changes of quotes.
+      const altersQuotes = kind === ChangeKind.EDITED || kind === ChangeKind.DELETED;
+      if (kind === ChangeKind.LEFT || (altersQuotes && messages.some(({ replyTo }) => replyTo?.messageId === messageId))) return false;
+      const place = indexOfId(messages, messageId);
+      if (messages[place]?.id === messageId) {
+        if (kind === ChangeKind.DELETED) messages.splice(place, 1);
+        else if (message) messages[place] = message;
+      } else if (kind === ChangeKind.NEW && message && place === messages.length) {
+        hasNewer ||= !this.isFollowing && messages.length >= WINDOW_MAX;
+        if (!hasNewer) messages.push(message);
+      }
     }
-    this.messages.value = messages;
+    // An empty window has no position from which to load more.
+    if (messages.length === 0) return false;
+    const isCut = messages.length > WINDOW_MAX;
+    this.#show(isCut ? messages.slice(-WINDOW_MAX / 2) : messages, isCut || this.hasOlder.value, hasNewer);
+    return true;
   }
 
-  #current = () => this.#changed ?? this.messages.value;
+  /** Whether there may be an unread message with `readUpTo < id < before`, in the window or above it. */
+  hasUnreadBetween(readUpTo: bigint, before: bigint) {
+    const messages = this.messages.value;
+    if (this.hasOlder.value && messages[0]?.id > readUpTo + 1n) return true;
+    return messages.some(({ id, unread }) => unread && readUpTo < id && id < before);
+  }
 
-  #changing() {
-    this.#changed ??= [...this.messages.value];
-    return this.#changed;
+  async #showLatest() {
+    const page = await this.#page({});
+    this.#show(page.messages, page.more, false);
+  }
+
+  /** If `isOpening` is true, the reader starts at the message after `around`. */
+  async #showAround(around: bigint, isOpening: boolean) {
+    const id = around || 1n; // 0 has another meaning for the servers, and no message has it.
+    const [before, after] = await Promise.all([this.#page({ beforeId: id + 1n }), this.#page({ afterId: id })]);
+    this.isFollowing = false;
+    this.isOpening = isOpening;
+    this.#show([...before.messages, ...after.messages], before.more, after.more);
   }
 
   #show(messages: readonly Message[], hasOlder: boolean, hasNewer: boolean) {
-    const last = messages.at(-1)?.id ?? 0n;
-    const arrived = hasNewer ? [] : [...this.#arrived.values()].filter(({ id }) => id > last);
-    this.#changed = undefined;
-    this.messages.value = [...messages, ...arrived];
-    this.hasOlder.value = hasOlder;
-    this.hasNewer.value = hasNewer;
-    this.isReady.value = true;
+    batch(() => {
+      this.messages.value = messages;
+      this.hasOlder.value = hasOlder;
+      this.hasNewer.value = hasNewer;
+      this.isReady.value = true;
+    });
   }
 
   #page(range: { beforeId?: bigint; afterId?: bigint }) {
     const value = { conversation: this.conversation, pageSize: PAGE, ...range };
     return this.client.query({ case: "listHistory", value }, "messages");
-  }
-
-  /** Runs `load` after the page that is being loaded. */
-  async #replace(load: () => Promise<void>) {
-    while (this.#loading) await this.#loading.catch(() => {});
-    return this.#load(load);
-  }
-
-  /** Runs `load`, unless another page is being loaded. Then waits for that one. */
-  #load(load: () => Promise<void>): Promise<void> {
-    this.#loading ??= load().finally(() => {
-      this.#loading = undefined;
-      this.#arrived.clear();
-    });
-    return this.#loading;
   }
 }

@@ -52,19 +52,19 @@ export async function takeUnsent(account: string): Promise<Outgoing[]> {
 }
 
 /** Converts all fields to strings, because JSON has no 64-bit integers. */
-function toText({ conversation, replyTo, sentAfter = 0n, session = "", file, time, ...texts }: Outgoing): Record<string, string> {
+function toText({ lineage, conversation, replyTo, sentAfter = 0n, session = "", file, time, ...texts }: Outgoing): Record<string, string> {
   return {
     ...{ key: texts.key, to: texts.to, text: texts.text, session, file: file?.name ?? "", time: String(time) },
-    ...{ conversation: String(conversation), sentAfter: String(sentAfter) },
+    ...{ conversation: String(conversation), sentAfter: String(sentAfter), lineage: String(lineage ?? "") },
     ...{ quoted: String(replyTo?.messageId ?? ""), quotedFrom: replyTo?.from ?? "", quotedText: replyTo?.text ?? "" },
   };
 }
 
 function fromText({ key, to, text, session, file, ...stored }: Record<string, string>): Outgoing {
-  const { quoted, quotedFrom, quotedText } = stored;
+  const { quoted, quotedFrom, quotedText, lineage } = stored;
   return {
     ...{ key, to, text, session: session || undefined, time: Number(stored.time) },
-    ...{ conversation: BigInt(stored.conversation), sentAfter: BigInt(stored.sentAfter) },
+    ...{ conversation: BigInt(stored.conversation), sentAfter: BigInt(stored.sentAfter), lineage: lineage ? BigInt(lineage) : undefined },
     replyTo: quoted ? { messageId: BigInt(quoted), from: quotedFrom, text: quotedText } : undefined,
     error: file ? `${file} wasn't sent before the page was closed. Please choose it again.` : undefined,
   };

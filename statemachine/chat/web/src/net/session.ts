@@ -4,6 +4,7 @@ import type { OpenSessionResponse } from "../generated/replicator/v1/client_pb";
 import { Consistency } from "../generated/replicator/v1/client_pb";
 import { currentNode, call, learn } from "./nodes";
 import { keepaliveClient } from "./calls";
+import { Queue } from "../queue";
 
 /** Time to live of a session without requests, for example while a laptop sleeps. */
 const TTL_MS = 15 * 60_000;
@@ -17,7 +18,7 @@ export class Session {
   /** The highest log index of any response or event so far. Queries include all changes up to this index. */
   seen: bigint;
   #next = 1n;
-  #last: Promise<unknown> = Promise.resolve();
+  #requests = new Queue();
   #timer = setInterval(() => void this.#keepAlive(), KEEP_ALIVE_MS);
 
   private constructor(opened: OpenSessionResponse) {
@@ -36,7 +37,7 @@ export class Session {
    * executed exactly once.
    */
   execute(request: Uint8Array): Promise<Uint8Array> {
-    const executed = this.#last.then(async () => {
+    return this.#requests.run(async () => {
       const sequence = this.#next;
       const numbered = { sessionId: this.id, sequence, ackedBelow: sequence, request };
       const outcome = await call((node, options) => node.execute(numbered, options)).catch((error) => {
@@ -48,8 +49,6 @@ export class Session {
       this.saw(outcome.logIndex);
       return outcome.response;
     });
-    this.#last = executed.catch(() => {});
-    return executed;
   }
 
   /** Executes a query. Its result includes all changes that this page has seen. */
@@ -57,6 +56,7 @@ export class Session {
     const { id: sessionId, lineage, seen: minLogIndex } = this;
     const query = { request, consistency: Consistency.SESSION, minLogIndex, sessionId, lineage };
     const answer = await call((node, options) => node.query(query, options), patienceMs);
+    this.saw(answer.logIndex);
     return answer.response;
   }
 

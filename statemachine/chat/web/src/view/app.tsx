@@ -10,7 +10,7 @@ import { LinkState } from "./link-state";
 import { isStartingChat } from "./start-chat";
 
 export function App() {
-  if (chat.value) return <Main chat={chat.value} />;
+  if (chat.value) return <Main key={String(chat.value.client.session.lineage)} chat={chat.value} />;
   if (!isStarting.value) return <Login />;
   return (
     <main class="starting" aria-busy="true">
@@ -55,7 +55,7 @@ function Main({ chat }: { chat: Chat }) {
   return (
     <div class={`app ${about || to ? "with-conversation" : ""}`}>
       <h1 class="unseen">Chat</h1>
-      <LinkState />
+      <LinkState isStale={chat.feed.isUnsupported.value} />
       <Sidebar chat={chat} />
       {about || to ? (
         <Conversation key={key} chat={chat} about={about} to={about?.name ?? to} message={/^\d+$/.test(message) ? BigInt(message) : 0n} />

@@ -42,18 +42,14 @@ export function Conversation({ chat, about, to, message: linked }: { chat: Chat;
   const cancel = () => (setReplyTo(undefined), setEditing(undefined));
   /** Waits for a change of a message, and shows the error if it fails. */
   const attempt = (done: Promise<unknown>) => void done.then(() => setProblem(""), (error) => setProblem(error.message));
-  const show = (message: Message) => {
-    timeline?.take(message);
-    timeline?.publish();
-  };
   const actions: Omit<Actions, "choose"> = {
     account: chat.account,
     reply: ({ id: messageId, from, text }) => (cancel(), setReplyTo({ messageId, from, text: text.slice(0, 100) })),
     edit: (message) => (cancel(), setEditing(message)),
-    react: (message, reaction) => attempt(chat.react(message, reaction).then(show)),
+    react: ({ id: messageId }, reaction) => attempt(chat.execute({ case: "react", value: { messageId, reaction } }, "reacted")),
     unsend: (message) => {
       if (!confirm("Delete this message for everybody?")) return;
-      attempt(chat.unsend(message));
+      attempt(chat.execute({ case: "unsend", value: { messageId: message.id } }, "done"));
     },
     jump,
   };
@@ -63,7 +59,7 @@ export function Conversation({ chat, about, to, message: linked }: { chat: Chat;
         setEditing((now) => now ?? { ...editing, text });
         throw error;
       };
-      attempt(chat.edit(editing, text).then(show, reopen));
+      attempt(chat.execute({ case: "edit", value: { messageId: editing.id, text } }, "edited").catch(reopen));
     } else {
       setReadUpTo(undefined);
       chat.outbox.add({ conversation: id, to, text, replyTo, file });
@@ -71,6 +67,7 @@ export function Conversation({ chat, about, to, message: linked }: { chat: Chat;
     }
     cancel();
   };
+  const markAllRead = () => attempt(chat.execute({ case: "readUpTo", value: { conversation: id, messageId: about?.last?.id } }, "conversation"));
   const editLast = () => {
     const last = timeline?.messages.value.findLast(({ from, text, notice }) => from === chat.account && text && !notice);
     if (last) setEditing(last);
@@ -100,7 +97,7 @@ export function Conversation({ chat, about, to, message: linked }: { chat: Chat;
             <IconButton
               icon={about.isMuted ? "muted" : "bell"}
               label={about.isMuted ? "Muted: notify me again" : "Mute: notify me only of mentions"}
-              onClick={() => attempt(chat.toggleMute(about))}
+              onClick={() => attempt(chat.execute({ case: "mute", value: { conversation: id, isMuted: !about.isMuted } }, "conversation"))}
             />
             <IconButton icon="search" label="Search in this conversation" onClick={() => setSide(side === "search" ? undefined : "search")} />
           </>
@@ -116,18 +113,14 @@ export function Conversation({ chat, about, to, message: linked }: { chat: Chat;
       <div class="body">
         <div class="column">
           {timeline ? (
-            <Messages
-              key={String(id)}
-              {...{ chat, timeline, outgoing, readUpTo, marked, actions, takeBack }}
-              seen={(message) => chat.read(id, message)}
-            />
+            <Messages key={String(id)} {...{ chat, timeline, outgoing, readUpTo, marked, actions, takeBack, markAllRead }} />
           ) : (
             <div class="history">
               <div class="messages">
                 <p class="beginning">
                   This is the beginning of your conversation with <Name of={name} />.
                 </p>
-                <Pending {...{ chat, takeBack }} items={outgoing} isContinued={false} />
+                <Pending {...{ chat, takeBack }} conversation={id} items={outgoing} isContinued={false} />
               </div>
             </div>
           )}

@@ -41,26 +41,25 @@ export function GroupDetails({ chat, about, close }: { chat: Chat; about: Conver
   const remove = (account: string) =>
     attempt(async () => {
       if (!confirm(`Remove ${account} from ${about.name}?`)) return;
-      chat.put(await chat.client.execute({ case: "removeMember", value: { conversation, account } }, "conversation"));
+      await chat.execute({ case: "removeMember", value: { conversation, account } }, "conversation");
     });
   const toggleAdmin = (account: string) =>
     attempt(async () => {
       const value = { conversation, account, isAdmin: !admins.includes(account) };
-      chat.put(await chat.client.execute({ case: "setAdmin", value }, "conversation"));
+      await chat.execute({ case: "setAdmin", value }, "conversation");
     });
-  const rename = () => attempt(async () => chat.put(await chat.client.execute({ case: "renameGroup", value: { conversation, name } }, "conversation")));
+  const rename = () => attempt(() => chat.execute({ case: "renameGroup", value: { conversation, name } }, "conversation"));
   const add = () =>
     attempt(async () => {
       const value = { conversation, accounts: [...(invited ?? [])] };
-      chat.put(await chat.client.execute({ case: "invite", value }, "conversation"));
+      await chat.execute({ case: "invite", value }, "conversation");
       invite(undefined);
     });
   const leave = () =>
     attempt(async () => {
       if (!confirm(`Leave ${about.name}? You won't see its messages any more.`)) return;
-      await chat.client.execute({ case: "leaveGroup", value: { conversation } }, "done");
+      await chat.execute({ case: "leaveGroup", value: { conversation } }, "done");
       go("/");
-      await chat.refresh(conversation);
     });
   return (
     <Panel title="Group" close={close}>

@@ -9,8 +9,8 @@ const SHOW_AFTER_MS = 1_200;
 const RELOAD_CHECK_MS = 60_000;
 const isPageOld = watchPage(BASE);
 
-/** A banner if the connection is lost, or if the servers have a newer version of the page. */
-export function LinkState() {
+/** A banner if the connection is lost, or if the servers have another version. With `isStale`, the page can't follow it. */
+export function LinkState({ isStale }: { isStale: boolean }) {
   const [lostSince, setLostSince] = useState(0);
   const [seconds, setSeconds] = useState(0);
   const isOld = useNewerPage();
@@ -31,10 +31,10 @@ export function LinkState() {
       </p>
     );
   }
-  if (!isOld) return null;
+  if (!isOld && !isStale) return null;
   return (
     <p class="link-state" role="status">
-      The chat has a new version.{" "}
+      {isStale ? "The chat has gone back to an earlier version. This page shows no new messages until you reload it." : "The chat has a new version."}{" "}
       <button type="button" onClick={() => location.reload()}>
         Reload
       </button>

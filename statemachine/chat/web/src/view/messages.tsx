@@ -25,12 +25,12 @@ interface Props {
   actions: Omit<Actions, "choose">;
   /** Moves a refused message back to the input field, if there is one. */
   takeBack?: (item: Outgoing) => void;
-  /** Called with the last visible message. */
-  seen: (id: bigint) => void;
+  /** Marks the whole conversation as read, including the messages that weren't shown. */
+  markAllRead: () => void;
 }
 
 /** The history of a conversation. Scrolling loads more messages. New ones don't change the scroll position. */
-export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, takeBack, seen }: Props) {
+export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, takeBack, markAllRead }: Props) {
   const box = useRef<HTMLDivElement>(null);
   const [scroller, setScroller] = useState<Scroller>();
   const [chosen, choose] = useState<bigint>();
@@ -38,7 +38,7 @@ export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, 
   Object.assign(all, actions);
 
   useLayoutEffect(() => {
-    const scroller = new Scroller(box.current!, timeline, chat.account, seen);
+    const scroller = new Scroller(box.current!, timeline, chat.account, (first, last) => chat.read(timeline.conversation, first, last));
     setScroller(scroller);
     return () => scroller.stop();
   }, [timeline]);
@@ -51,6 +51,10 @@ export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, 
   const toLatest = async () => {
     if (timeline.hasNewer.value) await timeline.loadLatest();
     scroller?.toEnd();
+  };
+  const toFirstUnread = async (readMark: bigint) => {
+    await timeline.loadAround(readMark);
+    actions.jump(timeline.messages.value.find(({ id }) => id > readMark)?.id ?? readMark);
   };
   // Show what the user has just sent.
   const sent = useRef(outgoing.length);
@@ -80,7 +84,9 @@ export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, 
   const last = messages.at(-1);
   const isOwnLast = last?.from === chat.account && !last.notice;
   const isAway = timeline.hasNewer.value || scroller?.isAway.value;
-  const unread = chat.conversation(timeline.conversation)?.unread ?? 0;
+  const { unread = 0, readUpTo: readMark = 0n } = chat.conversation(timeline.conversation) ?? {};
+  const unreadText = `${unread > 99 ? "99+" : unread} unread`;
+  const hasSkipped = unread > 0 && timeline.hasSkipped.value;
   return (
     <div class="history">
       <div
@@ -97,11 +103,21 @@ export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, 
         {timeline.hasOlder.value && <p class="loading">Loading earlier messages…</p>}
         {timeline.isReady.value && !timeline.hasOlder.value && <p class="beginning">This is the beginning of the conversation.</p>}
         <Rows {...{ messages, readUpTo, chosen }} marked={marked?.id} actions={all} />
-        {!timeline.hasNewer.value && <Pending {...{ chat, takeBack }} items={outgoing} isContinued={isOwnLast} />}
+        {!timeline.hasNewer.value && <Pending {...{ chat, takeBack }} conversation={timeline.conversation} items={outgoing} isContinued={isOwnLast} />}
       </div>
+      {hasSkipped && (
+        <div class="skipped">
+          <button type="button" onClick={() => toFirstUnread(readMark)}>
+            Go to the first of {unreadText}
+          </button>
+          <button type="button" onClick={markAllRead}>
+            Mark as read
+          </button>
+        </div>
+      )}
       {isAway && (
         <button type="button" class="to-latest" onClick={toLatest}>
-          <Icon name="down" /> {unread > 0 ? `${unread > 99 ? "99+" : unread} unread` : "Newest messages"}
+          <Icon name="down" /> {unread > 0 && !hasSkipped ? unreadText : "Newest messages"}
         </button>
       )}
     </div>

@@ -8,6 +8,8 @@ import { Name, Text, visible } from "./text";
 
 interface Props {
   chat: Chat;
+  /** Id of the conversation. 0 if it has no messages yet. */
+  conversation: bigint;
   items: readonly Outgoing[];
   /** Whether the message before them has the same sender. Then the first one has no header. */
   isContinued: boolean;
@@ -16,15 +18,15 @@ interface Props {
 }
 
 /** The messages of a conversation that aren't acknowledged yet. */
-export const Pending = ({ chat, items, isContinued, takeBack }: Props) => (
+export const Pending = ({ chat, conversation, items, isContinued, takeBack }: Props) => (
   <>
     {items.map((item, place) => (
-      <Row key={item.key} {...{ chat, item, takeBack }} isContinued={isContinued || place > 0} />
+      <Row key={item.key} {...{ chat, conversation, item, takeBack }} isContinued={isContinued || place > 0} />
     ))}
   </>
 );
 
-function Row({ chat, item, isContinued, takeBack }: Omit<Props, "items"> & { item: Outgoing }) {
+function Row({ chat, conversation, item, isContinued, takeBack }: Omit<Props, "items"> & { item: Outgoing }) {
   const { file, error } = item;
   return (
     <article class={`message pending ${isContinued ? "continued" : ""}`}>
@@ -49,7 +51,7 @@ function Row({ chat, item, isContinued, takeBack }: Omit<Props, "items"> & { ite
         {error && (
           <p class="error" role="alert">
             Not sent: {error}{" "}
-            <button type="button" class="link" onClick={() => chat.outbox.retry(item.key)}>
+            <button type="button" class="link" onClick={() => chat.outbox.retry(item.key, conversation)}>
               Try again
             </button>{" "}
             {takeBack && (

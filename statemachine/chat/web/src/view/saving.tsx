@@ -48,7 +48,7 @@ async function findExpiring(chat: Chat, known: bigint) {
 
 /** Warns that old files will soon be deleted. Warns of each file until the user has saved it, or has closed the warning. */
 export function ExpiringFiles({ chat }: { chat: Chat }) {
-  const key = `chat.known-files ${chat.account}`;
+  const key = `chat.known-files ${chat.account} ${chat.client.session.lineage}`;
   const [messages, setMessages] = useState<readonly Message[]>([]);
   const { fileBytes = 0n, fileBytesMax = 0n, isOperator } = chat.details.value ?? {};
   const isNearlyFull = fileBytes * 8n > fileBytesMax * 7n;

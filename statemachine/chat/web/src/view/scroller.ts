@@ -33,8 +33,8 @@ export class Scroller {
     private readonly timeline: Timeline,
     /** Name of the reader. */
     private readonly account: string,
-    /** Called with the last visible message. */
-    private readonly seen: (id: bigint) => void,
+    /** Called with the first and the last visible message. */
+    private readonly seen: (first: bigint, last: bigint) => void,
   ) {
     box.addEventListener("scroll", this.#scrolled, { passive: true });
     addEventListener("focus", this.#scrolled);
@@ -98,9 +98,9 @@ export class Scroller {
     const first = this.#messageAt(top);
     this.#anchor = first && { element: first, top: first.getBoundingClientRect().top };
     timeline.firstVisible = idOf(first);
-    if (document.hasFocus()) {
-      this.seen(timeline.isFollowing ? (timeline.messages.value.at(-1)?.id ?? 0n) : idOf(this.#messageAt(bottom - READ)));
-    }
+    const last = timeline.isFollowing ? (timeline.messages.value.at(-1)?.id ?? 0n) : idOf(this.#messageAt(bottom - READ));
+    // If only unacknowledged messages are visible, the range is empty.
+    if (document.hasFocus()) this.seen(timeline.firstVisible || last + 1n, last);
     void this.#loadMore(below);
   };
 

@@ -26,7 +26,7 @@ export function StartChat({ chat }: { chat: Chat }) {
     try {
       const value = { name: name || chosen.join(", ").slice(0, 60), members: [...chosen] };
       const group = await chat.client.executeOnce({ case: "createGroup", value }, "conversation");
-      chat.put(group);
+      await chat.feed.sync();
       go(`/c/${group.id}`);
       close();
     } catch (error) {

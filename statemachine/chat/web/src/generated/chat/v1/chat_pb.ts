@@ -10,7 +10,7 @@ import type { Message as Message$1 } from "@bufbuild/protobuf";
  * Describes the file chat/v1/chat.proto.
  */
 export const file_chat_v1_chat: GenFile = /*@__PURE__*/
-  fileDesc("ChJjaGF0L3YxL2NoYXQucHJvdG8SB2NoYXQudjEiygoKC0NoYXRSZXF1ZXN0EiUKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlckgAEh8KBWxvZ2luGAIgASgLMg4uY2hhdC52MS5Mb2dpbkgAEiEKBmxvZ291dBgDIAEoCzIPLmNoYXQudjEuTG9nb3V0SAASHQoEc2VuZBgEIAEoCzINLmNoYXQudjEuU2VuZEgAEiYKCXJlYWRfbmV4dBgFIAEoCzIRLmNoYXQudjEuUmVhZE5leHRIABImCgltYXJrX3JlYWQYBiABKAsyES5jaGF0LnYxLk1hcmtSZWFkSAASMgoPZGVsZXRlX21lc3NhZ2VzGAcgASgLMhcuY2hhdC52MS5EZWxldGVNZXNzYWdlc0gAEjAKDmRlbGV0ZV9hY2NvdW50GAggASgLMhYuY2hhdC52MS5EZWxldGVBY2NvdW50SAASHwoFcmVhY3QYCSABKAsyDi5jaGF0LnYxLlJlYWN0SAASHQoEZWRpdBgKIAEoCzINLmNoYXQudjEuRWRpdEgAEh0KBHBvc3QYCyABKAsyDS5jaGF0LnYxLlBvc3RIABIhCgZ1bnNlbmQYDCABKAsyDy5jaGF0LnYxLlVuc2VuZEgAEicKCnJlYWRfdXBfdG8YDSABKAsyES5jaGF0LnYxLlJlYWRVcFRvSAASLAoMY3JlYXRlX2dyb3VwGA4gASgLMhQuY2hhdC52MS5DcmVhdGVHcm91cEgAEiEKBmludml0ZRgPIAEoCzIPLmNoYXQudjEuSW52aXRlSAASKgoLbGVhdmVfZ3JvdXAYECABKAsyEy5jaGF0LnYxLkxlYXZlR3JvdXBIABIsCgxyZW5hbWVfZ3JvdXAYESABKAsyFC5jaGF0LnYxLlJlbmFtZUdyb3VwSAASIQoGdXBsb2FkGBIgASgLMg8uY2hhdC52MS5VcGxvYWRIABIyCg9jaGFuZ2VfcGFzc3dvcmQYEyABKAsyFy5jaGF0LnYxLkNoYW5nZVBhc3N3b3JkSAASMwoQc2V0X3JlY292ZXJ5X2tleRgUIAEoCzIXLmNoYXQudjEuU2V0UmVjb3ZlcnlLZXlIABIoCgphZGRfZGV2aWNlGBUgASgLMhIuY2hhdC52MS5BZGREZXZpY2VIABIsCgxkZXZpY2VfbG9naW4YFiABKAsyFC5jaGF0LnYxLkRldmljZUxvZ2luSAASJgoJZW5kX2xvZ2luGBcgASgLMhEuY2hhdC52MS5FbmRMb2dpbkgAEi4KDWVyYXNlX2FjY291bnQYGCABKAsyFS5jaGF0LnYxLkVyYXNlQWNjb3VudEgAEi4KDXJlbW92ZV9tZW1iZXIYGSABKAsyFS5jaGF0LnYxLlJlbW92ZU1lbWJlckgAEh0KBG11dGUYGiABKAsyDS5jaGF0LnYxLk11dGVIABImCglzZXRfYWRtaW4YGyABKAsyES5jaGF0LnYxLlNldEFkbWluSAASMgoPY2hhbmdlX3NldHRpbmdzGBwgASgLMhcuY2hhdC52MS5DaGFuZ2VTZXR0aW5nc0gAEisKDHNldF93ZWJfcHVzaBgdIAEoCzITLmNoYXQudjEuU2V0V2ViUHVzaEgAEjQKEHJlZ2lzdGVyX2ludml0ZWQYHiABKAsyGC5jaGF0LnYxLlJlZ2lzdGVySW52aXRlZEgAEjAKDnNldF9pbnZpdGF0aW9uGB8gASgLMhYuY2hhdC52MS5TZXRJbnZpdGF0aW9uSAASHwoFYmxvY2sYICABKAsyDi5jaGF0LnYxLkJsb2NrSABCCAoGYWN0aW9uIi8KCFJlZ2lzdGVyEg8KB2FjY291bnQYASABKAkSEgoKcHVibGljX2tleRgCIAEoDCIrCgVMb2dpbhIPCgdhY2NvdW50GAEgASgJEhEKCXNpZ25hdHVyZRgCIAEoDCIICgZMb2dvdXQiIAoEU2VuZBIKCgJ0bxgBIAEoCRIMCgR0ZXh0GAIgASgJIhkKCFJlYWROZXh0Eg0KBWxpbWl0GAEgASgNIh8KCE1hcmtSZWFkEhMKC21lc3NhZ2VfaWRzGAEgAygEIiUKDkRlbGV0ZU1lc3NhZ2VzEhMKC21lc3NhZ2VfaWRzGAEgAygEIg8KDURlbGV0ZUFjY291bnQiLQoFUmVhY3QSEgoKbWVzc2FnZV9pZBgBIAEoBBIQCghyZWFjdGlvbhgCIAEoCSI0CgRFZGl0EgoKAnRvGAEgASgJEhIKCm1lc3NhZ2VfaWQYAiABKAQSDAoEdGV4dBgDIAEoCSJlCgRQb3N0EhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIKCgJ0bxgCIAEoCRIMCgR0ZXh0GAMgASgJEhAKCHJlcGx5X3RvGAQgASgEEhsKBGZpbGUYBSABKAsyDS5jaGF0LnYxLkZpbGUiHAoGVW5zZW5kEhIKCm1lc3NhZ2VfaWQYASABKAQiNAoIUmVhZFVwVG8SFAoMY29udmVyc2F0aW9uGAEgASgEEhIKCm1lc3NhZ2VfaWQYAiABKAQiLAoLQ3JlYXRlR3JvdXASDAoEbmFtZRgBIAEoCRIPCgdtZW1iZXJzGAIgAygJIjUKDFJlbW92ZU1lbWJlchIUCgxjb252ZXJzYXRpb24YASABKAQSDwoHYWNjb3VudBgCIAEoCSJDCghTZXRBZG1pbhIUCgxjb252ZXJzYXRpb24YASABKAQSDwoHYWNjb3VudBgCIAEoCRIQCghpc19hZG1pbhgDIAEoCCIuCgRNdXRlEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIQCghpc19tdXRlZBgCIAEoCCIwCgZJbnZpdGUSFAoMY29udmVyc2F0aW9uGAEgASgEEhAKCGFjY291bnRzGAIgAygJIiIKCkxlYXZlR3JvdXASFAoMY29udmVyc2F0aW9uGAEgASgEIjEKC1JlbmFtZUdyb3VwEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIMCgRuYW1lGAIgASgJIiYKBlVwbG9hZBIOCgZvZmZzZXQYASABKAQSDAoEZGF0YRgCIAEoDCJiCg5DaGFuZ2VQYXNzd29yZBIPCgdhY2NvdW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwSEQoJc2lnbmF0dXJlGAMgASgMEhgKEGVuZF9vdGhlcl9sb2dpbnMYBCABKAgiSAoOU2V0UmVjb3ZlcnlLZXkSEgoKcHVibGljX2tleRgBIAEoDBIRCglzaWduYXR1cmUYAiABKAwSDwoHYWNjb3VudBgDIAEoCSItCglBZGREZXZpY2USEgoKcHVibGljX2tleRgBIAEoDBIMCgRuYW1lGAIgASgJIkMKC0RldmljZUxvZ2luEg8KB2FjY291bnQYASABKAkSEAoIbG9naW5faWQYAiABKAQSEQoJc2lnbmF0dXJlGAMgASgMIhwKCEVuZExvZ2luEhAKCGxvZ2luX2lkGAEgASgEIg4KDEVyYXNlQWNjb3VudCI0Cg5DaGFuZ2VTZXR0aW5ncxIiCghzZXR0aW5ncxgBIAMoCzIQLmNoYXQudjEuU2V0dGluZyJHCgpTZXRXZWJQdXNoEhAKCGVuZHBvaW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwSEwoLYXV0aF9zZWNyZXQYAyABKAwiRAoPUmVnaXN0ZXJJbnZpdGVkEiMKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlchIMCgRjb2RlGAIgASgJIjwKDVNldEludml0YXRpb24SDAoEY29kZRgBIAEoCRIMCgR1c2VzGAIgASgNEg8KB3ZhbGlkX3MYAyABKA0iLAoFQmxvY2sSDwoHYWNjb3VudBgBIAEoCRISCgppc19ibG9ja2VkGAIgASgIIo8FCglDaGF0UXVlcnkSLgoNbGlzdF9hY2NvdW50cxgBIAEoCzIVLmNoYXQudjEuTGlzdEFjY291bnRzSAASLgoNbGlzdF9tZXNzYWdlcxgCIAEoCzIVLmNoYXQudjEuTGlzdE1lc3NhZ2VzSAASIwoId2hvX2FtX2kYAyABKAsyDy5jaGF0LnYxLldob0FtSUgAEiEKBnR5cGluZxgEIAEoCzIPLmNoYXQudjEuVHlwaW5nSAASJQoIYW5ub3VuY2UYBSABKAsyES5jaGF0LnYxLkFubm91bmNlSAASOAoSbGlzdF9jb252ZXJzYXRpb25zGAYgASgLMhouY2hhdC52MS5MaXN0Q29udmVyc2F0aW9uc0gAEiwKDGxpc3RfaGlzdG9yeRgHIAEoCzIULmNoYXQudjEuTGlzdEhpc3RvcnlIABIsCgxsaXN0X21lbWJlcnMYCCABKAsyFC5jaGF0LnYxLkxpc3RNZW1iZXJzSAASKgoLZ2V0X2FjY291bnQYCSABKAsyEy5jaGF0LnYxLkdldEFjY291bnRIABImCglyZWFkX2ZpbGUYCiABKAsyES5jaGF0LnYxLlJlYWRGaWxlSAASJgoJdHlwaW5nX2luGAsgASgLMhEuY2hhdC52MS5UeXBpbmdJbkgAEi4KDWxpc3Rfc2V0dGluZ3MYDCABKAsyFS5jaGF0LnYxLkxpc3RTZXR0aW5nc0gAEjkKE2xpc3RfZXhwaXJpbmdfZmlsZXMYDSABKAsyGi5jaGF0LnYxLkxpc3RFeHBpcmluZ0ZpbGVzSAASLAoMbGlzdF9ibG9ja2VkGA4gASgLMhQuY2hhdC52MS5MaXN0QmxvY2tlZEgAQggKBmFjdGlvbiINCgtMaXN0QmxvY2tlZCJGCgxMaXN0QWNjb3VudHMSDwoHcGF0dGVybhgBIAEoCRIRCglwYWdlX3NpemUYAiABKA0SEgoKcGFnZV90b2tlbhgDIAEoCSJWCgxMaXN0TWVzc2FnZXMSEwoLdW5yZWFkX29ubHkYASABKAgSEQoJcGFnZV9zaXplGAIgASgNEhAKCGFmdGVyX2lkGAMgASgEEgwKBGxhc3QYBCABKAgiCAoGV2hvQW1JIhQKBlR5cGluZxIKCgJ0bxgBIAEoCSJJCghBbm5vdW5jZRIjCghwcmVzZW5jZRgBIAEoDjIRLmNoYXQudjEuUHJlc2VuY2USCgoCdG8YAiADKAkSDAoEYXNrcxgDIAEoCCJQChFMaXN0Q29udmVyc2F0aW9ucxIRCglwYWdlX3NpemUYASABKA0SEgoKcGFnZV90b2tlbhgCIAEoBBIUCgxjb252ZXJzYXRpb24YAyABKAQiawoLTGlzdEhpc3RvcnkSFAoMY29udmVyc2F0aW9uGAEgASgEEhEKCWJlZm9yZV9pZBgCIAEoBBIQCghhZnRlcl9pZBgDIAEoBBIRCglwYWdlX3NpemUYBCABKA0SDgoGc2VhcmNoGAUgASgJIiMKC0xpc3RNZW1iZXJzEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCIMCgpHZXRBY2NvdW50Ii4KCFJlYWRGaWxlEhIKCm1lc3NhZ2VfaWQYASABKAQSDgoGb2Zmc2V0GAIgASgEIiAKCFR5cGluZ0luEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCIOCgxMaXN0U2V0dGluZ3MiJQoRTGlzdEV4cGlyaW5nRmlsZXMSEAoIYWZ0ZXJfaWQYASABKAQi6QYKDENoYXRSZXNwb25zZRIjCgVlcnJvchgBIAEoCzISLmNoYXQudjEuQ2hhdEVycm9ySAASKQoKcmVnaXN0ZXJlZBgCIAEoCzITLmNoYXQudjEuUmVnaXN0ZXJlZEgAEiYKCWxvZ2dlZF9pbhgDIAEoCzIRLmNoYXQudjEuTG9nZ2VkSW5IABIoCgpsb2dnZWRfb3V0GAQgASgLMhIuY2hhdC52MS5Mb2dnZWRPdXRIABIdCgRzZW50GAUgASgLMg0uY2hhdC52MS5TZW50SAASJQoIbWVzc2FnZXMYBiABKAsyES5jaGF0LnYxLk1lc3NhZ2VzSAASIQoGbWFya2VkGAcgASgLMg8uY2hhdC52MS5NYXJrZWRIABIjCgdkZWxldGVkGAggASgLMhAuY2hhdC52MS5EZWxldGVkSAASMgoPYWNjb3VudF9kZWxldGVkGAkgASgLMhcuY2hhdC52MS5BY2NvdW50RGVsZXRlZEgAEiUKCGFjY291bnRzGAogASgLMhEuY2hhdC52MS5BY2NvdW50c0gAEiUKCG5vdGlmaWVkGAsgASgLMhEuY2hhdC52MS5Ob3RpZmllZEgAEiMKB3JlYWN0ZWQYDCABKAsyEC5jaGF0LnYxLlJlYWN0ZWRIABIhCgZlZGl0ZWQYDSABKAsyDy5jaGF0LnYxLkVkaXRlZEgAEh0KBGRvbmUYDiABKAsyDS5jaGF0LnYxLkRvbmVIABItCgxjb252ZXJzYXRpb24YDyABKAsyFS5jaGF0LnYxLkNvbnZlcnNhdGlvbkgAEi8KDWNvbnZlcnNhdGlvbnMYECABKAsyFi5jaGF0LnYxLkNvbnZlcnNhdGlvbnNIABIlCgh1cGxvYWRlZBgRIAEoCzIRLmNoYXQudjEuVXBsb2FkZWRIABIsCgxkZXZpY2VfYWRkZWQYEiABKAsyFC5jaGF0LnYxLkRldmljZUFkZGVkSAASMgoPYWNjb3VudF9kZXRhaWxzGBMgASgLMhcuY2hhdC52MS5BY2NvdW50RGV0YWlsc0gAEiYKCWZpbGVfZGF0YRgUIAEoCzIRLmNoYXQudjEuRmlsZURhdGFIABIlCghzZXR0aW5ncxgVIAEoCzIRLmNoYXQudjEuU2V0dGluZ3NIAEIICgZyZXN1bHQiQgoJQ2hhdEVycm9yEiQKBGNvZGUYASABKA4yFi5jaGF0LnYxLkNoYXRFcnJvckNvZGUSDwoHbWVzc2FnZRgCIAEoCSIMCgpSZWdpc3RlcmVkIisKCExvZ2dlZEluEg8KB2FjY291bnQYASABKAkSDgoGdW5yZWFkGAIgASgEIgsKCUxvZ2dlZE91dCJUCgRTZW50EhIKCm1lc3NhZ2VfaWQYASABKAQSEQoJcHVzaGVkX3RvGAIgASgNEhQKDGNvbnZlcnNhdGlvbhgDIAEoBBIPCgd0aW1lX3VzGAQgASgDIl0KCE1lc3NhZ2VzEiIKCG1lc3NhZ2VzGAEgAygLMhAuY2hhdC52MS5NZXNzYWdlEg4KBnVucmVhZBgCIAEoBBIMCgRtb3JlGAMgASgIEg8KB25leHRfaWQYBCABKAQiwAIKB01lc3NhZ2USCgoCaWQYASABKAQSDAoEZnJvbRgCIAEoCRIUCgxmcm9tX2RlbGV0ZWQYAyABKAgSDAoEdGV4dBgEIAEoCRIPCgd0aW1lX3VzGAUgASgDEg4KBnVucmVhZBgGIAEoCBIQCghyZWFjdGlvbhgHIAEoCRIRCgllZGl0ZWRfdXMYCCABKAMSFAoMY29udmVyc2F0aW9uGAkgASgEEiAKCHJlcGx5X3RvGAogASgLMg4uY2hhdC52MS5RdW90ZRIbCgRmaWxlGAsgASgLMg0uY2hhdC52MS5GaWxlEiQKCXJlYWN0aW9ucxgMIAMoCzIRLmNoYXQudjEuUmVhY3Rpb24SEAoIbWVudGlvbnMYDSADKAkSJAoGbm90aWNlGA4gASgLMhQuY2hhdC52MS5Hcm91cE5vdGljZSJTCgtHcm91cE5vdGljZRIkCgZjaGFuZ2UYASABKA4yFC5jaGF0LnYxLkdyb3VwQ2hhbmdlEhAKCGFjY291bnRzGAIgAygJEgwKBG5hbWUYAyABKAkiNwoFUXVvdGUSEgoKbWVzc2FnZV9pZBgBIAEoBBIMCgRmcm9tGAIgASgJEgwKBHRleHQYAyABKAkiTAoERmlsZRIMCgRuYW1lGAEgASgJEhIKCm1lZGlhX3R5cGUYAiABKAkSDQoFYnl0ZXMYAyABKAQSEwoLaXNfZXhwaXJpbmcYBCABKAgiKgoIUmVhY3Rpb24SDAoEZnJvbRgBIAEoCRIQCghyZWFjdGlvbhgCIAEoCSIGCgREb25lItYBCgxDb252ZXJzYXRpb24SCgoCaWQYASABKAQSDAoEbmFtZRgCIAEoCRIQCghpc19ncm91cBgDIAEoCBISCgppc19kZWxldGVkGAQgASgIEg8KB21lbWJlcnMYBSABKA0SDQoFdG9waWMYBiABKAkSDgoGdW5yZWFkGAcgASgNEhIKCnJlYWRfdXBfdG8YCCABKAQSHgoEbGFzdBgJIAEoCzIQLmNoYXQudjEuTWVzc2FnZRIQCghtZW50aW9ucxgKIAEoDRIQCghpc19tdXRlZBgLIAEoCCJWCg1Db252ZXJzYXRpb25zEiwKDWNvbnZlcnNhdGlvbnMYASADKAsyFS5jaGF0LnYxLkNvbnZlcnNhdGlvbhIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAQiGQoIVXBsb2FkZWQSDQoFYnl0ZXMYASABKAQiHwoLRGV2aWNlQWRkZWQSEAoIbG9naW5faWQYASABKAQirQIKDkFjY291bnREZXRhaWxzEg8KB2FjY291bnQYASABKAkSCgoCaWQYAiABKAQSGAoQaGFzX3JlY292ZXJ5X2tleRgDIAEoCBIiCgZsb2dpbnMYBCADKAsyEi5jaGF0LnYxLkxvZ2luSW5mbxIYChBtYWlsYm94X21lc3NhZ2VzGAUgASgEEhwKFG1haWxib3hfbWVzc2FnZXNfbWF4GAYgASgEEhIKCmZpbGVfYnl0ZXMYByABKAQSFgoOZmlsZV9ieXRlc19tYXgYCCABKAQSFgoOdGV4dF9ieXRlc19tYXgYCSABKAQSEwoLaXNfb3BlcmF0b3IYCiABKAgSFAoMd2ViX3B1c2hfa2V5GAsgASgMEhkKEXdlYl9wdXNoX2VuZHBvaW50GAwgASgJIi4KCFNldHRpbmdzEiIKCHNldHRpbmdzGAEgAygLMhAuY2hhdC52MS5TZXR0aW5nIkEKB1NldHRpbmcSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJEhEKBHVzZWQYAyABKARIAIgBAUIHCgVfdXNlZCJzCglMb2dpbkluZm8SCgoCaWQYASABKAQSDgoGZGV2aWNlGAIgASgJEhAKCHNpbmNlX3VzGAMgASgDEhUKDWxhc3RfbG9naW5fdXMYBCABKAMSEAoIc2Vzc2lvbnMYBSABKA0SDwoHaXNfdGhpcxgGIAEoCCInCghGaWxlRGF0YRIMCgRkYXRhGAEgASgMEg0KBWJ5dGVzGAIgASgEIhcKBk1hcmtlZBINCgVjb3VudBgBIAEoDSIYCgdEZWxldGVkEg0KBWNvdW50GAEgASgNIjIKDkFjY291bnREZWxldGVkEhAKCG1lc3NhZ2VzGAEgASgEEg4KBnVucmVhZBgCIAEoBCJFCghBY2NvdW50cxIQCghhY2NvdW50cxgBIAMoCRIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAkSDgoGYWRtaW5zGAMgAygJIhwKCE5vdGlmaWVkEhAKCHNlc3Npb25zGAEgASgNIhwKB1JlYWN0ZWQSEQoJcHVzaGVkX3RvGAEgASgNIhsKBkVkaXRlZBIRCglwdXNoZWRfdG8YASABKA0iwwMKCENoYXRQdXNoEiMKB21lc3NhZ2UYASABKAsyEC5jaGF0LnYxLk1lc3NhZ2VIABIyCg9hY2NvdW50X2RlbGV0ZWQYAiABKAsyFy5jaGF0LnYxLkFjY291bnREZWxldGVkSAASJwoGdHlwaW5nGAMgASgLMhUuY2hhdC52MS5UeXBpbmdOb3RpY2VIABIrCghwcmVzZW5jZRgEIAEoCzIXLmNoYXQudjEuUHJlc2VuY2VOb3RpY2VIABIrCghyZWFjdGlvbhgFIAEoCzIXLmNoYXQudjEuUmVhY3Rpb25Ob3RpY2VIABIiCgZlZGl0ZWQYBiABKAsyEC5jaGF0LnYxLk1lc3NhZ2VIABIoCgpsb2dnZWRfb3V0GAcgASgLMhIuY2hhdC52MS5Mb2dnZWRPdXRIABIjCgd1cGRhdGVkGAggASgLMhAuY2hhdC52MS5NZXNzYWdlSAASIQoGdW5zZW50GAkgASgLMg8uY2hhdC52MS5VbnNlbnRIABI8ChRjb252ZXJzYXRpb25fY2hhbmdlZBgKIAEoCzIcLmNoYXQudjEuQ29udmVyc2F0aW9uQ2hhbmdlZEgAQgcKBWV2ZW50IjIKBlVuc2VudBIUCgxjb252ZXJzYXRpb24YASABKAQSEgoKbWVzc2FnZV9pZBgCIAEoBCIrChNDb252ZXJzYXRpb25DaGFuZ2VkEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCJECg5SZWFjdGlvbk5vdGljZRISCgptZXNzYWdlX2lkGAEgASgEEgwKBGZyb20YAiABKAkSEAoIcmVhY3Rpb24YAyABKAkiMgoMVHlwaW5nTm90aWNlEgwKBGZyb20YASABKAkSFAoMY29udmVyc2F0aW9uGAIgASgEIlQKDlByZXNlbmNlTm90aWNlEg8KB2FjY291bnQYASABKAkSIwoIcHJlc2VuY2UYAiABKA4yES5jaGF0LnYxLlByZXNlbmNlEgwKBGFza3MYAyABKAgqSgoIUHJlc2VuY2USGAoUUFJFU0VOQ0VfVU5TUEVDSUZJRUQQABIRCg1QUkVTRU5DRV9IRVJFEAESEQoNUFJFU0VOQ0VfR09ORRACKsEECg1DaGF0RXJyb3JDb2RlEh8KG0NIQVRfRVJST1JfQ09ERV9VTlNQRUNJRklFRBAAEhsKF0NIQVRfRVJST1JfQ09ERV9JTlZBTElEEAESIgoeQ0hBVF9FUlJPUl9DT0RFX0FDQ09VTlRfRVhJU1RTEAISIwofQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfQUNDT1VOVBADEiIKHkNIQVRfRVJST1JfQ09ERV9XUk9OR19QQVNTV09SRBAEEiEKHUNIQVRfRVJST1JfQ09ERV9OT1RfTE9HR0VEX0lOEAUSJQohQ0hBVF9FUlJPUl9DT0RFX0FMUkVBRFlfTE9HR0VEX0lOEAYSIAocQ0hBVF9FUlJPUl9DT0RFX01BSUxCT1hfRlVMTBAHEiEKHUNIQVRfRVJST1JfQ09ERV9MSU1JVF9SRUFDSEVEEAgSIgoeQ0hBVF9FUlJPUl9DT0RFX1VOS05PV05fQUNUSU9OEAkSIwofQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfTUVTU0FHRRAKEigKJENIQVRfRVJST1JfQ09ERV9OT19TVUNIX0NPTlZFUlNBVElPThALEiAKHENIQVRfRVJST1JfQ09ERV9OT19TVUNIX0ZJTEUQDBIdChlDSEFUX0VSUk9SX0NPREVfTk9UX0FETUlOEA0SJQohQ0hBVF9FUlJPUl9DT0RFX0lOVklUQVRJT05fTkVFREVEEA4SGwoXQ0hBVF9FUlJPUl9DT0RFX0JMT0NLRUQQDyrgAQoLR3JvdXBDaGFuZ2USHAoYR1JPVVBfQ0hBTkdFX1VOU1BFQ0lGSUVEEAASGAoUR1JPVVBfQ0hBTkdFX0NSRUFURUQQARIWChJHUk9VUF9DSEFOR0VfQURERUQQAhIYChRHUk9VUF9DSEFOR0VfUkVNT1ZFRBADEhUKEUdST1VQX0NIQU5HRV9MRUZUEAQSGAoUR1JPVVBfQ0hBTkdFX1JFTkFNRUQQBRIaChZHUk9VUF9DSEFOR0VfQVBQT0lOVEVEEAYSGgoWR1JPVVBfQ0hBTkdFX0RJU01JU1NFRBAHYgZwcm90bzM");
+  fileDesc("ChJjaGF0L3YxL2NoYXQucHJvdG8SB2NoYXQudjEiygoKC0NoYXRSZXF1ZXN0EiUKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlckgAEh8KBWxvZ2luGAIgASgLMg4uY2hhdC52MS5Mb2dpbkgAEiEKBmxvZ291dBgDIAEoCzIPLmNoYXQudjEuTG9nb3V0SAASHQoEc2VuZBgEIAEoCzINLmNoYXQudjEuU2VuZEgAEiYKCXJlYWRfbmV4dBgFIAEoCzIRLmNoYXQudjEuUmVhZE5leHRIABImCgltYXJrX3JlYWQYBiABKAsyES5jaGF0LnYxLk1hcmtSZWFkSAASMgoPZGVsZXRlX21lc3NhZ2VzGAcgASgLMhcuY2hhdC52MS5EZWxldGVNZXNzYWdlc0gAEjAKDmRlbGV0ZV9hY2NvdW50GAggASgLMhYuY2hhdC52MS5EZWxldGVBY2NvdW50SAASHwoFcmVhY3QYCSABKAsyDi5jaGF0LnYxLlJlYWN0SAASHQoEZWRpdBgKIAEoCzINLmNoYXQudjEuRWRpdEgAEh0KBHBvc3QYCyABKAsyDS5jaGF0LnYxLlBvc3RIABIhCgZ1bnNlbmQYDCABKAsyDy5jaGF0LnYxLlVuc2VuZEgAEicKCnJlYWRfdXBfdG8YDSABKAsyES5jaGF0LnYxLlJlYWRVcFRvSAASLAoMY3JlYXRlX2dyb3VwGA4gASgLMhQuY2hhdC52MS5DcmVhdGVHcm91cEgAEiEKBmludml0ZRgPIAEoCzIPLmNoYXQudjEuSW52aXRlSAASKgoLbGVhdmVfZ3JvdXAYECABKAsyEy5jaGF0LnYxLkxlYXZlR3JvdXBIABIsCgxyZW5hbWVfZ3JvdXAYESABKAsyFC5jaGF0LnYxLlJlbmFtZUdyb3VwSAASIQoGdXBsb2FkGBIgASgLMg8uY2hhdC52MS5VcGxvYWRIABIyCg9jaGFuZ2VfcGFzc3dvcmQYEyABKAsyFy5jaGF0LnYxLkNoYW5nZVBhc3N3b3JkSAASMwoQc2V0X3JlY292ZXJ5X2tleRgUIAEoCzIXLmNoYXQudjEuU2V0UmVjb3ZlcnlLZXlIABIoCgphZGRfZGV2aWNlGBUgASgLMhIuY2hhdC52MS5BZGREZXZpY2VIABIsCgxkZXZpY2VfbG9naW4YFiABKAsyFC5jaGF0LnYxLkRldmljZUxvZ2luSAASJgoJZW5kX2xvZ2luGBcgASgLMhEuY2hhdC52MS5FbmRMb2dpbkgAEi4KDWVyYXNlX2FjY291bnQYGCABKAsyFS5jaGF0LnYxLkVyYXNlQWNjb3VudEgAEi4KDXJlbW92ZV9tZW1iZXIYGSABKAsyFS5jaGF0LnYxLlJlbW92ZU1lbWJlckgAEh0KBG11dGUYGiABKAsyDS5jaGF0LnYxLk11dGVIABImCglzZXRfYWRtaW4YGyABKAsyES5jaGF0LnYxLlNldEFkbWluSAASMgoPY2hhbmdlX3NldHRpbmdzGBwgASgLMhcuY2hhdC52MS5DaGFuZ2VTZXR0aW5nc0gAEisKDHNldF93ZWJfcHVzaBgdIAEoCzITLmNoYXQudjEuU2V0V2ViUHVzaEgAEjQKEHJlZ2lzdGVyX2ludml0ZWQYHiABKAsyGC5jaGF0LnYxLlJlZ2lzdGVySW52aXRlZEgAEjAKDnNldF9pbnZpdGF0aW9uGB8gASgLMhYuY2hhdC52MS5TZXRJbnZpdGF0aW9uSAASHwoFYmxvY2sYICABKAsyDi5jaGF0LnYxLkJsb2NrSABCCAoGYWN0aW9uIi8KCFJlZ2lzdGVyEg8KB2FjY291bnQYASABKAkSEgoKcHVibGljX2tleRgCIAEoDCIrCgVMb2dpbhIPCgdhY2NvdW50GAEgASgJEhEKCXNpZ25hdHVyZRgCIAEoDCIICgZMb2dvdXQiIAoEU2VuZBIKCgJ0bxgBIAEoCRIMCgR0ZXh0GAIgASgJIhkKCFJlYWROZXh0Eg0KBWxpbWl0GAEgASgNIh8KCE1hcmtSZWFkEhMKC21lc3NhZ2VfaWRzGAEgAygEIiUKDkRlbGV0ZU1lc3NhZ2VzEhMKC21lc3NhZ2VfaWRzGAEgAygEIg8KDURlbGV0ZUFjY291bnQiLQoFUmVhY3QSEgoKbWVzc2FnZV9pZBgBIAEoBBIQCghyZWFjdGlvbhgCIAEoCSI0CgRFZGl0EgoKAnRvGAEgASgJEhIKCm1lc3NhZ2VfaWQYAiABKAQSDAoEdGV4dBgDIAEoCSJlCgRQb3N0EhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIKCgJ0bxgCIAEoCRIMCgR0ZXh0GAMgASgJEhAKCHJlcGx5X3RvGAQgASgEEhsKBGZpbGUYBSABKAsyDS5jaGF0LnYxLkZpbGUiHAoGVW5zZW5kEhIKCm1lc3NhZ2VfaWQYASABKAQiNAoIUmVhZFVwVG8SFAoMY29udmVyc2F0aW9uGAEgASgEEhIKCm1lc3NhZ2VfaWQYAiABKAQiLAoLQ3JlYXRlR3JvdXASDAoEbmFtZRgBIAEoCRIPCgdtZW1iZXJzGAIgAygJIjUKDFJlbW92ZU1lbWJlchIUCgxjb252ZXJzYXRpb24YASABKAQSDwoHYWNjb3VudBgCIAEoCSJDCghTZXRBZG1pbhIUCgxjb252ZXJzYXRpb24YASABKAQSDwoHYWNjb3VudBgCIAEoCRIQCghpc19hZG1pbhgDIAEoCCIuCgRNdXRlEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIQCghpc19tdXRlZBgCIAEoCCIwCgZJbnZpdGUSFAoMY29udmVyc2F0aW9uGAEgASgEEhAKCGFjY291bnRzGAIgAygJIiIKCkxlYXZlR3JvdXASFAoMY29udmVyc2F0aW9uGAEgASgEIjEKC1JlbmFtZUdyb3VwEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIMCgRuYW1lGAIgASgJIiYKBlVwbG9hZBIOCgZvZmZzZXQYASABKAQSDAoEZGF0YRgCIAEoDCJiCg5DaGFuZ2VQYXNzd29yZBIPCgdhY2NvdW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwSEQoJc2lnbmF0dXJlGAMgASgMEhgKEGVuZF9vdGhlcl9sb2dpbnMYBCABKAgiSAoOU2V0UmVjb3ZlcnlLZXkSEgoKcHVibGljX2tleRgBIAEoDBIRCglzaWduYXR1cmUYAiABKAwSDwoHYWNjb3VudBgDIAEoCSItCglBZGREZXZpY2USEgoKcHVibGljX2tleRgBIAEoDBIMCgRuYW1lGAIgASgJIkMKC0RldmljZUxvZ2luEg8KB2FjY291bnQYASABKAkSEAoIbG9naW5faWQYAiABKAQSEQoJc2lnbmF0dXJlGAMgASgMIhwKCEVuZExvZ2luEhAKCGxvZ2luX2lkGAEgASgEIg4KDEVyYXNlQWNjb3VudCI0Cg5DaGFuZ2VTZXR0aW5ncxIiCghzZXR0aW5ncxgBIAMoCzIQLmNoYXQudjEuU2V0dGluZyJHCgpTZXRXZWJQdXNoEhAKCGVuZHBvaW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwSEwoLYXV0aF9zZWNyZXQYAyABKAwiRAoPUmVnaXN0ZXJJbnZpdGVkEiMKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlchIMCgRjb2RlGAIgASgJIjwKDVNldEludml0YXRpb24SDAoEY29kZRgBIAEoCRIMCgR1c2VzGAIgASgNEg8KB3ZhbGlkX3MYAyABKA0iLAoFQmxvY2sSDwoHYWNjb3VudBgBIAEoCRISCgppc19ibG9ja2VkGAIgASgIIr0FCglDaGF0UXVlcnkSLgoNbGlzdF9hY2NvdW50cxgBIAEoCzIVLmNoYXQudjEuTGlzdEFjY291bnRzSAASLgoNbGlzdF9tZXNzYWdlcxgCIAEoCzIVLmNoYXQudjEuTGlzdE1lc3NhZ2VzSAASIwoId2hvX2FtX2kYAyABKAsyDy5jaGF0LnYxLldob0FtSUgAEiEKBnR5cGluZxgEIAEoCzIPLmNoYXQudjEuVHlwaW5nSAASJQoIYW5ub3VuY2UYBSABKAsyES5jaGF0LnYxLkFubm91bmNlSAASOAoSbGlzdF9jb252ZXJzYXRpb25zGAYgASgLMhouY2hhdC52MS5MaXN0Q29udmVyc2F0aW9uc0gAEiwKDGxpc3RfaGlzdG9yeRgHIAEoCzIULmNoYXQudjEuTGlzdEhpc3RvcnlIABIsCgxsaXN0X21lbWJlcnMYCCABKAsyFC5jaGF0LnYxLkxpc3RNZW1iZXJzSAASKgoLZ2V0X2FjY291bnQYCSABKAsyEy5jaGF0LnYxLkdldEFjY291bnRIABImCglyZWFkX2ZpbGUYCiABKAsyES5jaGF0LnYxLlJlYWRGaWxlSAASJgoJdHlwaW5nX2luGAsgASgLMhEuY2hhdC52MS5UeXBpbmdJbkgAEi4KDWxpc3Rfc2V0dGluZ3MYDCABKAsyFS5jaGF0LnYxLkxpc3RTZXR0aW5nc0gAEjkKE2xpc3RfZXhwaXJpbmdfZmlsZXMYDSABKAsyGi5jaGF0LnYxLkxpc3RFeHBpcmluZ0ZpbGVzSAASLAoMbGlzdF9ibG9ja2VkGA4gASgLMhQuY2hhdC52MS5MaXN0QmxvY2tlZEgAEiwKDGxpc3RfY2hhbmdlcxgPIAEoCzIULmNoYXQudjEuTGlzdENoYW5nZXNIAEIICgZhY3Rpb24iWwoLTGlzdENoYW5nZXMSJAoFYWZ0ZXIYASABKAsyFS5jaGF0LnYxLkNoYW5nZUN1cnNvchIRCglwYWdlX3NpemUYAiABKA0SEwoLdW5yZWFkX29ubHkYAyABKAgiRgoMQ2hhbmdlQ3Vyc29yEhIKCm1lc3NhZ2VfaWQYASABKAQSEQoJbG9nX2luZGV4GAIgASgEEg8KB29yZGluYWwYAyABKA0iDQoLTGlzdEJsb2NrZWQiRgoMTGlzdEFjY291bnRzEg8KB3BhdHRlcm4YASABKAkSEQoJcGFnZV9zaXplGAIgASgNEhIKCnBhZ2VfdG9rZW4YAyABKAkiVgoMTGlzdE1lc3NhZ2VzEhMKC3VucmVhZF9vbmx5GAEgASgIEhEKCXBhZ2Vfc2l6ZRgCIAEoDRIQCghhZnRlcl9pZBgDIAEoBBIMCgRsYXN0GAQgASgIIggKBldob0FtSSIUCgZUeXBpbmcSCgoCdG8YASABKAkiSQoIQW5ub3VuY2USIwoIcHJlc2VuY2UYASABKA4yES5jaGF0LnYxLlByZXNlbmNlEgoKAnRvGAIgAygJEgwKBGFza3MYAyABKAgiXgoRTGlzdENvbnZlcnNhdGlvbnMSEQoJcGFnZV9zaXplGAEgASgNEhIKCnBhZ2VfdG9rZW4YAiABKAQSFAoMY29udmVyc2F0aW9uGAMgASgEEgwKBG5hbWUYBCABKAkiawoLTGlzdEhpc3RvcnkSFAoMY29udmVyc2F0aW9uGAEgASgEEhEKCWJlZm9yZV9pZBgCIAEoBBIQCghhZnRlcl9pZBgDIAEoBBIRCglwYWdlX3NpemUYBCABKA0SDgoGc2VhcmNoGAUgASgJIiMKC0xpc3RNZW1iZXJzEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCIMCgpHZXRBY2NvdW50Ii4KCFJlYWRGaWxlEhIKCm1lc3NhZ2VfaWQYASABKAQSDgoGb2Zmc2V0GAIgASgEIiAKCFR5cGluZ0luEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCIOCgxMaXN0U2V0dGluZ3MiJQoRTGlzdEV4cGlyaW5nRmlsZXMSEAoIYWZ0ZXJfaWQYASABKAQijgcKDENoYXRSZXNwb25zZRIjCgVlcnJvchgBIAEoCzISLmNoYXQudjEuQ2hhdEVycm9ySAASKQoKcmVnaXN0ZXJlZBgCIAEoCzITLmNoYXQudjEuUmVnaXN0ZXJlZEgAEiYKCWxvZ2dlZF9pbhgDIAEoCzIRLmNoYXQudjEuTG9nZ2VkSW5IABIoCgpsb2dnZWRfb3V0GAQgASgLMhIuY2hhdC52MS5Mb2dnZWRPdXRIABIdCgRzZW50GAUgASgLMg0uY2hhdC52MS5TZW50SAASJQoIbWVzc2FnZXMYBiABKAsyES5jaGF0LnYxLk1lc3NhZ2VzSAASIQoGbWFya2VkGAcgASgLMg8uY2hhdC52MS5NYXJrZWRIABIjCgdkZWxldGVkGAggASgLMhAuY2hhdC52MS5EZWxldGVkSAASMgoPYWNjb3VudF9kZWxldGVkGAkgASgLMhcuY2hhdC52MS5BY2NvdW50RGVsZXRlZEgAEiUKCGFjY291bnRzGAogASgLMhEuY2hhdC52MS5BY2NvdW50c0gAEiUKCG5vdGlmaWVkGAsgASgLMhEuY2hhdC52MS5Ob3RpZmllZEgAEiMKB3JlYWN0ZWQYDCABKAsyEC5jaGF0LnYxLlJlYWN0ZWRIABIhCgZlZGl0ZWQYDSABKAsyDy5jaGF0LnYxLkVkaXRlZEgAEh0KBGRvbmUYDiABKAsyDS5jaGF0LnYxLkRvbmVIABItCgxjb252ZXJzYXRpb24YDyABKAsyFS5jaGF0LnYxLkNvbnZlcnNhdGlvbkgAEi8KDWNvbnZlcnNhdGlvbnMYECABKAsyFi5jaGF0LnYxLkNvbnZlcnNhdGlvbnNIABIlCgh1cGxvYWRlZBgRIAEoCzIRLmNoYXQudjEuVXBsb2FkZWRIABIsCgxkZXZpY2VfYWRkZWQYEiABKAsyFC5jaGF0LnYxLkRldmljZUFkZGVkSAASMgoPYWNjb3VudF9kZXRhaWxzGBMgASgLMhcuY2hhdC52MS5BY2NvdW50RGV0YWlsc0gAEiYKCWZpbGVfZGF0YRgUIAEoCzIRLmNoYXQudjEuRmlsZURhdGFIABIlCghzZXR0aW5ncxgVIAEoCzIRLmNoYXQudjEuU2V0dGluZ3NIABIjCgdjaGFuZ2VzGBYgASgLMhAuY2hhdC52MS5DaGFuZ2VzSABCCAoGcmVzdWx0IkIKCUNoYXRFcnJvchIkCgRjb2RlGAEgASgOMhYuY2hhdC52MS5DaGF0RXJyb3JDb2RlEg8KB21lc3NhZ2UYAiABKAkiDAoKUmVnaXN0ZXJlZCJfCghMb2dnZWRJbhIPCgdhY2NvdW50GAEgASgJEg4KBnVucmVhZBgCIAEoBBIdChB1bnJlYWRfaW5fZ3JvdXBzGAMgASgESACIAQFCEwoRX3VucmVhZF9pbl9ncm91cHMinQEKB0NoYW5nZXMSIAoHY2hhbmdlcxgBIAMoCzIPLmNoYXQudjEuQ2hhbmdlEiwKDWNvbnZlcnNhdGlvbnMYAiADKAsyFS5jaGF0LnYxLkNvbnZlcnNhdGlvbhIjCgRuZXh0GAMgASgLMhUuY2hhdC52MS5DaGFuZ2VDdXJzb3ISDAoEbW9yZRgEIAEoCBIPCgdoYXNfZ2FwGAUgASgIIsIBCgZDaGFuZ2USIQoEa2luZBgBIAEoDjITLmNoYXQudjEuQ2hhbmdlS2luZBIUCgxjb252ZXJzYXRpb24YAiABKAQSEgoKbWVzc2FnZV9pZBgDIAEoBBIhCgdtZXNzYWdlGAQgASgLMhAuY2hhdC52MS5NZXNzYWdlEg8KB2FjY291bnQYBSABKAkSEAoIcmVhY3Rpb24YBiABKAkSJQoGY3Vyc29yGAcgASgLMhUuY2hhdC52MS5DaGFuZ2VDdXJzb3IiCwoJTG9nZ2VkT3V0IlQKBFNlbnQSEgoKbWVzc2FnZV9pZBgBIAEoBBIRCglwdXNoZWRfdG8YAiABKA0SFAoMY29udmVyc2F0aW9uGAMgASgEEg8KB3RpbWVfdXMYBCABKAMiXQoITWVzc2FnZXMSIgoIbWVzc2FnZXMYASADKAsyEC5jaGF0LnYxLk1lc3NhZ2USDgoGdW5yZWFkGAIgASgEEgwKBG1vcmUYAyABKAgSDwoHbmV4dF9pZBgEIAEoBCLAAgoHTWVzc2FnZRIKCgJpZBgBIAEoBBIMCgRmcm9tGAIgASgJEhQKDGZyb21fZGVsZXRlZBgDIAEoCBIMCgR0ZXh0GAQgASgJEg8KB3RpbWVfdXMYBSABKAMSDgoGdW5yZWFkGAYgASgIEhAKCHJlYWN0aW9uGAcgASgJEhEKCWVkaXRlZF91cxgIIAEoAxIUCgxjb252ZXJzYXRpb24YCSABKAQSIAoIcmVwbHlfdG8YCiABKAsyDi5jaGF0LnYxLlF1b3RlEhsKBGZpbGUYCyABKAsyDS5jaGF0LnYxLkZpbGUSJAoJcmVhY3Rpb25zGAwgAygLMhEuY2hhdC52MS5SZWFjdGlvbhIQCghtZW50aW9ucxgNIAMoCRIkCgZub3RpY2UYDiABKAsyFC5jaGF0LnYxLkdyb3VwTm90aWNlIlMKC0dyb3VwTm90aWNlEiQKBmNoYW5nZRgBIAEoDjIULmNoYXQudjEuR3JvdXBDaGFuZ2USEAoIYWNjb3VudHMYAiADKAkSDAoEbmFtZRgDIAEoCSI3CgVRdW90ZRISCgptZXNzYWdlX2lkGAEgASgEEgwKBGZyb20YAiABKAkSDAoEdGV4dBgDIAEoCSJMCgRGaWxlEgwKBG5hbWUYASABKAkSEgoKbWVkaWFfdHlwZRgCIAEoCRINCgVieXRlcxgDIAEoBBITCgtpc19leHBpcmluZxgEIAEoCCIqCghSZWFjdGlvbhIMCgRmcm9tGAEgASgJEhAKCHJlYWN0aW9uGAIgASgJIgYKBERvbmUi1gEKDENvbnZlcnNhdGlvbhIKCgJpZBgBIAEoBBIMCgRuYW1lGAIgASgJEhAKCGlzX2dyb3VwGAMgASgIEhIKCmlzX2RlbGV0ZWQYBCABKAgSDwoHbWVtYmVycxgFIAEoDRINCgV0b3BpYxgGIAEoCRIOCgZ1bnJlYWQYByABKA0SEgoKcmVhZF91cF90bxgIIAEoBBIeCgRsYXN0GAkgASgLMhAuY2hhdC52MS5NZXNzYWdlEhAKCG1lbnRpb25zGAogASgNEhAKCGlzX211dGVkGAsgASgIIlYKDUNvbnZlcnNhdGlvbnMSLAoNY29udmVyc2F0aW9ucxgBIAMoCzIVLmNoYXQudjEuQ29udmVyc2F0aW9uEhcKD25leHRfcGFnZV90b2tlbhgCIAEoBCIZCghVcGxvYWRlZBINCgVieXRlcxgBIAEoBCIfCgtEZXZpY2VBZGRlZBIQCghsb2dpbl9pZBgBIAEoBCKtAgoOQWNjb3VudERldGFpbHMSDwoHYWNjb3VudBgBIAEoCRIKCgJpZBgCIAEoBBIYChBoYXNfcmVjb3Zlcnlfa2V5GAMgASgIEiIKBmxvZ2lucxgEIAMoCzISLmNoYXQudjEuTG9naW5JbmZvEhgKEG1haWxib3hfbWVzc2FnZXMYBSABKAQSHAoUbWFpbGJveF9tZXNzYWdlc19tYXgYBiABKAQSEgoKZmlsZV9ieXRlcxgHIAEoBBIWCg5maWxlX2J5dGVzX21heBgIIAEoBBIWCg50ZXh0X2J5dGVzX21heBgJIAEoBBITCgtpc19vcGVyYXRvchgKIAEoCBIUCgx3ZWJfcHVzaF9rZXkYCyABKAwSGQoRd2ViX3B1c2hfZW5kcG9pbnQYDCABKAkiLgoIU2V0dGluZ3MSIgoIc2V0dGluZ3MYASADKAsyEC5jaGF0LnYxLlNldHRpbmciQQoHU2V0dGluZxILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAkSEQoEdXNlZBgDIAEoBEgAiAEBQgcKBV91c2VkInMKCUxvZ2luSW5mbxIKCgJpZBgBIAEoBBIOCgZkZXZpY2UYAiABKAkSEAoIc2luY2VfdXMYAyABKAMSFQoNbGFzdF9sb2dpbl91cxgEIAEoAxIQCghzZXNzaW9ucxgFIAEoDRIPCgdpc190aGlzGAYgASgIIicKCEZpbGVEYXRhEgwKBGRhdGEYASABKAwSDQoFYnl0ZXMYAiABKAQiFwoGTWFya2VkEg0KBWNvdW50GAEgASgNIhgKB0RlbGV0ZWQSDQoFY291bnQYASABKA0iMgoOQWNjb3VudERlbGV0ZWQSEAoIbWVzc2FnZXMYASABKAQSDgoGdW5yZWFkGAIgASgEIkUKCEFjY291bnRzEhAKCGFjY291bnRzGAEgAygJEhcKD25leHRfcGFnZV90b2tlbhgCIAEoCRIOCgZhZG1pbnMYAyADKAkiHAoITm90aWZpZWQSEAoIc2Vzc2lvbnMYASABKA0iHAoHUmVhY3RlZBIRCglwdXNoZWRfdG8YASABKA0iGwoGRWRpdGVkEhEKCXB1c2hlZF90bxgBIAEoDSLDAwoIQ2hhdFB1c2gSIwoHbWVzc2FnZRgBIAEoCzIQLmNoYXQudjEuTWVzc2FnZUgAEjIKD2FjY291bnRfZGVsZXRlZBgCIAEoCzIXLmNoYXQudjEuQWNjb3VudERlbGV0ZWRIABInCgZ0eXBpbmcYAyABKAsyFS5jaGF0LnYxLlR5cGluZ05vdGljZUgAEisKCHByZXNlbmNlGAQgASgLMhcuY2hhdC52MS5QcmVzZW5jZU5vdGljZUgAEisKCHJlYWN0aW9uGAUgASgLMhcuY2hhdC52MS5SZWFjdGlvbk5vdGljZUgAEiIKBmVkaXRlZBgGIAEoCzIQLmNoYXQudjEuTWVzc2FnZUgAEigKCmxvZ2dlZF9vdXQYByABKAsyEi5jaGF0LnYxLkxvZ2dlZE91dEgAEiMKB3VwZGF0ZWQYCCABKAsyEC5jaGF0LnYxLk1lc3NhZ2VIABIhCgZ1bnNlbnQYCSABKAsyDy5jaGF0LnYxLlVuc2VudEgAEjwKFGNvbnZlcnNhdGlvbl9jaGFuZ2VkGAogASgLMhwuY2hhdC52MS5Db252ZXJzYXRpb25DaGFuZ2VkSABCBwoFZXZlbnQiMgoGVW5zZW50EhQKDGNvbnZlcnNhdGlvbhgBIAEoBBISCgptZXNzYWdlX2lkGAIgASgEIisKE0NvbnZlcnNhdGlvbkNoYW5nZWQSFAoMY29udmVyc2F0aW9uGAEgASgEIkQKDlJlYWN0aW9uTm90aWNlEhIKCm1lc3NhZ2VfaWQYASABKAQSDAoEZnJvbRgCIAEoCRIQCghyZWFjdGlvbhgDIAEoCSIyCgxUeXBpbmdOb3RpY2USDAoEZnJvbRgBIAEoCRIUCgxjb252ZXJzYXRpb24YAiABKAQiVAoOUHJlc2VuY2VOb3RpY2USDwoHYWNjb3VudBgBIAEoCRIjCghwcmVzZW5jZRgCIAEoDjIRLmNoYXQudjEuUHJlc2VuY2USDAoEYXNrcxgDIAEoCCpKCghQcmVzZW5jZRIYChRQUkVTRU5DRV9VTlNQRUNJRklFRBAAEhEKDVBSRVNFTkNFX0hFUkUQARIRCg1QUkVTRU5DRV9HT05FEAIqwQQKDUNoYXRFcnJvckNvZGUSHwobQ0hBVF9FUlJPUl9DT0RFX1VOU1BFQ0lGSUVEEAASGwoXQ0hBVF9FUlJPUl9DT0RFX0lOVkFMSUQQARIiCh5DSEFUX0VSUk9SX0NPREVfQUNDT1VOVF9FWElTVFMQAhIjCh9DSEFUX0VSUk9SX0NPREVfTk9fU1VDSF9BQ0NPVU5UEAMSIgoeQ0hBVF9FUlJPUl9DT0RFX1dST05HX1BBU1NXT1JEEAQSIQodQ0hBVF9FUlJPUl9DT0RFX05PVF9MT0dHRURfSU4QBRIlCiFDSEFUX0VSUk9SX0NPREVfQUxSRUFEWV9MT0dHRURfSU4QBhIgChxDSEFUX0VSUk9SX0NPREVfTUFJTEJPWF9GVUxMEAcSIQodQ0hBVF9FUlJPUl9DT0RFX0xJTUlUX1JFQUNIRUQQCBIiCh5DSEFUX0VSUk9SX0NPREVfVU5LTk9XTl9BQ1RJT04QCRIjCh9DSEFUX0VSUk9SX0NPREVfTk9fU1VDSF9NRVNTQUdFEAoSKAokQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfQ09OVkVSU0FUSU9OEAsSIAocQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfRklMRRAMEh0KGUNIQVRfRVJST1JfQ09ERV9OT1RfQURNSU4QDRIlCiFDSEFUX0VSUk9SX0NPREVfSU5WSVRBVElPTl9ORUVERUQQDhIbChdDSEFUX0VSUk9SX0NPREVfQkxPQ0tFRBAPKrwBCgpDaGFuZ2VLaW5kEhsKF0NIQU5HRV9LSU5EX1VOU1BFQ0lGSUVEEAASEwoPQ0hBTkdFX0tJTkRfTkVXEAESFgoSQ0hBTkdFX0tJTkRfRURJVEVEEAISFwoTQ0hBTkdFX0tJTkRfUkVBQ1RFRBADEhcKE0NIQU5HRV9LSU5EX0RFTEVURUQQBBIcChhDSEFOR0VfS0lORF9DT05WRVJTQVRJT04QBRIUChBDSEFOR0VfS0lORF9MRUZUEAYq4AEKC0dyb3VwQ2hhbmdlEhwKGEdST1VQX0NIQU5HRV9VTlNQRUNJRklFRBAAEhgKFEdST1VQX0NIQU5HRV9DUkVBVEVEEAESFgoSR1JPVVBfQ0hBTkdFX0FEREVEEAISGAoUR1JPVVBfQ0hBTkdFX1JFTU9WRUQQAxIVChFHUk9VUF9DSEFOR0VfTEVGVBAEEhgKFEdST1VQX0NIQU5HRV9SRU5BTUVEEAUSGgoWR1JPVVBfQ0hBTkdFX0FQUE9JTlRFRBAGEhoKFkdST1VQX0NIQU5HRV9ESVNNSVNTRUQQB2IGcHJvdG8z");
 
 /**
  * @generated from message chat.v1.ChatRequest
@@ -1009,6 +1009,12 @@ export type ChatQuery = Message$1<"chat.v1.ChatQuery"> & {
      */
     value: ListBlocked;
     case: "listBlocked";
+  } | {
+    /**
+     * @generated from field: chat.v1.ListChanges list_changes = 15;
+     */
+    value: ListChanges;
+    case: "listChanges";
   } | { case: undefined; value?: undefined };
 };
 
@@ -1018,6 +1024,60 @@ export type ChatQuery = Message$1<"chat.v1.ChatQuery"> & {
  */
 export const ChatQuerySchema: GenMessage<ChatQuery> = /*@__PURE__*/
   messageDesc(file_chat_v1_chat, 33);
+
+/**
+ * @generated from message chat.v1.ListChanges
+ */
+export type ListChanges = Message$1<"chat.v1.ListChanges"> & {
+  /**
+   * @generated from field: chat.v1.ChangeCursor after = 1;
+   */
+  after?: ChangeCursor | undefined;
+
+  /**
+   * @generated from field: uint32 page_size = 2;
+   */
+  pageSize: number;
+
+  /**
+   * @generated from field: bool unread_only = 3;
+   */
+  unreadOnly: boolean;
+};
+
+/**
+ * Describes the message chat.v1.ListChanges.
+ * Use `create(ListChangesSchema)` to create a new message.
+ */
+export const ListChangesSchema: GenMessage<ListChanges> = /*@__PURE__*/
+  messageDesc(file_chat_v1_chat, 34);
+
+/**
+ * @generated from message chat.v1.ChangeCursor
+ */
+export type ChangeCursor = Message$1<"chat.v1.ChangeCursor"> & {
+  /**
+   * @generated from field: uint64 message_id = 1;
+   */
+  messageId: bigint;
+
+  /**
+   * @generated from field: uint64 log_index = 2;
+   */
+  logIndex: bigint;
+
+  /**
+   * @generated from field: uint32 ordinal = 3;
+   */
+  ordinal: number;
+};
+
+/**
+ * Describes the message chat.v1.ChangeCursor.
+ * Use `create(ChangeCursorSchema)` to create a new message.
+ */
+export const ChangeCursorSchema: GenMessage<ChangeCursor> = /*@__PURE__*/
+  messageDesc(file_chat_v1_chat, 35);
 
 /**
  * @generated from message chat.v1.ListBlocked
@@ -1030,7 +1090,7 @@ export type ListBlocked = Message$1<"chat.v1.ListBlocked"> & {
  * Use `create(ListBlockedSchema)` to create a new message.
  */
 export const ListBlockedSchema: GenMessage<ListBlocked> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 34);
+  messageDesc(file_chat_v1_chat, 36);
 
 /**
  * @generated from message chat.v1.ListAccounts
@@ -1057,7 +1117,7 @@ export type ListAccounts = Message$1<"chat.v1.ListAccounts"> & {
  * Use `create(ListAccountsSchema)` to create a new message.
  */
 export const ListAccountsSchema: GenMessage<ListAccounts> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 35);
+  messageDesc(file_chat_v1_chat, 37);
 
 /**
  * @generated from message chat.v1.ListMessages
@@ -1089,7 +1149,7 @@ export type ListMessages = Message$1<"chat.v1.ListMessages"> & {
  * Use `create(ListMessagesSchema)` to create a new message.
  */
 export const ListMessagesSchema: GenMessage<ListMessages> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 36);
+  messageDesc(file_chat_v1_chat, 38);
 
 /**
  * @generated from message chat.v1.WhoAmI
@@ -1102,7 +1162,7 @@ export type WhoAmI = Message$1<"chat.v1.WhoAmI"> & {
  * Use `create(WhoAmISchema)` to create a new message.
  */
 export const WhoAmISchema: GenMessage<WhoAmI> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 37);
+  messageDesc(file_chat_v1_chat, 39);
 
 /**
  * @generated from message chat.v1.Typing
@@ -1119,7 +1179,7 @@ export type Typing = Message$1<"chat.v1.Typing"> & {
  * Use `create(TypingSchema)` to create a new message.
  */
 export const TypingSchema: GenMessage<Typing> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 38);
+  messageDesc(file_chat_v1_chat, 40);
 
 /**
  * @generated from message chat.v1.Announce
@@ -1146,7 +1206,7 @@ export type Announce = Message$1<"chat.v1.Announce"> & {
  * Use `create(AnnounceSchema)` to create a new message.
  */
 export const AnnounceSchema: GenMessage<Announce> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 39);
+  messageDesc(file_chat_v1_chat, 41);
 
 /**
  * @generated from message chat.v1.ListConversations
@@ -1166,6 +1226,11 @@ export type ListConversations = Message$1<"chat.v1.ListConversations"> & {
    * @generated from field: uint64 conversation = 3;
    */
   conversation: bigint;
+
+  /**
+   * @generated from field: string name = 4;
+   */
+  name: string;
 };
 
 /**
@@ -1173,7 +1238,7 @@ export type ListConversations = Message$1<"chat.v1.ListConversations"> & {
  * Use `create(ListConversationsSchema)` to create a new message.
  */
 export const ListConversationsSchema: GenMessage<ListConversations> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 40);
+  messageDesc(file_chat_v1_chat, 42);
 
 /**
  * @generated from message chat.v1.ListHistory
@@ -1210,7 +1275,7 @@ export type ListHistory = Message$1<"chat.v1.ListHistory"> & {
  * Use `create(ListHistorySchema)` to create a new message.
  */
 export const ListHistorySchema: GenMessage<ListHistory> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 41);
+  messageDesc(file_chat_v1_chat, 43);
 
 /**
  * @generated from message chat.v1.ListMembers
@@ -1227,7 +1292,7 @@ export type ListMembers = Message$1<"chat.v1.ListMembers"> & {
  * Use `create(ListMembersSchema)` to create a new message.
  */
 export const ListMembersSchema: GenMessage<ListMembers> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 42);
+  messageDesc(file_chat_v1_chat, 44);
 
 /**
  * @generated from message chat.v1.GetAccount
@@ -1240,7 +1305,7 @@ export type GetAccount = Message$1<"chat.v1.GetAccount"> & {
  * Use `create(GetAccountSchema)` to create a new message.
  */
 export const GetAccountSchema: GenMessage<GetAccount> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 43);
+  messageDesc(file_chat_v1_chat, 45);
 
 /**
  * @generated from message chat.v1.ReadFile
@@ -1262,7 +1327,7 @@ export type ReadFile = Message$1<"chat.v1.ReadFile"> & {
  * Use `create(ReadFileSchema)` to create a new message.
  */
 export const ReadFileSchema: GenMessage<ReadFile> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 44);
+  messageDesc(file_chat_v1_chat, 46);
 
 /**
  * @generated from message chat.v1.TypingIn
@@ -1279,7 +1344,7 @@ export type TypingIn = Message$1<"chat.v1.TypingIn"> & {
  * Use `create(TypingInSchema)` to create a new message.
  */
 export const TypingInSchema: GenMessage<TypingIn> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 45);
+  messageDesc(file_chat_v1_chat, 47);
 
 /**
  * @generated from message chat.v1.ListSettings
@@ -1292,7 +1357,7 @@ export type ListSettings = Message$1<"chat.v1.ListSettings"> & {
  * Use `create(ListSettingsSchema)` to create a new message.
  */
 export const ListSettingsSchema: GenMessage<ListSettings> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 46);
+  messageDesc(file_chat_v1_chat, 48);
 
 /**
  * @generated from message chat.v1.ListExpiringFiles
@@ -1309,7 +1374,7 @@ export type ListExpiringFiles = Message$1<"chat.v1.ListExpiringFiles"> & {
  * Use `create(ListExpiringFilesSchema)` to create a new message.
  */
 export const ListExpiringFilesSchema: GenMessage<ListExpiringFiles> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 47);
+  messageDesc(file_chat_v1_chat, 49);
 
 /**
  * @generated from message chat.v1.ChatResponse
@@ -1444,6 +1509,12 @@ export type ChatResponse = Message$1<"chat.v1.ChatResponse"> & {
      */
     value: Settings;
     case: "settings";
+  } | {
+    /**
+     * @generated from field: chat.v1.Changes changes = 22;
+     */
+    value: Changes;
+    case: "changes";
   } | { case: undefined; value?: undefined };
 };
 
@@ -1452,7 +1523,7 @@ export type ChatResponse = Message$1<"chat.v1.ChatResponse"> & {
  * Use `create(ChatResponseSchema)` to create a new message.
  */
 export const ChatResponseSchema: GenMessage<ChatResponse> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 48);
+  messageDesc(file_chat_v1_chat, 50);
 
 /**
  * @generated from message chat.v1.ChatError
@@ -1474,7 +1545,7 @@ export type ChatError = Message$1<"chat.v1.ChatError"> & {
  * Use `create(ChatErrorSchema)` to create a new message.
  */
 export const ChatErrorSchema: GenMessage<ChatError> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 49);
+  messageDesc(file_chat_v1_chat, 51);
 
 /**
  * @generated from message chat.v1.Registered
@@ -1487,7 +1558,7 @@ export type Registered = Message$1<"chat.v1.Registered"> & {
  * Use `create(RegisteredSchema)` to create a new message.
  */
 export const RegisteredSchema: GenMessage<Registered> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 50);
+  messageDesc(file_chat_v1_chat, 52);
 
 /**
  * @generated from message chat.v1.LoggedIn
@@ -1502,6 +1573,11 @@ export type LoggedIn = Message$1<"chat.v1.LoggedIn"> & {
    * @generated from field: uint64 unread = 2;
    */
   unread: bigint;
+
+  /**
+   * @generated from field: optional uint64 unread_in_groups = 3;
+   */
+  unreadInGroups?: bigint | undefined;
 };
 
 /**
@@ -1509,7 +1585,91 @@ export type LoggedIn = Message$1<"chat.v1.LoggedIn"> & {
  * Use `create(LoggedInSchema)` to create a new message.
  */
 export const LoggedInSchema: GenMessage<LoggedIn> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 51);
+  messageDesc(file_chat_v1_chat, 53);
+
+/**
+ * @generated from message chat.v1.Changes
+ */
+export type Changes = Message$1<"chat.v1.Changes"> & {
+  /**
+   * @generated from field: repeated chat.v1.Change changes = 1;
+   */
+  changes: Change[];
+
+  /**
+   * @generated from field: repeated chat.v1.Conversation conversations = 2;
+   */
+  conversations: Conversation[];
+
+  /**
+   * @generated from field: chat.v1.ChangeCursor next = 3;
+   */
+  next?: ChangeCursor | undefined;
+
+  /**
+   * @generated from field: bool more = 4;
+   */
+  more: boolean;
+
+  /**
+   * @generated from field: bool has_gap = 5;
+   */
+  hasGap: boolean;
+};
+
+/**
+ * Describes the message chat.v1.Changes.
+ * Use `create(ChangesSchema)` to create a new message.
+ */
+export const ChangesSchema: GenMessage<Changes> = /*@__PURE__*/
+  messageDesc(file_chat_v1_chat, 54);
+
+/**
+ * @generated from message chat.v1.Change
+ */
+export type Change = Message$1<"chat.v1.Change"> & {
+  /**
+   * @generated from field: chat.v1.ChangeKind kind = 1;
+   */
+  kind: ChangeKind;
+
+  /**
+   * @generated from field: uint64 conversation = 2;
+   */
+  conversation: bigint;
+
+  /**
+   * @generated from field: uint64 message_id = 3;
+   */
+  messageId: bigint;
+
+  /**
+   * @generated from field: chat.v1.Message message = 4;
+   */
+  message?: Message | undefined;
+
+  /**
+   * @generated from field: string account = 5;
+   */
+  account: string;
+
+  /**
+   * @generated from field: string reaction = 6;
+   */
+  reaction: string;
+
+  /**
+   * @generated from field: chat.v1.ChangeCursor cursor = 7;
+   */
+  cursor?: ChangeCursor | undefined;
+};
+
+/**
+ * Describes the message chat.v1.Change.
+ * Use `create(ChangeSchema)` to create a new message.
+ */
+export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
+  messageDesc(file_chat_v1_chat, 55);
 
 /**
  * @generated from message chat.v1.LoggedOut
@@ -1522,7 +1682,7 @@ export type LoggedOut = Message$1<"chat.v1.LoggedOut"> & {
  * Use `create(LoggedOutSchema)` to create a new message.
  */
 export const LoggedOutSchema: GenMessage<LoggedOut> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 52);
+  messageDesc(file_chat_v1_chat, 56);
 
 /**
  * @generated from message chat.v1.Sent
@@ -1554,7 +1714,7 @@ export type Sent = Message$1<"chat.v1.Sent"> & {
  * Use `create(SentSchema)` to create a new message.
  */
 export const SentSchema: GenMessage<Sent> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 53);
+  messageDesc(file_chat_v1_chat, 57);
 
 /**
  * @generated from message chat.v1.Messages
@@ -1586,7 +1746,7 @@ export type Messages = Message$1<"chat.v1.Messages"> & {
  * Use `create(MessagesSchema)` to create a new message.
  */
 export const MessagesSchema: GenMessage<Messages> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 54);
+  messageDesc(file_chat_v1_chat, 58);
 
 /**
  * @generated from message chat.v1.Message
@@ -1668,7 +1828,7 @@ export type Message = Message$1<"chat.v1.Message"> & {
  * Use `create(MessageSchema)` to create a new message.
  */
 export const MessageSchema: GenMessage<Message> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 55);
+  messageDesc(file_chat_v1_chat, 59);
 
 /**
  * @generated from message chat.v1.GroupNotice
@@ -1695,7 +1855,7 @@ export type GroupNotice = Message$1<"chat.v1.GroupNotice"> & {
  * Use `create(GroupNoticeSchema)` to create a new message.
  */
 export const GroupNoticeSchema: GenMessage<GroupNotice> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 56);
+  messageDesc(file_chat_v1_chat, 60);
 
 /**
  * @generated from message chat.v1.Quote
@@ -1722,7 +1882,7 @@ export type Quote = Message$1<"chat.v1.Quote"> & {
  * Use `create(QuoteSchema)` to create a new message.
  */
 export const QuoteSchema: GenMessage<Quote> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 57);
+  messageDesc(file_chat_v1_chat, 61);
 
 /**
  * @generated from message chat.v1.File
@@ -1754,7 +1914,7 @@ export type File = Message$1<"chat.v1.File"> & {
  * Use `create(FileSchema)` to create a new message.
  */
 export const FileSchema: GenMessage<File> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 58);
+  messageDesc(file_chat_v1_chat, 62);
 
 /**
  * @generated from message chat.v1.Reaction
@@ -1776,7 +1936,7 @@ export type Reaction = Message$1<"chat.v1.Reaction"> & {
  * Use `create(ReactionSchema)` to create a new message.
  */
 export const ReactionSchema: GenMessage<Reaction> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 59);
+  messageDesc(file_chat_v1_chat, 63);
 
 /**
  * @generated from message chat.v1.Done
@@ -1789,7 +1949,7 @@ export type Done = Message$1<"chat.v1.Done"> & {
  * Use `create(DoneSchema)` to create a new message.
  */
 export const DoneSchema: GenMessage<Done> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 60);
+  messageDesc(file_chat_v1_chat, 64);
 
 /**
  * @generated from message chat.v1.Conversation
@@ -1856,7 +2016,7 @@ export type Conversation = Message$1<"chat.v1.Conversation"> & {
  * Use `create(ConversationSchema)` to create a new message.
  */
 export const ConversationSchema: GenMessage<Conversation> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 61);
+  messageDesc(file_chat_v1_chat, 65);
 
 /**
  * @generated from message chat.v1.Conversations
@@ -1878,7 +2038,7 @@ export type Conversations = Message$1<"chat.v1.Conversations"> & {
  * Use `create(ConversationsSchema)` to create a new message.
  */
 export const ConversationsSchema: GenMessage<Conversations> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 62);
+  messageDesc(file_chat_v1_chat, 66);
 
 /**
  * @generated from message chat.v1.Uploaded
@@ -1895,7 +2055,7 @@ export type Uploaded = Message$1<"chat.v1.Uploaded"> & {
  * Use `create(UploadedSchema)` to create a new message.
  */
 export const UploadedSchema: GenMessage<Uploaded> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 63);
+  messageDesc(file_chat_v1_chat, 67);
 
 /**
  * @generated from message chat.v1.DeviceAdded
@@ -1912,7 +2072,7 @@ export type DeviceAdded = Message$1<"chat.v1.DeviceAdded"> & {
  * Use `create(DeviceAddedSchema)` to create a new message.
  */
 export const DeviceAddedSchema: GenMessage<DeviceAdded> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 64);
+  messageDesc(file_chat_v1_chat, 68);
 
 /**
  * @generated from message chat.v1.AccountDetails
@@ -1984,7 +2144,7 @@ export type AccountDetails = Message$1<"chat.v1.AccountDetails"> & {
  * Use `create(AccountDetailsSchema)` to create a new message.
  */
 export const AccountDetailsSchema: GenMessage<AccountDetails> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 65);
+  messageDesc(file_chat_v1_chat, 69);
 
 /**
  * @generated from message chat.v1.Settings
@@ -2001,7 +2161,7 @@ export type Settings = Message$1<"chat.v1.Settings"> & {
  * Use `create(SettingsSchema)` to create a new message.
  */
 export const SettingsSchema: GenMessage<Settings> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 66);
+  messageDesc(file_chat_v1_chat, 70);
 
 /**
  * @generated from message chat.v1.Setting
@@ -2028,7 +2188,7 @@ export type Setting = Message$1<"chat.v1.Setting"> & {
  * Use `create(SettingSchema)` to create a new message.
  */
 export const SettingSchema: GenMessage<Setting> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 67);
+  messageDesc(file_chat_v1_chat, 71);
 
 /**
  * @generated from message chat.v1.LoginInfo
@@ -2070,7 +2230,7 @@ export type LoginInfo = Message$1<"chat.v1.LoginInfo"> & {
  * Use `create(LoginInfoSchema)` to create a new message.
  */
 export const LoginInfoSchema: GenMessage<LoginInfo> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 68);
+  messageDesc(file_chat_v1_chat, 72);
 
 /**
  * @generated from message chat.v1.FileData
@@ -2092,7 +2252,7 @@ export type FileData = Message$1<"chat.v1.FileData"> & {
  * Use `create(FileDataSchema)` to create a new message.
  */
 export const FileDataSchema: GenMessage<FileData> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 69);
+  messageDesc(file_chat_v1_chat, 73);
 
 /**
  * @generated from message chat.v1.Marked
@@ -2109,7 +2269,7 @@ export type Marked = Message$1<"chat.v1.Marked"> & {
  * Use `create(MarkedSchema)` to create a new message.
  */
 export const MarkedSchema: GenMessage<Marked> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 70);
+  messageDesc(file_chat_v1_chat, 74);
 
 /**
  * @generated from message chat.v1.Deleted
@@ -2126,7 +2286,7 @@ export type Deleted = Message$1<"chat.v1.Deleted"> & {
  * Use `create(DeletedSchema)` to create a new message.
  */
 export const DeletedSchema: GenMessage<Deleted> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 71);
+  messageDesc(file_chat_v1_chat, 75);
 
 /**
  * @generated from message chat.v1.AccountDeleted
@@ -2148,7 +2308,7 @@ export type AccountDeleted = Message$1<"chat.v1.AccountDeleted"> & {
  * Use `create(AccountDeletedSchema)` to create a new message.
  */
 export const AccountDeletedSchema: GenMessage<AccountDeleted> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 72);
+  messageDesc(file_chat_v1_chat, 76);
 
 /**
  * @generated from message chat.v1.Accounts
@@ -2175,7 +2335,7 @@ export type Accounts = Message$1<"chat.v1.Accounts"> & {
  * Use `create(AccountsSchema)` to create a new message.
  */
 export const AccountsSchema: GenMessage<Accounts> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 73);
+  messageDesc(file_chat_v1_chat, 77);
 
 /**
  * @generated from message chat.v1.Notified
@@ -2192,7 +2352,7 @@ export type Notified = Message$1<"chat.v1.Notified"> & {
  * Use `create(NotifiedSchema)` to create a new message.
  */
 export const NotifiedSchema: GenMessage<Notified> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 74);
+  messageDesc(file_chat_v1_chat, 78);
 
 /**
  * @generated from message chat.v1.Reacted
@@ -2209,7 +2369,7 @@ export type Reacted = Message$1<"chat.v1.Reacted"> & {
  * Use `create(ReactedSchema)` to create a new message.
  */
 export const ReactedSchema: GenMessage<Reacted> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 75);
+  messageDesc(file_chat_v1_chat, 79);
 
 /**
  * @generated from message chat.v1.Edited
@@ -2226,7 +2386,7 @@ export type Edited = Message$1<"chat.v1.Edited"> & {
  * Use `create(EditedSchema)` to create a new message.
  */
 export const EditedSchema: GenMessage<Edited> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 76);
+  messageDesc(file_chat_v1_chat, 80);
 
 /**
  * @generated from message chat.v1.ChatPush
@@ -2303,7 +2463,7 @@ export type ChatPush = Message$1<"chat.v1.ChatPush"> & {
  * Use `create(ChatPushSchema)` to create a new message.
  */
 export const ChatPushSchema: GenMessage<ChatPush> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 77);
+  messageDesc(file_chat_v1_chat, 81);
 
 /**
  * @generated from message chat.v1.Unsent
@@ -2325,7 +2485,7 @@ export type Unsent = Message$1<"chat.v1.Unsent"> & {
  * Use `create(UnsentSchema)` to create a new message.
  */
 export const UnsentSchema: GenMessage<Unsent> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 78);
+  messageDesc(file_chat_v1_chat, 82);
 
 /**
  * @generated from message chat.v1.ConversationChanged
@@ -2342,7 +2502,7 @@ export type ConversationChanged = Message$1<"chat.v1.ConversationChanged"> & {
  * Use `create(ConversationChangedSchema)` to create a new message.
  */
 export const ConversationChangedSchema: GenMessage<ConversationChanged> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 79);
+  messageDesc(file_chat_v1_chat, 83);
 
 /**
  * @generated from message chat.v1.ReactionNotice
@@ -2369,7 +2529,7 @@ export type ReactionNotice = Message$1<"chat.v1.ReactionNotice"> & {
  * Use `create(ReactionNoticeSchema)` to create a new message.
  */
 export const ReactionNoticeSchema: GenMessage<ReactionNotice> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 80);
+  messageDesc(file_chat_v1_chat, 84);
 
 /**
  * @generated from message chat.v1.TypingNotice
@@ -2391,7 +2551,7 @@ export type TypingNotice = Message$1<"chat.v1.TypingNotice"> & {
  * Use `create(TypingNoticeSchema)` to create a new message.
  */
 export const TypingNoticeSchema: GenMessage<TypingNotice> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 81);
+  messageDesc(file_chat_v1_chat, 85);
 
 /**
  * @generated from message chat.v1.PresenceNotice
@@ -2418,7 +2578,7 @@ export type PresenceNotice = Message$1<"chat.v1.PresenceNotice"> & {
  * Use `create(PresenceNoticeSchema)` to create a new message.
  */
 export const PresenceNoticeSchema: GenMessage<PresenceNotice> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 82);
+  messageDesc(file_chat_v1_chat, 86);
 
 /**
  * @generated from enum chat.v1.Presence
@@ -2538,6 +2698,52 @@ export const ChatErrorCodeSchema: GenEnum<ChatErrorCode> = /*@__PURE__*/
   enumDesc(file_chat_v1_chat, 1);
 
 /**
+ * @generated from enum chat.v1.ChangeKind
+ */
+export enum ChangeKind {
+  /**
+   * @generated from enum value: CHANGE_KIND_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * @generated from enum value: CHANGE_KIND_NEW = 1;
+   */
+  NEW = 1,
+
+  /**
+   * @generated from enum value: CHANGE_KIND_EDITED = 2;
+   */
+  EDITED = 2,
+
+  /**
+   * @generated from enum value: CHANGE_KIND_REACTED = 3;
+   */
+  REACTED = 3,
+
+  /**
+   * @generated from enum value: CHANGE_KIND_DELETED = 4;
+   */
+  DELETED = 4,
+
+  /**
+   * @generated from enum value: CHANGE_KIND_CONVERSATION = 5;
+   */
+  CONVERSATION = 5,
+
+  /**
+   * @generated from enum value: CHANGE_KIND_LEFT = 6;
+   */
+  LEFT = 6,
+}
+
+/**
+ * Describes the enum chat.v1.ChangeKind.
+ */
+export const ChangeKindSchema: GenEnum<ChangeKind> = /*@__PURE__*/
+  enumDesc(file_chat_v1_chat, 2);
+
+/**
  * @generated from enum chat.v1.GroupChange
  */
 export enum GroupChange {
@@ -2586,5 +2792,5 @@ export enum GroupChange {
  * Describes the enum chat.v1.GroupChange.
  */
 export const GroupChangeSchema: GenEnum<GroupChange> = /*@__PURE__*/
-  enumDesc(file_chat_v1_chat, 2);
+  enumDesc(file_chat_v1_chat, 3);
 
