@@ -1,9 +1,9 @@
 //! Group admins: the founder, and the members whom admins have appointed. Only admins can remove members.
 
-use replicator_proto::chat::v1::{ConversationChanged, GroupChange, RemoveMember, SetAdmin, chat_push::Event};
+use replicator_proto::chat::v1::{GroupChange, RemoveMember, SetAdmin};
 use statemachine::{Context, Output, SessionId};
 
-use crate::{Chat, accounts::Identity, encode::push_to_topic, messages::ConversationId, refusal::Refusal};
+use crate::{Chat, accounts::Identity, messages::ConversationId, refusal::Refusal};
 
 /// Number of a group's oldest messages whose authors are candidates when a new admin must be chosen.
 const OLDEST_MAX: usize = 100;
@@ -30,7 +30,7 @@ impl Chat {
         let group = self.groups.get_mut(&id).expect("the group was found");
         let is_changed = if set.is_admin { group.admins.insert(member.id) } else { group.admins.remove(&member.id) };
         if is_changed {
-            push_to_topic(output, group.topic.id, Event::ConversationChanged(ConversationChanged { conversation: id }));
+            self.note_group_changed(id, output);
             let change = if set.is_admin { GroupChange::Appointed } else { GroupChange::Dismissed };
             self.add_notice(context, id, change, vec![member.name.to_string()], output);
         }

@@ -148,14 +148,11 @@ impl Chat {
     fn shut_out(&mut self, context: &Context, id: AccountId, output: &mut Output) {
         let account = self.accounts.get_mut(id).expect("the account was found");
         account.devices.clear();
-        for (conversation, _) in account.seats.iter().filter(|(_, seat)| seat.peer.is_none()) {
-            self.groups.get_mut(conversation).expect("a seat has its group").replace_topic(
-                context,
-                *conversation,
-                output,
-            );
-        }
         let sessions = account.sessions.clone();
+        let groups: Vec<_> = account.seats.iter().filter(|(_, seat)| seat.peer.is_none()).map(|(id, _)| *id).collect();
+        for group in groups {
+            self.replace_topic(context, group, output);
+        }
         self.end_sessions(&sessions, output);
     }
 

@@ -1,7 +1,7 @@
 //! Changes to existing messages: reactions, edits and unsending.
 
 use replicator_proto::chat::v1::{
-    Done, Edit, Edited, React, Reacted, ReactionNotice, Unsend, Unsent, chat_push::Event, chat_response,
+    ChangeKind, Done, Edit, Edited, React, Reacted, ReactionNotice, Unsend, Unsent, chat_push::Event, chat_response,
 };
 use statemachine::{Context, Output, SessionId};
 
@@ -9,6 +9,7 @@ use crate::{
     Chat,
     accounts::Identity,
     encode::{push, push_to_topic, reply},
+    journal::Entry,
     messages::{REACTION_COUNTED_BYTES, StoredMessage},
     refusal::Refusal,
 };
@@ -34,6 +35,7 @@ impl Chat {
                 }
             }
         }
+        self.record_for_readers(Entry::new(ChangeKind::Deleted, 0, id, &message.from.name));
         self.remove_message(id);
     }
 
@@ -75,6 +77,8 @@ impl Chat {
             None => message.reactions.push((own.clone(), reaction.as_str().into())),
         };
         self.messages.change(message_id, change).expect("the message was found");
+        let reacted = Entry::new(ChangeKind::Reacted, 0, message_id, &own.name);
+        self.record_for_readers(Entry { reaction: reaction.as_str().into(), ..reacted });
         let pushed_to = self.push_reaction(session, &own, message_id, reaction, output);
         reply(output, chat_response::Result::Reacted(Reacted { pushed_to }));
         Ok(())
@@ -128,6 +132,7 @@ impl Chat {
         }
 
         let mentions = self.mentioned(message.to, &edit.text);
+        self.record_for_readers(Entry::new(ChangeKind::Edited, 0, id, &message.from.name));
         let change = |message: &mut StoredMessage| {
             (message.text, message.edited_us, message.mentions) = (edit.text, context.time_us, mentions);
         };

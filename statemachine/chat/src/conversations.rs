@@ -1,15 +1,11 @@
-//! Conversations: which messages each member can see, unread counts, and paginated history.
+//! Conversations: which messages each member can see, their summaries, and paginated history.
 
-use std::{
-    collections::BTreeSet,
-    ops::Bound::{Excluded, Unbounded},
-    rc::Rc,
-};
+use std::{collections::BTreeSet, ops::Bound::Excluded, rc::Rc};
 
 use prost::encoding::message::encoded_len;
 use replicator_proto::chat::v1::{
     Conversation, ConversationChanged, Conversations, File, ListConversations, ListHistory, Message, Messages, Mute,
-    Quote, Reaction, ReadUpTo, chat_push::Event, chat_response,
+    Quote, Reaction, chat_push::Event, chat_response,
 };
 use statemachine::{Output, SessionId};
 
@@ -17,18 +13,15 @@ use crate::{
     Chat,
     accounts::{Account, AccountId},
     encode::{push, reply},
+    journal::Stamp,
     messages::{ConversationId, StoredMessage},
     queries::page_limit,
     refusal::Refusal,
     release::IS_V1,
-    search::Search,
+    search::{Search, letters},
 };
 
 const CONVERSATIONS_MAX: usize = 100;
-/// Unread messages are counted up to this number.
-const UNREAD_MAX: usize = 100;
-/// Maximum number of messages that are scanned to compute an unread count.
-const COUNTED_MAX: usize = 1_000;
 const QUOTED_BYTES_MAX: usize = 200;
 const SEARCH_BYTES_MAX: usize = 256;
 /// Maximum number of bytes searched per page of results, about 2 ms of work. Bounded because a running query blocks the
@@ -43,12 +36,22 @@ pub(crate) struct Seat {
     /// Ids of the sent and received messages that this account can see. Empty for a group, whose messages are in
     /// `Group::messages`.
     pub(crate) held: BTreeSet<u64>,
-    /// Messages up to this id implicitly count as read, because the account has posted or joined the group after them.
-    pub(crate) answered_id: u64,
-    /// Messages up to this id were explicitly marked as read.
+    /// In a group, an id between the messages before and after the account joined. The earlier ones count as read.
+    /// Modules before version 4.2 moved it to the account's last message. 0 for a direct conversation.
+    pub(crate) joined_id: u64,
+    /// Messages up to this id were marked as read.
     pub(crate) read_id: u64,
     /// Whether the account wants no notifications of the conversation's messages.
     pub(crate) is_muted: bool,
+    /// When the conversation last changed for this account alone, for example because it was read.
+    pub(crate) changed: Stamp,
+}
+
+impl Seat {
+    /// The id up to which all messages are read.
+    pub(crate) fn mark(&self) -> u64 {
+        self.joined_id.max(self.read_id)
+    }
 }
 
 impl Chat {
@@ -112,31 +115,6 @@ impl Chat {
         Quote { message_id, from: message.from.name.to_string(), text: text.to_owned() }
     }
 
-    /// Returns a conversation's unread count, capped at `UNREAD_MAX`, and the id up to which all messages are read.
-    pub(crate) fn unread(&self, own: &Account, id: ConversationId, thread: &BTreeSet<u64>) -> (u32, u64) {
-        let seat = &own.seats[&id];
-        let read = seat.answered_id.max(seat.read_id);
-        let is_unread = |id: &u64| match seat.peer {
-            // Clients of versions 1 and 2 mark single messages as read.
-            Some(_) => own.mailbox.is_unread(*id),
-            None => self.messages.get(*id).is_some_and(|message| message.is_news_for(&own.identity.name)),
-        };
-        let later = thread.range((Excluded(read), Unbounded)).copied().take(COUNTED_MAX);
-        let mut unread = later.filter(is_unread);
-        match unread.next() {
-            Some(first) => (1 + unread.take(UNREAD_MAX - 1).count() as u32, first - 1),
-            None => (0, thread.last().map_or(read, |last| read.max(*last))),
-        }
-    }
-
-    /// Returns how many unread messages of a group mention the account.
-    fn unread_mentions(&self, own: &Account, id: ConversationId, read_up_to: u64) -> u32 {
-        let Some(group) = self.groups.get(&id) else { return 0 };
-        let later = group.mentioning.range((Excluded(read_up_to), Unbounded)).take(COUNTED_MAX);
-        let mentioning = later.filter_map(|id| self.messages.get(*id));
-        mentioning.filter(|message| message.mentions_account(own.identity.id)).take(UNREAD_MAX).count() as u32
-    }
-
     /// Returns the summary of conversation `id` (name, unread count, last message) for the session's account.
     pub(crate) fn conversation(&self, session: SessionId, id: ConversationId) -> Result<Conversation, Refusal> {
         let own = self.own(session)?;
@@ -144,20 +122,23 @@ impl Chat {
         let (unread, read_up_to) = self.unread(own, id, thread);
         let group = self.groups.get(&id);
         let last = thread.last().and_then(|id| Some((*id, self.messages.get(*id)?)));
-        let peer = own.seats[&id].peer.as_deref();
         Ok(Conversation {
             id,
-            name: group.map_or_else(|| peer.unwrap_or_default().to_owned(), |group| group.name.to_string()),
+            name: self.conversation_name(own, id).to_owned(),
             is_group: group.is_some(),
             is_deleted: group.is_none() && self.accounts.is_deleted(id),
             members: group.map_or(0, |group| group.members.len() as u32),
             topic: group.map_or_else(String::new, |group| group.topic.name()),
             unread,
             read_up_to,
-            last: last.map(|(id, message)| self.view(own.identity.id, id, message, id > read_up_to && unread > 0)),
+            last: last.map(|(id, message)| self.view(own.identity.id, id, message, self.is_unread(own, id))),
             mentions: self.unread_mentions(own, id, read_up_to),
             is_muted: own.seats[&id].is_muted,
         })
+    }
+
+    fn conversation_name<'a>(&'a self, own: &'a Account, id: ConversationId) -> &'a str {
+        self.groups.get(&id).map_or_else(|| own.seats[&id].peer.as_deref().unwrap_or_default(), |group| &group.name)
     }
 
     pub(crate) fn list_conversations(
@@ -178,8 +159,10 @@ impl Chat {
             conversations.push(self.conversation(session, list.conversation)?);
         } else {
             // Each message id belongs to one conversation, so no two conversations have the same sort key.
-            let mut places: Vec<(u64, ConversationId)> =
-                own.seats.keys().map(|id| (self.place(own, *id), *id)).collect();
+            let wanted = (!list.name.is_empty()).then(|| letters(&list.name));
+            let is_wanted = |id| wanted.as_ref().is_none_or(|name| letters(self.conversation_name(own, id)) == *name);
+            let ids = own.seats.keys().copied().filter(|id| is_wanted(*id));
+            let mut places: Vec<(u64, ConversationId)> = ids.map(|id| (self.place(own, id), id)).collect();
             places.retain(|(place, _)| list.page_token == 0 || *place < list.page_token);
             places.sort_unstable_by(|a, b| b.cmp(a));
             if places.len() > limit {
@@ -198,7 +181,7 @@ impl Chat {
     /// when the account joined the group.
     fn place(&self, own: &Account, id: ConversationId) -> u64 {
         let last = self.thread(own, id).ok().and_then(|thread| thread.last().copied());
-        last.unwrap_or(0).max(own.seats[&id].answered_id)
+        last.unwrap_or(0).max(own.seats[&id].joined_id)
     }
 
     pub(crate) fn list_history(
@@ -213,17 +196,17 @@ impl Chat {
         if list.search.len() > SEARCH_BYTES_MAX {
             return Err(Refusal::invalid("a text to search for has at most 256 bytes"));
         }
-        let (unread, read_up_to) = self.unread(own, list.conversation, thread);
+        let (unread, _) = self.unread(own, list.conversation, thread);
         let before = if list.before_id == 0 { u64::MAX } else { list.before_id };
         let ids = (list.after_id < before).then(|| thread.range((Excluded(list.after_id), Excluded(before))).copied());
         let ids = ids.into_iter().flatten();
-        let (search, is_unread) = (Search::new(&list.search), |id| unread > 0 && id > read_up_to);
+        let search = Search::new(&list.search);
         let found = if list.after_id == 0 {
-            let mut found = self.search(own, ids.rev(), &search, limit, is_unread);
+            let mut found = self.search(own, ids.rev(), &search, limit);
             found.messages.reverse();
             found
         } else {
-            self.search(own, ids, &search, limit, is_unread)
+            self.search(own, ids, &search, limit)
         };
         reply(output, chat_response::Result::Messages(Messages { unread: unread.into(), ..found }));
         Ok(())
@@ -231,14 +214,7 @@ impl Chat {
 
     /// Returns up to `limit` of the messages in `ids` that match `search`. Stops early at `SEARCHED_BYTES_MAX` or
     /// `max_answer_bytes`.
-    fn search(
-        &self,
-        own: &Account,
-        ids: impl Iterator<Item = u64>,
-        search: &Search,
-        limit: usize,
-        is_unread: impl Fn(u64) -> bool,
-    ) -> Messages {
+    fn search(&self, own: &Account, ids: impl Iterator<Item = u64>, search: &Search, limit: usize) -> Messages {
         let (mut found, mut bytes, mut searched) = (Messages::default(), 0, 0);
         for id in ids {
             if found.messages.len() == limit || searched >= SEARCHED_BYTES_MAX {
@@ -249,7 +225,7 @@ impl Chat {
                 found.next_id = id;
                 continue;
             }
-            let view = self.view(own.identity.id, id, message, is_unread(id));
+            let view = self.view(own.identity.id, id, message, self.is_unread(own, id));
             bytes += encoded_len(1, &view) as u64;
             if !found.messages.is_empty() && bytes > self.config.answer_bytes_max {
                 return Messages { more: true, ..found };
@@ -260,46 +236,20 @@ impl Chat {
         found
     }
 
-    pub(crate) fn read_up_to(
+    /// Records that conversations have changed for the session's account, and notifies its other sessions. Version 1
+    /// has no conversations.
+    pub(crate) fn note_changed(
         &mut self,
-        session: SessionId,
-        read: &ReadUpTo,
-        output: &mut Output,
-    ) -> Result<(), Refusal> {
-        let own = self.own(session)?;
-        let (own_id, id) = (own.identity.id, read.conversation);
-        let thread = self.thread(own, id)?;
-        let up_to = read.message_id.min(thread.last().copied().unwrap_or(0));
-        let before = self.unread(own, id, thread);
-
-        let own = self.accounts.get_mut(own_id).expect("who is logged in exists");
-        let seat = own.seats.get_mut(&id).expect("a conversation with a thread has a seat");
-        if up_to > seat.read_id {
-            // Start after `read_id`, so that each message is visited only once across all requests.
-            for id in seat.held.range((Excluded(seat.read_id), Unbounded)).take_while(|id| **id <= up_to) {
-                own.mailbox.mark_read(*id);
-            }
-            seat.read_id = up_to;
-        }
-        let conversation = self.conversation(session, id)?;
-        if before != (conversation.unread, conversation.read_up_to) {
-            self.push_changed(session, [id], output);
-        }
-        reply(output, chat_response::Result::Conversation(conversation));
-        Ok(())
-    }
-
-    /// Notifies the account's other sessions that conversations have changed for this account.
-    pub(crate) fn push_changed(
-        &self,
         session: SessionId,
         conversations: impl IntoIterator<Item = ConversationId>,
         output: &mut Output,
     ) {
-        let Ok(own) = self.own(session) else { return };
+        let Some(own) = self.own(session).ok().filter(|_| !IS_V1) else { return };
+        let (own, mut others) = (own.identity.id, own.sessions.clone());
+        others.retain(|other| *other != session);
         for conversation in conversations {
-            let others = own.sessions.iter().copied().filter(|other| *other != session);
-            push(output, others, || Event::ConversationChanged(ConversationChanged { conversation }));
+            self.touch_seat(own, conversation);
+            push(output, others.iter().copied(), || Event::ConversationChanged(ConversationChanged { conversation }));
         }
     }
 
@@ -308,7 +258,7 @@ impl Chat {
         let account = self.accounts.get_mut(own).expect("who is logged in exists");
         let seat = account.seats.get_mut(&mute.conversation).ok_or(Refusal::NO_SUCH_CONVERSATION)?;
         if std::mem::replace(&mut seat.is_muted, mute.is_muted) != mute.is_muted {
-            self.push_changed(session, [mute.conversation], output);
+            self.note_changed(session, [mute.conversation], output);
         }
         reply(output, chat_response::Result::Conversation(self.conversation(session, mute.conversation)?));
         Ok(())

@@ -16,6 +16,7 @@ use crate::{
     accounts::AccountId,
     conversations::Seat,
     encode::{push, push_to_topic, reply},
+    journal::Stamp,
     messages::{ConversationId, StoredMessage},
     names::check_group_name,
     refusal::Refusal,
@@ -39,6 +40,8 @@ pub(crate) struct Group {
     pub(crate) messages: BTreeSet<u64>,
     /// Ids of the messages that contain a mention.
     pub(crate) mentioning: BTreeSet<u64>,
+    /// When the name, the members, the admins or the topic last changed.
+    pub(crate) changed: Stamp,
 }
 
 impl Group {
@@ -50,14 +53,8 @@ impl Group {
             admins: BTreeSet::new(),
             messages: BTreeSet::new(),
             mentioning: BTreeSet::new(),
+            changed: Stamp::default(),
         }
-    }
-
-    /// Gives the group `id` a new secret topic. Notifies the old topic's subscribers, so that members fetch the new
-    /// name.
-    pub(crate) fn replace_topic(&mut self, context: &Context, id: ConversationId, output: &mut Output) {
-        push_to_topic(output, self.topic.id, Event::ConversationChanged(ConversationChanged { conversation: id }));
-        self.topic = Topic::random(context, id);
     }
 }
 
@@ -97,6 +94,23 @@ impl Chat {
         self.groups.get(&id).filter(|group| group.members.contains(&own)).ok_or(Refusal::NO_SUCH_CONVERSATION)
     }
 
+    /// Records that the group `id` has changed, and notifies its members.
+    pub(crate) fn note_group_changed(&mut self, id: ConversationId, output: &mut Output) -> &mut Group {
+        let stamp = self.stamp();
+        let group = self.groups.get_mut(&id).expect("the group was found");
+        group.changed = stamp;
+        push_to_topic(output, group.topic.id, Event::ConversationChanged(ConversationChanged { conversation: id }));
+        group
+    }
+
+    /// Gives the group `id` a new secret topic. Notifies the old topic's subscribers, so that members fetch the new
+    /// name.
+    pub(crate) fn replace_topic(&mut self, context: &Context, id: ConversationId, output: &mut Output) -> &mut Group {
+        let group = self.note_group_changed(id, output);
+        group.topic = Topic::random(context, id);
+        group
+    }
+
     pub(crate) fn create_group(
         &mut self,
         context: &Context,
@@ -131,9 +145,8 @@ impl Chat {
         if group.members.len() + invited.len() > MEMBERS_MAX {
             return Err(Refusal::limit_reached("a group has at most 1000 members"));
         }
-        let changed = Event::ConversationChanged(ConversationChanged { conversation: invite.conversation });
         if !invited.is_empty() {
-            push_to_topic(output, group.topic.id, changed);
+            self.note_group_changed(invite.conversation, output);
             let accounts = self.names(&invited);
             self.admit(session, invite.conversation, invited, output);
             self.add_notice(context, invite.conversation, GroupChange::Added, accounts, output);
@@ -168,12 +181,12 @@ impl Chat {
 
     /// Adds members to a group, and notifies their sessions. Earlier messages count as read.
     fn admit(&mut self, session: SessionId, id: ConversationId, members: BTreeSet<AccountId>, output: &mut Output) {
-        let answered_id = self.messages.take_id();
+        let (joined_id, changed) = (self.messages.take_id(), self.stamp());
         let group = self.groups.get_mut(&id).expect("the group was found");
         for member in &members {
             group.members.insert(*member);
             let account = self.accounts.get_mut(*member).expect("the account was found");
-            account.seats.insert(id, Seat { answered_id, ..Seat::default() });
+            account.seats.insert(id, Seat { joined_id, changed, ..Seat::default() });
             let sessions = account.sessions.iter().copied().filter(|other| *other != session);
             push(output, sessions, || Event::ConversationChanged(ConversationChanged { conversation: id }));
         }
@@ -222,10 +235,7 @@ impl Chat {
         let session = context.session;
         self.own_group(session, rename.conversation)?;
         check_group_name(&rename.name)?;
-        let group = self.groups.get_mut(&rename.conversation).expect("the group was found");
-        group.name = rename.name.as_str().into();
-        let changed = Event::ConversationChanged(ConversationChanged { conversation: rename.conversation });
-        push_to_topic(output, group.topic.id, changed);
+        self.note_group_changed(rename.conversation, output).name = rename.name.as_str().into();
         self.add_notice(context, rename.conversation, GroupChange::Renamed, Vec::new(), output);
         self.reply_conversation(session, rename.conversation, output)
     }
@@ -255,18 +265,15 @@ impl Chat {
         member: AccountId,
         output: &mut Output,
     ) {
-        let group = self.groups.get_mut(&id).expect("a group has its members");
+        let group = self.replace_topic(context, id, output);
         group.members.remove(&member);
-        group.replace_topic(context, id, output);
         if group.members.is_empty() {
             self.groups.remove(&id);
             self.cleaner.start(self.messages.next_id, None);
         } else if group.admins.remove(&member) && group.admins.is_empty() {
             self.appoint_successor(id);
         }
-        if let Some(account) = self.accounts.get_mut(member) {
-            account.seats.remove(&id);
-        }
+        self.remove_seat(member, id);
     }
 
     pub(crate) fn list_members(

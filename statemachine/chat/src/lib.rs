@@ -7,7 +7,8 @@
 //! ```text
 //! bytes ─▶ requests ─┬▶ credentials, devices ─▶ logins   authentication: keys and logged-in sessions
 //!          queries ──┼▶ posting, changes ─▶ messages     all messages; mailbox, conversations and groups have their ids
-//!                    ├▶ conversations, groups, admins    who is in them, unread counts, mentions, history, search
+//!                    ├▶ conversations, groups, admins    who is in them, mentions, history, search
+//!                    ├▶ feed ─▶ journal, unread          what has changed since a cursor; which messages are unread
 //!                    ├▶ files, notices                   pictures; events that queries push
 //!                    └▶ settings, admission              limits, invitations and blocks, for the cluster's operators
 //! timer ─┬▶ notifications ─▶ web_push                    for browsers whose page is closed
@@ -30,10 +31,12 @@ mod conversations;
 mod credentials;
 mod devices;
 mod encode;
+mod feed;
 mod files;
 mod groups;
 #[cfg(test)]
 mod invariants;
+mod journal;
 mod logins;
 mod mailbox;
 mod mentions;
@@ -51,6 +54,7 @@ mod search;
 mod settings;
 mod showing;
 mod snapshot;
+mod unread;
 mod web_push;
 mod wildcard;
 
@@ -65,6 +69,7 @@ use crate::{
     config::Config,
     files::Files,
     groups::Group,
+    journal::Journal,
     logins::Logins,
     messages::{ConversationId, Messages},
     notifications::Notifications,
@@ -82,6 +87,7 @@ pub struct Chat {
     messages: Messages,
     groups: BTreeMap<ConversationId, Group>,
     files: Files,
+    journal: Journal,
     cleaner: Cleaner,
     notifications: Notifications,
 }
@@ -111,12 +117,14 @@ impl StateMachine for Chat {
             messages: Messages::default(),
             groups: BTreeMap::new(),
             files: Files::default(),
+            journal: Journal::default(),
             cleaner: Cleaner::default(),
             notifications: Notifications::default(),
         })
     }
 
     fn apply(&mut self, context: &Context, request: &[u8], output: &mut Output) {
+        self.journal.begin_entry(context.index);
         let was_full = self.files.is_nearly_full();
         match self.execute(context, request, output) {
             Ok(()) => {
@@ -148,7 +156,8 @@ impl StateMachine for Chat {
 
     /// Called instead of [`timer`](Self::timer) while any node in the cluster runs a release without timer support.
     /// Only garbage-collects messages; no notifications are sent then.
-    fn tick(&mut self, _context: &Context, output: &mut Output) {
+    fn tick(&mut self, context: &Context, output: &mut Output) {
+        self.journal.begin_entry(context.index);
         self.clean(output);
     }
 
@@ -156,6 +165,7 @@ impl StateMachine for Chat {
         if release::IS_V1 {
             return; // Version 1 has no timers. With this line, its module doesn't contain their code.
         }
+        self.journal.begin_entry(context.index);
         self.create_web_push_key(context);
         if self.send_notification(context, output) {
             output.reply(b"a notification");

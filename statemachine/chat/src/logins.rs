@@ -101,7 +101,7 @@ impl Chat {
             self.logins.login_mut(context.session).expect("the session is logged in").device = Some(device);
             self.use_device(own, device, context.time_us);
         }
-        reply(output, chat_response::Result::LoggedIn(LoggedIn { account, unread }));
+        reply(output, chat_response::Result::LoggedIn(LoggedIn { account, unread, unread_in_groups: None }));
     }
 
     /// Logs a session in to an existing account. Returns false if the session was logged in to this account already.

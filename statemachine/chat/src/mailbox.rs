@@ -3,15 +3,20 @@
 //! Clients of versions 1 and 2 see only the mailbox, and whether a message was read on any device.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ops::Bound::{Excluded, Unbounded},
 };
 
-/// The ids of the messages in a mailbox. *Invariant:* no id is in both sets.
+use crate::accounts::AccountId;
+
+/// The ids of the messages in a mailbox. *Invariant:* no id is both read and unread.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
     read: BTreeSet<u64>,
-    unread: BTreeSet<u64>,
+    /// The sender of each unread message.
+    unread: BTreeMap<u64, AccountId>,
+    /// The entries of `unread`, as `(sender, message id)`.
+    unread_by_sender: BTreeSet<(AccountId, u64)>,
 }
 
 impl Mailbox {
@@ -24,11 +29,17 @@ impl Mailbox {
     }
 
     pub(crate) fn is_unread(&self, id: u64) -> bool {
-        self.unread.contains(&id)
+        self.unread.contains_key(&id)
     }
 
     pub(crate) fn contains(&self, id: u64) -> bool {
-        self.unread.contains(&id) || self.read.contains(&id)
+        self.is_unread(id) || self.read.contains(&id)
+    }
+
+    /// Returns the oldest unread message from `sender` after the id `after`.
+    pub(crate) fn first_unread_from(&self, sender: AccountId, after: u64) -> Option<u64> {
+        let first = self.unread_by_sender.range((Excluded((sender, after)), Unbounded)).next();
+        first.filter(|(from, _)| *from == sender).map(|(_, id)| *id)
     }
 
     /// Returns the oldest read message, which is evicted when a new message arrives in a full mailbox.
@@ -36,24 +47,28 @@ impl Mailbox {
         self.read.first().copied()
     }
 
-    /// Inserts message `id`. Returns false if the mailbox already contains it.
-    pub(crate) fn insert(&mut self, id: u64, unread: bool) -> bool {
-        !self.contains(id) && if unread { self.unread.insert(id) } else { self.read.insert(id) }
+    /// Inserts message `id`, which the mailbox must not contain.
+    pub(crate) fn insert(&mut self, id: u64, sender: AccountId, is_unread: bool) {
+        if is_unread {
+            self.unread.insert(id, sender);
+            self.unread_by_sender.insert((sender, id));
+        } else {
+            self.read.insert(id);
+        }
     }
 
     /// Marks a message as read. Returns whether it was there and unread.
     pub(crate) fn mark_read(&mut self, id: u64) -> bool {
-        self.unread.remove(&id) && self.read.insert(id)
-    }
-
-    /// Marks up to `count` of the oldest unread messages as read.
-    pub(crate) fn mark_oldest_read(&mut self, count: usize) {
-        self.read.extend((0..count).map_while(|_| self.unread.pop_first()));
+        self.remove_unread(id) && self.read.insert(id)
     }
 
     /// Removes a message, and returns whether it was there.
     pub(crate) fn remove(&mut self, id: u64) -> bool {
-        self.unread.remove(&id) || self.read.remove(&id)
+        self.remove_unread(id) || self.read.remove(&id)
+    }
+
+    fn remove_unread(&mut self, id: u64) -> bool {
+        self.unread.remove(&id).is_some_and(|sender| self.unread_by_sender.remove(&(sender, id)))
     }
 
     /// Iterates over `(message id, is_unread)` for the messages after `id`: ascending, or descending if `newest_first`.
@@ -64,7 +79,7 @@ impl Mailbox {
         newest_first: bool,
     ) -> Box<dyn Iterator<Item = (u64, bool)> + '_> {
         let after = (Excluded(id), Unbounded);
-        let unread = self.unread.range(after).map(|id| (*id, true));
+        let unread = self.unread.range(after).map(|(id, _)| (*id, true));
         // This range is empty if only unread messages are wanted.
         let read = self.read.range(if unread_only { (Excluded(u64::MAX), Unbounded) } else { after });
         let read = read.map(|id| (*id, false));
@@ -95,7 +110,7 @@ mod tests {
 
     fn mailbox(ids: std::ops::RangeInclusive<u64>) -> Mailbox {
         let mut mailbox = Mailbox::default();
-        ids.for_each(|id| assert!(mailbox.insert(id, true)));
+        ids.for_each(|id| mailbox.insert(id, id % 2, true));
         mailbox
     }
 
@@ -108,7 +123,7 @@ mod tests {
         let mut mailbox = mailbox(1..=5);
         assert!(mailbox.mark_read(2));
         assert!(mailbox.mark_read(5));
-        assert!(!mailbox.mark_read(5) && !mailbox.insert(5, true));
+        assert!(!mailbox.mark_read(5));
         assert_eq!(listed(&mailbox, 0), [(1, true), (2, false), (3, true), (4, true), (5, false)]);
         assert_eq!(listed(&mailbox, 3), [(4, true), (5, false)]);
         assert_eq!(listed(&mailbox, u64::MAX), []);
@@ -128,13 +143,12 @@ mod tests {
     }
 
     #[test]
-    fn oldest_unread_messages_are_marked_first() {
-        let mut mailbox = mailbox(1..=4);
+    fn unread_messages_are_found_by_their_sender() {
+        let mut mailbox = mailbox(1..=6);
         mailbox.mark_read(2);
-        mailbox.mark_oldest_read(2);
-        assert_eq!(listed(&mailbox, 0), [(1, false), (2, false), (3, false), (4, true)]);
-        mailbox.mark_oldest_read(9);
-        assert_eq!((mailbox.unread_len(), mailbox.len()), (0, 4));
+        mailbox.remove(1);
+        let first = |sender, after| mailbox.first_unread_from(sender, after);
+        assert_eq!([first(0, 0), first(0, 4), first(0, 6), first(1, 0)], [Some(4), Some(6), None, Some(3)]);
     }
 
     #[test]

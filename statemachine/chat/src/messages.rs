@@ -75,12 +75,14 @@ impl StoredMessage {
         MESSAGE_OVERHEAD_BYTES + bytes as u64 + reactions * REACTION_COUNTED_BYTES
     }
 
-    /// Whether the message can count as unread for `account`. A group notice counts only for the accounts that it adds.
-    pub(crate) fn is_news_for(&self, account: &str) -> bool {
-        self.notice.as_ref().is_none_or(|notice| {
-            matches!(notice.change(), GroupChange::Created | GroupChange::Added)
-                && notice.accounts.iter().any(|added| added == account)
-        })
+    /// Whether this message to a group can count as unread for `member`. A notice counts only for the accounts that it
+    /// adds.
+    pub(crate) fn is_news_for(&self, member: &Identity) -> bool {
+        self.from.id != member.id
+            && self.notice.as_ref().is_none_or(|notice| {
+                matches!(notice.change(), GroupChange::Created | GroupChange::Added)
+                    && notice.accounts.iter().any(|added| *added == *member.name)
+            })
     }
 }
 

@@ -110,7 +110,7 @@ impl Notifications {
 /// Whether the account wants to be notified of a message.
 fn is_notable(account: &Account, seat: &Seat, message: &StoredMessage) -> bool {
     let own = &account.identity;
-    message.from.id != own.id && message.is_news_for(&own.name) && (!seat.is_muted || message.mentions_account(own.id))
+    message.is_news_for(own) && (!seat.is_muted || message.mentions_account(own.id))
 }
 
 impl Chat {

@@ -102,11 +102,7 @@ impl Chat {
         }
         let inserted = self.insert_message(id, message, Some(true));
         assert!(inserted, "message {id} is new");
-        if self.groups.contains_key(&to)
-            && let Some(seat) = self.accounts.get_mut(from).and_then(|account| account.seats.get_mut(&to))
-        {
-            seat.answered_id = id;
-        }
+        self.advance_mark(from, to);
         self.schedule_notifications(id, time_us);
         let pushed_to = self.push_new(session, id, output);
         reply(output, chat_response::Result::Sent(Sent { message_id: id, pushed_to, conversation: to, time_us }));
@@ -144,14 +140,12 @@ impl Chat {
             && let Some(unread) = received
         {
             to_name = Some(recipient.identity.name.clone());
-            recipient.mailbox.insert(id, unread);
+            recipient.mailbox.insert(id, from.id, unread);
             let seat = || Seat { peer: Some(from.name.clone()), ..Seat::default() };
             recipient.seats.entry(from.id).or_insert_with(seat).held.insert(id);
         }
         if let Some(sender) = self.accounts.get_mut(from.id) {
-            let seat = sender.seats.entry(to).or_insert_with(|| Seat { peer: to_name, ..Seat::default() });
-            seat.held.insert(id);
-            seat.answered_id = seat.answered_id.max(id);
+            sender.seats.entry(to).or_insert_with(|| Seat { peer: to_name, ..Seat::default() }).held.insert(id);
         }
         true
     }
@@ -223,7 +217,7 @@ impl Chat {
         account.mailbox.remove(id);
         let Some(seat) = account.seats.get_mut(&peer) else { return };
         if seat.held.remove(&id) && seat.held.is_empty() {
-            account.seats.remove(&peer);
+            self.remove_seat(member, peer);
         }
     }
 

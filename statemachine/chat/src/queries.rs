@@ -39,6 +39,7 @@ impl Chat {
             Action::GetAccount(_) => self.get_account(session, output),
             Action::ReadFile(read) => self.read_file(session, &read, output),
             Action::TypingIn(typing) => self.typing_in(session, &typing, output),
+            Action::ListChanges(list) => self.list_changes(context, &list, output),
             Action::ListSettings(_) => self.list_settings(context, output),
             Action::ListBlocked(_) => self.list_blocked(context, output),
             Action::ListExpiringFiles(list) => self.list_expiring_files(session, &list, output),
@@ -72,7 +73,8 @@ impl Chat {
     fn who_am_i(&self, session: SessionId, output: &mut Output) -> Result<(), Refusal> {
         let own = self.own(session)?;
         let (account, unread) = (own.identity.name.to_string(), own.mailbox.unread_len() as u64);
-        reply(output, chat_response::Result::LoggedIn(LoggedIn { account, unread }));
+        let unread_in_groups = (!IS_V1).then(|| self.unread_in_groups(own));
+        reply(output, chat_response::Result::LoggedIn(LoggedIn { account, unread, unread_in_groups }));
         Ok(())
     }
 

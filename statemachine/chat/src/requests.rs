@@ -4,17 +4,18 @@ use std::collections::BTreeSet;
 
 use prost::Message;
 use replicator_proto::chat::v1::{
-    AccountDeleted, ChatRequest, Deleted, LoggedOut, Marked, Messages, Register, Registered, chat_push::Event,
-    chat_request::Action, chat_response,
+    AccountDeleted, ChangeKind, ChatRequest, Deleted, LoggedOut, Marked, Messages, Register, Registered,
+    chat_push::Event, chat_request::Action, chat_response,
 };
 use statemachine::{Context, Output, SessionId};
 
 use crate::{
     Chat,
+    accounts::AccountId,
     credentials::PublicKey,
     encode::{push, reply},
+    journal::Entry,
     mentions::EVERYONE_NAME,
-    messages::ConversationId,
     names::{check_name, check_visible},
     refusal::Refusal,
     release::IS_V1,
@@ -110,41 +111,44 @@ impl Chat {
         let own = self.own(session)?;
         let limit = check_limit(limit)?;
         let (messages, more) = self.page(own, own.mailbox.after(0, true, false), limit);
-        let (own_id, count) = (own.identity.id, messages.len());
-        let conversations: BTreeSet<_> = messages.iter().map(|message| message.conversation).collect();
-        let unread = (own.mailbox.unread_len() - count) as u64;
+        let (own_id, unread) = (own.identity.id, (own.mailbox.unread_len() - messages.len()) as u64);
+        let ids: Vec<u64> = messages.iter().map(|message| message.id).collect();
         reply(output, chat_response::Result::Messages(Messages { messages, unread, more, next_id: 0 }));
-
-        let own = self.accounts.get_mut(own_id).expect("who is logged in exists");
-        own.mailbox.mark_oldest_read(count);
-        self.push_read(session, conversations, output);
+        self.mark_in_mailbox(session, own_id, &ids, output);
         Ok(())
     }
 
     fn mark_read(&mut self, session: SessionId, ids: &[u64], output: &mut Output) -> Result<(), Refusal> {
         let own = self.own(session)?.identity.id;
         check_ids(ids)?;
-        let mailbox = &mut self.accounts.get_mut(own).expect("who is logged in exists").mailbox;
-        let marked: Vec<u64> = ids.iter().copied().filter(|id| mailbox.mark_read(*id)).collect();
-        reply(output, chat_response::Result::Marked(Marked { count: marked.len() as u32 }));
-        let messages = marked.iter().filter_map(|id| self.messages.get(*id));
-        let conversations = messages.map(|message| message.conversation(own)).collect();
-        self.push_read(session, conversations, output);
+        let count = self.mark_in_mailbox(session, own, ids, output);
+        reply(output, chat_response::Result::Marked(Marked { count }));
         Ok(())
     }
 
-    /// Notifies the account's other sessions that messages of these conversations were read. Version 1 has no
-    /// conversations.
-    fn push_read(&self, session: SessionId, conversations: BTreeSet<ConversationId>, output: &mut Output) {
-        if !IS_V1 {
-            self.push_changed(session, conversations, output);
-        }
+    /// Marks messages in the mailbox of the session's account `own` as read. Returns how many were unread.
+    fn mark_in_mailbox(&mut self, session: SessionId, own: AccountId, ids: &[u64], output: &mut Output) -> u32 {
+        let mailbox = &mut self.accounts.get_mut(own).expect("who is logged in exists").mailbox;
+        let marked: Vec<u64> = ids.iter().copied().filter(|id| mailbox.mark_read(*id)).collect();
+        let messages = marked.iter().filter_map(|id| self.messages.get(*id));
+        let conversations: BTreeSet<_> = messages.map(|message| message.conversation(own)).collect();
+        self.note_changed(session, conversations, output);
+        marked.len() as u32
     }
 
     fn delete_messages(&mut self, session: SessionId, ids: &[u64], output: &mut Output) -> Result<(), Refusal> {
-        let own = self.own(session)?.identity.id;
+        let own = self.own(session)?.identity.clone();
         check_ids(ids)?;
-        let count = ids.iter().filter(|id| self.discard_received(own, **id)).count() as u32;
+        let (mut count, mut conversations) = (0, BTreeSet::new());
+        for &id in ids {
+            let Some(conversation) = self.messages.get(id).map(|message| message.from.id) else { continue };
+            if self.discard_received(own.id, id) {
+                self.record_for(own.id, Entry::new(ChangeKind::Deleted, conversation, id, &own.name));
+                conversations.insert(conversation);
+                count += 1;
+            }
+        }
+        self.note_changed(session, conversations, output);
         reply(output, chat_response::Result::Deleted(Deleted { count }));
         Ok(())
     }
@@ -159,8 +163,11 @@ impl Chat {
             // In version 1, a message belongs only to its recipient, so nobody else has these messages.
             mailbox.after(0, false, false).for_each(|(id, _)| self.remove_message(id));
         } else {
-            for (id, _) in account.seats.iter().filter(|(_, seat)| seat.peer.is_none()) {
-                self.remove_member(context, *id, own, output);
+            for (id, seat) in &account.seats {
+                match seat.peer {
+                    Some(_) => self.touch_seat(*id, own),
+                    None => self.remove_member(context, *id, own, output),
+                }
             }
             self.cleaner.start(self.messages.next_id, erases.then_some(own));
             self.accounts.reserve(&account, context.time_us);

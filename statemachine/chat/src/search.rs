@@ -33,6 +33,11 @@ impl Search {
     }
 }
 
+/// Reduces a name to its letters and digits, without case, accents and width.
+pub(crate) fn letters(name: &str) -> String {
+    name.nfkd().flat_map(char::to_lowercase).flat_map(char::to_uppercase).filter(|c| c.is_alphanumeric()).collect()
+}
+
 /// Folds `text` for searching: converts it to lower case and strips accents, in any Unicode normalization form.
 fn simplified(text: &str) -> String {
     if text.is_ascii() {

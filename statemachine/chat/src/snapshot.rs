@@ -1,5 +1,5 @@
 //! The logical snapshot: the whole state, as a sequence of records. It includes only the settings that operators have
-//! changed, not the genesis configuration.
+//! changed, not the genesis configuration, and omits the [journal](crate::journal).
 //!
 //! Numbers are little-endian, and a name has a one-byte length prefix unless it runs to the end. The first byte is the
 //! record's kind:
@@ -13,7 +13,7 @@
 //! | reaction of the owner | `16; u64 owner's id; u64 message id; reaction to the end`: schema 2 only |
 //! | edit | `17; u64 id of the recipient or group; u64 message id; i64 edited_us` |
 //! | group | `18; u64 id; [u8; 16] topic's secret; name to the end` |
-//! | seat | `19; u64 account id; u64 conversation; u64 answered_id; u64 read_id; name of the other account to the end` |
+//! | seat | `19; u64 account id; u64 conversation; u64 joined_id; u64 read_id; name of the other account to the end` |
 //! | other message | `20; u64 id of the recipient or group; u64 id; u8 the sender has it; i64 time_us; u64 sender's id; sender's name; text to the end` |
 //! | reply | `21; u64 message id; u64 answered message's id` |
 //! | reaction | `22; u64 message id; u64 account id; account's name; reaction to the end` |
@@ -141,7 +141,7 @@ impl Chat {
         let seats = self.accounts.by_name().flat_map(|account| {
             let owner = account.identity.id;
             account.seats.iter().map(move |(id, seat)| {
-                let ids = [owner, *id, seat.answered_id, seat.read_id].map(u64::to_le_bytes);
+                let ids = [owner, *id, seat.joined_id, seat.read_id].map(u64::to_le_bytes);
                 record(SEAT, &[ids.as_flattened(), seat.peer.as_deref().unwrap_or_default().as_bytes()])
             })
         });
@@ -452,13 +452,15 @@ impl Chat {
 
     fn restore_seat(&mut self, mut fields: Fields<'_>) -> Result<(), String> {
         let account = self.restored_account(&mut fields)?.identity.id;
-        let (id, answered_id, read_id, name) = (fields.number()?, fields.number()?, fields.number()?, fields.rest()?);
+        let (id, joined_id, read_id, name) = (fields.number()?, fields.number()?, fields.number()?, fields.rest()?);
         let group = self.groups.get_mut(&id);
         let peer = group.is_none().then(|| name.into());
-        if let Some(group) = group {
+        // Earlier modules stored the account's last message here for direct conversations too.
+        let joined_id = group.map_or(0, |group| {
             group.members.insert(account);
-        }
-        let seat = Seat { peer, answered_id, read_id, ..Seat::default() };
+            joined_id
+        });
+        let seat = Seat { peer, joined_id, read_id, ..Seat::default() };
         let account = self.accounts.get_mut(account).expect("the account was found");
         match account.seats.insert(id, seat) {
             None => Ok(()),

@@ -1,15 +1,12 @@
 //! An open login: holds the login's lock and session, and persists the session's progress after each response.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-};
+use std::{collections::BTreeSet, path::PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use prost::Message as _;
-use replicator_client::{Client, Consistency, Error, Executed, Session};
+use replicator_client::{Client, Consistency, Cursor, Error, Executed, Lineage, LogIndex, Session};
 use replicator_proto::chat::v1::{
-    self as chat, ChatQuery, ChatRequest, ChatResponse, chat_query, chat_request, chat_response,
+    self as chat, ChatErrorCode, ChatQuery, ChatRequest, ChatResponse, chat_query, chat_request, chat_response,
 };
 use replicator_terminal::ReplicaResponse;
 
@@ -17,8 +14,8 @@ use crate::{
     args::Global,
     description::describe_answer,
     device::Device,
-    failure::{explain, is_outcome_unknown, not_logged_in, refused, usage},
-    forms,
+    failure::{Refused, explain, is_outcome_unknown, is_refused, not_logged_in, refused, usage},
+    forms, inbox,
     login::log_in,
     state::{Lock, Login, Store},
     vote::Vote,
@@ -86,11 +83,9 @@ pub(crate) struct Account {
     /// While this lock is held, no other command can use the session's sequence numbers.
     pub(crate) lock: Option<Lock>,
     /// Whether no request has been executed since the session was resumed, so its sequence number may be stale.
-    fresh: bool,
-    /// Ids of displayed messages that can't be marked as read yet, because an earlier request's outcome is unknown.
-    unmarked: Vec<u64>,
-    /// Pending `ReadUpTo` requests: the id of the last displayed message, by conversation id.
-    pub(crate) unmarked_up_to: BTreeMap<u64, u64>,
+    pub(crate) fresh: bool,
+    /// The consistency of queries.
+    pub(crate) consistency: Consistency,
     /// Command-line options. `deadline` is how long a request is retried before its outcome counts as unknown.
     pub(crate) global: Global,
 }
@@ -109,7 +104,7 @@ impl Account {
         let is_old = store.age(&name).is_some_and(|age| age > login.session.ttl);
         if is_old && Device::load(&store, &name).is_some() && has_ended(&session).await {
             let ttl = login.session.ttl;
-            return log_in(global, &client, &store, lock, &name, &[], ttl).await.map(|(account, _)| account);
+            return log_in(global, &client, &store, lock, &name, &[], ttl).await;
         }
         Ok(Self { fresh: true, ..Self::logged_in(global, store, lock, login, session) })
     }
@@ -117,17 +112,16 @@ impl Account {
     /// Wraps a new login and its session, whose lock is held.
     pub(crate) fn logged_in(global: &Global, store: Store, lock: Lock, login: Login, session: Session) -> Self {
         let (name, global) = (login.account.clone(), global.clone());
-        Self {
-            name,
-            session,
-            login,
-            store,
-            lock: Some(lock),
-            fresh: false,
-            unmarked: Vec::new(),
-            unmarked_up_to: BTreeMap::new(),
-            global,
-        }
+        let consistency = Consistency::Linearizable;
+        Self { name, session, login, store, lock: Some(lock), fresh: false, consistency, global }
+    }
+
+    /// Returns a copy for queries, without the lock. Its queries are retried as long as requests are.
+    pub(crate) fn reader(&self) -> Self {
+        let session = Session::resume(&self.session.client().with_deadline(self.global.deadline), self.session.saved());
+        let (name, login, store, global) =
+            (self.name.clone(), self.login.clone(), self.store.clone(), self.global.clone());
+        Self { name, session, login, store, lock: None, global, ..*self }
     }
 
     /// Lets other commands use the login, until [`Account::lock`] is called.
@@ -155,13 +149,13 @@ impl Account {
         Ok(done)
     }
 
-    /// Like [`Account::execute`], but doesn't save the progress after success, so that the caller can display the
-    /// response first. If the process is killed in between, rerunning the command gets the stored response again.
+    /// Like [`Account::execute`], but doesn't save the progress after success, so that the caller can
+    /// change the login first.
     ///
     /// `SequenceReused` on the first request of a resumed session means that an earlier command was killed after its
     /// requests were executed, but before it saved. The request is then resent with the next sequence number. After
     /// `SequenceGap` or `SequenceStale`, it is resent with the number after the session's last.
-    pub(crate) async fn execute_unsaved(&mut self, action: chat_request::Action) -> Result<(Reply, Executed)> {
+    async fn execute_unsaved(&mut self, action: chat_request::Action) -> Result<(Reply, Executed)> {
         assert!(self.lock.is_some(), "a session's numbers are given out under the login's lock");
         let (was_unresolved, number) = (self.login.unresolved, self.session.next_sequence());
         // Users never rerun mark-as-read requests, so don't record these as unresolved.
@@ -194,81 +188,79 @@ impl Account {
         done
     }
 
-    /// Builds a `MarkRead` request for the messages in `shown` and any deferred messages, up to [`PAGE`] ids. Returns
-    /// `None` if there is nothing to mark.
+    /// Locks the login, and marks the messages `shown` as read: `(conversation, message id)`. `cursor` is the feed's
+    /// position, and without it `listen` resumes at its old one.
     ///
-    /// Fails, and defers the messages, while an interrupted command's outcome is unknown: its sequence number must stay
-    /// free for the user's retry.
-    pub(crate) fn marking(&mut self, shown: Vec<u64>) -> Result<Option<chat_request::Action>> {
-        self.unmarked.extend(shown);
-        if self.unmarked.is_empty() {
-            return Ok(None);
+    /// # Errors
+    /// While an interrupted command's outcome is unknown: its sequence number must stay free for the user's retry. The
+    /// marks are then saved with the login, and a later call sends them.
+    pub(crate) async fn mark(
+        &mut self,
+        lineage: Lineage,
+        shown: Vec<(u64, u64)>,
+        cursor: Option<Cursor>,
+    ) -> Result<()> {
+        self.lock().await?;
+        if lineage != self.session.lineage() {
+            return Ok(()); // The cluster was restored, so the ids may belong to other messages now.
         }
-        if self.login.unresolved {
-            self.save(false)?; // Saves that the messages were shown.
+        self.login.unmarked.extend(shown);
+        self.login.set_cursor(cursor.or(self.login.cursor()));
+        while let Some(&(conversation, message_id)) = self.login.unmarked.last().filter(|_| !self.login.unresolved) {
+            let of_conversation = self.login.unmarked.range((conversation, 0)..).rev().take(PAGE as usize);
+            let message_ids: Vec<u64> = of_conversation.map(|(_, id)| *id).collect();
+            let first = (conversation, message_ids[message_ids.len() - 1]);
+            let action = match conversation {
+                0 => chat_request::Action::MarkRead(chat::MarkRead { message_ids }), // Before version 3 of the module.
+                _ => chat_request::Action::ReadUpTo(chat::ReadUpTo { conversation, message_id }),
+            };
+            match self.execute_unsaved(action).await {
+                Err(error) if !error.is::<Refused>() || is_refused(&error, ChatErrorCode::NotLoggedIn) => {
+                    return Err(error);
+                }
+                _ => drop(self.login.unmarked.split_off(&first)), // A refusal means that the conversation is gone.
+            }
+        }
+        self.save(false)?;
+        if !self.login.unmarked.is_empty() {
             bail!("an earlier command of this login may or may not have been done; repeat that first");
         }
-        let count = self.unmarked.len().min(PAGE as usize);
-        let message_ids = self.unmarked.drain(..count).collect();
-        Ok(Some(chat_request::Action::MarkRead(chat::MarkRead { message_ids })))
+        Ok(())
     }
 
-    /// Builds a `ReadUpTo` request for the next conversation in `unmarked_up_to`. Returns `None` if there is none, or
-    /// while an interrupted command's outcome is unknown (see [`Account::marking`]).
-    pub(crate) fn marking_conversation(&mut self) -> Option<chat_request::Action> {
-        // Before version 3 the chat module has no conversations, and their id is 0.
-        self.unmarked_up_to.remove(&0);
-        let (conversation, message_id) = if self.login.unresolved { None } else { self.unmarked_up_to.pop_first() }?;
-        Some(chat_request::Action::ReadUpTo(chat::ReadUpTo { conversation, message_id }))
+    /// Converts the log position of a feed's cursor. `None` if it has none.
+    pub(crate) fn cursor(&self, chat::ChangeCursor { log_index, ordinal, .. }: chat::ChangeCursor) -> Option<Cursor> {
+        (log_index != 0).then(|| Cursor { lineage: self.session.lineage(), log_index: LogIndex(log_index), ordinal })
     }
 
-    /// Marks messages as read, see [`Account::marking`].
-    pub(crate) async fn mark(&mut self, shown: Vec<u64>) -> Result<()> {
-        let Some(action) = self.marking(shown)? else { return Ok(()) };
-        match self.execute(action).await? {
-            (Reply::Marked(_), _) => Ok(()),
-            _ => Err(unexpected()),
-        }
-    }
-
-    /// Executes a linearizable query in the session.
+    /// Executes a query in the session.
     pub(crate) async fn query(&self, action: chat_query::Action) -> Result<Reply> {
-        query(&self.global, self.session.client(), Some(&self.session), action, &self.name).await
+        query(&self.global, self.session.client(), Some(&self.session), self.consistency, action, &self.name).await
     }
 
-    /// The account that the session is logged in to, and its number of unread messages.
-    pub(crate) async fn who_am_i(&self) -> Result<chat::LoggedIn> {
-        match self.query(chat_query::Action::WhoAmI(chat::WhoAmI {})).await? {
-            Reply::LoggedIn(me) => Ok(me),
-            _ => Err(unexpected()),
+    /// Executes a query that lists messages. A conversation that the user has left has none.
+    pub(crate) async fn messages(&self, action: chat_query::Action) -> Result<chat::Messages> {
+        match self.query(action).await {
+            Ok(Reply::Messages(messages)) => Ok(messages),
+            Ok(_) => Err(unexpected()),
+            Err(error) if is_refused(&error, ChatErrorCode::NoSuchConversation) => Ok(chat::Messages::default()),
+            Err(error) => Err(error),
         }
     }
 
-    /// Resolves a typed recipient name to the account's registered Unicode form, with the same deadline as requests.
-    ///
-    /// The chat module ignores case itself, so a name with a single Unicode form needs no query.
-    pub(crate) async fn recipient(&self, typed: &str) -> Result<String> {
-        if forms::name_forms(typed).len() == 1 {
-            return Ok(typed.to_owned());
-        }
-        let client = self.session.client().with_deadline(self.global.deadline);
-        let found = find(&self.global, &client, typed).await?;
-        Ok(found.unwrap_or_else(|| forms::name(typed)))
-    }
-
-    /// The id of the newest message in the mailbox.
-    pub(crate) async fn last_message(&self) -> Result<Option<u64>> {
-        let query = chat::ListMessages { page_size: 1, last: true, ..Default::default() };
-        match self.query(chat_query::Action::ListMessages(query)).await? {
-            Reply::Messages(page) => Ok(page.messages.last().map(|message| message.id)),
-            _ => Err(unexpected()),
-        }
-    }
-
-    /// Whether there is an account of exactly this name.
-    pub(crate) async fn exists(&self, name: &str) -> Result<bool> {
-        let found = list(&self.global, self.session.client(), Some(&self.session), name, &self.name).await?;
-        Ok(found.iter().any(|found| found == name))
+    /// Returns the number of unread messages in all conversations.
+    pub(crate) async fn unread(&self) -> Result<u64> {
+        let Reply::LoggedIn(me) = self.query(chat_query::Action::WhoAmI(chat::WhoAmI {})).await? else {
+            return Err(unexpected());
+        };
+        let in_groups = match me.unread_in_groups {
+            Some(unread) => unread,
+            None => {
+                let listed = inbox::conversations(self, Default::default(), 0).await?.unwrap_or_default();
+                listed.iter().filter(|one| one.is_group).map(|group| u64::from(group.unread)).sum()
+            }
+        };
+        Ok(me.unread + in_groups)
     }
 
     /// Saves the session's progress.
@@ -315,17 +307,18 @@ pub(crate) fn answered(outcome: Result<Executed, Error>, account: &str) -> Resul
     Ok((answer(&executed.response, account)?, executed))
 }
 
-/// Executes a linearizable query, with `--vote` at every server.
+/// Executes a query, with `--vote` at every server.
 pub(crate) async fn query(
     global: &Global,
     client: &Client,
     session: Option<&Session>,
+    consistency: Consistency,
     action: chat_query::Action,
     account: &str,
 ) -> Result<Reply> {
     let request = ChatQuery { action: Some(action) }.encode_to_vec();
     let answered = if global.vote {
-        client.query_vote(request, Consistency::Linearizable, session).await.and_then(|vote| {
+        client.query_vote(request, consistency, session).await.and_then(|vote| {
             global.votes.record(Vote::new(&vote, |answer| ReplicaResponse {
                 text: describe_answer(&answer.response),
                 log_index: answer.log_index.0,
@@ -334,7 +327,7 @@ pub(crate) async fn query(
             vote.answer
         })
     } else {
-        client.query(request, Consistency::Linearizable, session).await
+        client.query(request, consistency, session).await
     };
     answer(&answered.map_err(|error| explain(error, account))?.response, account)
 }
@@ -353,7 +346,9 @@ pub(crate) async fn list(
         loop {
             let action = chat::ListAccounts { pattern: pattern.clone(), page_size: PAGE, page_token };
             let action = chat_query::Action::ListAccounts(action);
-            let Reply::Accounts(page) = query(global, client, session, action, account).await? else {
+            let Reply::Accounts(page) =
+                query(global, client, session, Consistency::Linearizable, action, account).await?
+            else {
                 return Err(unexpected());
             };
             names.extend(page.accounts);
@@ -368,13 +363,17 @@ pub(crate) async fn list(
 
 /// Looks up the account name that `typed` refers to. Prefers a Unicode normalization form of `typed`, and falls back to
 /// a unique case-insensitive match. Returns `None` if no account matches.
-pub(crate) async fn find(global: &Global, client: &Client, typed: &str) -> Result<Option<String>> {
-    if typed.contains(['*', '?']) {
+pub(crate) async fn find(
+    global: &Global,
+    client: &Client,
+    session: Option<&Session>,
+    typed: &str,
+) -> Result<Option<String>> {
+    if typed.is_empty() || typed.contains(['*', '?']) {
         return Ok(None);
     }
-    let found = list(global, client, None, typed, typed).await?;
-    let lower_case = |name: &str| forms::name(name).to_lowercase();
-    let mut same = found.iter().filter(|name| lower_case(name) == lower_case(typed));
+    let found = list(global, client, session, typed, typed).await?;
+    let mut same = found.iter().filter(|name| forms::is_same_name(name, typed));
     let only = same.next().filter(|_| same.next().is_none()).cloned();
     Ok(forms::name_forms(typed).into_iter().find(|form| found.contains(form)).or(only))
 }
@@ -398,10 +397,10 @@ mod tests {
     use std::time::Duration;
 
     use clap::Parser as _;
-    use replicator_client::{Lineage, LogIndex, SavedSession, Sequence, SessionId};
+    use replicator_client::{SavedSession, Sequence, SessionId};
 
     use super::*;
-    use crate::args::Cli;
+    use crate::{args::Cli, conversation::Conversation};
 
     /// An account whose servers don't accept connections.
     async fn unreachable(folder: &tempfile::TempDir) -> Account {
@@ -434,25 +433,22 @@ mod tests {
         assert!(!saved(&account).unresolved, "no server was reached: nothing was done");
 
         account.login.unresolved = true;
-        account.login.shown(0, 1, None);
-        let error = account.marking(vec![1]).unwrap_err();
+        let error = account.mark(Lineage(7), vec![(2, 1)], None).await.unwrap_err();
         assert!(error.to_string().contains("repeat that first"), "{error:#}");
-        assert!(saved(&account).was_shown(1));
+        account.mark(Lineage(8), vec![(2, 3)], None).await.unwrap();
+        assert_eq!(saved(&account).unmarked, [(2, 1)].into(), "the other mark is from before a restore");
         account.execute(logout).await.unwrap_err();
         assert!(saved(&account).unresolved, "an earlier attempt may have reached one");
-        account.login.unresolved = false;
-        let both = chat_request::Action::MarkRead(chat::MarkRead { message_ids: vec![1, 2] });
-        assert_eq!(account.marking(vec![2]).unwrap(), Some(both));
-        assert_eq!(account.marking(Vec::new()).unwrap(), None);
     }
 
     #[tokio::test]
     async fn name_lookup_is_retried_as_long_as_its_request() {
         let folder = tempfile::tempdir().unwrap();
         let mut account = unreachable(&folder).await;
-        account.recipient("Zo\u{eb}").await.unwrap_err();
+        Conversation::resolve(&account, "bob", false).await.unwrap_err();
         account.global.deadline = Duration::MAX;
-        let found = tokio::time::timeout(Duration::from_millis(50), account.recipient("Zo\u{eb}")).await;
+        let found =
+            tokio::time::timeout(Duration::from_millis(50), Conversation::resolve(&account, "bob", false)).await;
         assert!(found.is_err(), "{found:?}");
     }
 }

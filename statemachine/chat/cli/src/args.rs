@@ -215,7 +215,7 @@ pub(crate) enum Command {
     },
     /// Show the messages in your mailbox, including those already read. Doesn't mark them as read.
     Messages {
-        /// Only unread messages.
+        /// Only unread messages, including those of groups.
         #[arg(long)]
         unread: bool,
         /// Only messages after the one with this ID.
@@ -239,7 +239,7 @@ pub(crate) enum Command {
     },
     /// Change the text of a message that you have sent. Its recipient sees that it was edited.
     Edit {
-        /// Name of the recipient.
+        /// Name of the recipient, or of the group.
         to: String,
         /// ID of the message, as printed by `send`.
         #[arg(value_name = "ID")]
@@ -281,8 +281,8 @@ pub(crate) enum Command {
         #[arg(long)]
         with_sent_messages: bool,
     },
-    /// Show new messages as they arrive, each once, and mark them as read. Also shows edits and reactions. Resumes
-    /// where the last `listen` stopped.
+    /// Show the unread messages and then new ones, each once, and mark them as read. Also shows the edits, reactions and
+    /// deletions since the last `listen`.
     Listen {
         /// Stop after this many messages. Edits and reactions don't count.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

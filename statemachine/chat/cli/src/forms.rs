@@ -26,6 +26,11 @@ pub(crate) fn name(typed: &str) -> String {
     narrow.nfc().collect()
 }
 
+/// Whether two names differ at most in case and Unicode form.
+pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
+    name(one).to_lowercase() == name(other).to_lowercase()
+}
+
 /// Normalizes a password with RFC 8265's profile OpaqueString.
 pub(crate) fn password(typed: &str) -> String {
     let space = |c| match c {

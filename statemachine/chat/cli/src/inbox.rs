@@ -1,4 +1,4 @@
-//! Queries for the user's conversations, their history and their unread messages.
+//! Queries for the user's conversations and their messages.
 
 use anyhow::Result;
 use replicator_proto::chat::v1::{self as chat, ChatErrorCode, chat_query::Action as Query};
@@ -8,28 +8,44 @@ use crate::{
     failure::is_refused,
 };
 
-/// The chat module counts a conversation's unread messages only up to this number.
-const UNREAD_MAX: u32 = 100;
-
-/// Lists all conversations, most recently active first. Returns `None` if the chat module is older than version 3,
-/// which introduced conversations.
-pub(crate) async fn conversations(account: &Account) -> Result<Option<Vec<chat::Conversation>>> {
-    let (mut all, mut page_token) = (Vec::new(), 0);
-    loop {
-        let query = chat::ListConversations { page_token, ..Default::default() };
-        match account.query(Query::ListConversations(query)).await {
-            Ok(Reply::Conversations(page)) => {
-                all.extend(page.conversations);
-                page_token = page.next_page_token;
-            }
-            Err(error) if is_refused(&error, ChatErrorCode::UnknownAction) => return Ok(None),
-            Err(error) => return Err(error),
-            Ok(_) => return Err(unexpected()),
+/// Lists the conversations that match `list`, most recently active first. May omit those without a message after
+/// `after_id`. Returns `None` if the chat module is older than version 3, which introduced conversations.
+pub(crate) async fn conversations(
+    account: &Account,
+    list: chat::ListConversations,
+    after_id: u64,
+) -> Result<Option<Vec<chat::Conversation>>> {
+    let page = async |page_token| match account
+        .query(Query::ListConversations(chat::ListConversations { page_token, ..list.clone() }))
+        .await
+    {
+        Ok(Reply::Conversations(page)) => Ok(Some(page)),
+        Err(error) if is_refused(&error, ChatErrorCode::NoSuchConversation) => Ok(Some(Default::default())),
+        Err(error) if is_refused(&error, ChatErrorCode::UnknownAction) => Ok(None),
+        Err(error) => Err(error),
+        Ok(_) => Err(unexpected()),
+    };
+    let Some(chat::Conversations { conversations: mut all, mut next_page_token }) = page(0).await? else {
+        return Ok(None);
+    };
+    // A page token is the id of the last conversation's newest message.
+    if next_page_token > after_id {
+        while next_page_token > after_id {
+            let next = page(next_page_token).await?.unwrap_or_default();
+            all.extend(next.conversations);
+            next_page_token = next.next_page_token;
         }
-        if page_token == 0 {
-            return Ok(Some(all));
-        }
+        // A new message may have moved a conversation from a later page to the first one meanwhile.
+        let mut moved = page(0).await?.unwrap_or_default().conversations;
+        moved.retain(|one| all.iter().all(|known| known.id != one.id));
+        all.extend(moved);
     }
+    Ok(Some(all))
+}
+
+/// Returns the query for the last `page_size` messages of the mailbox.
+pub(crate) fn last_received(page_size: u32) -> Query {
+    Query::ListMessages(chat::ListMessages { unread_only: false, page_size, after_id: 0, last: true })
 }
 
 /// Fetches the newest messages that match `query`, up to its page size. Follows continuations, because the module
@@ -37,9 +53,7 @@ pub(crate) async fn conversations(account: &Account) -> Result<Option<Vec<chat::
 pub(crate) async fn history(account: &Account, mut query: chat::ListHistory) -> Result<chat::Messages> {
     let (page_size, mut messages) = (query.page_size as usize, Vec::new());
     loop {
-        let Reply::Messages(mut page) = account.query(Query::ListHistory(query.clone())).await? else {
-            return Err(unexpected());
-        };
+        let mut page = account.messages(Query::ListHistory(query.clone())).await?;
         page.messages.append(&mut messages);
         if !page.more || page.messages.len() >= page_size {
             page.messages.drain(..page.messages.len().saturating_sub(page_size));
@@ -53,11 +67,10 @@ pub(crate) async fn history(account: &Account, mut query: chat::ListHistory) -> 
 pub(crate) async fn message(account: &Account, id: u64) -> Result<Option<chat::Message>> {
     let found = |page: chat::Messages| page.messages.into_iter().find(|message| message.id == id);
     let query = chat::ListMessages { page_size: 1, after_id: id.saturating_sub(1), ..Default::default() };
-    let Reply::Messages(page) = account.query(Query::ListMessages(query)).await? else { return Err(unexpected()) };
-    if let Some(message) = found(page) {
+    if let Some(message) = found(account.messages(Query::ListMessages(query)).await?) {
         return Ok(Some(message));
     }
-    let mut places = conversations(account).await?.unwrap_or_default();
+    let mut places = conversations(account, Default::default(), id.saturating_sub(1)).await?.unwrap_or_default();
     places.retain(|place| place.last.as_ref().is_some_and(|last| last.id >= id));
     for place in places {
         let before_id = id.saturating_add(1);
@@ -67,29 +80,4 @@ pub(crate) async fn message(account: &Account, id: u64) -> Result<Option<chat::M
         }
     }
     Ok(None)
-}
-
-/// Returns the oldest `limit` unread messages, and how many more are unread.
-pub(crate) async fn unread(
-    account: &Account,
-    conversations: &[chat::Conversation],
-    limit: u32,
-) -> Result<chat::Messages> {
-    let (mut messages, mut unread) = (Vec::new(), 0);
-    for conversation in conversations.iter().filter(|conversation| conversation.unread > 0) {
-        unread += u64::from(conversation.unread);
-        // Fetch the messages after `read_up_to`. But `after_id = 0` means "the newest messages", which are exactly the
-        // unread messages only if the unread count isn't capped. If it is capped, use `after_id = 1`, which skips
-        // message 1.
-        let (page_size, after_id) = match conversation.read_up_to {
-            0 if conversation.unread < UNREAD_MAX => (conversation.unread, 0),
-            read_up_to => (limit, read_up_to.max(1)),
-        };
-        let query = chat::ListHistory { conversation: conversation.id, after_id, page_size, ..Default::default() };
-        let Reply::Messages(page) = account.query(Query::ListHistory(query)).await? else { return Err(unexpected()) };
-        messages.extend(page.messages.into_iter().filter(|message| message.from != account.name));
-    }
-    messages.sort_by_key(|message| message.id);
-    messages.truncate(limit as usize);
-    Ok(chat::Messages { unread: unread.saturating_sub(messages.len() as u64), messages, ..Default::default() })
 }

@@ -22,10 +22,10 @@ async fn sign_in_by_device(
     session: &Session,
     store: &Store,
     account: &str,
-) -> Result<Option<(String, chat::LoggedIn, Executed)>> {
+) -> Result<Option<(String, Executed)>> {
     let Some(action) = Device::load(store, account).and_then(|device| device.login(session)) else { return Ok(None) };
     match account::execute(global, session, action, account).await {
-        Ok((Reply::LoggedIn(logged_in), executed)) => Ok(Some((account.to_owned(), logged_in, executed))),
+        Ok((Reply::LoggedIn(_), executed)) => Ok(Some((account.to_owned(), executed))),
         Ok(_) => Err(unexpected()),
         Err(error) if error.is::<Refused>() => {
             // The key has expired or was revoked, or the chat module was rolled back to a version without device keys.
@@ -39,25 +39,20 @@ async fn sign_in_by_device(
 }
 
 /// Logs a session in with the first key that the chat module accepts.
-async fn sign_in(
-    global: &Global,
-    session: &Session,
-    store: &Store,
-    keys: &[AccountKey],
-) -> Result<(String, chat::LoggedIn, Executed)> {
+async fn sign_in(global: &Global, session: &Session, store: &Store, keys: &[AccountKey]) -> Result<(String, Executed)> {
     let mut wrong = None;
     for key in keys {
         let name = key.account();
         let signature = key.sign_login(session.id());
         let action = chat_request::Action::Login(chat::Login { account: name.to_owned(), signature });
         match account::execute(global, session, action, name).await {
-            Ok((Reply::LoggedIn(logged_in), executed)) => {
+            Ok((Reply::LoggedIn(_), executed)) => {
                 // Scripts have the password and need no device key. Registering one per login would evict the keys of
                 // real devices.
                 if !password::is_given(global.password_file.as_deref()) {
                     Device::add(global, store, session, name).await?;
                 }
-                return Ok((name.to_owned(), logged_in, executed));
+                return Ok((name.to_owned(), executed));
             }
             Ok(_) => return Err(unexpected()),
             Err(error) if is_refused(&error, chat::ChatErrorCode::WrongPassword) => wrong = Some(error),
@@ -67,8 +62,8 @@ async fn sign_in(
     Err(wrong.unwrap_or_else(|| not_logged_in("the login has ended; run `chat login`, which asks for the password")))
 }
 
-/// Logs in with a new session, and replaces the saved login. Also returns the number of unread messages. Without
-/// `keys`, only the key of this device can log in. `lock` is the lock of the account called `typed`.
+/// Logs in with a new session, and replaces the saved login. Without `keys`, only the key of this device can log in.
+/// `lock` is the lock of the account called `typed`.
 pub(crate) async fn log_in(
     global: &Global,
     client: &Client,
@@ -77,14 +72,14 @@ pub(crate) async fn log_in(
     typed: &str,
     keys: &[AccountKey],
     ttl: Duration,
-) -> Result<(Account, u64)> {
+) -> Result<Account> {
     let session = client.open_session(Some(ttl)).await.map_err(|error| explain(error, typed))?;
     let signed_in = match sign_in_by_device(global, &session, store, typed).await {
         Ok(Some(done)) => Ok(done),
         Ok(None) => sign_in(global, &session, store, keys).await,
         Err(error) => Err(error),
     };
-    let (name, logged_in, executed) = match signed_in {
+    let (name, executed) = match signed_in {
         Ok(done) => done,
         Err(error) => {
             let _ = session.close().await; // If this fails, the session expires.
@@ -99,23 +94,21 @@ pub(crate) async fn log_in(
         store.lock(name).await?
     };
 
-    // `listen` begins with the events after this login.
+    // `listen` shows the edits, reactions and deletions after this login.
     let cursor = Cursor { lineage: session.lineage(), log_index: executed.log_index, ordinal: 0 };
     let mut login = Login::new(name, client.endpoints(), session.saved());
     login.set_cursor(Some(cursor));
     login.tls = account::certificate(global, account::last_login(global, store).as_ref());
     // Ignore load errors, so that a corrupt login file is replaced too.
     let earlier = store.load(name).ok().flatten();
+    if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.session.lineage == session.lineage()) {
+        login.unmarked.clone_from(&earlier.unmarked);
+    }
     store.save(&login, true)?;
     store.set_current(name)?;
     if let Some(earlier) = earlier {
         // Closes the session of the replaced login. If this fails, it expires.
         let _ = Session::resume(&client.with_deadline(Duration::from_secs(1)), earlier.session).close().await;
     }
-    let mut account = Account::logged_in(global, store.clone(), lock, login, session);
-    if let Some(last) = account.last_message().await? {
-        account.login.shown(0, last, None); // Messages that are older than the login count as shown.
-        account.save(false)?;
-    }
-    Ok((account, logged_in.unread))
+    Ok(Account::logged_in(global, store.clone(), lock, login, session))
 }

@@ -1,15 +1,17 @@
 //! `chat`: the command-line client of the replicated chat server.
 //!
 //! `args` defines the command line, `commands` executes single commands, and `talk` is the interactive mode. `account`
-//! sends requests for a login, which `state` saves between commands. `files` sends and saves files. `output` prints,
-//! and `failure` chooses the exit code.
+//! sends requests for a login, which `state` saves between commands. `feed` follows the changes of the chat.
+//! `files` sends and saves files. `output` prints, and `failure` chooses the exit code.
 
 mod account;
 mod args;
 mod commands;
+mod conversation;
 mod description;
 mod device;
 mod failure;
+mod feed;
 mod files;
 mod forms;
 mod inbox;

@@ -10,14 +10,14 @@ use anstyle::Style;
 use anyhow::Result;
 use comfy_table::{CellAlignment, ContentArrangement};
 use replicator_proto::chat::v1::{
-    AccountDetails, Accounts, Conversation, File, GroupNotice, LoginInfo, Message, Quote, Reaction, ReactionNotice,
+    AccountDetails, Accounts, Change, ChangeKind, Conversation, File, GroupNotice, LoginInfo, Message, Quote, Reaction,
     Setting,
 };
 pub(crate) use replicator_terminal::count;
 use replicator_terminal::{Format, bytes, date_time as time, escape, escape_output, print_stderr, table, table_text};
 use serde_json::{Value, json};
 
-use crate::args::Global;
+use crate::{args::Global, conversation};
 
 pub(crate) const BOLD: Style = Style::new().bold();
 pub(crate) const DIM: Style = Style::new().dimmed();
@@ -77,8 +77,18 @@ pub(crate) fn members(members: &Accounts) -> String {
     members.accounts.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Formats `messages` as a table, followed by `unread`, the number of unread messages that aren't listed.
-pub(crate) fn messages(messages: &[Message], unread: u64) -> String {
+/// Formats `messages` as JSON and as a table, followed by `unread`, the number of unread messages that aren't listed.
+/// Names the group of each message that belongs to one of `conversations`.
+pub(crate) fn listing(messages: &[Message], conversations: &[Conversation], unread: u64) -> (Value, String) {
+    let place =
+        |message: &Message| conversation::Conversation::among(conversations, message.conversation, &message.from);
+    let json: Vec<Value> = messages.iter().map(|message| with_group(message_json(message), &place(message))).collect();
+    let text =
+        message_table(messages, |message| format!("{}{}", group_prefix(&place(message)), sender(message)), unread);
+    (json!({ "messages": json, "unread": unread }), text)
+}
+
+fn message_table(messages: &[Message], sender: impl Fn(&Message) -> String, unread: u64) -> String {
     if messages.is_empty() {
         return if unread == 0 { "no messages".to_owned() } else { format!("no messages here; {unread} unread") };
     }
@@ -268,19 +278,51 @@ pub(crate) fn reacted(message: impl Display, reaction: &str) -> String {
     }
 }
 
-/// Formats a reaction to one of the user's messages, with the name of its author.
-pub(crate) fn reaction(notice: &ReactionNotice) -> String {
-    let done = reacted(format_args!("#{}", notice.message_id), &notice.reaction);
-    format!("{BOLD}{}{BOLD:#} {done}", visible(&notice.from))
+/// Describes a change for the account `own`: its event type, its JSON and its line. Returns `None` unless somebody else
+/// has sent or changed a message, or the message is a note to self.
+pub(crate) fn change(
+    change: &Change,
+    place: &conversation::Conversation,
+    own: &str,
+) -> Option<(&'static str, Value, String)> {
+    let Change { message_id, account, reaction, .. } = change;
+    let (event, kind, json, text) = match (change.kind(), &change.message) {
+        (ChangeKind::New, Some(message)) if account != own || (!place.is_group && place.name == own) => {
+            ("message", "new", message_json(message), line(message))
+        }
+        _ if account == own => return None,
+        (ChangeKind::Edited, Some(message)) => {
+            ("edited", "edited", message_json(message), format!("{DIM}edited:{DIM:#} {}", line(message)))
+        }
+        (ChangeKind::Reacted, _) if !account.is_empty() => {
+            let json = json!({ "message_id": message_id, "from": account, "reaction": some(reaction) });
+            let done = reacted(format_args!("#{message_id}"), reaction);
+            ("reaction", "reaction", json, format!("{BOLD}{}{BOLD:#} {done}", visible(account)))
+        }
+        (ChangeKind::Deleted, _) => (
+            "unsent",
+            "deleted",
+            json!({ "message_id": message_id }),
+            format!("#{message_id} was deleted by its sender"),
+        ),
+        _ => return None,
+    };
+    let mut json = with_group(json, place);
+    json["change"] = kind.into();
+    json["conversation"] = json!({ "id": place.id, "name": place.name, "is_group": place.is_group });
+    Some((event, json, format!("{}{text}", group_prefix(place))))
 }
 
-pub(crate) fn reaction_json(notice: &ReactionNotice) -> Value {
-    json!({ "message_id": notice.message_id, "from": notice.from, "reaction": some(&notice.reaction) })
+/// Adds the field `group` to `json`, if `place` is a group.
+fn with_group(mut json: Value, place: &conversation::Conversation) -> Value {
+    if place.is_group {
+        json["group"] = json!({ "id": place.id, "name": place.name });
+    }
+    json
 }
 
-/// Formats a message that was edited.
-pub(crate) fn edited(message: &Message) -> String {
-    format!("{DIM}edited:{DIM:#} {}", line(message))
+fn group_prefix(place: &conversation::Conversation) -> String {
+    if place.is_group { format!("[{}] ", visible(&place.name)) } else { String::new() }
 }
 
 fn sender(message: &Message) -> String {
@@ -352,13 +394,14 @@ mod tests {
 
     #[test]
     fn mailbox_is_printed_as_a_table() {
-        let shown = anstream::adapter::strip_str(&messages(&[message(7, "hi"), message(10, "there")], 3)).to_string();
+        let shown =
+            anstream::adapter::strip_str(&listing(&[message(7, "hi"), message(10, "there")], &[], 3).1).to_string();
         let when = time(1_795_366_085_123_456);
         let expected = format!(
             "ID  NEW  TIME (UTC)           FROM           MESSAGE\n 7       {when}  bob (deleted)  hi\n10  *    {when}  bob            there\n3 more unread"
         );
         assert_eq!(shown, expected);
-        assert_eq!(messages(&[], 0), "no messages");
+        assert_eq!(listing(&[], &[], 0).1, "no messages");
     }
 
     #[test]
@@ -382,13 +425,18 @@ mod tests {
     #[test]
     fn edits_and_reactions_cannot_control_the_terminal() {
         let message = Message { edited_us: 1, reaction: "\u{1f44d}\x1b".into(), ..message(8, "hi") };
-        let shown = anstream::adapter::strip_str(&edited(&message)).to_string();
+        let describe = |described: &Change| {
+            let (_, json, text) = change(described, &conversation::Conversation::with("ann"), "own").unwrap();
+            (json, anstream::adapter::strip_str(&text).to_string())
+        };
+        let (_, shown) = describe(&crate::feed::change(ChangeKind::Edited, message.clone()));
         assert!(shown.starts_with("edited: ") && shown.ends_with("#8 bob: hi (edited) [\u{1f44d}\\u001b]"), "{shown}");
-        let mut notice = ReactionNotice { message_id: 8, from: "a\nb".into(), reaction: "\r".into() };
-        assert_eq!(anstream::adapter::strip_str(&reaction(&notice)).to_string(), "a\\nb reacted to #8: \\r");
+        let mut notice = Change { message_id: 8, account: "a\nb".into(), reaction: "\r".into(), ..Default::default() };
+        notice.set_kind(ChangeKind::Reacted);
+        assert_eq!(describe(&notice).1, "a\\nb reacted to #8: \\r");
         notice.reaction.clear();
-        assert_eq!(anstream::adapter::strip_str(&reaction(&notice)).to_string(), "a\\nb took back the reaction to #8");
-        assert_eq!(reaction_json(&notice)["reaction"], Value::Null);
+        assert_eq!(describe(&notice).1, "a\\nb took back the reaction to #8");
+        assert_eq!(describe(&notice).0["reaction"], Value::Null);
         assert_eq!(message_json(&message)["edited_us"], 1);
     }
 

@@ -4,6 +4,7 @@
 //! login file is never repaired: the user must log in again.
 
 use std::{
+    collections::BTreeSet,
     env,
     fs::{self, DirBuilder, File},
     io::{self, Write as _},
@@ -36,14 +37,13 @@ pub(crate) struct Login {
     /// The session. Its id is a secret: whoever knows it is logged in.
     #[serde(flatten)]
     pub(crate) session: SavedSession,
-    /// Subscription cursor up to which events have been displayed: `(log index, ordinal)`.
+    /// The position up to which `listen` has shown edits, reactions and deletions: `(log index, ordinal)`.
     cursor: Option<(u64, u32)>,
-    /// The greatest id of a shown message.
+    /// Only for releases up to 0.7, which require it.
     shown_id: u64,
-    /// Inclusive ranges of message ids below `shown_id` that were never displayed, because the interactive mode starts
-    /// with the newest messages. Saved in [`Notes`].
+    /// Messages that were shown, and couldn't be marked as read yet: `(conversation, message id)`. Saved in [`Notes`].
     #[serde(skip)]
-    left_out: Vec<(u64, u64)>,
+    pub(crate) unmarked: BTreeSet<(u64, u64)>,
     /// Whether an interrupted request has an unknown outcome. Rerunning its command reuses `next_sequence`, and so gets
     /// the stored response, unless another request has used that number. Saved in [`Notes`].
     #[serde(skip)]
@@ -59,7 +59,10 @@ pub(crate) struct Login {
 struct Notes {
     /// The session that the notes belong to.
     session_id: String,
+    /// Only for releases up to 0.7, which require it.
     left_out: Vec<(u64, u64)>,
+    #[serde(default)]
+    unmarked: BTreeSet<(u64, u64)>,
     /// Sequence number of the interrupted command. Outdated if it isn't the login's next sequence number any more.
     unresolved: Option<Sequence>,
     #[serde(default)]
@@ -76,7 +79,7 @@ impl Login {
             session,
             cursor: None,
             shown_id: 0,
-            left_out: Vec::new(),
+            unmarked: BTreeSet::new(),
             unresolved: false,
             uploaded_for: None,
         }
@@ -89,28 +92,6 @@ impl Login {
 
     pub(crate) fn set_cursor(&mut self, cursor: Option<Cursor>) {
         self.cursor = cursor.map(|cursor| (cursor.log_index.0, cursor.ordinal));
-    }
-
-    /// Records that the messages from `first` to `last` were shown. If `first` is 0, all messages up to `last` were.
-    ///
-    /// `cursor` is the new subscription cursor, if any. It is ignored while there are `left_out` messages, which
-    /// `listen` must still display, unless `first` is 0.
-    pub(crate) fn shown(&mut self, first: u64, last: u64, cursor: Option<Cursor>) {
-        if first > self.shown_id + 1 {
-            self.left_out.push((self.shown_id + 1, first - 1));
-        }
-        if first == 0 {
-            self.left_out.iter_mut().for_each(|(from, _)| *from = last.saturating_add(1).max(*from));
-            self.left_out.retain(|(from, to)| from <= to);
-        }
-        self.shown_id = self.shown_id.max(last);
-        if cursor.is_some() && (first == 0 || self.left_out.is_empty()) {
-            self.set_cursor(cursor);
-        }
-    }
-
-    pub(crate) fn was_shown(&self, id: u64) -> bool {
-        id <= self.shown_id && !self.left_out.iter().any(|&(from, to)| (from..=to).contains(&id))
     }
 }
 
@@ -204,7 +185,7 @@ impl Store {
         let notes = fs::read(self.path(account, "notes")).ok();
         let notes: Option<Notes> = notes.and_then(|notes| serde_json::from_slice(&notes).ok());
         if let Some(notes) = notes.filter(|notes| notes.session_id == login.session.id.to_string()) {
-            login.left_out = notes.left_out;
+            login.unmarked = notes.unmarked;
             login.unresolved = notes.unresolved == Some(login.session.next_sequence);
             login.uploaded_for = notes.uploaded_for;
         }
@@ -217,12 +198,13 @@ impl Store {
         content.push(b'\n');
         self.replace(&self.path(&login.account, "json"), &content, durable)?;
         let notes = self.path(&login.account, "notes");
-        if login.left_out.is_empty() && !login.unresolved {
+        if login.unmarked.is_empty() && !login.unresolved {
             return remove(&notes);
         }
         let content = serde_json::to_vec(&Notes {
             session_id: login.session.id.to_string(),
-            left_out: login.left_out.clone(),
+            left_out: Vec::new(),
+            unmarked: login.unmarked.clone(),
             unresolved: login.unresolved.then_some(login.session.next_sequence),
             uploaded_for: login.uploaded_for.clone().filter(|_| login.unresolved),
         });
@@ -308,7 +290,7 @@ mod tests {
         let mut login = login("alice");
         let cursor = Cursor { lineage: Lineage(u64::MAX), log_index: LogIndex(8), ordinal: 2 };
         login.set_cursor(Some(cursor));
-        login.shown(3, 9, None);
+        login.unmarked.insert((3, 9));
         login.unresolved = true;
         store.save(&login, true).unwrap();
         store.save(&login, false).unwrap();
@@ -326,7 +308,7 @@ mod tests {
     fn first_version_can_use_a_saved_login() {
         let (_folder, store) = store();
         let mut login = login("alice");
-        login.shown(3, 9, None);
+        login.unmarked.insert((3, 9));
         login.unresolved = true;
         store.save(&login, false).unwrap();
         let path = store.path("alice", "json");
@@ -339,36 +321,10 @@ mod tests {
         saved["next_sequence"] = 4.into();
         fs::write(&path, saved.to_string()).unwrap();
         let loaded = store.load("alice").unwrap().unwrap();
-        assert_eq!((loaded.unresolved, loaded.was_shown(2)), (false, false), "the interrupted command was run again");
+        assert_eq!((loaded.unresolved, loaded.unmarked.len()), (false, 1), "the interrupted command was run again");
         saved["session_id"] = "08".repeat(16).into();
         fs::write(&path, saved.to_string()).unwrap();
-        assert!(store.load("alice").unwrap().unwrap().was_shown(2), "that was another login");
-    }
-
-    #[test]
-    fn messages_shown_without_events_keep_the_cursor() {
-        let mut login = login("alice");
-        let cursor = Cursor { lineage: Lineage(u64::MAX), log_index: LogIndex(8), ordinal: 2 };
-        login.shown(0, 5, Some(cursor));
-        login.shown(0, 4, None);
-        assert_eq!((login.shown_id, login.cursor()), (5, Some(cursor)));
-    }
-
-    #[test]
-    fn messages_omitted_by_a_conversation_are_still_new() {
-        let mut login = login("alice");
-        let cursor = |index| Some(Cursor { lineage: Lineage(u64::MAX), log_index: LogIndex(index), ordinal: 0 });
-        let new = |login: &Login| (1..=40).filter(|&id| !login.was_shown(id)).collect::<Vec<_>>();
-        login.shown(0, 5, cursor(5));
-        // Two runs of the interactive mode, each of which begins with the latest messages.
-        login.shown(9, 20, cursor(20));
-        login.shown(9, 30, cursor(30));
-        login.shown(33, 40, None);
-        assert_eq!((new(&login), login.cursor()), (vec![6, 7, 8, 31, 32], cursor(5)));
-        login.shown(0, 7, cursor(7));
-        assert_eq!((new(&login), login.cursor()), (vec![8, 31, 32], cursor(7)));
-        login.shown(0, 40, cursor(40));
-        assert_eq!((new(&login), login.cursor()), (vec![], cursor(40)));
+        assert!(store.load("alice").unwrap().unwrap().unmarked.is_empty(), "that was another login");
     }
 
     #[test]

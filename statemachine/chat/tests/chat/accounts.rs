@@ -11,7 +11,12 @@ use crate::world::{World, events, key, login, read, register, send};
 const WHO_AM_I: chat_query::Action = chat_query::Action::WhoAmI(WhoAmI {});
 
 fn logged_in(account: &str, unread: u64) -> Answer {
-    Answer::LoggedIn(LoggedIn { account: account.to_owned(), unread })
+    Answer::LoggedIn(LoggedIn { account: account.to_owned(), unread, unread_in_groups: None })
+}
+
+/// The response to `WHO_AM_I` if no message is unread.
+fn is(account: &str) -> Answer {
+    Answer::LoggedIn(LoggedIn { account: account.to_owned(), unread: 0, unread_in_groups: Some(0) })
 }
 
 fn delete_account() -> Action {
@@ -25,7 +30,7 @@ fn a_registered_account_can_log_in_and_out() {
     assert_eq!(world.ask(session, register("ada")), Answer::Registered(Registered {}));
     assert_eq!(world.refused(session, send("ada", "hi")), Code::NotLoggedIn);
     assert_eq!(world.ask(session, login(session, "ada", "ada")), logged_in("ada", 0));
-    assert_eq!(world.query(session, WHO_AM_I), logged_in("ada", 0));
+    assert_eq!(world.query(session, WHO_AM_I), is("ada"));
     assert_eq!(world.ask(session, Action::Logout(Logout {})), Answer::LoggedOut(LoggedOut {}));
     assert_eq!(world.refused(session, Action::Logout(Logout {})), Code::NotLoggedIn);
     assert!(matches!(world.query(session, WHO_AM_I), Answer::Error(error) if error.code() == Code::NotLoggedIn));
@@ -199,7 +204,7 @@ fn reused_name_inherits_nothing() {
     world.ask(bob, delete_account());
 
     let second_bob = world.newcomer("bob");
-    assert_eq!(world.query(second_bob, WHO_AM_I), logged_in("bob", 0));
+    assert_eq!(world.query(second_bob, WHO_AM_I), is("bob"));
     world.send(second_bob, "ada", "from the second bob");
     let from_deleted: Vec<bool> = world.read_next(ada, 10).messages.iter().map(|m| m.from_deleted).collect();
     assert_eq!(from_deleted, [true, false]);

@@ -62,14 +62,14 @@ fn other_sessions_of_the_sender_get_what_it_does() {
 }
 
 #[test]
-fn whoever_answers_has_read_what_came_before() {
+fn sending_marks_no_message_as_read() {
     let (mut world, [ada, bob]) = World::of(["ada", "bob"]);
     for _ in 0..3 {
         world.send(ada, "bob", "hi");
     }
     assert_eq!(unread(&mut world, bob), [(1, 3)]);
     world.ask(bob, post(1, "yes?", 0));
-    assert_eq!(unread(&mut world, bob), [(1, 0)]);
+    assert_eq!(unread(&mut world, bob), [(1, 3)]);
     assert_eq!(unread(&mut world, ada), [(2, 1)]);
 }
 

@@ -48,7 +48,7 @@ fn group_message_is_pushed_once_and_counted_for_each_member() {
     let (id, _) = sent(&outcome);
     assert_eq!(outcome.pushes.len(), 1);
     assert!(matches!(&topic_events(&outcome, &group.topic)[..], [Event::Updated(message)] if message.text == "hi all"));
-    for (session, unread) in [(ada, 1), (bob, 0), (eve, 2)] {
+    for (session, unread) in [(ada, 1), (bob, 1), (eve, 2)] {
         assert_eq!(world.conversations(session)[0].unread, unread);
         assert_eq!(texts(&world.history(session, group.id)), ["created the group, and added bob, eve", "hi all"]);
         assert_eq!(world.mailbox(session), [], "earlier clients see direct messages only");
@@ -87,7 +87,7 @@ fn changes_of_a_group_are_messages_that_count_only_for_new_members() {
     world.ask(ada, Action::RenameGroup(RenameGroup { conversation: id, name: "all".to_owned() }));
     assert_eq!(world.refused(ada, remove(id, "ada")), Code::NoSuchAccount, "who wants to go leaves");
     let unread = [ada, bob, eve].map(|session| world.conversations(session)[0].unread);
-    assert_eq!(unread, [1, 0, 1]);
+    assert_eq!(unread, [1, 1, 1]);
     world.ask(ada, set_admin(id, "Eve", true));
     world.ask(eve, remove(id, "bob"));
     assert_eq!((world.conversations(bob), world.refused(eve, remove(id, "bob"))), (vec![], Code::NoSuchAccount));

@@ -5,6 +5,7 @@ mod admission;
 mod changes;
 mod conversations;
 mod devices;
+mod feed;
 mod files;
 mod groups;
 mod hostile;

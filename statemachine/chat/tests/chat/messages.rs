@@ -48,7 +48,10 @@ fn message_to_a_logged_out_account_is_stored() {
     assert_eq!(outcome.pushes, []);
     let bob = world.another_session("bob");
     let who_am_i = world.query(bob, chat_query::Action::WhoAmI(WhoAmI {}));
-    assert_eq!(who_am_i, Answer::LoggedIn(LoggedIn { account: "bob".to_owned(), unread: 1 }));
+    assert_eq!(
+        who_am_i,
+        Answer::LoggedIn(LoggedIn { account: "bob".to_owned(), unread: 1, unread_in_groups: Some(0) })
+    );
 }
 
 #[test]

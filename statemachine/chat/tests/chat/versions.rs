@@ -15,7 +15,7 @@ fn each_version_reports_its_number() {
         described,
         [
             "app=chat version=1.2.0 schema=1 accepts_from=1,2,3,4",
-            "app=chat version=4.1.0 schema=4 accepts_from=1,2,3,4 ticks=1 timers=1 users=1"
+            "app=chat version=4.2.0 schema=4 accepts_from=1,2,3,4 ticks=1 timers=1 users=1"
         ]
         .map(|words| format!("{words} sdk={}", statemachine::SDK_VERSION))
     );

@@ -7,7 +7,9 @@ use serde_json::json;
 use crate::{
     account::{Account, Reply, unexpected},
     args::Global,
+    conversation::Conversation,
     failure::usage,
+    inbox,
     output::{self, print, visible},
 };
 
@@ -31,8 +33,14 @@ pub(super) async fn edit(global: &Global, to: String, message_id: u64, text: Str
         return Err(usage("the new text is empty; to delete messages of your own mailbox, run `chat delete-messages`"));
     }
     let mut account = Account::open(global).await?;
-    let to = account.recipient(&to).await?;
-    let action = chat_request::Action::Edit(chat::Edit { to: to.clone(), message_id, text });
+    let place = Conversation::resolve(&account, &to, false).await?.unwrap_or_else(|| Conversation::with(&to));
+    // The module checks that an account has the message, but takes no group's name.
+    if place.is_group && inbox::message(&account, message_id).await?.is_none_or(|found| found.conversation != place.id)
+    {
+        return Err(usage(format!("the group {} has no message {message_id}", visible(&place.name))));
+    }
+    let (recipient, to) = (if place.is_group { String::new() } else { place.name.clone() }, place.name);
+    let action = chat_request::Action::Edit(chat::Edit { to: recipient, message_id, text });
     let (Reply::Edited(done), executed) = account.execute(action).await? else { return Err(unexpected()) };
     let json = json!({
         "message_id": message_id,

@@ -8,47 +8,32 @@ use super::mailbox::show;
 use crate::{
     account::{Account, Reply, unexpected},
     args::{Global, GroupCommand},
+    conversation::Conversation,
     failure::{refused, usage},
-    forms, inbox,
+    inbox,
     output::{self, print, visible},
 };
 
-/// Lists the conversations. Fails if the chat module is too old to have conversations.
-async fn listed(account: &Account) -> Result<Vec<chat::Conversation>> {
-    inbox::conversations(account).await?.ok_or_else(|| {
+/// Lists the conversations that match `list`. Fails if the chat module is too old to have conversations.
+async fn listed(account: &Account, list: chat::ListConversations) -> Result<Vec<chat::Conversation>> {
+    inbox::conversations(account, list, 0).await?.ok_or_else(|| {
         let message = "the servers know no conversations".to_owned();
         refused(chat::ChatError { code: chat::ChatErrorCode::UnknownAction.into(), message }, &account.name)
     })
 }
 
-/// Finds a conversation by name. A direct conversation takes precedence over groups with the same name.
+/// Finds an existing conversation by its typed name.
 pub(super) async fn find(account: &Account, typed: &str, only_groups: bool) -> Result<chat::Conversation> {
-    let names = forms::name_forms(typed);
-    let mut found = listed(account).await?;
-    found.retain(|one| names.contains(&one.name) && (one.is_group || !only_groups));
-    found.sort_by_key(|one| one.is_group);
-    match &found[..] {
-        [first, second, ..] if first.is_group && second.is_group => {
-            Err(usage(format!("several groups are called {}; rename one in `chat`", visible(typed))))
-        }
-        [first, ..] => Ok(first.clone()),
-        [] => Err(usage(format!("there is no conversation called {}; `chat chats` lists yours", visible(typed)))),
-    }
-}
-
-/// Finds the group with this name, to send a message to it. None if there is none.
-pub(super) async fn group_of(account: &Account, typed: &str) -> Result<Option<chat::Conversation>> {
-    match inbox::conversations(account).await? {
-        Some(listed) if listed.iter().any(|one| one.is_group && one.name == typed) => {
-            find(account, typed, true).await.map(Some)
-        }
-        _ => Ok(None),
-    }
+    let conversation = Conversation::resolve(account, typed, only_groups).await?.map_or(0, |found| found.id);
+    let found =
+        listed(account, chat::ListConversations { conversation, name: typed.to_owned(), ..Default::default() }).await?;
+    let none = || usage(format!("there is no conversation called {}; `chat chats` lists yours", visible(typed)));
+    found.into_iter().find(|one| one.id == conversation).ok_or_else(none)
 }
 
 pub(super) async fn list(global: &Global) -> Result<()> {
     let account = Account::open(global).await?;
-    let listed = listed(&account).await?;
+    let listed = listed(&account, chat::ListConversations::default()).await?;
     let json = listed.iter().map(output::conversation_json).collect::<Vec<_>>();
     print(global, json!({ "conversations": json }), || output::conversations(&listed))
 }
@@ -57,7 +42,7 @@ pub(super) async fn history(global: &Global, name: &str, last: u32, before_id: u
     let account = Account::open(global).await?;
     let conversation = find(&account, name, false).await?.id;
     let query = chat::ListHistory { conversation, before_id, page_size: last, search, ..Default::default() };
-    show(global, &inbox::history(&account, query).await?.messages, 0)
+    show(global, &inbox::history(&account, query).await?.messages, &[], 0)
 }
 
 /// Mutes or unmutes a conversation.

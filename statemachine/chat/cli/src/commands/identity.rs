@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use replicator_client::Error;
-use replicator_proto::chat::v1::{self as chat, chat_request};
+use prost::Message as _;
+use replicator_client::{Consistency, Error};
+use replicator_proto::chat::v1::{self as chat, chat_query, chat_request};
 use serde_json::json;
 
 use crate::{
     account::{self, Account, Reply, unexpected},
     args::Global,
     device::Device,
-    failure::{Refused, explain, needs_login, refused, usage},
+    failure::{Refused, explain, is_refused, needs_login, refused, usage},
     forms,
     keys::AccountKey,
     login::log_in,
@@ -33,7 +34,7 @@ pub(super) async fn register(global: &Global, name: Option<String>, invitation: 
     let typed = named(global, name, "register")?;
     let name = forms::name(&typed);
     let client = account::client_of_last(global, &Store::open(global.state_dir.as_deref())?)?;
-    if account::find(global, &client, &typed).await?.is_some() {
+    if account::find(global, &client, None, &typed).await?.is_some() {
         let message = "the name is taken".to_owned();
         return Err(refused(chat::ChatError { code: chat::ChatErrorCode::AccountExists.into(), message }, &name));
     }
@@ -46,14 +47,20 @@ pub(super) async fn register(global: &Global, name: Option<String>, invitation: 
         None => chat_request::Action::Register(register),
     };
     let registered = account::execute(global, &session, action, &name).await;
+    // Modules before version 3 know no recovery codes, and not this query either.
+    let query = chat_query::Action::GetAccount(chat::GetAccount {});
+    let probe =
+        client.query(chat::ChatQuery { action: Some(query) }.encode_to_vec(), Consistency::Session, Some(&session));
+    let is_old = registered.is_ok()
+        && probe.await.is_ok_and(|probed| {
+            account::answer(&probed.response, &name)
+                .is_err_and(|error| is_refused(&error, chat::ChatErrorCode::UnknownAction))
+        });
     let _ = session.close().await; // If this fails, the session expires.
     match registered?.0 {
         Reply::Registered(_) => print(global, json!({ "account": name }), || {
-            let name = visible(&name);
-            format!(
-                "registered {name}; next: chat login {name}\n\
-                 Then `chat recovery-code` makes a code, without which a forgotten password can't be reset."
-            )
+            let advice = "\nThen `chat recovery-code` makes a code, without which a forgotten password can't be reset.";
+            format!("registered {0}; next: chat login {0}{1}", visible(&name), if is_old { "" } else { advice })
         }),
         _ => Err(unexpected()),
     }
@@ -67,18 +74,18 @@ pub(super) async fn login(global: &Global, name: Option<String>, ttl: Duration) 
         Some(_) => Some(log_in(global, &client, &store, store.lock(&name).await?, &name, &[], ttl).await),
         None => None,
     };
-    let (account, unread) = match by_device {
+    let account = match by_device {
         Some(Ok(logged_in)) => logged_in,
         Some(Err(error)) if !needs_login(&error) => return Err(error),
         _ => {
             // Resolve the name first, because the key derivation uses the exact name as its salt.
-            let name = account::find(global, &client, &name).await?.unwrap_or(name);
+            let name = account::find(global, &client, None, &name).await?.unwrap_or(name);
             let password = password::existing(&name, global.password_file.as_deref())?;
             let keys = AccountKey::all(&name, &password)?;
             log_in(global, &client, &store, store.lock(&name).await?, &name, &keys, ttl).await?
         }
     };
-    let name = account.name.clone();
+    let (name, unread) = (account.name.clone(), account.unread().await?);
     let granted = account.session.ttl();
     if granted < ttl {
         note(
@@ -130,14 +137,14 @@ async fn is_gone(account: &Account) -> bool {
     match account.session.keep_alive().await {
         Err(Error::SessionExpired { .. } | Error::LineageMismatch { .. }) => true,
         Err(_) => false,
-        Ok(_) => account.who_am_i().await.is_err_and(|error| error.is::<Refused>()),
+        Ok(_) => account.unread().await.is_err_and(|error| error.is::<Refused>()),
     }
 }
 
 pub(super) async fn whoami(global: &Global) -> Result<()> {
-    let me = Account::open(global).await?.who_am_i().await?;
-    let json = json!({ "account": me.account, "unread": me.unread });
-    print(global, json, || format!("{}; {} unread", visible(&me.account), me.unread))
+    let account = Account::open(global).await?;
+    let (name, unread) = (&account.name, account.unread().await?);
+    print(global, json!({ "account": name, "unread": unread }), || format!("{}; {unread} unread", visible(name)))
 }
 
 /// Deletes the account. `with_sent` also deletes all messages that it has sent, for everybody.

@@ -4,11 +4,12 @@ use std::path::Path;
 
 use anyhow::Result;
 use replicator_proto::chat::v1::{self as chat, chat_query, chat_request};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
     account::{self, Account, PAGE, Reply, unexpected},
     args::Global,
+    feed,
     output::{self, print},
     state::Store,
 };
@@ -21,40 +22,67 @@ pub(super) async fn list(global: &Global, pattern: Option<String>) -> Result<()>
 
 pub(super) async fn read(global: &Global, count: u32) -> Result<()> {
     let mut account = Account::open(global).await?;
-    let action = chat_request::Action::ReadNext(chat::ReadNext { limit: count });
-    let (Reply::Messages(read), _) = account.execute_unsaved(action).await? else { return Err(unexpected()) };
-    // Print before saving the session. The messages are already marked as read, so if this process is killed now, a
-    // rerun must reuse the sequence number to get them again.
-    show(global, &read.messages, read.unread)?;
-    if let Some(last) = read.messages.last() {
-        account.login.shown(0, last.id, None); // `read` returns the oldest unread messages.
-    }
+    let (messages, conversations, more) = unread_messages(&account, 0, count as usize).await?;
+    let left = account.unread().await?.saturating_sub((messages.len() + account.login.unmarked.len()) as u64);
+    show(global, &messages, &conversations, left.max(more.into()))?;
+    // Like any other command, `read` may take the sequence number of an interrupted one.
     account.login.unresolved = false;
-    account.save(false)
+    let shown = messages.iter().map(|message| (message.conversation, message.id)).collect();
+    account.mark(account.session.lineage(), shown, None).await
 }
 
-pub(super) async fn messages(global: &Global, unread: bool, after: u64, last: Option<u32>) -> Result<()> {
-    let account = Account::open(global).await?;
-    let (mut all, mut after_id) = (Vec::new(), after);
-    let left = loop {
-        let (page_size, last) = (last.unwrap_or(PAGE), last.is_some());
-        let action = chat::ListMessages { unread_only: unread, page_size, after_id, last };
-        let Reply::Messages(page) = account.query(chat_query::Action::ListMessages(action)).await? else {
-            return Err(unexpected());
-        };
-        all.extend(page.messages);
-        match all.last() {
-            Some(message) if page.more && !last => after_id = message.id,
-            _ => break page.unread,
+/// Returns up to `limit` of the oldest unread messages after `after_id`, their conversations, and whether there are more.
+async fn unread_messages(
+    account: &Account,
+    after_id: u64,
+    limit: usize,
+) -> Result<(Vec<chat::Message>, Vec<chat::Conversation>, bool)> {
+    let (mut messages, mut conversations, mut list) = (Vec::new(), Vec::new(), feed::unread_after(after_id, None));
+    loop {
+        list.page_size = (limit - messages.len()).min(PAGE as usize) as u32;
+        let page = feed::page(account, list, &[]).await?;
+        let new = page.changes.into_iter().filter(|change| change.kind() == chat::ChangeKind::New);
+        messages.extend(new.filter_map(|change| change.message).filter(|message| message.unread));
+        conversations.extend(page.conversations);
+        if !page.more || messages.len() >= limit {
+            let more = page.more || messages.len() > limit;
+            messages.truncate(limit);
+            return Ok((messages, conversations, more));
         }
-    };
-    let shown = all.iter().filter(|message| message.unread).count() as u64;
-    show(global, &all, left.saturating_sub(shown))
+        list.after = page.next;
+    }
 }
 
-pub(super) fn show(global: &Global, messages: &[chat::Message], unread: u64) -> Result<()> {
-    let list: Vec<Value> = messages.iter().map(output::message_json).collect();
-    print(global, json!({ "messages": list, "unread": unread }), || output::messages(messages, unread))
+pub(super) async fn messages(global: &Global, unread_only: bool, after: u64, last: Option<u32>) -> Result<()> {
+    let account = Account::open(global).await?;
+    let (mut all, mut conversations, mut after_id) = (Vec::new(), Vec::new(), after);
+    if unread_only {
+        (all, conversations, _) = unread_messages(&account, after, usize::MAX).await?;
+        all.drain(..last.map_or(0, |last| all.len().saturating_sub(last as usize)));
+    } else {
+        loop {
+            let list =
+                chat::ListMessages { unread_only, page_size: last.unwrap_or(PAGE), after_id, last: last.is_some() };
+            let page = account.messages(chat_query::Action::ListMessages(list)).await?;
+            all.extend(page.messages);
+            match all.last() {
+                Some(message) if page.more && last.is_none() => after_id = message.id,
+                _ => break,
+            }
+        }
+    }
+    let shown = all.iter().filter(|message| message.unread).count() as u64;
+    show(global, &all, &conversations, account.unread().await?.saturating_sub(shown))
+}
+
+pub(super) fn show(
+    global: &Global,
+    messages: &[chat::Message],
+    conversations: &[chat::Conversation],
+    unread: u64,
+) -> Result<()> {
+    let (json, text) = output::listing(messages, conversations, unread);
+    print(global, json, || text)
 }
 
 /// Saves the file of a message.

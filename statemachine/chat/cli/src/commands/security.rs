@@ -44,7 +44,9 @@ pub(super) async fn set_recovery_code(global: &Global, remove: bool, typed: Opti
     let mut account = Account::open(global).await?;
     let own = account.name.clone();
     let other = match &typed {
-        Some(typed) => account::find(global, account.session.client(), typed).await?.or_else(|| Some(typed.clone())),
+        Some(typed) => {
+            account::find(global, account.session.client(), None, typed).await?.or_else(|| Some(typed.clone()))
+        }
         None => None,
     };
     let name = other.as_ref().unwrap_or(&own);
@@ -89,7 +91,7 @@ pub(super) async fn set_recovery_code(global: &Global, remove: bool, typed: Opti
 pub(super) async fn recover(global: &Global, name: Option<String>) -> Result<()> {
     let typed = named(global, name, "recover")?;
     let client = account::client_of_last(global, &Store::open(global.state_dir.as_deref())?)?;
-    let name = account::find(global, &client, &typed).await?.unwrap_or(typed);
+    let name = account::find(global, &client, None, &typed).await?.unwrap_or(typed);
     let code = password::ask(&format!("Recovery code of {}: ", visible(&name)))?;
     let key = AccountKey::of_recovery_code(&name, &code)
         .ok_or_else(|| usage("a recovery code has 25 letters and digits, in five groups"))?;

@@ -11,10 +11,10 @@ use replicator_client::{Error, Executed, Outcome};
 use replicator_proto::chat::v1::{self as chat, ChatRequest, chat_request};
 use serde_json::json;
 
-use super::conversations;
 use crate::{
     account::{self, Account, Reply, unexpected},
     args::{Global, Send},
+    conversation::Conversation,
     failure::{error_json, explain, is_refused, message, refused, usage},
     files::Attachment,
     lines::{self, Lines},
@@ -30,23 +30,18 @@ struct Recipient {
     reply_to: u64,
 }
 
-/// Resolves the recipient. For `--stdin` and `--file`, checks up front whether the name is an account or a group. For a
-/// single text, assumes an account; the caller retries with a group if that fails.
 async fn recipient(account: &Account, send: &Send) -> Result<Recipient> {
-    let name = account.recipient(&send.to).await?;
-    let is_checked = send.stdin || send.file.is_some();
-    let group = match !is_checked || account.exists(&name).await? {
-        true => None,
-        false => match conversations::group_of(account, &send.to).await? {
-            None if send.file.is_some() => {
-                let message = format!("there is no account or group called {}", visible(&send.to));
-                let code = chat::ChatErrorCode::NoSuchAccount.into();
-                return Err(refused(chat::ChatError { code, message }, &account.name));
-            }
-            group => group,
-        },
+    let Conversation { id, name, is_group } = match Conversation::resolve(account, &send.to, false).await? {
+        Some(found) => found,
+        None if send.file.is_some() => {
+            let message = format!("there is no account or group called {}", visible(&send.to));
+            let code = chat::ChatErrorCode::NoSuchAccount.into();
+            return Err(refused(chat::ChatError { code, message }, &account.name));
+        }
+        // The module refuses the request, unless it repeats one that was executed before the account was deleted.
+        None => Conversation::with(&send.to),
     };
-    Ok(Recipient { name, group: group.map_or(0, |group| group.id), reply_to: send.reply_to.unwrap_or(0) })
+    Ok(Recipient { name, group: if is_group { id } else { 0 }, reply_to: send.reply_to.unwrap_or(0) })
 }
 
 fn action(to: &Recipient, text: String) -> chat_request::Action {
@@ -67,7 +62,7 @@ pub(super) async fn send(global: &Global, send: Send) -> Result<()> {
     }
     let file = send.file.as_deref().map(Attachment::read).transpose()?;
     let mut account = Account::open(global).await?;
-    let mut to = recipient(&account, &send).await?;
+    let to = recipient(&account, &send).await?;
     if send.stdin {
         let input = lines::read();
         let mut sender = Sender { global, to, failed: 0, sent: 0 };
@@ -83,14 +78,7 @@ pub(super) async fn send(global: &Global, send: Send) -> Result<()> {
         let (reply, executed) = account.execute(chat_request::Action::Post(post)).await?;
         return acknowledge(global, &to.name, reply, &executed, None);
     }
-    let mut done = account.execute(action(&to, text.clone())).await;
-    if done.as_ref().is_err_and(|error| is_refused(error, chat::ChatErrorCode::NoSuchAccount))
-        && let Some(group) = conversations::group_of(&account, &send.to).await?
-    {
-        to.group = group.id;
-        done = account.execute(action(&to, text)).await;
-    }
-    let (reply, executed) = done?;
+    let (reply, executed) = account.execute(action(&to, text)).await?;
     acknowledge(global, &to.name, reply, &executed, None)
 }
 

@@ -56,7 +56,7 @@ pub(super) async fn withdraw_invitation(global: &Global, code: String) -> Result
 
 pub(super) async fn block(global: &Global, typed: &str, is_blocked: bool) -> Result<()> {
     let client = client_of_last(global, &Store::open(global.state_dir.as_deref())?)?;
-    let account = find(global, &client, typed).await?.unwrap_or_else(|| forms::name(typed));
+    let account = find(global, &client, None, typed).await?.unwrap_or_else(|| forms::name(typed));
     operate(global, Call::Request(Action::Block(Block { account: account.clone(), is_blocked }))).await?;
     let done = if is_blocked { "blocked" } else { "unblocked" };
     print(global, json!({ "account": account, "is_blocked": is_blocked }), || format!("{done} {}", visible(&account)))

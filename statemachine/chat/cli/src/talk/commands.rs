@@ -9,8 +9,6 @@ use crate::{account::PAGE, files::with_home, output::visible};
 
 /// Default number of messages that `/messages` and the start of the interactive mode show.
 pub(super) const HISTORY: u32 = 10;
-/// Maximum number of unread messages fetched to catch up after missed events. `/read` shows the rest.
-const CAUGHT_UP_MAX: u32 = 100;
 
 pub(super) const HELP: &str = "\
 TEXT               send it to the conversation that you are in
@@ -120,16 +118,6 @@ pub(super) enum LineCommand {
     LogIn,
     Help,
     Quit,
-}
-
-/// Creates the query for the latest messages of the mailbox.
-pub(super) fn last(page_size: u32) -> Query {
-    Query::ListMessages(chat::ListMessages { unread_only: false, page_size, after_id: 0, last: true })
-}
-
-/// Creates the query for the unread messages after this id.
-pub(super) fn unread(after_id: u64) -> Query {
-    Query::ListMessages(chat::ListMessages { unread_only: true, page_size: CAUGHT_UP_MAX, after_id, last: false })
 }
 
 /// Parses a line: a command, or a message.

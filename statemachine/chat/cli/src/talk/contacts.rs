@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::conversations::Conversation;
+use crate::conversation::Conversation;
 
 /// Limit on the accounts that one announcement may name.
 const KNOWN_MAX: usize = 100;

@@ -9,17 +9,15 @@ use tokio::time::Instant;
 
 use super::{
     Talk,
+    changes::PAGE_SIZE,
     commands::{self, LineCommand},
     contacts::PRESENCE_TIMEOUT,
-    conversations::Conversation,
     login::keys_of,
     view::Input,
     worker::{Job, Outgoing},
 };
-use crate::{failure::usage, files::Attachment, output::visible};
+use crate::{conversation::Conversation, failure::usage, files::Attachment, inbox, output::visible};
 
-/// How many messages of a conversation are fetched at once.
-const PAGE_SIZE: u32 = 100;
 const NO_PARTNER: &str = "to whom? Write /to NAME first, or @NAME TEXT";
 
 impl Talk {
@@ -42,11 +40,13 @@ impl Talk {
             }
             Input::Moved => self.moved(),
             Input::NextUnread => {
-                let next = self.conversations.unread().map(|(place, _)| place.clone()).next();
+                let next = self.unseen.values().next().map(|(place, _)| place.clone());
                 next.map_or(Ok(()), |place| self.open(Some(place)))
             }
             Input::Older => {
-                self.fetch_older();
+                if let Some(before_id) = self.view.rooms().and_then(|rooms| rooms.current().history?) {
+                    self.fetch_history(Some(before_id));
+                }
                 Ok(())
             }
             Input::Cleared => {
@@ -100,24 +100,18 @@ impl Talk {
             {
                 return self.line(&format!("/say {line}"));
             }
-            LineCommand::TextTo(name, text) => match self.conversations.find(&name) {
-                Ok(found) => self.send(found.unwrap_or_else(|| Conversation::with(&name)), text, 0, None),
-                Err(why) => return self.wrong(&why),
-            },
+            LineCommand::TextTo(name, text) => {
+                let outgoing = Outgoing { is_typed: true, ..self.outgoing(Conversation::with(&name), text) };
+                self.queue_line_job(Job::Send(outgoing));
+            }
             LineCommand::Open(None) => return self.open(None),
-            LineCommand::Open(Some(name)) => match self.conversations.find(&name) {
-                Ok(Some(place)) => return self.open(Some(place)),
-                Ok(None) => {
-                    self.opening = true;
-                    self.queue_line_job(Job::Find(name));
-                }
-                Err(why) => return self.wrong(&why),
-            },
+            LineCommand::Open(Some(name)) => {
+                self.opening = true;
+                self.queue_line_job(Job::Find(name, None));
+            }
             LineCommand::Reply(id, text) => return self.reply_to(id, text),
             LineCommand::Edit(message_id, text) => match self.place_of(message_id) {
-                Some(to) => {
-                    self.queue_line_job(Job::Edit { to, message_id, text, is_by_id: self.conversations.are_listed })
-                }
+                Some(to) => self.queue_line_job(Job::Edit { to, message_id, text, is_by_id: self.has_conversations }),
                 None => return self.wrong("of a message to whom? Write /to NAME first"),
             },
             LineCommand::Unsend(message_id) => {
@@ -125,7 +119,7 @@ impl Talk {
             }
             LineCommand::File(path, text) => return self.send_file(&path, text),
             LineCommand::Save(message_id, path) => self.queue_line_job(Job::Save { message_id, path }),
-            LineCommand::Read(limit) => self.queue_line_job(Job::Read(limit)),
+            LineCommand::Read(limit) => return self.read_unseen(limit),
             LineCommand::Execute(action) => self.queue_line_job(Job::Execute(action)),
             LineCommand::Query(query) => self.queue_line_job(Job::Query(query)),
             LineCommand::Who => {
@@ -151,7 +145,7 @@ impl Talk {
                 let query = chat::ListHistory { conversation: partner.id, page_size, ..Default::default() };
                 Job::Query(Query::ListHistory(query))
             }
-            (LineCommand::Messages(count), None, _) => Job::Query(commands::last(count)),
+            (LineCommand::Messages(count), None, _) => Job::Query(inbox::last_received(count)),
             (LineCommand::Chats, ..) => Job::Query(Query::ListConversations(chat::ListConversations::default())),
             (LineCommand::Search(search), Some(partner), _) => Job::Query(Query::ListHistory(chat::ListHistory {
                 conversation: partner.id,
@@ -197,17 +191,19 @@ impl Talk {
         self.view.failed("not understood", &usage(why))
     }
 
-    fn send(&mut self, to: Conversation, text: String, reply_to: u64, file: Option<Attachment>) {
-        if !to.is_group {
-            self.contacts.know(&to.name);
-        }
+    fn outgoing(&mut self, to: Conversation, text: String) -> Outgoing {
         self.contacts.reset_typing_notice();
-        self.queue_line_job(Job::Send(Outgoing { to, text, reply_to, is_post: self.conversations.are_listed, file }));
+        Outgoing { to, is_typed: false, text, reply_to: 0, is_post: self.has_conversations, file: None }
+    }
+
+    fn send(&mut self, to: Conversation, text: String, reply_to: u64, file: Option<Attachment>) {
+        let outgoing = Outgoing { reply_to, file, ..self.outgoing(to, text) };
+        self.queue_line_job(Job::Send(outgoing));
     }
 
     fn send_file(&mut self, path: &Path, text: String) -> Result<()> {
         let Some(to) = self.partner.clone() else { return self.wrong(NO_PARTNER) };
-        if !self.conversations.are_listed {
+        if !self.has_conversations {
             return self.wrong("the servers are older than this program, and know no files");
         }
         let file = match text.is_empty() || path.exists() {
@@ -232,7 +228,7 @@ impl Talk {
 
     fn reply_to(&mut self, id: u64, text: String) -> Result<()> {
         match self.place_of(id) {
-            Some(_) if !self.conversations.are_listed => {
+            Some(_) if !self.has_conversations => {
                 self.wrong("the servers are older than this program, and know no replies")
             }
             Some(to) => {
@@ -277,47 +273,8 @@ impl Talk {
             self.contacts.greet(&partner.name, &self.live.notices);
             self.update_names();
         }
-        if !self.view.is_terminal() {
-            return Ok(());
-        }
-        // A conversation without an id has no history that could be fetched.
-        let is_lobby = self.partner.is_none();
-        let has_history = !is_lobby && self.partner.as_ref().is_some_and(|partner| partner.id != 0);
-        if !has_history {
-            let seen = self.conversations.see_all(self.partner.as_ref(), None);
-            self.unread = self.unread.saturating_sub(seen.ids.len() as u64);
-            self.seen(seen);
-        }
-        self.fetch_history();
+        self.fetch_history(None);
         Ok(())
-    }
-
-    /// Fetches the latest messages of the room that the terminal shows, unless the room has them already.
-    pub(super) fn fetch_history(&mut self) {
-        let Some(terminal) = self.view.terminal() else { return };
-        let room = terminal.rooms.current();
-        let Some(place) = room.conversation.clone().filter(|place| place.id != 0) else { return };
-        match room.history {
-            None => {
-                let query = chat::ListHistory { conversation: place.id, page_size: PAGE_SIZE, ..Default::default() };
-                self.queue_job(Job::History(place, query));
-            }
-            Some(_) => {
-                let newest = room.newest();
-                let seen = self.conversations.see_all(Some(&place), Some(newest));
-                self.seen(seen);
-            }
-        }
-    }
-
-    fn fetch_older(&mut self) {
-        let Some(terminal) = self.view.terminal() else { return };
-        let room = terminal.rooms.current();
-        if let (Some(place), Some(Some(before_id))) = (room.conversation.clone(), room.history) {
-            let conversation = place.id;
-            let query = chat::ListHistory { conversation, before_id, page_size: PAGE_SIZE, ..Default::default() };
-            self.queue_job(Job::History(place, query));
-        }
     }
 
     fn ask_password(&mut self) -> Result<()> {

@@ -39,8 +39,8 @@ pub(super) async fn login(global: &Global) -> Result<(Account, u64, Option<Keys>
         Some(password) => Some(AccountKey::all(&name, &password)?),
         None => None,
     };
-    let missing = match resume(global).await {
-        Ok((account, unread)) => return Ok((account, unread, keys)),
+    let missing = match async { with_unread(Account::open(global).await?, keys.clone()).await }.await {
+        Ok(resumed) => return Ok(resumed),
         Err(error) if needs_login(&error) => error,
         Err(error) => return Err(error),
     };
@@ -48,7 +48,7 @@ pub(super) async fn login(global: &Global) -> Result<(Account, u64, Option<Keys>
     if Device::load(&store, &name).is_some() {
         let lock = store.lock(&name).await?;
         match log_in(global, &client, &store, lock, &name, &[], TTL).await {
-            Ok((account, unread)) => return Ok((account, unread, keys)),
+            Ok(account) => return with_unread(account, keys).await,
             Err(error) if !needs_login(&error) => return Err(error),
             Err(_) => {} // The password is needed.
         }
@@ -59,14 +59,12 @@ pub(super) async fn login(global: &Global) -> Result<(Account, u64, Option<Keys>
         None => return Err(missing),
     };
     let lock = store.lock(&name).await?;
-    let (account, unread) = log_in(global, &client, &store, lock, &name, &keys, TTL).await?;
-    Ok((account, unread, Some(keys)))
+    with_unread(log_in(global, &client, &store, lock, &name, &keys, TTL).await?, Some(keys)).await
 }
 
-async fn resume(global: &Global) -> Result<(Account, u64)> {
-    let account = Account::open(global).await?;
-    let unread = account.who_am_i().await?.unread;
-    Ok((account, unread))
+async fn with_unread(account: Account, keys: Option<Keys>) -> Result<(Account, u64, Option<Keys>)> {
+    let unread = account.unread().await?;
+    Ok((account, unread, keys))
 }
 
 /// Asks for the password of an account before the interactive mode starts, and derives the keys.

@@ -1,45 +1,43 @@
-//! The interactive mode, `chat` without a subcommand, which sends typed lines while it displays pushed messages.
+//! The interactive mode, `chat` without a subcommand, which sends typed lines while it displays new messages.
 //!
 //! ```text
 //! terminal | lines ──input──▶ Talk ──jobs──▶ worker ──▶ session: each request until it has an outcome
 //!                    view ◀───┘ ▲▲ ◀──results────┘
-//!                               │└─── feed: pushed events, and every few seconds the number of unread messages
+//!                               │└─── feed: all changes of the chat, and history
 //!                               └──── contacts: typing and presence notices
 //! ```
 //!
-//! [`Talk`] makes all decisions. It first displays a message, then marks it as read, and then saves the subscription
-//! cursor. So if the process is killed in between, the next run displays the message again, like `chat listen`.
+//! [`Talk`] makes all decisions. It first displays a message, and then marks it as read. So if the process is killed in
+//! between, the next run displays the message again, like `chat listen`.
 //!
 //! In a terminal, [`rooms`] keeps a view (a *room*) for each conversation, [`screen`] lays out the frame, and
 //! [`terminal`] draws it.
 
+mod changes;
 mod commands;
 mod contacts;
-mod conversations;
 mod editor;
 mod events;
-mod feed;
-mod fetched;
 mod input;
 mod keyboard;
 mod login;
+mod node;
 mod results;
 mod rooms;
 mod rows;
 mod screen;
-mod shown;
 mod terminal;
 mod view;
 mod worker;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     time::Duration,
 };
 
 use anyhow::Result;
-use replicator_client::{Cursor, Session};
-use replicator_proto::chat::v1::chat_push;
+use replicator_client::Session;
+use replicator_proto::chat::v1::{self as chat, chat_query::Action as Query};
 use serde_json::json;
 use tokio::{
     sync::mpsc,
@@ -49,26 +47,24 @@ use tokio::{
 
 use self::{
     contacts::{Contacts, Notices},
-    conversations::{Conversation, Conversations},
-    feed::FeedEvent,
-    shown::ShownMessages,
     view::View,
     worker::{Job, Worker},
 };
 use crate::{
-    account::PAGE,
+    account::Account,
     args::Global,
+    conversation::Conversation,
     failure::{not_logged_in, usage},
+    feed::{Feed, unread_after},
+    inbox,
     keys::Keys,
-    output::{count, visible},
+    output::{BOLD, count, visible},
 };
 
 /// Capacity of the worker's job queue. Must exceed `LINES_MAX`, to leave space for background jobs.
 const JOBS_MAX: usize = 64;
 /// Maximum number of typed lines in flight, in a terminal. Piped input sends one line at a time.
 const LINES_MAX: usize = 32;
-/// Limit on the events in the feed's queue.
-const EVENTS_MAX: usize = 256;
 /// Maximum size of the cache from message id to conversation, which `/reply` and `/edit` use.
 const PLACES_MAX: usize = 10_000;
 /// Interval of the checks for slow responses and presence timeouts.
@@ -87,7 +83,8 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
     let (account, unread, keys) = login::login(global).await?;
     let name = account.name.clone();
     let expiring = account.expiring_files().await;
-    let live = Connection::start(account.session.clone(), &name, &BTreeSet::new());
+    let next = unread_after(0, None);
+    let live = Connection::start(&account, Some(inbox::last_received(commands::HISTORY)), next);
     let (jobs, mut done) = Worker::start(account, global);
     let mut talk = Talk {
         live,
@@ -96,18 +93,14 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         keys,
         jobs,
         partner: None,
-        conversations: Conversations::default(),
-        topics: BTreeSet::new(),
+        conversations: BTreeMap::new(),
+        has_conversations: false,
+        next,
         places: BTreeMap::new(),
         opening: false,
-        unread,
         contacts: Contacts::default(),
-        shown: ShownMessages::default(),
-        first: 0,
-        held: None,
+        unseen: BTreeMap::new(),
         unmarked: Vec::new(),
-        read_up_to: BTreeMap::new(),
-        cursor: None,
         marking: false,
         renewing: false,
         logged_out: false,
@@ -124,6 +117,8 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         failed: 0,
         end: None,
     };
+    let greeting = format!("You are {BOLD}{}{BOLD:#}; {unread} unread", visible(&talk.name));
+    talk.view.show("hello", json!({ "account": talk.name }), &greeting)?;
     if expiring > 0 {
         let files = count(expiring, "old file");
         let text = format!(
@@ -137,7 +132,11 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         let taken = tokio::select! {
             // Events are shown before the next line is read, as that line may be `/quit`.
             biased;
-            Some(event) = talk.live.feed_events.recv() => talk.handle_feed(event),
+            Some(polled) = talk.live.polled.recv() => match polled {
+                Ok(node) => talk.note_node(&node),
+                Err(why) => talk.note_lost_connection(&why),
+            },
+            Some(update) = talk.live.feed.updates.recv() => talk.handle_update(update),
             Some(done) = done.recv() => talk.handle_result(done),
             input = talk.view.input(), if talk.is_line_requested || talk.view.is_terminal() => talk.input(input),
             _ = ticks.tick() => talk.tick(),
@@ -150,25 +149,25 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
     talk.finish().await
 }
 
-/// The background tasks of one session: event feed, notices and keep-alive. Dropping the connection ends them, so that
+/// The background tasks of one session: feed, polls, notices and keep-alive. Dropping the connection ends them, so that
 /// late events of an old session are never mistaken for events of a new session.
 struct Connection {
     session: Session,
     notices: Notices,
-    feed_events: mpsc::Receiver<FeedEvent>,
-    _feeds: JoinSet<()>,
+    feed: Feed,
+    /// The results of [`node::poll`].
+    polled: mpsc::Receiver<Result<String, String>>,
+    _polling: JoinSet<()>,
     _alive: replicator_client::KeepAlive,
 }
 
 impl Connection {
-    /// Spawns the tasks, none of which consumes a sequence number. `topics` are the topics of the user's groups.
-    fn start(session: Session, account: &str, topics: &BTreeSet<String>) -> Self {
-        let (sender, feed_events) = mpsc::channel(EVENTS_MAX);
-        let mut feeds = JoinSet::new();
-        feeds.spawn(feed::listen(session.clone(), topics.clone(), account.to_owned(), sender.clone()));
-        feeds.spawn(feed::poll_unread(session.clone(), account.to_owned(), sender));
+    /// Spawns the tasks, none of which consumes a sequence number. `first` and `list` are those of [`Feed::start`].
+    fn start(account: &Account, first: Option<Query>, list: chat::ListChanges) -> Self {
+        let (session, (sender, polled), mut polling) = (account.session.clone(), mpsc::channel(1), JoinSet::new());
+        polling.spawn(node::poll(session.clone(), sender));
         let (notices, alive) = (Notices::start(session.clone()), session.keep_alive_in_background());
-        Self { session, notices, feed_events, _feeds: feeds, _alive: alive }
+        Self { session, notices, feed: Feed::start(account, first, list), polled, _polling: polling, _alive: alive }
     }
 }
 
@@ -180,28 +179,22 @@ struct Talk {
     keys: Option<Keys>,
     /// The conversation that typed texts are sent to.
     partner: Option<Conversation>,
-    conversations: Conversations,
-    /// The topics of the user's groups, to which this client is subscribed.
-    topics: BTreeSet<String>,
+    /// The user's conversations, by id.
+    conversations: BTreeMap<u64, chat::Conversation>,
+    /// Whether the chat module supports conversations (version 3 and later).
+    has_conversations: bool,
+    /// The query with which the feed of a new session continues.
+    next: chat::ListChanges,
     /// The conversations of the latest messages that were shown or sent, by the messages' ids.
     places: BTreeMap<u64, Conversation>,
     /// Whether the name given to `/to` is still being looked up. Further lines wait, because they may be meant for that
     /// conversation.
     opening: bool,
     contacts: Contacts,
-    /// How many unread messages weren't shown yet.
-    unread: u64,
-    shown: ShownMessages,
-    /// Id of the first message displayed at startup if older unread messages were skipped, and otherwise 0.
-    first: u64,
-    /// Events that are held back until older messages have been fetched. None if nothing is being fetched.
-    held: Option<Vec<(chat_push::Event, Cursor)>>,
-    /// Ids of messages that were shown and aren't marked as read yet.
-    unmarked: Vec<u64>,
-    /// Pending `ReadUpTo` requests: the id of the last seen message, by conversation id.
-    read_up_to: BTreeMap<u64, u64>,
-    /// Subscription cursor up to which events were displayed. `None` if it hasn't advanced since it was saved.
-    cursor: Option<Cursor>,
+    /// The unread messages that haven't been on the screen yet, by id.
+    unseen: BTreeMap<u64, (Conversation, chat::Message)>,
+    /// Messages that were shown and aren't marked as read yet: `(conversation, message id)`.
+    unmarked: Vec<(u64, u64)>,
     marking: bool,
     renewing: bool,
     /// Whether the login has ended and couldn't be renewed automatically, so that the user must type `/login`.
@@ -217,7 +210,7 @@ struct Talk {
     presence_deadline: Option<Instant>,
     node: Option<String>,
     is_disconnected: bool,
-    /// Whether the initial fetch of the newest messages has completed.
+    /// Whether the messages from before the start have been shown.
     began: bool,
     /// Whether the event loop is ready to accept the next input line.
     is_line_requested: bool,
@@ -233,9 +226,7 @@ impl Talk {
     /// Runs after every event: marks displayed messages as read, requests the next line or ends the interactive mode if
     /// possible, and updates the terminal.
     fn advance(&mut self) {
-        if self.conversations.are_listed {
-            self.unread = self.conversations.unread().map(|(_, unread)| unread).sum();
-        }
+        self.see();
         self.mark();
         let room = if self.view.is_terminal() { LINES_MAX } else { 1 };
         let waiting = self.awaiting_login.len() + self.queued_after_login.len();
@@ -247,10 +238,7 @@ impl Talk {
             self.is_line_requested = true;
         }
         let waits = waiting > 0 && !self.logged_out;
-        // While disconnected, `/quit` doesn't wait for the catch-up fetch.
-        let fetching = self.held.is_some() && !self.is_disconnected;
-        let quiet =
-            self.in_flight.is_empty() && !self.marking && !waits && !fetching && self.presence_deadline.is_none();
+        let quiet = self.in_flight.is_empty() && !self.marking && !waits && self.presence_deadline.is_none();
         if self.ending && quiet && self.end.is_none() {
             self.end = Some(Ok(()));
         }
@@ -262,7 +250,7 @@ impl Talk {
 
     /// The text of the status row.
     fn status(&mut self) -> String {
-        let mut status = format!("{} · {} unread", visible(&self.name), self.unread);
+        let mut status = format!("{} · {} unread", visible(&self.name), self.unseen.len());
         if let Some(node) = &self.node {
             status.push_str(&format!(" · at {node}"));
         }
@@ -275,8 +263,10 @@ impl Talk {
         if self.slow_reported {
             status.push_str(&format!(" · {} on the way", self.in_flight.len()));
         }
-        let is_open = |place: &Conversation| self.partner.as_ref().is_some_and(|partner| partner.is(place));
-        for (place, unread, is_mentioned) in self.conversations.notable().filter(|(place, ..)| !is_open(place)) {
+        for (place, unread, is_mentioned) in self.unseen_conversations() {
+            if !is_mentioned && self.conversations.get(&place.id).is_some_and(|known| known.is_muted) {
+                continue;
+            }
             let mention = if is_mentioned { format!(" with @{}", visible(&self.name)) } else { String::new() };
             status.push_str(&format!(" · {unread} by {}{mention}", visible(&place.name)));
         }
@@ -296,7 +286,7 @@ impl Talk {
     /// Sets the names that the tab key completes.
     fn update_names(&mut self) {
         if let Some(terminal) = self.view.terminal() {
-            let groups = self.conversations.places().filter(|place| place.is_group).map(|place| &place.name);
+            let groups = self.conversations.values().filter(|place| place.is_group).map(|place| &place.name);
             terminal.names(self.contacts.known().chain(groups));
         }
     }
@@ -320,24 +310,13 @@ impl Talk {
         self.queue_job(job);
     }
 
-    /// Queues a job that marks displayed messages as read, and saves the subscription cursor.
+    /// Queues a job that marks displayed messages as read, unless one is pending.
     fn mark(&mut self) {
-        // Messages in background rooms are unseen. The saved position must not advance past the first of them.
-        let unseen = self.conversations.first_unseen();
-        let has_cursor = self.cursor.is_some() && unseen.is_none();
-        let is_idle = self.unmarked.is_empty() && self.read_up_to.is_empty() && !has_cursor;
-        if self.marking || self.renewing || self.logged_out || is_idle {
-            return;
+        if !(self.marking || self.renewing || self.logged_out || self.unmarked.is_empty()) {
+            self.marking = true;
+            let shown = std::mem::take(&mut self.unmarked);
+            self.queue_job(Job::Mark(shown));
         }
-        self.marking = true;
-        let count = self.unmarked.len().min(PAGE as usize);
-        let message_ids = self.unmarked.drain(..count).collect();
-        // Save the cursor only with the last batch of the messages that precede it.
-        let cursor = if self.unmarked.is_empty() && has_cursor { self.cursor.take() } else { None };
-        let first = if self.unread == 0 { 0 } else { self.first };
-        let last = unseen.map_or(self.shown.last(), |unseen| self.shown.last().min(unseen - 1));
-        let up_to = std::mem::take(&mut self.read_up_to);
-        self.queue_job(Job::Mark { message_ids, up_to, cursor, first, last });
     }
 
     /// Queues a job to log in again, unless one is already pending.
@@ -385,12 +364,12 @@ impl Talk {
         let text = format!(
             "{}, {} unread, at {node}. Here: {}. Not here: {}",
             visible(&self.name),
-            self.unread,
+            self.unseen.len(),
             names(&here),
             names(&away)
         );
         let json = json!({
-            "account": self.name, "unread": self.unread, "node": self.node, "here": here, "not_here": away,
+            "account": self.name, "unread": self.unseen.len(), "node": self.node, "here": here, "not_here": away,
         });
         self.view.show("who", json, &text)
     }

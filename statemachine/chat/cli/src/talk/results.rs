@@ -4,29 +4,36 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use replicator_client::Executed;
-use replicator_proto::chat::v1::{self as chat, chat_query::Action as Query, chat_request::Action};
-use serde_json::{Value, json};
+use replicator_proto::chat::v1::{self as chat, chat_push::Event, chat_query::Action as Query, chat_request::Action};
+use serde_json::json;
 
 use super::{
     Talk,
-    conversations::Conversation,
     worker::{Job, JobResult, Outgoing},
 };
 use crate::{
     account::{Reply, unexpected},
+    conversation::Conversation,
     failure::{Refused, needs_login},
-    output::{self, message_json, visible},
+    feed::Request,
+    output::{self, visible},
 };
 
 impl Talk {
     pub(super) fn handle_result(&mut self, done: JobResult) -> Result<()> {
         if let Some(executed) = &done.executed {
             self.note_node(&executed.node_id)?;
+            self.live.feed.request(Request::Changes(own_event(&done.job).filter(|_| done.result.is_ok())));
         }
         match done.job {
-            Job::Mark { .. } => self.marked(done),
-            Job::CatchUp(_) => self.handle_catch_up(done),
-            Job::History(..) => self.handle_history(done),
+            Job::Mark(..) => {
+                self.marking = false;
+                match done.result {
+                    Err(error) if needs_login(&error) => self.handle_lost_login(error),
+                    Err(error) => self.view.failed("messages shown are not marked read", &error),
+                    Ok(_) => Ok(()),
+                }
+            }
             Job::Renew { .. } => self.renewed(done),
             Job::Forget => {
                 self.end = Some(done.result.map(|_| ()));
@@ -50,7 +57,9 @@ impl Talk {
             }
             Err(error) => {
                 self.failed += 1;
-                self.opening = false;
+                if std::mem::take(&mut self.opening) {
+                    self.open(None)?; // Lines that were typed ahead must not go to the previous conversation.
+                }
                 let what = done.job.failure_text();
                 if needs_login(&error) {
                     let error = error.context("the login ended meanwhile, so this may or may not have been done");
@@ -65,10 +74,10 @@ impl Talk {
     fn reply(&mut self, job: Job, reply: Reply, executed: Option<Executed>) -> Result<()> {
         match (job, reply) {
             (Job::Send(outgoing), Reply::Sent(sent)) => self.sent(outgoing, &sent, executed),
-            (Job::Find(name), Reply::Accounts(found)) => {
+            (Job::Find(name, found), _) => {
                 self.opening = false;
-                match found.accounts.into_iter().next() {
-                    Some(account) => self.open(Some(Conversation::with(&account))),
+                match found {
+                    Some(found) => self.open(Some(found)),
                     None => {
                         // Leave the previous conversation, so that lines typed ahead aren't sent to it.
                         self.open(None)?;
@@ -81,27 +90,14 @@ impl Talk {
             (Job::Save { message_id, path: Some(path) }, Reply::Done(_)) => {
                 self.view.show("saved", output::saved_json(message_id, &path), &output::saved(message_id, &path))
             }
-            (Job::Read(_), Reply::Messages(read)) => {
-                for message in &read.messages {
-                    self.shown.asked_for(message.id);
-                    let place = self.place(message);
-                    self.remember(message.id, &place);
-                    let seen = self.conversations.see(&place, message.id, true);
-                    self.seen(seen);
-                    if message.conversation != 0 {
-                        // These are the oldest unread messages, so all earlier ones were read.
-                        self.read_up_to.insert(message.conversation, message.id);
-                    }
-                }
-                self.unread = read.unread;
-                self.listed(&read, self.unread)
-            }
             (Job::Query(_), Reply::Messages(listed)) => {
                 for message in &listed.messages {
-                    let place = self.place(message);
-                    self.remember(message.id, &place);
+                    let known = self.conversations.get(&message.conversation).map(Conversation::from);
+                    self.remember(message, &known.unwrap_or_else(|| Conversation::with(&message.from)));
                 }
-                self.listed(&listed, 0)
+                let (mut json, text) = output::listing(&listed.messages, &[], 0);
+                json["unread"] = self.unseen.len().into();
+                self.view.show("messages", json, &text)
             }
             (Job::Query(Query::ListMembers(_)), Reply::Accounts(members)) => {
                 let json = json!({ "accounts": members.accounts, "admins": members.admins });
@@ -117,7 +113,7 @@ impl Talk {
                 self.view.show("conversations", json!({ "conversations": json }), &text)
             }
             (Job::Edit { to, message_id, text, .. }, Reply::Edited(done)) => {
-                if self.view.terminal().is_some_and(|terminal| terminal.rooms.edit(message_id, &text)) {
+                if self.view.rooms().is_some_and(|rooms| rooms.has(message_id)) {
                     return Ok(());
                 }
                 let shown = format!("edited #{message_id} to {}: {}", visible(&to.name), output::lines_of(&text));
@@ -138,8 +134,7 @@ impl Talk {
                 self.view.show("deleted", json!({ "deleted": deleted.count }), &text)
             }
             (Action::React(chat::React { message_id, reaction }), Reply::Reacted(done)) => {
-                let notice = chat::ReactionNotice { message_id, from: self.name.clone(), reaction: reaction.clone() };
-                if self.view.terminal().is_some_and(|terminal| terminal.rooms.react(&notice)) {
+                if self.view.rooms().is_some_and(|rooms| rooms.has(message_id)) {
                     return Ok(());
                 }
                 let json = json!({
@@ -147,30 +142,19 @@ impl Talk {
                 });
                 self.view.show("reacted", json, &output::reacted(message_id, &reaction))
             }
-            (Action::Unsend(unsent), Reply::Done(_)) => {
-                let id = unsent.message_id;
-                if let Some(terminal) = self.view.terminal() {
-                    terminal.rooms.remove(id);
-                    return Ok(());
-                }
+            (Action::Unsend(_), Reply::Done(_)) if self.view.is_terminal() => Ok(()),
+            (Action::Unsend(chat::Unsend { message_id: id }), Reply::Done(_)) => {
                 self.view.show("unsent", json!({ "message_id": id }), &format!("deleted #{id} for everybody"))
             }
             (Action::LeaveGroup(left), Reply::Done(_)) => {
-                if let Some(terminal) = self.view.terminal() {
-                    terminal.rooms.close(left.conversation);
-                }
-                self.catch_up();
                 self.open(None)?;
                 self.view.show("left", json!({ "conversation": left.conversation }), "you have left the group")
             }
             (Action::Mute(_), Reply::Conversation(now)) => {
-                self.catch_up();
                 self.view.show("conversation", output::conversation_json(&now), &output::muted(&now))
             }
             (action, Reply::Conversation(now)) => {
-                let is_new = matches!(action, Action::CreateGroup(_));
-                self.catch_up();
-                if is_new {
+                if matches!(action, Action::CreateGroup(_)) {
                     self.open(Some(Conversation::from(&now)))?;
                 }
                 let text = format!("{}: {}", visible(&now.name), output::count(now.members as usize, "member"));
@@ -182,7 +166,7 @@ impl Talk {
 
     /// Shows a message that the user has sent, after the servers have accepted it.
     fn sent(&mut self, outgoing: Outgoing, sent: &chat::Sent, executed: Option<Executed>) -> Result<()> {
-        let Outgoing { mut to, text, reply_to, file, .. } = outgoing;
+        let Outgoing { mut to, text, file, .. } = outgoing;
         let file = file.map(|file| file.description);
         let mut json = json!({
             "message_id": sent.message_id, "to": to.name, "text": text, "pushed_to": sent.pushed_to,
@@ -192,14 +176,7 @@ impl Talk {
             json["log_index"] = executed.log_index.0.into();
             json["node"] = executed.node_id.into();
         }
-        if to.id == 0 && sent.conversation != 0 {
-            to.id = sent.conversation;
-            // This first message has created the conversation, so its id is known now.
-            if self.partner.as_ref().is_some_and(|partner| partner.is(&to)) {
-                self.partner = Some(to.clone());
-            }
-        }
-        self.remember(sent.message_id, &to);
+        to.id = sent.conversation; // A first message creates the conversation.
         let now_us = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_micros() as i64);
         let message = chat::Message {
             id: sent.message_id,
@@ -208,29 +185,23 @@ impl Talk {
             // Module versions before 3 don't return the message's timestamp.
             time_us: if sent.time_us == 0 { now_us() } else { sent.time_us },
             conversation: to.id,
-            reply_to: self.view.terminal().and_then(|terminal| terminal.rooms.quote(reply_to)),
             file,
             ..chat::Message::default()
         };
+        self.remember(&message, &to);
         self.view.sent(&message, &to, json)
     }
+}
 
-    fn listed(&mut self, listed: &chat::Messages, left: u64) -> Result<()> {
-        let messages: Vec<Value> = listed.messages.iter().map(message_json).collect();
-        let text = output::messages(&listed.messages, left);
-        self.view.show("messages", json!({ "messages": messages, "unread": self.unread }), &text)
-    }
-
-    fn marked(&mut self, done: JobResult) -> Result<()> {
-        self.marking = false;
-        match (done.result, done.job) {
-            (Ok(_), _) => Ok(()),
-            (Err(error), Job::Mark { message_ids, up_to, .. }) if needs_login(&error) => {
-                self.unmarked.extend(message_ids);
-                self.read_up_to.extend(up_to);
-                self.handle_lost_login(error)
-            }
-            (Err(error), _) => self.view.failed("messages shown are not marked read", &error),
+/// Returns an event that names what a job has changed, for modules without a feed.
+fn own_event(job: &Job) -> Option<Event> {
+    match *job {
+        Job::Edit { message_id, .. } | Job::Execute(Action::React(chat::React { message_id, .. })) => {
+            Some(Event::Reaction(chat::ReactionNotice { message_id, ..Default::default() }))
         }
+        Job::Execute(Action::Unsend(chat::Unsend { message_id })) => {
+            Some(Event::Unsent(chat::Unsent { conversation: 0, message_id }))
+        }
+        _ => None,
     }
 }

@@ -1,9 +1,10 @@
 //! The terminal's views: one *room* for each conversation, and the *lobby*, which shows the messages of all
 //! conversations.
 
-use replicator_proto::chat::v1::{Message, Quote, ReactionNotice};
+use replicator_proto::chat::v1::{Change, ChangeKind, Message, Messages};
 
-use super::{conversations::Conversation, editor::Draft};
+use super::editor::Draft;
+use crate::conversation::Conversation;
 
 /// Maximum number of lines per room. Above it, the older half is dropped, and fetched again on demand.
 const LINES_MAX: usize = 5_000;
@@ -60,26 +61,22 @@ impl Room {
         let is_newest = !self.lines[at..].iter().any(|line| matches!(line, Line::Message(..)));
         let at = if is_newest { self.lines.len() } else { at };
         self.lines.insert(at, Line::Message(Box::new(message), place.to_owned()));
-        self.trim();
         true
     }
 
     pub(super) fn note(&mut self, text: String) {
         self.lines.push(Line::Note(text));
-        self.trim();
     }
 
-    fn trim(&mut self) {
+    /// Drops the older half of the lines if there are too many, but keeps the messages from `first_kept` on.
+    fn trim(&mut self, first_kept: u64) {
         if self.lines.len() > LINES_MAX {
-            self.lines.drain(..LINES_MAX / 2);
+            let is_old = |line: &&Line| !matches!(line, Line::Message(message, _) if message.id >= first_kept);
+            let count = self.lines.iter().take(self.lines.len() - LINES_MAX / 2).take_while(is_old).count();
+            self.lines.drain(..count);
             let first = self.messages().next().map(|message| message.id);
             self.history = self.history.map(|_| first);
         }
-    }
-
-    /// The id of the newest message, or 0.
-    pub(super) fn newest(&self) -> u64 {
-        self.messages().next_back().map_or(0, |message| message.id)
     }
 
     fn messages(&self) -> impl DoubleEndedIterator<Item = &Message> {
@@ -89,28 +86,24 @@ impl Room {
         })
     }
 
-    /// Adds a page of the history. `older` is the id before which older messages can be fetched, if there are any.
-    pub(super) fn put_history(&mut self, messages: Vec<Message>, place: &str, older: Option<u64>) {
-        let first = messages.first().map_or(0, |message| message.id);
-        if self.history.is_none() && older.is_some() {
-            // Drop messages older than the page. They came from the mailbox, so the user's own messages are missing
-            // among them.
-            self.lines.retain(|line| !matches!(line, Line::Message(message, _) if message.id < first));
+    /// Adds the page of the history before `before_id`, or the newest page if that is 0.
+    pub(super) fn put_history(&mut self, page: Messages, before_id: u64, is_unseen: impl Fn(u64) -> bool) {
+        if before_id == 0 {
+            // The other messages may be outdated, or have gaps. The feed delivers those after the page.
+            let is_kept = |id| is_unseen(id) || page.messages.binary_search_by_key(&id, |message| message.id).is_ok();
+            self.lines.retain(|line| !matches!(line, Line::Message(message, _) if !is_kept(message.id)));
+        } else if self.history != Some(Some(before_id)) {
+            return;
         }
-        for message in messages {
-            self.put(message, place);
+        let place = self.conversation.clone().unwrap_or_default().name;
+        for message in page.messages {
+            self.put(message, &place);
         }
-        self.history = Some(older);
-    }
-
-    /// Forgets the messages, so that the history is fetched again.
-    pub(super) fn forget(&mut self) {
-        self.lines.retain(|line| matches!(line, Line::Note(_)));
-        self.history = None;
+        self.history = Some(page.more.then_some(page.next_id));
     }
 
     fn has(&self, id: u64) -> bool {
-        self.lines.iter().any(|line| matches!(line, Line::Message(message, _) if message.id == id))
+        self.messages().rev().find(|message| message.id <= id).is_some_and(|message| message.id == id)
     }
 
     fn remove(&mut self, id: u64) -> bool {
@@ -158,32 +151,41 @@ impl Rooms {
         room
     }
 
-    /// Whether the screen shows the conversation's own room, and not the lobby.
-    pub(super) fn is_open(&self, conversation: &Conversation) -> bool {
-        self.current().is(conversation)
-    }
-
-    /// Returns the first 50 characters of message `id`, as the quote for a reply.
-    pub(super) fn quote(&self, id: u64) -> Option<Quote> {
-        let message = self.rooms.iter().flat_map(Room::messages).find(|message| message.id == id && id != 0)?;
-        let text = message.text.chars().take(50).collect();
-        Some(Quote { message_id: id, from: message.from.clone(), text })
-    }
-
-    /// Adds a message to its conversation's room and to the lobby. Returns true if one of the two is on the screen.
-    pub(super) fn add(&mut self, message: &Message, place: &Conversation) -> bool {
+    /// Adds a message to its conversation's room and to the lobby.
+    pub(super) fn add(&mut self, message: &Message, place: &Conversation) {
         self.room(place).put(message.clone(), &place.name);
         self.rooms[0].put(message.clone(), &place.name);
-        self.is_shown(place)
     }
 
-    /// Replaces a message wherever it is shown.
-    pub(super) fn change(&mut self, message: &Message, place: &Conversation) {
-        for room in &mut self.rooms {
-            if room.has(message.id) {
-                room.put(message.clone(), &place.name);
+    pub(super) fn has(&self, id: u64) -> bool {
+        self.rooms.iter().any(|room| room.has(id))
+    }
+
+    /// Applies a change of a message. Returns false if no room has the message.
+    pub(super) fn apply(&mut self, change: &Change, place: &Conversation) -> bool {
+        if let (ChangeKind::New, Some(message)) = (change.kind(), &change.message) {
+            self.add(message, place);
+            return true;
+        }
+        let mut is_there = false;
+        for room in self.rooms.iter_mut().filter(|room| room.has(change.message_id)) {
+            is_there = true;
+            match &change.message {
+                Some(message) => drop(room.put(message.clone(), &place.name)),
+                None => drop(change.kind() == ChangeKind::Deleted && room.remove(change.message_id)),
             }
         }
+        is_there
+    }
+
+    /// Makes each room fetch its history again when it is opened.
+    pub(super) fn outdate(&mut self) {
+        self.rooms.iter_mut().for_each(|room| room.history = None);
+    }
+
+    /// Bounds the size of all rooms, but keeps the messages from `first_kept` on.
+    pub(super) fn trim(&mut self, first_kept: u64) {
+        self.rooms.iter_mut().for_each(|room| room.trim(first_kept));
     }
 
     /// Shows a conversation, or the lobby.
@@ -211,42 +213,6 @@ impl Rooms {
 
     pub(super) fn show(&mut self, at: usize) {
         self.current = at.min(self.rooms.len() - 1);
-    }
-
-    /// Applies a reaction to a direct message in all rooms. Returns false if no room has the message.
-    pub(super) fn react(&mut self, notice: &ReactionNotice) -> bool {
-        self.change_copies(notice.message_id, |message| {
-            notice.reaction.clone_into(&mut message.reaction);
-            message.reactions.clear();
-        })
-    }
-
-    /// Applies the user's edit of message `id` in all rooms. Returns false if no room has the message.
-    pub(super) fn edit(&mut self, id: u64, text: &str) -> bool {
-        self.change_copies(id, |message| (message.text, message.edited_us) = (text.to_owned(), 1))
-    }
-
-    /// Applies `change` to every room's copy of message `id`. Returns false if no room has the message.
-    fn change_copies(&mut self, id: u64, change: impl Fn(&mut Message)) -> bool {
-        let mut is_there = false;
-        for line in self.rooms.iter_mut().flat_map(|room| &mut room.lines) {
-            if let Line::Message(message, _) = line
-                && message.id == id
-            {
-                change(message);
-                is_there = true;
-            }
-        }
-        is_there
-    }
-
-    /// Removes a message that was deleted for everybody.
-    pub(super) fn remove(&mut self, id: u64) -> bool {
-        let mut is_there = false;
-        for room in &mut self.rooms {
-            is_there |= room.remove(id);
-        }
-        is_there
     }
 }
 

@@ -152,7 +152,8 @@ fn message_text(message: &Message, time: &str, place: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::conversations::Conversation, *};
+    use super::*;
+    use crate::conversation::Conversation;
 
     fn message(id: u64, text: &str) -> Message {
         Message { id, from: "bob".into(), text: text.into(), ..Message::default() }
@@ -219,7 +220,7 @@ mod tests {
         let mut rooms = Rooms::default();
         for (id, name) in [(1, "bob"), (2, "team")] {
             let place = Conversation { id, name: name.into(), is_group: name == "team" };
-            assert!(rooms.add(&message(id, "hi"), &place));
+            rooms.add(&message(id, "hi"), &place);
         }
         let frame = composed(&mut rooms, &Draft::default(), (5, 60));
         assert!(frame.rows[1].ends_with("#1 bob: hi") && frame.rows[2].ends_with("#2 bob to team: hi"), "{frame:?}");

@@ -6,14 +6,15 @@ use replicator_terminal::Format;
 use serde_json::{Value, json};
 
 use super::{
-    conversations::Conversation,
+    rooms::Rooms,
     terminal::{self, Terminal},
 };
 use crate::{
     args::Global,
+    conversation::Conversation,
     failure::{error_json, message},
     lines::{self, Lines},
-    output::{BOLD, DIM, edited, line, lines_of, message_content, message_json, tell, visible, write},
+    output::{BOLD, DIM, lines_of, message_content, tell, visible, write},
 };
 
 pub(super) enum Input {
@@ -59,6 +60,10 @@ impl View {
             Self::Terminal(terminal) => Some(terminal),
             _ => None,
         }
+    }
+
+    pub(super) fn rooms(&mut self) -> Option<&mut Rooms> {
+        self.terminal().map(|terminal| &mut terminal.rooms)
     }
 
     pub(super) fn is_terminal(&self) -> bool {
@@ -122,35 +127,13 @@ impl View {
         Ok(())
     }
 
-    /// Displays a message. `history` is true if it predates the start of the interactive mode. Returns false if the
-    /// message went to a room that isn't on the screen.
-    pub(super) fn message(&mut self, message: &Message, place: &Conversation, history: bool) -> Result<bool> {
-        if let Self::Terminal(terminal) = self {
-            return Ok(terminal.rooms.add(message, place));
-        }
-        let mut json = with_place(message_json(message), place);
-        json["history"] = history.into();
-        let new = if history && message.unread { " *" } else { "" };
-        let group = if place.is_group { format!("[{}] ", visible(&place.name)) } else { String::new() };
-        self.show("message", json, &format!("{group}{}{new}", line(message)))?;
-        Ok(true)
-    }
-
-    /// Shows that a message has changed.
-    pub(super) fn changed(&mut self, message: &Message, place: &Conversation) -> Result<()> {
-        match self {
-            Self::Terminal(terminal) => {
-                terminal.rooms.change(message, place);
-                Ok(())
-            }
-            _ => self.show("edited", with_place(message_json(message), place), &edited(message)),
-        }
-    }
-
     /// Shows that a message was delivered. `message` is what its recipients see.
     pub(super) fn sent(&mut self, message: &Message, to: &Conversation, json: Value) -> Result<()> {
-        if let Self::Terminal(terminal) = self {
-            terminal.rooms.add(message, to);
+        if let Some(rooms) = self.rooms() {
+            // The feed has the exact version, which may have come already.
+            if !rooms.has(message.id) {
+                rooms.add(message, to);
+            }
             return Ok(());
         }
         let (to, text) = (visible(&to.name), message_content(message));
@@ -165,12 +148,4 @@ impl View {
             _ => Ok(()),
         }
     }
-}
-
-/// Adds the group to the JSON of a message, if the message belongs to one.
-fn with_place(mut json: Value, place: &Conversation) -> Value {
-    if place.is_group {
-        json["group"] = json!({ "id": place.id, "name": place.name });
-    }
-    json
 }

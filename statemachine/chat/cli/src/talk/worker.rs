@@ -5,20 +5,19 @@
 //! The login is locked only during a job, so that other commands for the account can run meanwhile.
 
 use std::{
-    collections::BTreeMap,
     path::PathBuf,
     time::{Duration, SystemTime},
 };
 
 use anyhow::Result;
-use replicator_client::{Cursor, Error, Executed, Session, SessionId};
+use replicator_client::{Error, Executed, Lineage, SessionId};
 use replicator_proto::chat::v1::{self as chat, chat_query::Action as Query, chat_request::Action};
 use tokio::sync::mpsc;
 
-use super::conversations::Conversation;
 use crate::{
     account::{self, Account, Reply, unexpected},
     args::Global,
+    conversation::Conversation,
     device::Device,
     failure::{explain, needs_login, not_logged_in},
     files::Attachment,
@@ -36,6 +35,8 @@ const IDLE: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(super) struct Outgoing {
     pub(super) to: Conversation,
+    /// Whether `to` has only a typed name, which must be resolved.
+    pub(super) is_typed: bool,
     pub(super) text: String,
     /// Id of the message being replied to, or 0.
     pub(super) reply_to: u64,
@@ -54,20 +55,13 @@ pub(super) enum Job {
     Execute(Action),
     /// Executes a query of a typed line.
     Query(Query),
-    /// Finds an account by its name, to open the conversation with it.
-    Find(String),
+    /// Resolves a typed name, to open its conversation. In the [`JobResult`], the second field has what was found.
+    Find(String, Option<Conversation>),
     /// Saves a message's attachment. `path` is the file or directory that the user gave. In the [`JobResult`], it is
     /// the path of the saved file.
     Save { message_id: u64, path: Option<PathBuf> },
-    /// Gets the oldest unread messages.
-    Read(u32),
-    /// Fetches messages of a conversation that was opened.
-    History(Conversation, chat::ListHistory),
-    /// Marks messages as read, and saves the displayed range `first..=last` and the subscription cursor (see
-    /// `Login::shown`).
-    Mark { message_ids: Vec<u64>, up_to: BTreeMap<u64, u64>, cursor: Option<Cursor>, first: u64, last: u64 },
-    /// Lists the conversations, and runs this query to fetch the messages from before the subscription started.
-    CatchUp(Query),
+    /// Marks messages as read, see [`Account::mark`].
+    Mark(Vec<(u64, u64)>),
     /// Replaces the ended session `gone`: with a login that another command has saved meanwhile, or by logging in
     /// again.
     Renew { gone: SessionId, keys: Option<Keys> },
@@ -84,7 +78,7 @@ impl Job {
                 format!("not sent to {} ({}\"{}\")", visible(&to.name), file.unwrap_or_default(), visible(text))
             }
             Self::Save { message_id, .. } => format!("file of #{message_id} not saved"),
-            Self::Find(name) => format!("{} not opened", visible(name)),
+            Self::Find(name, _) => format!("{} not opened", visible(name)),
             Self::Edit { message_id, text, .. } => {
                 format!("#{message_id} not edited (\"{}\")", visible(text))
             }
@@ -99,15 +93,15 @@ pub(super) struct JobResult {
     pub(super) executed: Option<Executed>,
     /// Whether the request may have reached a server, even if the result is an error.
     pub(super) maybe_sent: bool,
-    /// The new session, if the job has replaced the old one.
-    pub(super) renewed: Option<Session>,
-    /// The conversations, if the job has listed them.
-    pub(super) conversations: Option<Vec<chat::Conversation>>,
+    /// A [reader](Account::reader) of the new session, if the job has replaced the old one.
+    pub(super) renewed: Option<Account>,
 }
 
 pub(super) struct Worker {
     account: Account,
     global: Global,
+    /// The lineage to which the ids in jobs belong.
+    lineage: Lineage,
     /// When the session was last known to exist. Wall-clock time, because the monotonic clock may stop while a computer
     /// sleeps.
     alive: SystemTime,
@@ -120,7 +114,8 @@ impl Worker {
         account.unlock();
         let (jobs, mut waiting) = mpsc::channel(super::JOBS_MAX);
         let (sender, done) = mpsc::channel(super::JOBS_MAX);
-        let mut worker = Self { account, global: global.clone(), alive: SystemTime::UNIX_EPOCH };
+        let mut worker =
+            Self { lineage: account.session.lineage(), account, global: global.clone(), alive: SystemTime::UNIX_EPOCH };
         tokio::spawn(async move {
             while let Some(job) = waiting.recv().await {
                 if sender.send(worker.run_job(job).await).await.is_err() {
@@ -132,28 +127,36 @@ impl Worker {
     }
 
     async fn run_job(&mut self, job: Job) -> JobResult {
-        let mut done = JobResult {
-            job: job.clone(),
-            result: Err(unexpected()),
-            executed: None,
-            maybe_sent: false,
-            renewed: None,
-            conversations: None,
-        };
+        let mut done =
+            JobResult { job: job.clone(), result: Err(unexpected()), executed: None, maybe_sent: false, renewed: None };
+        let is_about_login = matches!(job, Job::Renew { .. } | Job::Forget);
         done.result = match self.account.lock().await {
-            Err(error) if !(needs_login(&error) && matches!(job, Job::Renew { .. } | Job::Forget)) => Err(error),
+            Err(error) if !(needs_login(&error) && is_about_login) => Err(error),
+            // Another command has logged in after a restore.
+            _ if self.account.session.lineage() != self.lineage && !is_about_login => {
+                Err(not_logged_in("the chat was restored"))
+            }
             // If another command has logged out or deleted the account, `lock` returns an error, but holds the lock.
             _ => self.execute_job(job, &mut done).await,
         };
+        if let (Ok(_), Some(renewed)) = (&done.result, &done.renewed) {
+            self.lineage = renewed.session.lineage();
+        }
         self.account.unlock();
         done
     }
 
     async fn execute_job(&mut self, job: Job, done: &mut JobResult) -> Result<Reply> {
         match job {
-            Job::Send(Outgoing { to, text, reply_to, is_post, file }) => {
-                let name = if to.id == 0 { self.account.recipient(&to.name).await? } else { String::new() };
-                if !is_post {
+            Job::Send(mut outgoing) => {
+                if outgoing.is_typed {
+                    let found = Conversation::resolve(&self.account, &outgoing.to.name, false).await?;
+                    (outgoing.to, outgoing.is_typed) = (found.unwrap_or(outgoing.to), false);
+                    done.job = Job::Send(outgoing.clone());
+                }
+                let Outgoing { to, text, reply_to, is_post, file, .. } = outgoing;
+                let name = if to.id == 0 || !is_post { to.name } else { String::new() };
+                if !is_post && !to.is_group {
                     return self.execute_line(Action::Send(chat::Send { to: name, text }), done).await;
                 }
                 let description = file.as_ref().map(|file| file.description.clone());
@@ -165,22 +168,20 @@ impl Worker {
                 self.execute_line(Action::Post(post), done).await
             }
             Job::Edit { to, message_id, text, is_by_id } => {
-                let to = if is_by_id { String::new() } else { self.account.recipient(&to.name).await? };
+                let to = if is_by_id { String::new() } else { to.name };
                 self.execute_line(Action::Edit(chat::Edit { to, message_id, text }), done).await
             }
             Job::Execute(action) => self.execute_line(action, done).await,
-            Job::Find(name) => {
-                let found = account::find(&self.global, self.account.session.client(), &name).await?;
-                let accounts = found.into_iter().collect();
-                Ok(Reply::Accounts(chat::Accounts { accounts, ..chat::Accounts::default() }))
+            Job::Find(name, _) => {
+                let found = Conversation::resolve(&self.account, &name, false).await?;
+                done.job = Job::Find(name, found);
+                Ok(Reply::Done(chat::Done {}))
             }
             Job::Save { message_id, path } => {
                 let path = Some(self.account.save_file(message_id, path.as_deref(), false).await?);
                 done.job = Job::Save { message_id, path };
                 Ok(Reply::Done(chat::Done {}))
             }
-            Job::Read(limit) => self.read_next(limit, done).await,
-            Job::History(_, query) => self.account.query(Query::ListHistory(query)).await,
             Job::Query(Query::ListAccounts(chat::ListAccounts { pattern, .. })) => {
                 let Account { session, name, .. } = &self.account;
                 let accounts = account::list(&self.global, session.client(), Some(session), &pattern, name).await?;
@@ -188,22 +189,7 @@ impl Worker {
             }
             Job::Query(Query::ListHistory(query)) => inbox::history(&self.account, query).await.map(Reply::Messages),
             Job::Query(query) => self.account.query(query).await,
-            Job::CatchUp(query) => {
-                done.conversations = inbox::conversations(&self.account).await?;
-                self.account.query(query).await
-            }
-            Job::Mark { message_ids, up_to, cursor, first, last } => {
-                self.account.login.shown(first, last, cursor);
-                self.account.unmarked_up_to.extend(up_to);
-                while let Some(marking) = self.account.marking_conversation() {
-                    self.execute(marking, done).await?;
-                }
-                if let Some(marking) = self.account.marking(message_ids)? {
-                    return self.execute(marking, done).await;
-                }
-                self.account.save(false)?;
-                Ok(Reply::Marked(chat::Marked { count: 0 }))
-            }
+            Job::Mark(shown) => self.account.mark(self.lineage, shown, None).await.map(|()| Reply::Done(chat::Done {})),
             Job::Renew { gone, keys } => self.renew(gone, keys, done).await,
             Job::Forget => {
                 self.account.store.forget(&self.account.name)?;
@@ -212,27 +198,8 @@ impl Worker {
         }
     }
 
-    /// Reads the oldest unread messages.
-    async fn read_next(&mut self, limit: u32, done: &mut JobResult) -> Result<Reply> {
-        match inbox::conversations(&self.account).await? {
-            Some(listed) => inbox::unread(&self.account, &listed, limit).await.map(Reply::Messages),
-            None => self.execute_line(Action::ReadNext(chat::ReadNext { limit }), done).await,
-        }
-    }
-
     /// Executes the request of a typed line.
     async fn execute_line(&mut self, action: Action, done: &mut JobResult) -> Result<Reply> {
-        let reply = self.execute(action, done).await?;
-        // Send the mark-as-read requests that were deferred while an earlier request's outcome was unknown. If they
-        // fail, `chat read` shows the messages again.
-        while let Some(marking) = self.account.marking_conversation() {
-            let _ = self.account.execute(marking).await;
-        }
-        let _ = self.account.mark(Vec::new()).await;
-        Ok(reply)
-    }
-
-    async fn execute(&mut self, action: Action, done: &mut JobResult) -> Result<Reply> {
         done.maybe_sent = self.alive.elapsed().is_ok_and(|idle| idle < IDLE);
         while !done.maybe_sent {
             match self.account.session.keep_alive().await {
@@ -244,22 +211,24 @@ impl Worker {
         let (reply, executed) = self.account.execute(action).await?;
         self.alive = SystemTime::now();
         done.executed = Some(executed);
-        if let Reply::Messages(chat::Messages { messages, .. }) = &reply
-            && let Some(last) = messages.last()
-        {
-            self.account.login.shown(0, last.id, None); // `read` returns the oldest unread messages.
-            self.account.save(false)?;
-        }
+        self.send_deferred_marks().await;
         Ok(reply)
+    }
+
+    /// Sends the marks that are saved with the login. If that fails, they stay there.
+    async fn send_deferred_marks(&mut self) {
+        if !self.account.login.unmarked.is_empty() {
+            let _ = self.account.mark(self.lineage, Vec::new(), None).await;
+        }
     }
 
     async fn renew(&mut self, gone: SessionId, keys: Option<Keys>, done: &mut JobResult) -> Result<Reply> {
         // The lock is held, so this is the latest saved login, possibly from another process.
         if self.account.session.id() != gone {
-            let me = self.account.who_am_i().await;
-            if !me.as_ref().is_err_and(needs_login) {
-                done.renewed = Some(self.account.session.clone());
-                return me.map(Reply::LoggedIn);
+            let unread = self.account.unread().await;
+            if !unread.as_ref().is_err_and(needs_login) {
+                done.renewed = Some(self.account.reader());
+                return unread.map(|_| Reply::Done(chat::Done {}));
             }
         }
         let name = self.account.name.clone();
@@ -270,11 +239,11 @@ impl Worker {
         let ttl = self.account.session.ttl();
         let (client, store) = (self.account.session.client().clone(), self.account.store.clone());
         let Some(lock) = self.account.lock.take() else { return Err(unexpected()) };
-        let (mut account, unread) = log_in(&self.global, &client, &store, lock, &name, keys, ttl).await?;
-        account.global.deadline = Duration::MAX;
-        done.renewed = Some(account.session.clone());
-        self.account = account;
+        self.account = log_in(&self.global, &client, &store, lock, &name, keys, ttl).await?;
+        self.account.global.deadline = Duration::MAX;
         self.alive = SystemTime::now();
-        Ok(Reply::LoggedIn(chat::LoggedIn { account: name, unread }))
+        done.renewed = Some(self.account.reader());
+        self.send_deferred_marks().await;
+        Ok(Reply::Done(chat::Done {}))
     }
 }

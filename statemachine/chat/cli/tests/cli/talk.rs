@@ -118,12 +118,13 @@ fn couple(server: &Server) -> (User, User) {
 }
 
 #[test]
-fn script_shows_the_latest_messages_and_sends_its_lines_in_order() {
+fn script_shows_all_unread_messages_and_sends_its_lines_in_order() {
     let server = Server::start(2);
     let (alice, bob) = couple(&server);
     User::new(&server, "eve").enter();
+    let sender = |n| if n < 3 { "eve" } else { "bob" };
     for n in 1..=12 {
-        server.deliver(if n < 3 { "eve" } else { "bob" }, "alice", &format!("earlier {n}"));
+        server.deliver(sender(n), "alice", &format!("earlier {n}"));
     }
     let mut talk = Talk::start(alice.command(&[]));
     talk.say("/to bob\none\n@alice note to self\n/say /two\n");
@@ -140,18 +141,18 @@ fn script_shows_the_latest_messages_and_sends_its_lines_in_order() {
         .map(|line| line.split_once(" #").map_or(line, |(_, line)| line))
         .collect();
     assert_eq!(said[0], "You are alice; 12 unread");
-    let shown: Vec<String> = (3..=12).map(|n| format!("{n} bob: earlier {n} *")).collect();
-    assert_eq!(said[1..11], shown);
+    let shown: Vec<String> = (1..=12).map(|n| format!("{n} {}: earlier {n} *", sender(n))).collect();
+    assert_eq!(said[1..13], shown);
     assert!(said.contains(&"13 to bob: one") && said.contains(&"15 to bob: /two"), "{said:?}");
     assert_eq!(
         said.iter().filter(|line| line.ends_with("alice: note to self")).count(),
         2,
         "sent and pushed: {said:?}"
     );
-    assert!(said.iter().any(|line| line.ends_with("eve   earlier 1")), "the oldest unread one: {said:?}");
+    assert!(said.contains(&"no messages"), "/read has nothing left to show: {said:?}");
     assert!(said.ends_with(&["deleted 2 of 2", "alice", "bob", "eve"]), "{said:?}");
     assert_eq!(server.texts("bob"), ["one", "/two"]);
-    assert_eq!(server.unread("alice"), 1, "what was shown is read");
+    assert_eq!(server.unread("alice"), 0, "what was shown is read");
     bob.run(0, &["read"]);
 }
 
@@ -245,23 +246,6 @@ fn messages_shown_in_a_conversation_are_not_shown_again() {
         .map(|event| event["unread"] == true)
         .collect();
     assert_eq!(new, [false, true]);
-}
-
-#[test]
-fn messages_omitted_by_a_conversation_are_shown_by_listen() {
-    let server = Server::start(1);
-    let (alice, _) = couple(&server);
-    for n in 1..=12 {
-        server.deliver("bob", "alice", &format!("earlier {n}"));
-    }
-    let mut talk = Talk::json(&alice);
-    server.deliver("bob", "alice", "now");
-    while talk.event("message")["text"] != "now" {}
-    wait_until("they are marked", || server.unread("alice") == 2);
-    assert_eq!(talk.end(), 0);
-    let (heard, _) = alice.run(0, &["listen", "--count", "2", "--timeout", "30"]);
-    let texts: Vec<_> = heard.lines().filter_map(|line| line.split("bob: ").nth(1)).collect();
-    assert_eq!(texts, ["earlier 1", "earlier 2"]);
 }
 
 #[test]

@@ -1,0 +1,102 @@
+//! Identifies conversations, and resolves the names that users type for them.
+
+use anyhow::Result;
+use replicator_proto::chat::v1 as chat;
+
+use crate::{
+    account::{self, Account},
+    failure::usage,
+    forms, inbox,
+    output::visible,
+};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Conversation {
+    /// The conversation's id. 0 if it has no messages yet, or if the chat module doesn't know conversations.
+    pub(crate) id: u64,
+    /// The other account's name, or the group's.
+    pub(crate) name: String,
+    pub(crate) is_group: bool,
+}
+
+impl Conversation {
+    /// Returns the conversation with the account of this name, without the conversation's id.
+    pub(crate) fn with(name: &str) -> Self {
+        Self { name: name.to_owned(), ..Self::default() }
+    }
+
+    /// Returns the conversation `id` from `listed`. If it isn't there, the module knows no conversations, or the
+    /// conversation with `account` has no messages any more.
+    pub(crate) fn among(listed: &[chat::Conversation], id: u64, account: &str) -> Self {
+        listed.iter().find(|one| one.id == id).map_or_else(|| Self { id, ..Self::with(account) }, Self::from)
+    }
+
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        match self.id == 0 || other.id == 0 {
+            // Without ids, only accounts are compared by name. Groups always have ids, and their names aren't unique.
+            true => !self.is_group && !other.is_group && self.name == other.name,
+            false => self.id == other.id,
+        }
+    }
+
+    /// Finds the group or account that `typed` names, ignoring case. All commands use this function.
+    ///
+    /// `account:NAME`, `group:NAME` and `id:NUMBER` narrow the choice. Neither a group nor an account takes precedence,
+    /// as anybody could then divert messages by creating one.
+    ///
+    /// # Errors
+    /// If the name is ambiguous.
+    pub(crate) async fn resolve(account: &Account, typed: &str, only_groups: bool) -> Result<Option<Self>> {
+        let (kind, name) = match typed.split_once(':') {
+            Some((kind @ ("account" | "group" | "id"), name)) => (kind, name),
+            _ => (if only_groups { "group" } else { "" }, typed),
+        };
+        let list = match (kind, name.parse()) {
+            ("id", Ok(conversation @ 1..)) => chat::ListConversations { conversation, ..Default::default() },
+            ("id", _) => return Ok(None),
+            _ => chat::ListConversations { name: name.to_owned(), ..Default::default() },
+        };
+        let reader = account.reader();
+        let find_account = async {
+            let is_wanted = matches!(kind, "" | "account");
+            let Account { global, session, .. } = &reader;
+            if is_wanted { account::find(global, session.client(), Some(session), name).await } else { Ok(None) }
+        };
+        let (listed, peer) = tokio::try_join!(inbox::conversations(&reader, list, 0), find_account)?;
+        let mut listed = listed.unwrap_or_default();
+        listed.retain(|one| match kind {
+            "id" => true,
+            "" => forms::is_same_name(&one.name, name),
+            _ => forms::is_same_name(&one.name, name) && one.is_group == (kind == "group"),
+        });
+        let mut found: Vec<Self> = listed.iter().filter(|one| one.is_group).map(Self::from).collect();
+        found.extend(peer.map(|peer| {
+            let open = listed.iter().find(|one| !one.is_group && !one.is_deleted && one.name == peer);
+            open.map_or_else(|| Self::with(&peer), Self::from)
+        }));
+        if found.is_empty() {
+            found = listed.iter().map(Self::from).collect(); // Chosen by id, or with a deleted account.
+        }
+        if found.len() > 1 {
+            let choices: Vec<String> = found.iter().map(|one| one.choice(&listed)).collect();
+            return Err(usage(format!("{} has several meanings; write {}", visible(typed), choices.join(", or "))));
+        }
+        Ok(found.pop())
+    }
+
+    /// Says how to choose this conversation, and describes it.
+    fn choice(&self, listed: &[chat::Conversation]) -> String {
+        let name = visible(&self.name);
+        match listed.iter().find(|one| one.id == self.id) {
+            Some(one) if one.is_group => format!("id:{} for the group {name} of {}", one.id, one.members),
+            Some(one) if one.is_deleted => format!("id:{} for the deleted account {name}", one.id),
+            _ => format!("account:{name} for the account"),
+        }
+    }
+}
+
+impl From<&chat::Conversation> for Conversation {
+    fn from(listed: &chat::Conversation) -> Self {
+        Self { id: listed.id, name: listed.name.clone(), is_group: listed.is_group }
+    }
+}
