@@ -12,7 +12,8 @@ import { type Input, Kind, Module, type Push } from "./module";
 export function simulate(seed: number) {
   const timers = new Map<number, { due: number; run: () => void; everyMs?: number }>();
   let [now, lastId, state] = [1_800_000_000_000, 0, Math.imul(seed, 0x9e3779b9) | 1];
-  const start = (run: () => void, ms: number, everyMs?: number) => (timers.set(++lastId, { due: now + Math.max(0, ms), run, everyMs }), lastId);
+  // Browsers convert a delay to 32 bits, so a very negative delay can become a long one.
+  const start = (run: () => void, ms: number, everyMs?: number) => (timers.set(++lastId, { due: now + Math.max(0, ms | 0), run, everyMs }), lastId);
   const clear = (id: number) => timers.delete(id);
   Object.assign(globalThis, {
     setTimeout: (run: () => void, ms: number) => start(run, ms),

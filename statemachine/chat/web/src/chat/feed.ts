@@ -40,8 +40,8 @@ export class Feed {
 
   /** Applies all changes up to the session's last event or response. Concurrent calls share a query. Never rejects. */
   sync(): Promise<void> {
-    // The clock may have been set back, so limit the delay.
-    this.#scheduled ??= pause(Math.min(INTERVAL_MIN_MS, this.#queriedAt + INTERVAL_MIN_MS - Date.now()))
+    // `abs` limits the delay if the clock was set back.
+    this.#scheduled ??= pause(Math.max(0, INTERVAL_MIN_MS - Math.abs(Date.now() - this.#queriedAt)))
       .then(() => this.queue.run(() => this.#applyPage()))
       .then((hasMore) => (hasMore ? this.sync() : undefined));
     return this.#scheduled;
