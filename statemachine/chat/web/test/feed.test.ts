@@ -5,7 +5,7 @@ import "./browser";
 
 import { deepEqual, equal, ok } from "node:assert/strict";
 import { createPrivateKey, sign } from "node:crypto";
-import { test } from "node:test";
+import { afterEach, test } from "node:test";
 
 import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import { effect } from "@preact/signals";
@@ -39,8 +39,9 @@ function login(account: string, session: Uint8Array): Action {
 
 Object.assign(globalThis, { fetch: () => Promise.reject(new TypeError("this test has no network")) });
 
-/** `Message.unread` changes without a change of the message, and the page doesn't show it. */
-const comparable = (message: Message) => ({ ...message, unread: false });
+/** Closes the last page. Pages share signals, so an open page would change the next run. */
+let closePage = () => {};
+afterEach(() => closePage());
 
 class World {
   readonly advance: (ms: number) => Promise<void>;
@@ -92,6 +93,7 @@ class World {
       this.#stopWatching();
       [this.timeline, this.#due] = [undefined, new Set()];
       this.chat = new Chat({ account: ME, session, again }, came, ended, unsent);
+      closePage = () => this.chat.close();
     };
     this.cluster.isCutOff = false;
     let session: Session | undefined;
@@ -235,7 +237,7 @@ class World {
     const listed = ({ last, ...about }: (typeof conversations)[0]) => ({ ...about, last: [last?.id, last?.text] });
     deepEqual([...this.chat.conversations.value].sort(byId).map(listed), conversations.map(listed));
     deepEqual(this.chat.outbox.items.value.filter(({ error }) => !error), []);
-    for (const { id } of conversations) {
+    for (const { id, isGroup } of conversations) {
       const history = this.history(ME, id);
       const texts = history.filter(({ notice }) => !notice).map(({ text }) => text);
       equal(new Set(texts).size, texts.length, "a message was sent twice");
@@ -246,6 +248,9 @@ class World {
       if (!isReady.value) continue;
       const expected = history.filter(({ id }) => (!hasOlder.value || id >= loaded[0].id) && (!hasNewer.value || id <= loaded.at(-1)!.id));
       deepEqual(loaded.map(({ id }) => id), expected.map(({ id }) => id), `the page shows other messages in conversation ${id}`);
+      // The feed lists no change of `unread`, nor of a quoted message that the account has deleted from its mailbox.
+      const isFollowed = ({ replyTo }: Message) => isGroup || history.some(({ id }) => id === replyTo?.messageId);
+      const comparable = (message: Message) => ({ ...message, unread: false, replyTo: isFollowed(message) && message.replyTo });
       deepEqual(loaded.map(comparable), expected.map(comparable));
     }
   }

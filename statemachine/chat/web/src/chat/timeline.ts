@@ -28,7 +28,7 @@ export class Timeline {
   readonly messages = signal<readonly Message[]>([]);
   readonly hasOlder = signal(false);
   readonly hasNewer = signal(false);
-  /** Whether the first page has been loaded. */
+  /** Whether the first page has been loaded. Until then, the feed skips this timeline, so its window must not grow. */
   readonly isReady = signal(false);
   /**
    * Whether the newest message is visible. If the window is full, a new message then replaces the oldest ones.
@@ -86,7 +86,7 @@ export class Timeline {
 
   loadOlder() {
     return this.queue.run(async () => {
-      if (!this.hasOlder.value) return;
+      if (!this.isReady.value || !this.hasOlder.value) return;
       const page = await this.#page({ beforeId: this.messages.value[0]?.id });
       const all = [...page.messages, ...this.messages.value];
       this.#show(all.slice(0, WINDOW_MAX), page.more, this.hasNewer.value || all.length > WINDOW_MAX);
@@ -95,7 +95,7 @@ export class Timeline {
 
   loadNewer() {
     return this.queue.run(async () => {
-      if (!this.hasNewer.value) return;
+      if (!this.isReady.value || !this.hasNewer.value) return;
       const page = await this.#page({ afterId: this.messages.value.at(-1)?.id });
       const all = [...this.messages.value, ...page.messages];
       this.#show(all.slice(-WINDOW_MAX), this.hasOlder.value || all.length > WINDOW_MAX, page.more);
@@ -145,7 +145,9 @@ export class Timeline {
   /** If `isOpening` is true, the reader starts at the message after `around`. */
   async #showAround(around: bigint, isOpening: boolean) {
     const id = around || 1n; // 0 has another meaning for the servers, and no message has it.
-    const [before, after] = await Promise.all([this.#page({ beforeId: id + 1n }), this.#page({ afterId: id })]);
+    // In this order, `before` is at least as new as `after`. From a lagging replica, it could leave a gap between them.
+    const after = await this.#page({ afterId: id });
+    const before = await this.#page({ beforeId: id + 1n });
     this.isFollowing = false;
     this.isOpening = isOpening;
     this.#show([...before.messages, ...after.messages], before.more, after.more);
