@@ -1,11 +1,12 @@
 //! Emulates the feed for modules before version 4.2.
 //!
-//! New messages are read from the mailbox and from the histories of groups, so none is missing. Other changes are known
+//! New messages are read from the mailbox and from the histories, so none is missing. Other changes are known
 //! only from events, and can be missed.
 
 use anyhow::Result;
 use replicator_proto::chat::v1::{
-    self as chat, Change, ChangeCursor, ChangeKind, ListChanges, chat_push::Event, chat_query::Action as Query,
+    self as chat, Change, ChangeCursor, ChangeKind, GroupChange, ListChanges, chat_push::Event,
+    chat_query::Action as Query,
 };
 
 use super::change;
@@ -25,11 +26,12 @@ pub(super) async fn page(account: &Account, list: ListChanges, pushed: &[Event])
     let mut conversations = listed.unwrap_or_default();
 
     let mut queries = vec![Query::ListMessages(chat::ListMessages { unread_only, page_size, after_id, last: false })];
-    for group in conversations.iter().filter(|one| one.is_group) {
+    // The history of a direct conversation adds the messages that the account has sent.
+    for one in conversations.iter().filter(|one| one.is_group || !unread_only) {
         // 0 would ask for the newest messages. No group has message 1.
-        let after_id = after_id.max(if unread_only { group.read_up_to } else { 0 }).max(1);
-        if group.last.as_ref().is_some_and(|last| last.id > after_id) {
-            let list = chat::ListHistory { conversation: group.id, after_id, page_size, ..Default::default() };
+        let after_id = after_id.max(if unread_only { one.read_up_to } else { 0 }).max(1);
+        if one.last.as_ref().is_some_and(|last| last.id > after_id) {
+            let list = chat::ListHistory { conversation: one.id, after_id, page_size, ..Default::default() };
             queries.push(Query::ListHistory(list));
         }
     }
@@ -39,10 +41,13 @@ pub(super) async fn page(account: &Account, list: ListChanges, pushed: &[Event])
         if let Some(last) = found.messages.last().filter(|_| found.more) {
             (end, more) = (end.min(last.id), true);
         }
-        messages.extend(found.messages);
+        // A group's history begins before the account was added.
+        let joined_at = found.messages.iter().rposition(|message| is_addition(message, &account.name));
+        messages.extend(found.messages.into_iter().skip(joined_at.unwrap_or(0)));
     }
     messages.retain(|message| message.id <= end);
     messages.sort_by_key(|message| message.id);
+    messages.dedup_by_key(|message| message.id);
 
     let mut changes: Vec<Change> = messages.into_iter().map(|message| change(ChangeKind::New, message)).collect();
     for event in pushed {
@@ -52,6 +57,8 @@ pub(super) async fn page(account: &Account, list: ListChanges, pushed: &[Event])
             let found = inbox::conversations(account, list, 0).await?.unwrap_or_default();
             if found.is_empty() && change.kind() == ChangeKind::Conversation {
                 change.set_kind(ChangeKind::Left);
+            } else if found.is_empty() && change.message.is_some() {
+                continue; // The account has left the group since the event.
             }
             conversations.extend(found);
         }
@@ -61,7 +68,15 @@ pub(super) async fn page(account: &Account, list: ListChanges, pushed: &[Event])
     Ok(chat::Changes { changes, conversations, next, more, has_gap: false })
 }
 
-/// Returns the change that `event` describes, unless it is a message that the account has received.
+/// Whether `message` is the notice that the account `name` was added to a group.
+fn is_addition(message: &chat::Message, name: &String) -> bool {
+    message
+        .notice
+        .as_ref()
+        .is_some_and(|notice| notice.change() == GroupChange::Added && notice.accounts.contains(name))
+}
+
+/// Returns the change that `event` describes, unless that is a new message.
 async fn of_event(account: &Account, event: &Event) -> Result<Option<Change>> {
     let without_message = |kind: ChangeKind, conversation, message_id| {
         Some(Change { kind: kind.into(), conversation, message_id, ..Change::default() })
@@ -70,9 +85,6 @@ async fn of_event(account: &Account, event: &Event) -> Result<Option<Change>> {
         Event::Edited(message) => Some(change(ChangeKind::Edited, message)),
         // `Updated` doesn't say what has changed. A change without an account is applied, but not reported.
         Event::Updated(message) if message.edited_us != 0 => Some(change(ChangeKind::Edited, message)),
-        Event::Updated(message) if message.from == account.name && message.reactions.is_empty() => {
-            Some(change(ChangeKind::New, message))
-        }
         Event::Updated(message) => Some(Change { account: String::new(), ..change(ChangeKind::Reacted, message) }),
         Event::Reaction(chat::ReactionNotice { message_id, from, reaction }) => {
             let message = inbox::message(account, message_id).await?;
