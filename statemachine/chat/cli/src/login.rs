@@ -94,7 +94,7 @@ pub(crate) async fn log_in(
         store.lock(name).await?
     };
 
-    // `listen` shows the edits, reactions and deletions after this login.
+    // `listen` shows the edits, reactions and deletions after this login, or continues where it was in the replaced login.
     let cursor = Cursor { lineage: session.lineage(), log_index: executed.log_index, ordinal: 0 };
     let mut login = Login::new(name, client.endpoints(), session.saved());
     login.set_cursor(Some(cursor));
@@ -103,6 +103,7 @@ pub(crate) async fn log_in(
     let earlier = store.load(name).ok().flatten();
     if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.session.lineage == session.lineage()) {
         login.unmarked.clone_from(&earlier.unmarked);
+        login.set_cursor(earlier.cursor().or(Some(cursor)));
     }
     store.save(&login, true)?;
     store.set_current(name)?;
