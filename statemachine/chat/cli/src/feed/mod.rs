@@ -53,9 +53,9 @@ pub(crate) async fn page(account: &Account, list: ListChanges, pushed: &[Event])
         Err(error) if is_refused(&error, ChatErrorCode::UnknownAction) => older::page(account, list, pushed).await?,
         Err(error) => return Err(error),
     };
-    // These messages were shown, and only their marks are pending.
-    let was_shown = |change: &chat::Change| account.login.unmarked.contains(&(change.conversation, change.message_id));
-    page.changes.retain(|change| change.kind() != ChangeKind::New || !was_shown(change));
+    // These messages were shown, and only their marks are pending. Compare only ids: an upgrade adds conversations.
+    let shown: BTreeSet<u64> = account.login.unmarked.iter().map(|(_, id)| *id).collect();
+    page.changes.retain(|change| change.kind() != ChangeKind::New || !shown.contains(&change.message_id));
     Ok(page)
 }
 
