@@ -49,6 +49,11 @@ pub(crate) fn needs_login(error: &anyhow::Error) -> bool {
     error.is::<NoLogin>() || is_refused(error, ChatErrorCode::NotLoggedIn)
 }
 
+/// Whether the error is that the session has expired, or was lost in a restore.
+pub(crate) fn is_session_gone(error: &anyhow::Error) -> bool {
+    matches!(reason(error), "SESSION_EXPIRED" | "LINEAGE_MISMATCH")
+}
+
 /// Finds the client library's error in the cause chain of `error`.
 fn of_client(error: &anyhow::Error) -> Option<&Error> {
     error.chain().find_map(|cause| cause.downcast_ref())

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     account::unexpected,
-    failure::{is_unavailable, last_attempt_message, needs_login},
+    failure::{is_session_gone, is_unavailable, last_attempt_message, needs_login},
     feed::{Update, unread_after},
     output::visible,
 };
@@ -138,6 +138,8 @@ impl Talk {
                 self.renew();
                 Ok(())
             }
+            // The new session has ended before it was logged in.
+            (Err(error), _) if is_session_gone(&error) => self.handle_lost_login(error),
             (Err(error), _) if self.view.is_terminal() && !self.ending => {
                 self.logged_out = true;
                 if !needs_login(&error) {
