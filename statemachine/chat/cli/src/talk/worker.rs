@@ -11,7 +11,9 @@ use std::{
 
 use anyhow::Result;
 use replicator_client::{Error, Executed, Lineage, SessionId};
-use replicator_proto::chat::v1::{self as chat, chat_query::Action as Query, chat_request::Action};
+use replicator_proto::chat::v1::{
+    self as chat, ChatErrorCode::UnknownAction, chat_query::Action as Query, chat_request::Action,
+};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -19,7 +21,7 @@ use crate::{
     args::Global,
     conversation::Conversation,
     device::Device,
-    failure::{explain, needs_login, not_logged_in},
+    failure::{explain, is_refused, needs_login, not_logged_in},
     files::Attachment,
     inbox,
     keys::Keys,
@@ -155,17 +157,23 @@ impl Worker {
                     done.job = Job::Send(outgoing.clone());
                 }
                 let Outgoing { to, text, reply_to, is_post, file, .. } = outgoing;
-                let name = if to.id == 0 || !is_post { to.name } else { String::new() };
+                let send = Action::Send(chat::Send { to: to.name.clone(), text: text.clone() });
                 if !is_post && !to.is_group {
-                    return self.execute_line(Action::Send(chat::Send { to: name, text }), done).await;
+                    return self.execute_line(send, done).await;
                 }
+                let is_plain = !to.is_group && reply_to == 0 && file.is_none();
+                let name = if to.id == 0 { to.name } else { String::new() };
                 let description = file.as_ref().map(|file| file.description.clone());
                 let post = chat::Post { conversation: to.id, to: name, text, reply_to, file: description };
                 if let Some(file) = file {
                     // If this fails, the message was certainly not sent, so `maybe_sent` stays false.
                     self.account.upload(&file, &post).await?;
                 }
-                self.execute_line(Action::Post(post), done).await
+                match self.execute_line(Action::Post(post), done).await {
+                    // The module was rolled back to a version without conversations.
+                    Err(error) if is_plain && is_refused(&error, UnknownAction) => self.execute_line(send, done).await,
+                    result => result,
+                }
             }
             Job::Edit { to, message_id, text, is_by_id } => {
                 let to = if is_by_id { String::new() } else { to.name };
