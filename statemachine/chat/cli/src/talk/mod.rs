@@ -223,11 +223,10 @@ struct Talk {
 }
 
 impl Talk {
-    /// Runs after every event: marks displayed messages as read, requests the next line or ends the interactive mode if
-    /// possible, and updates the terminal.
+    /// Runs after every event: requests the next line, updates the terminal, marks displayed messages as read, and ends
+    /// the interactive mode if it is due.
     fn advance(&mut self) {
         self.see();
-        self.mark();
         let room = if self.view.is_terminal() { LINES_MAX } else { 1 };
         let waiting = self.awaiting_login.len() + self.queued_after_login.len();
         // Input normally waits for the initial fetch. That needs a login, so accept `/login` before it.
@@ -237,14 +236,15 @@ impl Talk {
         if ready && !self.is_line_requested && !self.ending {
             self.is_line_requested = true;
         }
+        let (prompt, status) = (self.prompt(), self.status());
+        if let Some(terminal) = self.view.terminal() {
+            terminal.update(prompt, self.is_line_requested, self.opening, status);
+        }
+        self.mark(); // Only now has a terminal drawn the messages.
         let waits = waiting > 0 && !self.logged_out;
         let quiet = self.in_flight.is_empty() && !self.marking && !waits && self.presence_deadline.is_none();
         if self.ending && quiet && self.end.is_none() {
             self.end = Some(Ok(()));
-        }
-        let (prompt, status) = (self.prompt(), self.status());
-        if let Some(terminal) = self.view.terminal() {
-            terminal.update(prompt, self.is_line_requested, self.opening, status);
         }
     }
 
