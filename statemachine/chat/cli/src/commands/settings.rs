@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use prost::Message as _;
 use replicator_client::Client;
 use replicator_proto::{
@@ -82,23 +82,24 @@ async fn operate(global: &Global, call: Call) -> Result<Reply> {
             break;
         }
     }
-    let response = response
-        .context("no server is known")?
-        .context("no server has taken this. Only operators of the cluster may do it")?;
+    let response = response.context("no server is known")?.context(
+        "no server has taken this. Only operators of the cluster may do it, with their certificate in --tls",
+    )?;
     answer(&response, OPERATOR)
 }
 
 /// Sends a call to a server. Returns the chat module's response.
 async fn ask(client: &Client, endpoint: &str, call: &Call) -> Result<Vec<u8>> {
     let (mut admin, user) = (client.admin(endpoint).await?, OPERATOR.to_owned());
-    Ok(match call {
+    let response = match call {
         Call::Query(query) => {
             let request = ChatQuery { action: Some(query.clone()) }.encode_to_vec().into();
-            admin.query_as(QueryAsRequest { user, request }).await?.into_inner().response.into()
+            admin.query_as(QueryAsRequest { user, request }).await.map(|done| done.into_inner().response)
         }
         Call::Request(action) => {
             let request = ChatRequest { action: Some(action.clone()) }.encode_to_vec().into();
-            admin.execute_as(ExecuteAsRequest { user, request }).await?.into_inner().response.into()
+            admin.execute_as(ExecuteAsRequest { user, request }).await.map(|done| done.into_inner().response)
         }
-    })
+    };
+    response.map(Into::into).map_err(|status| anyhow!("{}", status.message()))
 }
