@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "clippy.toml allows it in test functions, but not in their helpers")]
 
 mod files;
+mod listen;
+mod names;
 mod server;
 mod talk;
 mod vote;
@@ -13,7 +15,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use server::{Fault, Server, TOO_LONG};
+use server::{Fault, Server, TOO_LONG, Version};
 
 /// A user of `chat`, with a folder for saved logins and the addresses of the servers.
 struct User {
@@ -103,6 +105,15 @@ fn two_users_talk() {
     assert_eq!(bob.run(0, &["logout"]).0, "logged out bob\n");
     let (_, error) = bob.run(1, &["read"]);
     assert!(error.contains("run `chat login bob`"), "{error}");
+}
+
+#[test]
+fn register_advises_a_recovery_code_only_if_the_module_has_them() {
+    for (version, has_codes) in [(Version::One, false), (Version::Current, true)] {
+        let server = Server::with_version(version);
+        let (registered, _) = User::new(&server, "alice").run(0, &["register", "alice"]);
+        assert_eq!(registered.contains("chat recovery-code"), has_codes, "{registered}");
+    }
 }
 
 #[test]

@@ -1,19 +1,21 @@
 //! Mock servers: the real chat module, compiled natively, behind a session table and scripted faults.
 
+mod cluster;
+mod module;
+
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use chat_module::Chat;
 use futures::Stream;
 use prost::Message as _;
 use replicator_proto::{
     chat::v1::{self as chat, chat_query, chat_request::Action, chat_response::Result as Reply},
     replicator::v1::{self as pb, replicator_service_server as service, subscribe_response::Item},
 };
-use statemachine::{SessionId, testing::Harness};
+use statemachine::{SessionId, TopicId};
 use tokio::{
     net::TcpListener,
     runtime::Runtime,
@@ -22,6 +24,9 @@ use tokio::{
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Code, Request, Response, Status, Streaming, transport::server::TcpIncoming};
 use tonic_types::{ErrorDetails, StatusExt as _};
+
+use self::module::Module;
+pub(crate) use self::module::Version;
 
 /// A text that is longer than the chat of these servers allows.
 pub(crate) const TOO_LONG: &str = "a text with more than thirty bytes";
@@ -48,28 +53,6 @@ struct Session {
     outcomes: BTreeMap<u64, Outcome>,
 }
 
-type Job = Box<dyn FnOnce(&mut Harness<Chat>) + Send>;
-
-/// The module, on a thread of its own, as it isn't `Send`.
-struct Module(std::sync::mpsc::Sender<Job>);
-
-impl Module {
-    fn start(config: String) -> Self {
-        let (sender, jobs) = std::sync::mpsc::channel::<Job>();
-        std::thread::spawn(move || {
-            let mut chat = Harness::new(config.as_bytes()).unwrap();
-            jobs.into_iter().for_each(|job| job(&mut chat));
-        });
-        Self(sender)
-    }
-
-    fn call<T: Send + 'static>(&self, call: impl FnOnce(&mut Harness<Chat>) -> T + Send + 'static) -> T {
-        let (sender, result) = std::sync::mpsc::channel();
-        self.0.send(Box::new(move |chat| sender.send(call(chat)).unwrap())).unwrap();
-        result.recv().unwrap()
-    }
-}
-
 struct State {
     chat: Module,
     /// Numbers of the nodes that give wrong answers.
@@ -77,10 +60,15 @@ struct State {
     sessions: HashMap<Vec<u8>, Session>,
     /// All sessions that the module knows, including those that the servers have forgotten.
     connected: Vec<SessionId>,
-    /// The retained events, each with the id of its session.
+    /// The sessions in which tests act, by account. See [`Server::enter`].
+    devices: HashMap<String, SessionId>,
+    /// The retained events, each with the id of its session or topic.
     pushes: Vec<([u8; 16], pb::Push)>,
     /// Whether a version of the module runs that knows neither reactions nor editing.
     is_old: bool,
+    drops_events: bool,
+    lineage: u64,
+    /// *Invariant:* equals the log index that the module saw last.
     log_index: u64,
     faults: VecDeque<Fault>,
     typed_to: Vec<String>,
@@ -92,14 +80,16 @@ struct Node {
     state: Arc<Mutex<State>>,
     /// Wakes the subscriptions when the state has changed.
     changed: watch::Sender<()>,
-    /// Notices that are pushed and not stored, each with the id of its session.
+    /// While true, calls and events wait.
+    is_paused: watch::Sender<bool>,
+    /// Notices that are pushed and not stored, each with the id of its session or topic.
     passing: broadcast::Sender<([u8; 16], Vec<u8>)>,
 }
 
 pub(crate) struct Server {
     node: Node,
     pub(crate) addresses: Vec<String>,
-    _runtime: Runtime,
+    runtime: Runtime,
 }
 
 impl Server {
@@ -109,12 +99,23 @@ impl Server {
 
     /// Starts servers whose chat has further settings.
     pub(crate) fn with_config(nodes: usize, config: &str) -> Self {
+        Self::with_module(nodes, Module::start(Version::Current, format!("max_text_bytes=30\n{config}")))
+    }
+
+    pub(crate) fn with_version(version: Version) -> Self {
+        Self::with_module(1, Module::start(version, String::new()))
+    }
+
+    fn with_module(nodes: usize, chat: Module) -> Self {
         let runtime = Runtime::new().unwrap();
         let state = State {
-            chat: Module::start(format!("max_text_bytes=30\n{config}")),
+            chat,
             liars: Vec::new(),
             sessions: HashMap::new(),
             connected: Vec::new(),
+            devices: HashMap::new(),
+            drops_events: false,
+            lineage: 5,
             pushes: Vec::new(),
             is_old: false,
             log_index: 0,
@@ -125,6 +126,7 @@ impl Server {
             number: 0,
             state: Arc::new(Mutex::new(state)),
             changed: watch::Sender::new(()),
+            is_paused: watch::Sender::new(false),
             passing: broadcast::Sender::new(16),
         };
         let mut addresses = Vec::new();
@@ -134,11 +136,11 @@ impl Server {
             let service = service::ReplicatorServiceServer::new(Node { number, ..node.clone() });
             let incoming = {
                 let _guard = runtime.enter();
-                TcpIncoming::from(listener)
+                TcpIncoming::from(listener).with_nodelay(Some(true))
             };
             runtime.spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
         }
-        Self { node, addresses, _runtime: runtime }
+        Self { node, addresses, runtime }
     }
 
     pub(crate) fn faults(&self, faults: &[Fault]) {
@@ -176,11 +178,17 @@ impl Server {
     }
 
     fn act(&self, account: &str, action: Action) {
+        let reply = self.request(account, action);
+        assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+    }
+
+    /// Executes a request in a session of `account`.
+    pub(crate) fn request(&self, account: &str, action: Action) -> Reply {
         let mut state = self.node.state();
         let session = state.session_of(account);
         let reply = decode(&state.apply(session, &chat::ChatRequest { action: Some(action) }.encode_to_vec()));
-        assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
         self.node.changed.send_replace(());
+        reply
     }
 
     /// Pushes a notice to an account, without storing it.
@@ -240,10 +248,6 @@ fn session_id(bytes: &[u8]) -> SessionId {
     SessionId(bytes.try_into().unwrap_or_default())
 }
 
-const fn cursor(log_index: u64, ordinal: u32) -> pb::Cursor {
-    pb::Cursor { lineage: 5, log_index, ordinal }
-}
-
 fn error(code: Code, reason: pb::ErrorReason, last_sequence: u64) -> pb::Error {
     pb::Error {
         code: code as i32,
@@ -300,22 +304,43 @@ impl State {
         // A module sees no action in a request whose action it doesn't know.
         let is_unknown = self.is_old && matches!(action, Some(Action::React(_) | Action::Edit(_)));
         let request = if is_unknown { Vec::new() } else { request.to_vec() };
-        let outcome = self.chat.call(move |chat| chat.request(session, &request));
+        let outcome = self.chat.request(session, request);
         self.log_index += 1;
-        for (push, ordinal) in outcome.pushes.into_iter().zip(0..) {
-            let cursor = Some(cursor(self.log_index, ordinal));
-            self.pushes.push((push.to, pb::Push { cursor, topic: String::new(), payload: push.payload.into() }));
+        if !self.drops_events {
+            self.retain(outcome.pushes.into_iter().map(|push| (push.to, push.payload)));
         }
         outcome.reply.unwrap()
     }
 
-    fn ask(&mut self, session: SessionId, action: chat_query::Action) -> Reply {
-        let query = chat::ChatQuery { action: Some(action) }.encode_to_vec();
-        decode(self.chat.call(move |chat| chat.query(session, &query)).reply())
+    /// Retains the events of the last log entry.
+    fn retain(&mut self, events: impl IntoIterator<Item = ([u8; 16], Vec<u8>)>) {
+        for ((to, payload), ordinal) in events.into_iter().zip(0..) {
+            let cursor = Some(self.cursor(ordinal));
+            self.pushes.push((to, pb::Push { cursor, topic: String::new(), payload: payload.into() }));
+        }
     }
 
-    /// Returns the newest session that is logged in to an account.
+    /// Returns a position in the last log entry.
+    const fn cursor(&self, ordinal: u32) -> pb::Cursor {
+        pb::Cursor { lineage: self.lineage, log_index: self.log_index, ordinal }
+    }
+
+    fn connect(&mut self) -> SessionId {
+        let session = self.chat.connect();
+        self.log_index += 1;
+        self.connected.push(session);
+        session
+    }
+
+    fn ask(&mut self, session: SessionId, action: chat_query::Action) -> Reply {
+        decode(self.chat.query(session, chat::ChatQuery { action: Some(action) }).reply())
+    }
+
+    /// Returns the test's own session of an account, or else the newest session that is logged in to it.
     fn session_of(&mut self, account: &str) -> SessionId {
+        if let Some(session) = self.devices.get(account) {
+            return *session;
+        }
         let found = self.connected.clone().into_iter().rfind(|session| {
             let reply = self.ask(*session, chat_query::Action::WhoAmI(chat::WhoAmI {}));
             matches!(reply, Reply::LoggedIn(login) if login.account == account)
@@ -331,6 +356,10 @@ impl Node {
 
     fn name(&self) -> String {
         format!("n{}", self.number + 1)
+    }
+
+    async fn wait_while_paused(&self) {
+        self.is_paused.subscribe().wait_for(|is_paused| !is_paused).await.unwrap();
     }
 
     fn lies(&self) -> bool {
@@ -388,16 +417,15 @@ impl service::ReplicatorService for Node {
         &self,
         request: Request<pb::OpenSessionRequest>,
     ) -> Result<Response<pb::OpenSessionResponse>, Status> {
+        self.wait_while_paused().await;
         let mut state = self.state();
-        let session = state.chat.call(Harness::connect).session;
-        state.connected.push(session);
-        let session_id = session.0.to_vec();
+        let session_id = state.connect().0.to_vec();
         state.sessions.insert(session_id.clone(), Session::default());
         Ok(Response::new(pb::OpenSessionResponse {
             session_id: session_id.into(),
             ttl_ms: request.into_inner().ttl_ms,
             window: 16,
-            lineage: 5,
+            lineage: state.lineage,
             log_index: state.log_index,
             request_bytes_max: 1 << 20,
             ..Default::default()
@@ -423,6 +451,7 @@ impl service::ReplicatorService for Node {
     }
 
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteResponse>, Status> {
+        self.wait_while_paused().await;
         self.execute_or_fail(request.get_ref())?.map(Response::new).map_err(|error| status(&error))
     }
 
@@ -435,6 +464,7 @@ impl service::ReplicatorService for Node {
         tokio::spawn(async move {
             while let Some(Ok(message)) = incoming.next().await {
                 for request in message.requests {
+                    node.wait_while_paused().await;
                     let answer = node.execute_or_fail(&request).map(|outcome| {
                         let result = Some(match outcome {
                             Ok(response) => pb::execute_result::Result::Response(response),
@@ -455,8 +485,12 @@ impl service::ReplicatorService for Node {
 
     async fn query(&self, request: Request<pb::QueryRequest>) -> Result<Response<pb::QueryResponse>, Status> {
         let request = request.into_inner();
+        self.wait_while_paused().await;
         let lies = self.lies();
         let mut state = self.state();
+        if ![0, state.lineage].contains(&request.lineage) {
+            return Err(status(&error(Code::FailedPrecondition, pb::ErrorReason::LineageMismatch, 0)));
+        }
         if !request.session_id.is_empty() && !state.sessions.contains_key(&request.session_id[..]) {
             return Err(status(&error(Code::NotFound, pb::ErrorReason::SessionExpired, 0)));
         }
@@ -467,7 +501,7 @@ impl service::ReplicatorService for Node {
             Some(chat_query::Action::Typing(typing)) => state.typed_to.push(typing.to.clone()),
             _ => {}
         }
-        let outcome = state.chat.call(move |chat| chat.query(session_id(&request.session_id), &query.encode_to_vec()));
+        let outcome = state.chat.query(session_id(&request.session_id), query);
         let mut reply = decode(outcome.reply());
         if let Reply::LoggedIn(login) = &mut reply {
             login.unread += u64::from(lies) * (self.number as u64 + 1);
@@ -477,7 +511,7 @@ impl service::ReplicatorService for Node {
         }
         let response = encode(reply).into();
         let log_index = state.log_index;
-        Ok(Response::new(pb::QueryResponse { response, log_index, node_id: self.name(), lineage: 5 }))
+        Ok(Response::new(pb::QueryResponse { response, log_index, node_id: self.name(), lineage: state.lineage }))
     }
 
     async fn subscribe(
@@ -487,24 +521,30 @@ impl service::ReplicatorService for Node {
         let request = request.into_inner();
         let (mut changed, mut passing, node) = (self.changed.subscribe(), self.passing.subscribe(), self.clone());
         let own = session_id(&request.session_id).0;
-        let mut place = request.after.unwrap_or_else(|| cursor(self.state().log_index, u32::MAX));
+        let topics = request.topics.iter().map(|topic| (TopicId::of_name(topic).0, topic.clone()));
+        let topics: HashMap<_, _> = topics.chain([(own, String::new())]).collect();
+        let mut place = request.after.unwrap_or_else(|| self.state().cursor(u32::MAX));
         let (sender, receiver) = mpsc::channel(64);
         tokio::spawn(async move {
             let say = async |item| sender.send(Ok(pb::SubscribeResponse { item: Some(item) })).await.is_ok();
             say(Item::Progress(place)).await;
             while node.state().sessions.contains_key(&own[..]) {
+                node.wait_while_paused().await;
                 let pushes = node.state().pushes.clone();
                 for (to, push) in pushes {
                     let at = push.cursor.unwrap();
-                    if to == own && (at.log_index, at.ordinal) > (place.log_index, place.ordinal) {
+                    if let Some(topic) = topics.get(&to).cloned()
+                        && at.lineage == place.lineage
+                        && (at.log_index, at.ordinal) > (place.log_index, place.ordinal)
+                    {
                         place = at;
-                        say(Item::Push(push)).await;
+                        say(Item::Push(pb::Push { topic, ..push })).await;
                     }
                 }
                 tokio::select! {
                     _ = changed.changed() => {}
-                    Ok((to, payload)) = passing.recv() => if to == own {
-                        say(Item::Ephemeral(pb::EphemeralPush { topic: String::new(), payload: payload.into() })).await;
+                    Ok((to, payload)) = passing.recv() => if let Some(topic) = topics.get(&to).cloned() {
+                        say(Item::Ephemeral(pb::EphemeralPush { topic, payload: payload.into() })).await;
                     },
                     () = sender.closed() => return,
                 }

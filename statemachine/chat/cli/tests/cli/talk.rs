@@ -1,5 +1,6 @@
 //! Tests the interactive mode with plain lines and with JSON.
 
+mod random;
 mod terminal;
 
 use std::{
@@ -20,7 +21,7 @@ use crate::{
 };
 
 /// Maximum time that a test waits for an output or the program's end.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 /// Maximum time of a whole wait, however much other output arrives.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 

@@ -19,8 +19,8 @@ use super::{PATIENCE, Talk, WAIT_MAX, couple, wait_until};
 use crate::{User, server::Server};
 
 /// A running `chat` at a pseudo-terminal.
-struct Terminal {
-    talk: Talk,
+pub(super) struct Terminal {
+    pub(super) talk: Talk,
     master: File,
     output: mpsc::Receiver<Vec<u8>>,
     screen: Screen,
@@ -95,13 +95,17 @@ impl Screen {
 }
 
 impl Terminal {
-    fn start(mut command: Command) -> Self {
+    fn start(command: Command) -> Self {
+        Self::with_size(command, 24, 80)
+    }
+
+    pub(super) fn with_size(mut command: Command, rows: u16, columns: u16) -> Self {
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         grantpt(&master).unwrap();
         unlockpt(&master).unwrap();
         let slave = ptsname(&master, Vec::new()).unwrap().into_string().unwrap();
         let slave = File::options().read(true).write(true).open(slave).unwrap();
-        tcsetwinsize(&slave, size(24, 80)).unwrap();
+        tcsetwinsize(&slave, size(rows, columns)).unwrap();
         command.env("TERM", "xterm").env("NO_COLOR", "1");
         let child = command.stdin(slave.try_clone().unwrap()).stdout(slave.try_clone().unwrap()).stderr(slave);
         let child = child.spawn().unwrap();
@@ -121,16 +125,16 @@ impl Terminal {
         Self { talk, master, output: receiver, screen: Screen::default() }
     }
 
-    fn keys(&mut self, keys: &str) {
+    pub(super) fn keys(&mut self, keys: &str) {
         self.master.write_all(keys.as_bytes()).unwrap();
     }
 
     /// Waits until the terminal shows a text.
-    fn see(&mut self, wanted: &str) {
+    pub(super) fn see(&mut self, wanted: &str) {
         self.wait(wanted, |screen| screen.contains(wanted));
     }
 
-    fn wait(&mut self, what: &str, reached: impl Fn(&str) -> bool) {
+    pub(super) fn wait(&mut self, what: &str, reached: impl Fn(&str) -> bool) {
         let (mut shown, mut end) = (self.screen.text(), Instant::now() + PATIENCE);
         let began = Instant::now();
         while !reached(&self.screen.text()) {
