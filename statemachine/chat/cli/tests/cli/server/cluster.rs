@@ -93,7 +93,9 @@ impl Server {
     }
 
     pub(crate) fn swap(&self, version: Version) {
-        self.node.state().chat.swap(version);
+        let mut state = self.node.state();
+        state.connect(); // Stands for the log entry of the swap.
+        state.chat.swap(version);
     }
 
     pub(crate) fn back_up(&self) -> Backup {
