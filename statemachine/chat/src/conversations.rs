@@ -36,22 +36,15 @@ pub(crate) struct Seat {
     /// Ids of the sent and received messages that this account can see. Empty for a group, whose messages are in
     /// `Group::messages`.
     pub(crate) held: BTreeSet<u64>,
-    /// In a group, an id between the messages before and after the account joined. The earlier ones count as read.
-    /// Modules before version 4.2 moved it to the account's last message. 0 for a direct conversation.
+    /// In a group, an id between the messages before and after the account joined, or 0 if that is unknown. It isn't in
+    /// the snapshot, and is restored from the notice that added the account.
     pub(crate) joined_id: u64,
-    /// Messages up to this id were marked as read.
+    /// Messages up to this id are read. In a group, that includes those before the account joined.
     pub(crate) read_id: u64,
     /// Whether the account wants no notifications of the conversation's messages.
     pub(crate) is_muted: bool,
     /// When the conversation last changed for this account alone, for example because it was read.
     pub(crate) changed: Stamp,
-}
-
-impl Seat {
-    /// The id up to which all messages are read.
-    pub(crate) fn mark(&self) -> u64 {
-        self.joined_id.max(self.read_id)
-    }
 }
 
 impl Chat {
@@ -177,11 +170,11 @@ impl Chat {
         Ok(())
     }
 
-    /// Returns a conversation's sort key in the list: the id of its newest message, or the message id that was reserved
-    /// when the account joined the group.
+    /// Returns a conversation's sort key in the list: the id of its newest message, or of the last one that was read.
+    /// For a group without messages, that is the id that was reserved when the account joined.
     fn place(&self, own: &Account, id: ConversationId) -> u64 {
         let last = self.thread(own, id).ok().and_then(|thread| thread.last().copied());
-        last.unwrap_or(0).max(own.seats[&id].joined_id)
+        last.unwrap_or(0).max(own.seats[&id].read_id)
     }
 
     pub(crate) fn list_history(

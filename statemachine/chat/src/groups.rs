@@ -186,7 +186,7 @@ impl Chat {
         for member in &members {
             group.members.insert(*member);
             let account = self.accounts.get_mut(*member).expect("the account was found");
-            account.seats.insert(id, Seat { joined_id, changed, ..Seat::default() });
+            account.seats.insert(id, Seat { joined_id, read_id: joined_id, changed, ..Seat::default() });
             let sessions = account.sessions.iter().copied().filter(|other| *other != session);
             push(output, sessions, || Event::ConversationChanged(ConversationChanged { conversation: id }));
         }

@@ -13,7 +13,7 @@
 //! | reaction of the owner | `16; u64 owner's id; u64 message id; reaction to the end`: schema 2 only |
 //! | edit | `17; u64 id of the recipient or group; u64 message id; i64 edited_us` |
 //! | group | `18; u64 id; [u8; 16] topic's secret; name to the end` |
-//! | seat | `19; u64 account id; u64 conversation; u64 joined_id; u64 read_id; name of the other account to the end` |
+//! | seat | `19; u64 account id; u64 conversation; u64 answered_id; u64 read_id; name of the other account to the end` |
 //! | other message | `20; u64 id of the recipient or group; u64 id; u8 the sender has it; i64 time_us; u64 sender's id; sender's name; text to the end` |
 //! | reply | `21; u64 message id; u64 answered message's id` |
 //! | reaction | `22; u64 message id; u64 account id; account's name; reaction to the end` |
@@ -38,6 +38,9 @@
 //! | invitation | `41; u64 uses left; i64 until_us; code to the end` |
 //! | blocked account | `42; u64 account id` |
 //!
+//! In a group, the messages up to `answered_id` are read too. Modules before version 4.2 stored the account's last message
+//! there.
+//!
 //! Schema 1 has kinds 0 to 3. Schema 2 adds 16 and 17. Schema 3 has all kinds up to 31 except 16, and schema 4 all
 //! kinds except 16 and 28. Kinds from 16 on are **additions**, which an older reader may ignore, as version 1 does.
 //! Changing kinds 0 to 3 requires a new schema. The module of release 0.4 rejects kinds 41 and 42, so a rollback to it
@@ -47,7 +50,7 @@ use std::iter;
 
 use p256::{PublicKey as WebPushKey, ecdsa::SigningKey};
 use prost::Message as _;
-use replicator_proto::chat::v1::GroupNotice;
+use replicator_proto::chat::v1::{GroupChange, GroupNotice};
 use statemachine::SessionId;
 
 use crate::{
@@ -141,7 +144,7 @@ impl Chat {
         let seats = self.accounts.by_name().flat_map(|account| {
             let owner = account.identity.id;
             account.seats.iter().map(move |(id, seat)| {
-                let ids = [owner, *id, seat.joined_id, seat.read_id].map(u64::to_le_bytes);
+                let ids = [owner, *id, seat.read_id, seat.read_id].map(u64::to_le_bytes);
                 record(SEAT, &[ids.as_flattened(), seat.peer.as_deref().unwrap_or_default().as_bytes()])
             })
         });
@@ -419,6 +422,15 @@ impl Chat {
         let id = fields.number()?;
         let notice = GroupNotice::decode(fields.0).map_err(|error| format!("the notice of message {id}: {error}"))?;
         let is_whole = notice.encode_to_vec() == fields.0;
+        if notice.change() == GroupChange::Added {
+            let group = self.message_of(id, |message| message.to)?;
+            for name in &notice.accounts {
+                let member = self.accounts.find(name).map(|account| account.identity.id);
+                let seat = member.and_then(|member| self.accounts.get_mut(member)?.seats.get_mut(&group));
+                // `admit` has reserved the id before the notice's.
+                seat.into_iter().for_each(|seat| seat.joined_id = seat.joined_id.max(id - 1));
+            }
+        }
         let before = self.message_of(id, |message| message.notice.replace(Box::new(notice)))?;
         if is_whole && before.is_none() { Ok(()) } else { Err(format!("message {id} has an unknown notice, or two")) }
     }
@@ -452,15 +464,14 @@ impl Chat {
 
     fn restore_seat(&mut self, mut fields: Fields<'_>) -> Result<(), String> {
         let account = self.restored_account(&mut fields)?.identity.id;
-        let (id, joined_id, read_id, name) = (fields.number()?, fields.number()?, fields.number()?, fields.rest()?);
+        let (id, answered_id, read_id, name) = (fields.number()?, fields.number()?, fields.number()?, fields.rest()?);
         let group = self.groups.get_mut(&id);
         let peer = group.is_none().then(|| name.into());
-        // Earlier modules stored the account's last message here for direct conversations too.
-        let joined_id = group.map_or(0, |group| {
+        let read_id = group.map_or(read_id, |group| {
             group.members.insert(account);
-            joined_id
+            read_id.max(answered_id)
         });
-        let seat = Seat { peer, joined_id, read_id, ..Seat::default() };
+        let seat = Seat { peer, read_id, ..Seat::default() };
         let account = self.accounts.get_mut(account).expect("the account was found");
         match account.seats.insert(id, seat) {
             None => Ok(()),

@@ -31,7 +31,7 @@ impl Chat {
     pub(crate) fn is_unread(&self, own: &Account, id: u64) -> bool {
         let Some(message) = self.messages.get(id) else { return false };
         match own.seats.get(&message.to).filter(|seat| seat.peer.is_none()) {
-            Some(seat) => id > seat.mark() && message.is_news_for(&own.identity),
+            Some(seat) => id > seat.read_id && message.is_news_for(&own.identity),
             None => own.mailbox.is_unread(id),
         }
     }
@@ -41,14 +41,14 @@ impl Chat {
         let Some(group) = self.groups.get(&conversation) else {
             return own.mailbox.first_unread_from(conversation, after);
         };
-        let later = group.messages.range((Excluded(after.max(own.seats[&conversation].mark())), Unbounded));
+        let later = group.messages.range((Excluded(after.max(own.seats[&conversation].read_id)), Unbounded));
         later.copied().find(|id| self.is_unread(own, *id))
     }
 
     /// Returns a conversation's unread count, capped at `UNREAD_MAX`, and the id up to which all messages are read.
     pub(crate) fn unread(&self, own: &Account, id: ConversationId, thread: &BTreeSet<u64>) -> (u32, u64) {
         let Some(first) = self.first_unread(own, id, 0) else {
-            return (0, own.seats[&id].mark().max(thread.last().copied().unwrap_or(0)));
+            return (0, own.seats[&id].read_id.max(thread.last().copied().unwrap_or(0)));
         };
         let count = if self.groups.contains_key(&id) {
             thread.range(first..).take(COUNTED_MAX).filter(|id| self.is_unread(own, **id)).take(UNREAD_MAX).count()

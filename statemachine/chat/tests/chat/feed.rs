@@ -5,7 +5,10 @@ use replicator_proto::chat::v1::{
     Change, ChangeCursor, Changes, DeleteMessages, Invite, LeaveGroup, ListChanges, ListConversations, Mute, ReadUpTo,
     Unsend, WhoAmI, chat_query::Action as Query, chat_request::Action, chat_response::Result as Answer,
 };
-use statemachine::SessionId;
+use statemachine::{
+    SessionId,
+    testing::{self, Harness},
+};
 
 use crate::world::{World, edit, post, react, sent};
 
@@ -79,6 +82,8 @@ fn member_gets_no_changes_from_outside_its_membership() {
     world.ask(ann, edit("", before, "edited before"));
     world.ask(ann, Action::Invite(Invite { conversation, accounts: vec!["bob".to_owned()] }));
     assert_eq!(described(&mut world, bob, list), ["Conversation", "New ann added bob"]);
+    let mut world: World<Chat> = world.swap();
+    assert_eq!(described(&mut world, bob, list), ["New ann added bob"]);
     world.ask(bob, Action::LeaveGroup(LeaveGroup { conversation }));
     world.ask(ann, edit("", before, "edited afterwards"));
     assert_eq!(described(&mut world, bob, list), ["Left bob"]);
@@ -115,6 +120,22 @@ fn swap_is_reported_as_a_gap_and_loses_no_message() {
     let changes = page(&mut world, bob, list);
     assert!(changes.has_gap && !page(&mut world, bob, ListChanges { after: changes.next, ..list }).has_gap);
     assert_eq!(described(&mut world, bob, list), ["New ann before", "Edited ann oldest"]);
+}
+
+#[test]
+fn messages_that_release_0_7_has_marked_by_an_answer_are_still_new() {
+    let (mut world, [ann, bob]) = World::of(["ann", "bob"]);
+    let conversation = world.group(ann, &["bob"]).id;
+    let list = ListChanges { after: present(&mut world, bob), ..ListChanges::default() };
+    world.ask(ann, post(conversation, "question", 0));
+    let (answer, _) = sent(&world.outcome(bob, post(conversation, "answer", 0)));
+    let mut records = testing::records(&world.harness.snapshot());
+    for seat in records.iter_mut().filter(|record| record[0] == 19) {
+        seat[17..25].copy_from_slice(&answer.to_le_bytes()); // `answered_id`
+    }
+    world.harness = Harness::restored(b"", 4, &testing::snapshot(records)).unwrap();
+    assert_eq!(described(&mut world, bob, list), ["New ann question", "New bob answer"]);
+    assert_eq!(unread(&mut world, bob), [""; 0]);
 }
 
 #[test]

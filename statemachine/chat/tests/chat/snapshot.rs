@@ -89,7 +89,7 @@ fn schema_4_is_unchanged() {
         &[&[2], &ada.0, &one],
         &[&[18], &three, &secret, b"us"],
         &[&[19], &one, &two, &none, &none, b"bob"],
-        &[&[19], &one, &three, &two, &four],
+        &[&[19], &one, &three, &four, &four],
         &[&[36], &three, &one],
         &[&[20], &two, &one, &[1], &at(7), &one, &[3], b"ada", b"ho"],
         &[&[17], &two, &one, &at(9)],
