@@ -5,7 +5,7 @@ use replicator_proto::chat::v1 as chat;
 
 use crate::{
     account::{self, Account},
-    failure::usage,
+    failure::{refused, usage},
     forms, inbox,
     output::visible,
 };
@@ -47,10 +47,7 @@ impl Conversation {
     /// # Errors
     /// If the name is ambiguous.
     pub(crate) async fn resolve(account: &Account, typed: &str, only_groups: bool) -> Result<Option<Self>> {
-        let (kind, name) = match typed.split_once(':') {
-            Some((kind @ ("account" | "group" | "id"), name)) => (kind, name),
-            _ => (if only_groups { "group" } else { "" }, typed),
-        };
+        let (kind, name) = split_kind(typed).unwrap_or((if only_groups { "group" } else { "" }, typed));
         let list = match (kind, name.parse()) {
             ("id", Ok(conversation @ 1..)) => chat::ListConversations { conversation, ..Default::default() },
             ("id", _) => return Ok(None),
@@ -84,6 +81,18 @@ impl Conversation {
         Ok(found.pop())
     }
 
+    /// Resolves the name to which a message is sent. Its conversation has an id only if the name doesn't suffice, so that
+    /// the request is the same when an interrupted command is repeated.
+    pub(crate) async fn recipient(account: &Account, typed: &str) -> Result<Self> {
+        match (Self::resolve(account, typed, false).await?, split_kind(typed)) {
+            (Some(found), Some(("id", _))) => Ok(found),
+            (Some(found), _) => Ok(if found.is_group { found } else { Self::with(&found.name) }),
+            // The module refuses the request, unless it repeats one that was executed before the account was deleted.
+            (None, None) => Ok(Self::with(typed)),
+            (None, Some(_)) => Err(no_such_recipient(account, typed)),
+        }
+    }
+
     /// Says how to choose this conversation, and describes it.
     fn choice(&self, listed: &[chat::Conversation]) -> String {
         let name = visible(&self.name);
@@ -93,6 +102,16 @@ impl Conversation {
             _ => format!("account:{name} for the account"),
         }
     }
+}
+
+/// Splits a name such as `group:ops` into its kind and the rest.
+fn split_kind(typed: &str) -> Option<(&str, &str)> {
+    typed.split_once(':').filter(|(kind, _)| ["account", "group", "id"].contains(kind))
+}
+
+pub(crate) fn no_such_recipient(account: &Account, typed: &str) -> anyhow::Error {
+    let message = format!("there is no account or group called {}", visible(typed));
+    refused(chat::ChatError { code: chat::ChatErrorCode::NoSuchAccount.into(), message }, &account.name)
 }
 
 impl From<&chat::Conversation> for Conversation {

@@ -14,8 +14,8 @@ use serde_json::json;
 use crate::{
     account::{self, Account, Reply, unexpected},
     args::{Global, Send},
-    conversation::Conversation,
-    failure::{error_json, explain, is_refused, message, refused, usage},
+    conversation::{Conversation, no_such_recipient},
+    failure::{error_json, explain, is_refused, message, usage},
     files::Attachment,
     lines::{self, Lines},
     output::{print, tell, visible},
@@ -24,36 +24,31 @@ use crate::{
 /// The account or group to which messages are sent.
 struct Recipient {
     name: String,
-    /// The group's id, or 0 for an account.
-    group: u64,
+    /// The conversation's id, or 0 to send to the account `name`.
+    conversation: u64,
     /// Id of the message being replied to, or 0.
     reply_to: u64,
 }
 
 async fn recipient(account: &Account, send: &Send) -> Result<Recipient> {
-    let Conversation { id, name, is_group } = match Conversation::resolve(account, &send.to, false).await? {
-        Some(found) => found,
-        None if send.file.is_some() => {
-            let message = format!("there is no account or group called {}", visible(&send.to));
-            let code = chat::ChatErrorCode::NoSuchAccount.into();
-            return Err(refused(chat::ChatError { code, message }, &account.name));
-        }
-        // The module refuses the request, unless it repeats one that was executed before the account was deleted.
-        None => Conversation::with(&send.to),
-    };
-    Ok(Recipient { name, group: if is_group { id } else { 0 }, reply_to: send.reply_to.unwrap_or(0) })
+    // Fail before the upload.
+    if send.file.is_some() && Conversation::resolve(account, &send.to, false).await?.is_none() {
+        return Err(no_such_recipient(account, &send.to));
+    }
+    let Conversation { id, name, .. } = Conversation::recipient(account, &send.to).await?;
+    Ok(Recipient { name, conversation: id, reply_to: send.reply_to.unwrap_or(0) })
 }
 
 fn action(to: &Recipient, text: String) -> chat_request::Action {
-    match (to.group, to.reply_to) {
+    match (to.conversation, to.reply_to) {
         (0, 0) => chat_request::Action::Send(chat::Send { to: to.name.clone(), text }),
         _ => chat_request::Action::Post(post(to, text)),
     }
 }
 
-fn post(Recipient { name, group, reply_to }: &Recipient, text: String) -> chat::Post {
-    let to = if *group == 0 { name.clone() } else { String::new() };
-    chat::Post { conversation: *group, to, text, reply_to: *reply_to, file: None }
+fn post(Recipient { name, conversation, reply_to }: &Recipient, text: String) -> chat::Post {
+    let to = if *conversation == 0 { name.clone() } else { String::new() };
+    chat::Post { conversation: *conversation, to, text, reply_to: *reply_to, file: None }
 }
 
 pub(super) async fn send(global: &Global, send: Send) -> Result<()> {
@@ -271,10 +266,10 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::args::Cli;
+    use crate::{args::Cli, failure::refused};
 
     fn bob() -> Recipient {
-        Recipient { name: "bob".to_owned(), group: 0, reply_to: 0 }
+        Recipient { name: "bob".to_owned(), conversation: 0, reply_to: 0 }
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! Shows the changes from the feed, and marks the messages that were on the screen as read.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
-use replicator_proto::chat::v1::{self as chat, Change, ChangeKind, chat_query::Action as Query};
+use replicator_proto::chat::v1::{self as chat, Change, ChangeKind, Message, chat_query::Action as Query};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -44,8 +46,12 @@ impl Talk {
         }
         self.update_names();
         if !page.more && !std::mem::replace(&mut self.began, true) {
-            let json = json!({ "account": self.name, "unread": 0, "node": self.node });
-            self.view.note("ready", json, "/to NAME chooses whom you talk with; /help shows what there is")?;
+            let json = json!({ "account": self.name, "unread": self.unseen.len(), "node": self.node });
+            let text = match self.unseen.is_empty() {
+                true => "/to NAME chooses whom you talk with; /help shows what there is",
+                false => "older messages are unread; PgUp or /read shows them, /help what else there is",
+            };
+            self.view.note("ready", json, text)?;
             self.contacts.ask(&self.live.notices, Instant::now());
         }
         Ok(())
@@ -144,16 +150,23 @@ impl Talk {
         }
     }
 
-    /// Schedules the unseen messages that are on the screen now to be marked as read. The feed has delivered all unread
-    /// messages in order, so no mark passes a message that wasn't shown.
+    /// Schedules the unseen messages that have been on the screen to be marked as read. A mark covers all earlier
+    /// messages of its conversation, so it stops before the first one that wasn't drawn.
     pub(super) fn see(&mut self) {
-        let rooms = self.view.rooms();
-        self.unseen.retain(|id, (place, message)| {
-            let is_shown = rooms.as_ref().is_none_or(|rooms| rooms.is_shown(place));
-            self.unmarked.extend(is_shown.then_some((message.conversation, *id)));
-            !is_shown
+        let rooms = self.view.terminal().map(|terminal| {
+            terminal.compose();
+            &mut terminal.rooms
+        });
+        let mut stopped = BTreeSet::new();
+        self.unseen.retain(|id, (_, Message { conversation, .. })| {
+            if rooms.as_ref().is_some_and(|rooms| !rooms.drawn.contains(id)) {
+                stopped.insert(*conversation);
+            }
+            self.unmarked.extend((!stopped.contains(conversation)).then_some((*conversation, *id)));
+            stopped.contains(conversation)
         });
         if let Some(rooms) = rooms {
+            rooms.drawn.retain(|id| self.unseen.contains_key(id));
             rooms.trim(self.unseen.keys().next().copied().unwrap_or(u64::MAX));
         }
     }

@@ -1,6 +1,8 @@
 //! The terminal's views: one *room* for each conversation, and the *lobby*, which shows the messages of all
 //! conversations.
 
+use std::collections::BTreeSet;
+
 use replicator_proto::chat::v1::{Change, ChangeKind, Message, Messages};
 
 use super::editor::Draft;
@@ -38,6 +40,8 @@ pub(super) struct Room {
 pub(super) struct Rooms {
     rooms: Vec<Room>,
     current: usize,
+    /// Ids of the messages that have been on the screen. Only those of unread messages are kept.
+    pub(super) drawn: BTreeSet<u64>,
 }
 
 impl Room {
@@ -119,7 +123,7 @@ impl Room {
 
 impl Default for Rooms {
     fn default() -> Self {
-        Self { rooms: vec![Room::default()], current: 0 }
+        Self { rooms: vec![Room::default()], current: 0, drawn: BTreeSet::new() }
     }
 }
 
@@ -130,11 +134,6 @@ impl Rooms {
 
     pub(super) fn current_mut(&mut self) -> &mut Room {
         &mut self.rooms[self.current]
-    }
-
-    /// Whether the screen shows a conversation's messages: in its own room, or in the lobby.
-    pub(super) fn is_shown(&self, conversation: &Conversation) -> bool {
-        self.current == 0 || self.current().is(conversation)
     }
 
     /// Returns the room of a conversation, and creates it in the background if there is none. Updates the

@@ -37,9 +37,10 @@ pub(super) fn compose(rooms: &mut Rooms, parts: &Parts<'_>) -> (Frame, bool) {
     let room_height = height - input.len() - 1;
     let is_lobby = rooms.current().conversation.is_none();
     let (messages, is_top) = messages(rooms.current_mut(), is_lobby, room_height, columns);
+    rooms.drawn.extend(messages.iter().map(|(id, _)| *id));
     // Empty rows go to the top, so that the newest message is next to the input.
     let mut shown = vec![String::new(); room_height - messages.len()];
-    shown.extend(messages);
+    shown.extend(messages.into_iter().map(|(_, row)| row));
     shown.push(status(rooms, parts.status, columns));
     let cursor = (shown.len() + row - first, column);
     shown.extend(input);
@@ -96,10 +97,11 @@ fn status(rooms: &Rooms, status: &str, columns: usize) -> String {
     format!("{DIM}{}{DIM:#}", cut(&format!("{below}{status}"), columns))
 }
 
-/// Renders the up to `height` visible rows of `room`. Also returns whether they include the room's first row.
-fn messages(room: &mut Room, is_lobby: bool, height: usize, columns: usize) -> (Vec<String>, bool) {
+/// Renders the up to `height` visible rows of `room`, each with the id of its message or 0. Also returns whether they
+/// include the room's first row.
+fn messages(room: &mut Room, is_lobby: bool, height: usize, columns: usize) -> (Vec<(u64, String)>, bool) {
     let wanted = height + room.scrolled;
-    let mut found: Vec<Vec<String>> = Vec::new();
+    let mut found: Vec<Vec<(u64, String)>> = Vec::new();
     let mut count = 0;
     let mut lines = room.lines.iter().enumerate().rev();
     let mut is_top = true;
@@ -120,10 +122,11 @@ fn messages(room: &mut Room, is_lobby: bool, height: usize, columns: usize) -> (
             }
         };
         count += shown.len();
-        found.push(shown);
+        let id = if let Line::Message(message, _) = line { message.id } else { 0 };
+        found.push(shown.into_iter().map(|row| (id, row)).collect());
     }
     room.scrolled = room.scrolled.min(count.saturating_sub(height));
-    let mut rows: Vec<String> = found.into_iter().rev().flatten().collect();
+    let mut rows: Vec<_> = found.into_iter().rev().flatten().collect();
     rows.truncate(rows.len() - room.scrolled);
     let first = rows.len().saturating_sub(height);
     (rows.split_off(first), is_top && first == 0)

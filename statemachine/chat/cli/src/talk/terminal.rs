@@ -249,7 +249,7 @@ impl Terminal {
         self.names = names.cloned().collect();
     }
 
-    fn compose(&mut self) -> Frame {
+    pub(super) fn compose(&mut self) -> Frame {
         let size = tcgetwinsize(io::stdout()).ok().map(|size| (size.ws_row.into(), size.ws_col.into()));
         let size = size.filter(|&(rows, columns)| rows > 0 && columns > 0).unwrap_or(SIZE);
         if size != self.size {

@@ -152,8 +152,8 @@ impl Worker {
         match job {
             Job::Send(mut outgoing) => {
                 if outgoing.is_typed {
-                    let found = Conversation::resolve(&self.account, &outgoing.to.name, false).await?;
-                    (outgoing.to, outgoing.is_typed) = (found.unwrap_or(outgoing.to), false);
+                    (outgoing.to, outgoing.is_typed) =
+                        (Conversation::recipient(&self.account, &outgoing.to.name).await?, false);
                     done.job = Job::Send(outgoing.clone());
                 }
                 let Outgoing { to, text, reply_to, is_post, file, .. } = outgoing;

@@ -86,3 +86,20 @@ fn interactive_mode_resolves_names_like_commands() {
     assert_eq!(texts(&server, "bob"), ["1", "2", "3", "5", "6"]);
     assert_eq!(texts(&server, "Ops"), ["4"]);
 }
+
+#[test]
+fn name_with_a_kind_never_means_another_account() {
+    let (server, alice) = start(&["bob", "group:ops", "id:99"]);
+    for to in ["group:ops", "id:99"] {
+        assert!(alice.run(1, &["send", to, "secret"]).1.contains("no account or group"), "{to}");
+        alice.run_with(1, &[], &format!("@{to} secret\n"));
+        assert_eq!(texts(&server, to), [""; 0]);
+    }
+    server.deliver("bob", "alice", "bye");
+    server.delete_account("bob");
+    server.enter("bob");
+    let (chats, _) = alice.run(0, &["-o", "json", "chats"]);
+    let old = &serde_json::from_str::<serde_json::Value>(&chats).unwrap()["conversations"][0]["id"];
+    alice.run(1, &["send", &format!("id:{old}"), "for the old bob"]);
+    assert_eq!(texts(&server, "bob"), [""; 0]);
+}

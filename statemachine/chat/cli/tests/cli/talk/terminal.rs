@@ -280,3 +280,19 @@ fn terminal_is_restored_when_a_conversation_ends_within_a_line() {
     assert!(terminal.talk.child.wait().unwrap().success());
     assert!(mode(&terminal).contains(LocalModes::ECHO | LocalModes::ICANON));
 }
+
+#[test]
+fn backlog_stays_unread_until_it_was_on_the_screen() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    for n in 1..=30 {
+        server.deliver("bob", "alice", &format!("line {n}."));
+    }
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("older messages are unread");
+    terminal.see("alice · 30 unread");
+    assert!(!terminal.screen.text().contains("line 1."), "{}", terminal.screen.text());
+    terminal.keys("\x1b[5~"); // PgUp
+    terminal.see("line 1.");
+    wait_until("all are marked", || server.unread("alice") == 0);
+}
