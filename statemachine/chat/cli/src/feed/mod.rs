@@ -86,7 +86,7 @@ pub(crate) enum Update {
 pub(crate) enum Request {
     /// Reads the feed after a request of this session, which gets no events of its own changes. For older modules, the
     /// event says what has changed.
-    Changes(Option<Event>),
+    Changes(Option<Box<Event>>),
     /// Runs a query that lists messages.
     Messages(Query),
 }
@@ -215,7 +215,7 @@ impl Follower {
                 }
             },
             Some(request) = self.requested.recv() => match request {
-                Request::Changes(event) => return Ok(event),
+                Request::Changes(event) => return Ok(event.map(|event| *event)),
                 Request::Messages(query) => {
                     self.queries.push_back(query);
                     return Ok(None);

@@ -23,7 +23,9 @@ impl Talk {
     pub(super) fn handle_result(&mut self, done: JobResult) -> Result<()> {
         if let Some(executed) = &done.executed {
             self.note_node(&executed.node_id)?;
-            self.live.feed.request(Request::Changes(own_event(&done.job).filter(|_| done.result.is_ok())));
+            self.live
+                .feed
+                .request(Request::Changes(own_event(&done.job).filter(|_| done.result.is_ok()).map(Box::new)));
         }
         match done.job {
             Job::Mark(..) => {
