@@ -18,10 +18,12 @@ pub(super) const PAGE_SIZE: u32 = 100;
 impl Talk {
     /// Shows a page of the feed. `listed` are all conversations, after a gap.
     pub(super) fn show_changes(&mut self, page: chat::Changes, listed: Option<Vec<chat::Conversation>>) -> Result<()> {
+        self.is_paging |= page.more;
         for change in &page.changes {
             self.show_change(change, &Conversation::among(&page.conversations, change.conversation, &change.account))?;
         }
         self.see();
+        self.is_paging = page.more;
         if let Some(listed) = &listed {
             self.has_conversations = true;
             let left = self.conversations.keys().filter(|id| listed.iter().all(|one| one.id != **id));
@@ -49,7 +51,7 @@ impl Talk {
             let json = json!({ "account": self.name, "unread": self.unseen.len(), "node": self.node });
             let text = match self.unseen.is_empty() {
                 true => "/to NAME chooses whom you talk with; /help shows what there is",
-                false => "older messages are unread; PgUp or /read shows them, /help what else there is",
+                false => "older messages are unread; PgUp shows them, /help what else there is",
             };
             self.view.note("ready", json, text)?;
             self.contacts.ask(&self.live.notices, Instant::now());
@@ -153,10 +155,10 @@ impl Talk {
     /// Schedules the unseen messages that have been on the screen to be marked as read. A mark covers all earlier
     /// messages of its conversation, so it stops before the first one that wasn't drawn.
     pub(super) fn see(&mut self) {
-        let rooms = self.view.terminal().map(|terminal| {
-            terminal.compose();
-            &mut terminal.rooms
-        });
+        let mut rooms = self.view.rooms();
+        if let Some(rooms) = rooms.as_mut().filter(|_| self.is_paging) {
+            rooms.drawn.clear(); // The next page replaces the screen at once.
+        }
         let mut stopped = BTreeSet::new();
         self.unseen.retain(|id, (_, Message { conversation, .. })| {
             if rooms.as_ref().is_some_and(|rooms| !rooms.drawn.contains(id)) {

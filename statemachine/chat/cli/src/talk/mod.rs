@@ -112,6 +112,7 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         node: None,
         is_disconnected: false,
         began: false,
+        is_paging: false,
         is_line_requested: false,
         ending: false,
         failed: 0,
@@ -212,6 +213,8 @@ struct Talk {
     is_disconnected: bool,
     /// Whether the messages from before the start have been shown.
     began: bool,
+    /// Whether the feed has further pages.
+    is_paging: bool,
     /// Whether the event loop is ready to accept the next input line.
     is_line_requested: bool,
     /// Whether the user has asked to quit. The program still waits until all lines are sent.
@@ -226,7 +229,6 @@ impl Talk {
     /// Runs after every event: requests the next line, updates the terminal, marks displayed messages as read, and ends
     /// the interactive mode if it is due.
     fn advance(&mut self) {
-        self.see();
         let room = if self.view.is_terminal() { LINES_MAX } else { 1 };
         let waiting = self.awaiting_login.len() + self.queued_after_login.len();
         // Input normally waits for the initial fetch. That needs a login, so accept `/login` before it.
@@ -236,15 +238,21 @@ impl Talk {
         if ready && !self.is_line_requested && !self.ending {
             self.is_line_requested = true;
         }
-        let (prompt, status) = (self.prompt(), self.status());
-        if let Some(terminal) = self.view.terminal() {
-            terminal.update(prompt, self.is_line_requested, self.opening, status);
-        }
-        self.mark(); // Only now has a terminal drawn the messages.
+        self.draw();
+        self.see();
+        self.draw(); // The status row counts fewer unread messages now.
+        self.mark();
         let waits = waiting > 0 && !self.logged_out;
         let quiet = self.in_flight.is_empty() && !self.marking && !waits && self.presence_deadline.is_none();
         if self.ending && quiet && self.end.is_none() {
             self.end = Some(Ok(()));
+        }
+    }
+
+    fn draw(&mut self) {
+        let (prompt, status) = (self.prompt(), self.status());
+        if let Some(terminal) = self.view.terminal() {
+            terminal.update(prompt, self.is_line_requested, self.opening, status);
         }
     }
 

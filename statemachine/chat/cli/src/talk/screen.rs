@@ -16,6 +16,8 @@ pub(super) struct Frame {
     pub(super) rows: Vec<String>,
     /// Row and column of the cursor, from 0.
     pub(super) cursor: (usize, usize),
+    /// The messages whose first row is among `rows`.
+    pub(super) message_ids: Vec<u64>,
 }
 
 /// The contents of a frame, except for the rooms.
@@ -37,14 +39,14 @@ pub(super) fn compose(rooms: &mut Rooms, parts: &Parts<'_>) -> (Frame, bool) {
     let room_height = height - input.len() - 1;
     let is_lobby = rooms.current().conversation.is_none();
     let (messages, is_top) = messages(rooms.current_mut(), is_lobby, room_height, columns);
-    rooms.drawn.extend(messages.iter().map(|(id, _)| *id));
+    let message_ids = messages.iter().filter_map(|(id, _)| *id).collect();
     // Empty rows go to the top, so that the newest message is next to the input.
     let mut shown = vec![String::new(); room_height - messages.len()];
     shown.extend(messages.into_iter().map(|(_, row)| row));
     shown.push(status(rooms, parts.status, columns));
     let cursor = (shown.len() + row - first, column);
     shown.extend(input);
-    (Frame { rows: shown, cursor }, is_top)
+    (Frame { rows: shown, cursor, message_ids }, is_top)
 }
 
 /// Wraps the prompt and the draft into rows. Also returns the cursor's `(row, column)` within them.
@@ -97,11 +99,11 @@ fn status(rooms: &Rooms, status: &str, columns: usize) -> String {
     format!("{DIM}{}{DIM:#}", cut(&format!("{below}{status}"), columns))
 }
 
-/// Renders the up to `height` visible rows of `room`, each with the id of its message or 0. Also returns whether they
-/// include the room's first row.
-fn messages(room: &mut Room, is_lobby: bool, height: usize, columns: usize) -> (Vec<(u64, String)>, bool) {
+/// Renders the up to `height` visible rows of `room`, each with the id of the message that it begins. Also returns
+/// whether they include the room's first row.
+fn messages(room: &mut Room, is_lobby: bool, height: usize, columns: usize) -> (Vec<(Option<u64>, String)>, bool) {
     let wanted = height + room.scrolled;
-    let mut found: Vec<Vec<(u64, String)>> = Vec::new();
+    let mut found: Vec<Vec<(Option<u64>, String)>> = Vec::new();
     let mut count = 0;
     let mut lines = room.lines.iter().enumerate().rev();
     let mut is_top = true;
@@ -110,20 +112,20 @@ fn messages(room: &mut Room, is_lobby: bool, height: usize, columns: usize) -> (
             is_top = false;
             break;
         }
-        let shown = match line {
-            Line::Note(text) => rows(text, columns, INDENT),
+        let shown: Vec<_> = match line {
+            Line::Note(text) => rows(text, columns, INDENT).into_iter().map(|row| (None, row)).collect(),
             Line::Message(message, place) => {
                 let (day, time) = local_time(message.time_us);
                 let text = message_text(message, &time, if is_lobby { place } else { "" });
                 let earlier = room.lines[..at].iter().rev().find_map(time_us);
                 let is_new_day = earlier.is_none_or(|earlier| local_time(earlier).0 != day);
-                let day = is_new_day.then(|| format!("{DIM}{}{DIM:#}", cut(&day, columns)));
-                day.into_iter().chain(rows(&text, columns, INDENT)).collect()
+                let day = is_new_day.then(|| (None, format!("{DIM}{}{DIM:#}", cut(&day, columns))));
+                let mut id = Some(message.id);
+                day.into_iter().chain(rows(&text, columns, INDENT).into_iter().map(|row| (id.take(), row))).collect()
             }
         };
         count += shown.len();
-        let id = if let Line::Message(message, _) = line { message.id } else { 0 };
-        found.push(shown.into_iter().map(|row| (id, row)).collect());
+        found.push(shown);
     }
     room.scrolled = room.scrolled.min(count.saturating_sub(height));
     let mut rows: Vec<_> = found.into_iter().rev().flatten().collect();

@@ -249,7 +249,7 @@ impl Terminal {
         self.names = names.cloned().collect();
     }
 
-    pub(super) fn compose(&mut self) -> Frame {
+    fn compose(&mut self) -> Frame {
         let size = tcgetwinsize(io::stdout()).ok().map(|size| (size.ws_row.into(), size.ws_col.into()));
         let size = size.filter(|&(rows, columns)| rows > 0 && columns > 0).unwrap_or(SIZE);
         if size != self.size {
@@ -272,6 +272,7 @@ impl Terminal {
     /// Draws the rows that have changed.
     fn draw(&mut self) {
         let frame = self.compose();
+        self.rooms.drawn.extend(&frame.message_ids);
         if frame == self.drawn {
             return;
         }

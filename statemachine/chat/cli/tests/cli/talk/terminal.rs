@@ -296,3 +296,22 @@ fn backlog_stays_unread_until_it_was_on_the_screen() {
     terminal.see("line 1.");
     wait_until("all are marked", || server.unread("alice") == 0);
 }
+
+#[test]
+fn message_whose_beginning_was_not_painted_stays_unread() {
+    // 22 rows are for messages, and the first note takes one.
+    for later in [21, 1_001] {
+        let server = Server::start(1);
+        let (alice, _) = couple(&server);
+        server.enter("eve");
+        (22..later).for_each(|_| server.deliver("bob", "alice", "earlier"));
+        server.deliver("eve", "alice", "urgent\nsecond row");
+        (0..21).for_each(|_| server.deliver("bob", "alice", "later"));
+        (21..later.min(30)).for_each(|_| server.deliver("bob", "alice", "last"));
+        let mut terminal = Terminal::start(alice.command(&[]));
+        terminal.see("older messages are unread");
+        terminal.keys("/who\r");
+        terminal.see("Not here");
+        assert!(terminal.screen.text().contains("1 by eve"), "{}", terminal.screen.text());
+    }
+}
