@@ -7,7 +7,7 @@ use crate::{
     account::{self, Account},
     failure::{refused, usage},
     forms, inbox,
-    output::visible,
+    output::{count, visible},
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -97,7 +97,9 @@ impl Conversation {
     fn choice(&self, listed: &[chat::Conversation]) -> String {
         let name = visible(&self.name);
         match listed.iter().find(|one| one.id == self.id) {
-            Some(one) if one.is_group => format!("id:{} for the group {name} of {}", one.id, one.members),
+            Some(one) if one.is_group => {
+                format!("id:{} for the group {name} with {}", one.id, count(one.members as usize, "member"))
+            }
             Some(one) if one.is_deleted => format!("id:{} for the deleted account {name}", one.id),
             _ => format!("account:{name} for the account"),
         }
