@@ -49,11 +49,7 @@ impl Talk {
         self.update_names();
         if !page.more && !std::mem::replace(&mut self.began, true) {
             let json = json!({ "account": self.name, "unread": self.unseen.len(), "node": self.node });
-            let text = match self.unseen.is_empty() {
-                true => "/to NAME chooses whom you talk with; /help shows what there is",
-                false => "older messages are unread; PgUp shows them, /help what else there is",
-            };
-            self.view.note("ready", json, text)?;
+            self.view.note("ready", json, "/to NAME chooses whom you talk with; /help shows what there is")?;
             self.contacts.ask(&self.live.notices, Instant::now());
         }
         Ok(())

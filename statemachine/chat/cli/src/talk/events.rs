@@ -36,7 +36,8 @@ impl Talk {
 
     fn handle_notice(&mut self, event: Event) -> Result<()> {
         match event {
-            Event::Typing(typing) => {
+            // A group also pushes the user's own notices.
+            Event::Typing(typing) if typing.from != self.name => {
                 self.contacts.start_typing(&typing.from, Instant::now());
                 self.view.show_notice("typing", json!({ "from": typing.from }))
             }

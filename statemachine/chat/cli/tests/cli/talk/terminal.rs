@@ -289,7 +289,7 @@ fn backlog_stays_unread_until_it_was_on_the_screen() {
         server.deliver("bob", "alice", &format!("line {n}."));
     }
     let mut terminal = Terminal::start(alice.command(&[]));
-    terminal.see("older messages are unread");
+    terminal.see("/to NAME chooses");
     terminal.see("alice · 30 unread");
     assert!(!terminal.screen.text().contains("line 1."), "{}", terminal.screen.text());
     terminal.keys("\x1b[5~"); // PgUp
@@ -309,7 +309,7 @@ fn message_whose_beginning_was_not_painted_stays_unread() {
         (0..21).for_each(|_| server.deliver("bob", "alice", "later"));
         (21..later.min(30)).for_each(|_| server.deliver("bob", "alice", "last"));
         let mut terminal = Terminal::start(alice.command(&[]));
-        terminal.see("older messages are unread");
+        terminal.see("/to NAME chooses");
         terminal.keys("/who\r");
         terminal.see("Not here");
         assert!(terminal.screen.text().contains("1 by eve"), "{}", terminal.screen.text());
