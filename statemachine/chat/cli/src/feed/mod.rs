@@ -174,6 +174,7 @@ impl Follower {
                         "the login of {name} was ended, {why}; run `chat login {name}`"
                     )));
                 }
+                Ok(Some(_)) if is_logged_out => {} // Earlier events must not end the wait for the reason.
                 Ok(Some(event)) => {
                     self.pushed.push(event);
                     self.due = None;
