@@ -67,7 +67,8 @@ const I32: ValType = ValType::I32;
 const I64: ValType = ValType::I64;
 
 /// The exported functions whose signatures are checked at load, as `(name, parameters, results, is_required)`. The
-/// optional exports `rsm_plan` and `rsm_pipe` aren't listed.
+/// host also calls optional exports that aren't listed, and so get no instrumentation wrapper: `rsm_plan`, `rsm_where`,
+/// `rsm_show`, `rsm_pipe`, `rsm_write_state` and `rsm_read_state`.
 const FUNCTIONS: [(&str, &[ValType], &[ValType], bool); 11] = [
     ("rsm_abi_1", &[], &[], true),
     ("_initialize", &[], &[], false),

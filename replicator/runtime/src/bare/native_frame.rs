@@ -5,7 +5,8 @@ const LINKAGE_BYTES: u64 = 16;
 /// The instructions that hold the frame's size lie within this prefix of a function.
 const PROLOGUE_BYTES_MAX: usize = 96;
 
-/// Returns the frame size of the function whose machine code is `code`. None on an unknown processor.
+/// Returns the frame size of the function whose machine code is `code`. Returns `None` on an unknown processor, or if
+/// the prologue can't be parsed.
 ///
 /// A prologue without a known instruction for the size counts as a leaf function's, which holds only the linkage.
 pub(super) fn size_bytes(code: &[u8]) -> Option<u64> {
