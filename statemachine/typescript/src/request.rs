@@ -1,5 +1,5 @@
-//! Converts the arguments of `cx.fetch` to a [`Request`], preserving which strings are source literals. Only literals
-//! may contain secret placeholders.
+//! Converts the arguments of `cx.fetch` to a [`Request`], preserving which strings are source literals. A secret
+//! placeholder is substituted only in a literal, or where `secretsIn` declares it.
 
 use std::{borrow::Cow, time::Duration};
 
