@@ -121,7 +121,7 @@ impl Coordinator {
         self.slow_disks.is_too_slow(disk, self.now, &self.timing)
     }
 
-    /// Minimum chain length that tolerates excluding a slow member: at least two, and enough to accept writes.
+    /// Minimum number of members that must remain after a slow member is excluded: `max(COPIES_MIN, least_chain)`.
     pub(super) fn copies_min(&self) -> usize {
         COPIES_MIN.max(self.record.least_chain as usize)
     }
