@@ -110,7 +110,7 @@ impl Follower {
     }
 
     /// Uploads a base snapshot at `index_min` or later. Keeps polling meanwhile, so that the replicas retain the log
-    /// after it.
+    /// after it, unless the upload has been failing for `RESERVATION_MAX`.
     async fn upload_base(&mut self, history: HistoryId, offers: &Offers, index_min: u64) -> anyhow::Result<()> {
         let keep_reporting = async {
             let mut failing_since = None;

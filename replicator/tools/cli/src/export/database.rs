@@ -36,8 +36,8 @@ pub(super) fn write(database: &[u8], chosen: &[String], file: &Path) -> Result<(
             .and_then(|mut select| select.exists([]))
             .map_err(unreadable)?;
     }
-    // `vacuum into` leaves the dropped tables' pages behind. Name the VFS, because this connection's default is
-    // in-memory.
+    // `vacuum into` copies only live data, so the file has no trace of the dropped tables. Name the VFS, because this
+    // connection's default is in-memory.
     let path: String = file.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
     copy.execute("vacuum into ?", [format!("file:{path}?vfs=unix")]).context("can't write the database")?;
     Ok(())

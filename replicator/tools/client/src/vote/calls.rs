@@ -68,8 +68,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As [`Client::query`], if the majority returns the error, or if no replica answers. A trap is in
-    /// [`Vote::answer`].
+    /// As [`Client::query`], if the majority returns the error, or if no replica answers. [`Error::SeveralClusters`] if
+    /// `session` is `None` and the endpoints belong to several clusters. A trap is in [`Vote::answer`].
     pub async fn query_vote(
         &self,
         request: impl Into<Bytes>,
