@@ -72,11 +72,10 @@ pub enum StoreModuleError {
         "the module has more than {MODULE_BYTES_MAX} bytes, the most that is taken; strip it, and build it for size"
     )]
     TooLarge,
-    /// The received bytes don't have the announced hash.
+    /// The uploaded bytes don't match the hash that the client declared.
     #[error(
         "the bytes that came have the SHA-256 {found}, and {said} was said: they were damaged on the way; send the module again"
     )]
-    /// The uploaded bytes don't match the hash that the client declared.
     Corrupt {
         /// The hash that the client declared.
         said: ModuleHash,
