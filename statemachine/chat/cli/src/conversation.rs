@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use replicator_proto::chat::v1 as chat;
+use replicator_terminal::date_time;
 
 use crate::{
     account::{self, Account},
@@ -39,7 +40,7 @@ impl Conversation {
         }
     }
 
-    /// Finds the group or account that `typed` names, ignoring case. All commands use this function.
+    /// Finds the group or account that `typed` names, ignoring case. All commands that take a conversation use this function.
     ///
     /// `account:NAME`, `group:NAME` and `id:NUMBER` narrow the choice. Neither a group nor an account takes precedence,
     /// as anybody could then divert messages by creating one.
@@ -82,14 +83,21 @@ impl Conversation {
     }
 
     /// Resolves the name to which a message is sent. Its conversation has an id only if the name doesn't suffice, so that
-    /// the request is the same when an interrupted command is repeated.
-    pub(crate) async fn recipient(account: &Account, typed: &str) -> Result<Self> {
+    /// the request is the same when an interrupted command is repeated. Without `must_exist`, the module gets to refuse an
+    /// unknown account.
+    pub(crate) async fn recipient(account: &Account, typed: &str, must_exist: bool) -> Result<Self> {
         match (Self::resolve(account, typed, false).await?, split_kind(typed)) {
             (Some(found), Some(("id", _))) => Ok(found),
             (Some(found), _) => Ok(if found.is_group { found } else { Self::with(&found.name) }),
             // The module refuses the request, unless it repeats one that was executed before the account was deleted.
-            (None, None) => Ok(Self::with(typed)),
-            (None, Some(_)) => Err(no_such_recipient(account, typed)),
+            (None, None) if !must_exist => Ok(Self::with(typed)),
+            (None, _) => {
+                let message = format!("there is no account or group called {}", visible(typed));
+                Err(refused(
+                    chat::ChatError { code: chat::ChatErrorCode::NoSuchAccount.into(), message },
+                    &account.name,
+                ))
+            }
         }
     }
 
@@ -98,7 +106,9 @@ impl Conversation {
         let name = visible(&self.name);
         match listed.iter().find(|one| one.id == self.id) {
             Some(one) if one.is_group => {
-                format!("id:{} for the group {name} with {}", one.id, count(one.members as usize, "member"))
+                let members = count(one.members as usize, "member");
+                let last = one.last.as_ref().map(|last| format!(" (last active {} UTC)", date_time(last.time_us)));
+                format!("id:{} for the group {name} with {members}{}", one.id, last.unwrap_or_default())
             }
             Some(one) if one.is_deleted => format!("id:{} for the deleted account {name}", one.id),
             _ => format!("account:{name} for the account"),
@@ -109,11 +119,6 @@ impl Conversation {
 /// Splits a name such as `group:ops` into its kind and the rest.
 fn split_kind(typed: &str) -> Option<(&str, &str)> {
     typed.split_once(':').filter(|(kind, _)| ["account", "group", "id"].contains(kind))
-}
-
-pub(crate) fn no_such_recipient(account: &Account, typed: &str) -> anyhow::Error {
-    let message = format!("there is no account or group called {}", visible(typed));
-    refused(chat::ChatError { code: chat::ChatErrorCode::NoSuchAccount.into(), message }, &account.name)
 }
 
 impl From<&chat::Conversation> for Conversation {

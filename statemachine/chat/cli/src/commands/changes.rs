@@ -33,7 +33,7 @@ pub(super) async fn edit(global: &Global, to: String, message_id: u64, text: Str
         return Err(usage("the new text is empty; to delete messages of your own mailbox, run `chat delete-messages`"));
     }
     let mut account = Account::open(global).await?;
-    let place = Conversation::recipient(&account, &to).await?;
+    let place = Conversation::recipient(&account, &to, false).await?;
     // The module checks that an account has the message, but takes no group's name.
     if place.is_group && inbox::message(&account, message_id).await?.is_none_or(|found| found.conversation != place.id)
     {

@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::{
     account::{self, Account, Reply, unexpected},
     args::{Global, Send},
-    conversation::{Conversation, no_such_recipient},
+    conversation::Conversation,
     failure::{error_json, explain, is_refused, message, usage},
     files::Attachment,
     lines::{self, Lines},
@@ -28,15 +28,6 @@ struct Recipient {
     conversation: u64,
     /// Id of the message being replied to, or 0.
     reply_to: u64,
-}
-
-async fn recipient(account: &Account, send: &Send) -> Result<Recipient> {
-    // Fail before the upload.
-    if send.file.is_some() && Conversation::resolve(account, &send.to, false).await?.is_none() {
-        return Err(no_such_recipient(account, &send.to));
-    }
-    let Conversation { id, name, .. } = Conversation::recipient(account, &send.to).await?;
-    Ok(Recipient { name, conversation: id, reply_to: send.reply_to.unwrap_or(0) })
 }
 
 fn action(to: &Recipient, text: String) -> chat_request::Action {
@@ -57,7 +48,9 @@ pub(super) async fn send(global: &Global, send: Send) -> Result<()> {
     }
     let file = send.file.as_deref().map(Attachment::read).transpose()?;
     let mut account = Account::open(global).await?;
-    let to = recipient(&account, &send).await?;
+    // With a file, an unknown name must fail before the upload.
+    let Conversation { id, name, .. } = Conversation::recipient(&account, &send.to, file.is_some()).await?;
+    let to = Recipient { name, conversation: id, reply_to: send.reply_to.unwrap_or(0) };
     if send.stdin {
         let input = lines::read();
         let mut sender = Sender { global, to, failed: 0, sent: 0 };

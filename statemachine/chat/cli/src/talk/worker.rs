@@ -153,7 +153,7 @@ impl Worker {
             Job::Send(mut outgoing) => {
                 if outgoing.is_typed {
                     (outgoing.to, outgoing.is_typed) =
-                        (Conversation::recipient(&self.account, &outgoing.to.name).await?, false);
+                        (Conversation::recipient(&self.account, &outgoing.to.name, false).await?, false);
                     done.job = Job::Send(outgoing.clone());
                 }
                 let Outgoing { to, text, reply_to, is_post, file, .. } = outgoing;
