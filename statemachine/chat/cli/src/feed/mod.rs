@@ -251,7 +251,8 @@ impl Follower {
         if let (0, Some(Cursor { log_index, ordinal, .. })) = (next.log_index, self.pushed_up_to) {
             (next.log_index, next.ordinal) = (log_index.0, ordinal); // An older module has no positions but those of events.
         }
-        // The first subscription begins at the page, so that it gets the event of an account's deletion in between.
+        // The first subscription begins at the page's cursor, unless that has expired. It then gets the event of an
+        // account's deletion in between.
         self.pushed_up_to = self.pushed_up_to.or(self.account.cursor(*next));
         self.list = ListChanges { after: page.next, unread_only: self.list.unread_only && page.more, ..self.list };
         self.pushed.clear();

@@ -24,6 +24,7 @@ impl Talk {
         }
         self.see();
         self.is_paging = page.more;
+        self.live.is_caught_up |= !page.more;
         if let Some(listed) = &listed {
             self.has_conversations = true;
             let left = self.conversations.keys().filter(|id| listed.iter().all(|one| one.id != **id));
@@ -60,9 +61,6 @@ impl Talk {
             (ChangeKind::New, Some(message)) => {
                 self.contacts.stop_typing(&message.from);
                 self.remember(message, place);
-                if message.unread {
-                    self.unseen.insert(message.id, (place.clone(), message.clone()));
-                }
             }
             (_, Some(message)) => drop(self.unseen.entry(message.id).and_modify(|unseen| unseen.1 = message.clone())),
             (ChangeKind::Deleted, _) => drop(self.unseen.remove(&change.message_id)),
@@ -76,11 +74,16 @@ impl Talk {
             Some((event @ "message", mut json, text)) => {
                 json["history"] = (!self.began).into();
                 let is_marked = !self.began && json["unread"] == true;
-                self.view.show(event, json, &format!("{text}{}", if is_marked { " *" } else { "" }))
+                self.view.show(event, json, &format!("{text}{}", if is_marked { " *" } else { "" }))?;
             }
-            Some((event, json, text)) => self.view.show(event, json, &text),
-            None => Ok(()),
+            Some((event, json, text)) => self.view.show(event, json, &text)?,
+            None => {}
         }
+        // Only after printing has succeeded: without a terminal, `see` marks all of `unseen`.
+        if let Some(message) = change.message.as_ref().filter(|one| one.unread && change.kind() == ChangeKind::New) {
+            self.unseen.insert(message.id, (place.clone(), message.clone()));
+        }
+        Ok(())
     }
 
     /// Drops a conversation that no longer exists. If it is open, the user can still write to the other account.

@@ -156,6 +156,8 @@ struct Connection {
     session: Session,
     notices: Notices,
     feed: Feed,
+    /// Whether the changes from before this connection have been shown.
+    is_caught_up: bool,
     /// The results of [`node::poll`].
     polled: mpsc::Receiver<Result<String, String>>,
     _polling: JoinSet<()>,
@@ -168,7 +170,8 @@ impl Connection {
         let (session, (sender, polled), mut polling) = (account.session.clone(), mpsc::channel(1), JoinSet::new());
         polling.spawn(node::poll(session.clone(), sender));
         let (notices, alive) = (Notices::start(session.clone()), session.keep_alive_in_background());
-        Self { session, notices, feed: Feed::start(account, first, list), polled, _polling: polling, _alive: alive }
+        let feed = Feed::start(account, first, list);
+        Self { session, notices, feed, is_caught_up: false, polled, _polling: polling, _alive: alive }
     }
 }
 
@@ -231,8 +234,8 @@ impl Talk {
     fn advance(&mut self) {
         let room = if self.view.is_terminal() { LINES_MAX } else { 1 };
         let waiting = self.awaiting_login.len() + self.queued_after_login.len();
-        // Input normally waits for the initial fetch. That needs a login, so accept `/login` before it.
-        let has_begun = self.began || self.logged_out;
+        // After each login, input waits for the feed's backlog. That needs a login, so accept `/login` before it.
+        let has_begun = self.live.is_caught_up || self.logged_out;
         let is_free = self.presence_deadline.is_none() && !self.opening;
         let ready = has_begun && is_free && self.in_flight.len() + waiting < room;
         if ready && !self.is_line_requested && !self.ending {

@@ -195,12 +195,20 @@ impl Rooms {
         });
     }
 
-    /// Removes the room of conversation `id`, after the user has left the group.
+    /// Removes the room of conversation `id`, which the user no longer has. The draft for another account moves to a new
+    /// room, because the user can still send it.
     pub(super) fn close(&mut self, id: u64) {
         if let Some(at) = self.rooms.iter().position(|room| room.conversation.as_ref().is_some_and(|own| own.id == id))
         {
-            self.rooms.remove(at);
+            let Room { conversation, draft, .. } = self.rooms.remove(at);
             self.current = if self.current == at { 0 } else { self.current - usize::from(self.current > at) };
+            if let Some(direct) = conversation.filter(|own| !own.is_group && !draft.text.is_empty()) {
+                self.rooms.push(Room {
+                    conversation: Some(Conversation::with(&direct.name)),
+                    draft,
+                    ..Room::default()
+                });
+            }
         }
     }
 

@@ -18,6 +18,8 @@ pub(super) struct Frame {
     pub(super) cursor: (usize, usize),
     /// The messages whose first row is among `rows`.
     pub(super) message_ids: Vec<u64>,
+    /// The number of rows for messages, which a tall draft reduces.
+    pub(super) room_height: usize,
 }
 
 /// The contents of a frame, except for the rooms.
@@ -46,7 +48,7 @@ pub(super) fn compose(rooms: &mut Rooms, parts: &Parts<'_>) -> (Frame, bool) {
     shown.push(status(rooms, parts.status, columns));
     let cursor = (shown.len() + row - first, column);
     shown.extend(input);
-    (Frame { rows: shown, cursor, message_ids }, is_top)
+    (Frame { rows: shown, cursor, message_ids, room_height }, is_top)
 }
 
 /// Wraps the prompt and the draft into rows. Also returns the cursor's `(row, column)` within them.

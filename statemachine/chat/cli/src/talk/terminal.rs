@@ -114,20 +114,20 @@ impl Terminal {
         let mut raw = self.mode.clone();
         raw.make_raw();
         tcsetattr(io::stdin(), OptionalActions::Drain, &raw).context("cannot set the terminal's mode")?;
-        print(ENTER);
-        Ok(())
+        print(ENTER).context("cannot write to the terminal")
     }
 
-    /// Restores the terminal's screen and mode, and prints the last messages below what was there before.
+    /// Restores the terminal's screen and mode, and prints the last messages below what was there before. Ignores errors,
+    /// which mean that the terminal is closed.
     pub(super) fn leave(&mut self) {
-        print(LEAVE);
-        let _ = tcsetattr(io::stdin(), OptionalActions::Drain, &self.mode); // There is nothing else to try.
+        let _ = print(LEAVE);
+        let _ = tcsetattr(io::stdin(), OptionalActions::Drain, &self.mode);
         let draft = self.editor.replace(Draft::default());
         let mut rows = self.compose().rows;
         self.editor.replace(draft);
         rows.truncate(rows.len().saturating_sub(2)); // Without the status and the prompt.
         let rows = rows.iter().filter(|row| !row.is_empty());
-        print(&rows.fold(String::new(), |text, row| text + row + "\n"));
+        let _ = print(&rows.fold(String::new(), |text, row| text + row + "\n"));
         self.drawn = Frame::default();
     }
 
@@ -158,7 +158,7 @@ impl Terminal {
 
     /// Handles a key. Returns an event if the interactive mode must react to it.
     fn press(&mut self, key: Key) -> Option<Input> {
-        let page = self.size.0.saturating_sub(4).max(1);
+        let page = |terminal: &mut Self| terminal.compose().room_height.saturating_sub(2).max(1);
         match key {
             Key::Enter => {
                 self.is_ready = false;
@@ -180,12 +180,12 @@ impl Terminal {
             Key::Redraw => self.drawn = Frame::default(),
             Key::Suspend => self.suspend(),
             Key::PageUp => {
-                self.rooms.current_mut().scrolled += page;
+                self.rooms.current_mut().scrolled += page(self);
                 self.compose();
                 return self.is_top.then_some(Input::Older);
             }
             Key::PageDown => {
-                let room = self.rooms.current_mut();
+                let (page, room) = (page(self), self.rooms.current_mut());
                 room.scrolled = room.scrolled.saturating_sub(page);
             }
             Key::Room(_) | Key::NextRoom | Key::PreviousRoom if self.secret.is_none() => {
@@ -269,13 +269,17 @@ impl Terminal {
         frame
     }
 
-    /// Draws the rows that have changed.
+    /// Updates the screen, and records its messages as drawn unless the terminal is closed.
     fn draw(&mut self) {
         let frame = self.compose();
-        self.rooms.drawn.extend(&frame.message_ids);
-        if frame == self.drawn {
-            return;
+        if frame == self.drawn || self.paint(&frame).is_ok() {
+            self.rooms.drawn.extend(&frame.message_ids);
+            self.drawn = frame;
         }
+    }
+
+    /// Writes the rows in which `frame` differs from the screen.
+    fn paint(&self, frame: &Frame) -> io::Result<()> {
         let mut output = String::from("\x1b[?25l");
         if self.drawn.rows.len() != frame.rows.len() {
             output.push_str("\x1b[2J");
@@ -287,8 +291,7 @@ impl Terminal {
             }
         }
         output.push_str(&format!("\x1b[{};{}H\x1b[?25h", frame.cursor.0 + 1, frame.cursor.1 + 1));
-        print(&output);
-        self.drawn = frame;
+        print(&output)
     }
 
     /// Suspends this process, until the user resumes it from the shell.
@@ -300,7 +303,7 @@ impl Terminal {
     }
 }
 
-fn print(text: &str) {
+fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush()); // An error means that the output is closed.
+    out.write_all(text.as_bytes()).and_then(|()| out.flush())
 }

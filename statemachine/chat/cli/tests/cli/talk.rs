@@ -5,6 +5,8 @@ mod terminal;
 
 use std::{
     io::{BufRead as _, BufReader, Read, Write},
+    net::Shutdown,
+    os::{fd::OwnedFd, unix::net::UnixStream},
     process::{Child, Command, Stdio},
     sync::mpsc,
     thread,
@@ -101,6 +103,21 @@ impl Drop for Talk {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+#[test]
+fn message_stays_unread_if_the_reader_of_the_output_has_gone() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    // Unlike closing a pipe, a shutdown also works while another test's fork holds a copy of the descriptor.
+    let (output, theirs) = UnixStream::pair().unwrap();
+    let mut child = alice.command(&["-o", "json"]).stdin(Stdio::piped()).stdout(OwnedFd::from(theirs)).spawn().unwrap();
+    let _input = child.stdin.take();
+    assert!(BufReader::new(&output).lines().any(|line| line.unwrap().contains(r#""event":"ready""#)));
+    output.shutdown(Shutdown::Read).unwrap();
+    server.deliver("bob", "alice", "hi");
+    child.wait().unwrap();
+    assert_eq!(server.unread("alice"), 1);
 }
 
 fn wait_until(what: &str, reached: impl Fn() -> bool) {

@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-use replicator_proto::chat::v1::{TypingNotice, chat_push::Event};
+use replicator_proto::chat::v1::{TypingNotice, Unsend, chat_push::Event, chat_request::Action};
 use rustix::{
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
     termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize},
@@ -282,6 +282,26 @@ fn terminal_is_restored_when_a_conversation_ends_within_a_line() {
 }
 
 #[test]
+fn draft_survives_the_deletion_of_a_conversations_only_message() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    server.deliver("bob", "alice", "oops");
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("/to NAME chooses");
+    terminal.keys("/to bob\r");
+    terminal.see("to bob:");
+    terminal.keys("my answer");
+    terminal.see("my answer");
+    server.request("bob", Action::Unsend(Unsend { message_id: 1 }));
+    server.enter("eve");
+    server.deliver("eve", "alice", "later");
+    terminal.see("1 by eve");
+    terminal.keys(" goes on\r");
+    wait_until("it is sent", || !server.texts("bob").is_empty());
+    assert_eq!(server.texts("bob"), ["my answer goes on"]);
+}
+
+#[test]
 fn backlog_stays_unread_until_it_was_on_the_screen() {
     let server = Server::start(1);
     let (alice, _) = couple(&server);
@@ -295,6 +315,20 @@ fn backlog_stays_unread_until_it_was_on_the_screen() {
     terminal.keys("\x1b[5~"); // PgUp
     terminal.see("line 1.");
     wait_until("all are marked", || server.unread("alice") == 0);
+}
+
+#[test]
+fn page_up_under_a_tall_draft_skips_no_message() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    (1..=60).for_each(|n| server.deliver("bob", "alice", &format!("line {n}.")));
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("/to NAME chooses");
+    terminal.keys(&format!("{}end", "x".repeat(800)));
+    terminal.see("end");
+    let top = (1..=60).find(|n| terminal.screen.text().contains(&format!("line {n}."))).unwrap();
+    terminal.keys("\x1b[5~"); // PgUp
+    terminal.see(&format!("line {}.", top - 1));
 }
 
 #[test]
