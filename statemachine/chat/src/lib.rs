@@ -17,8 +17,8 @@
 //! ```
 //!
 //! Everything is bounded: texts, mailboxes, conversations, accounts, logins, files, the total size of all messages, the
-//! size of a response, and the work of a listing. So no client can exhaust the module's memory or fuel, and no request
-//! takes longer because a conversation is long.
+//! size of a response, and the work of a listing. So no client can exhaust the module's memory or fuel. Only the search
+//! for a group's next unread message grows with a conversation: it skips notices and the caller's own messages.
 #![forbid(unsafe_code)]
 
 mod accounts;
