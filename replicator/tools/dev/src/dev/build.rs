@@ -152,14 +152,15 @@ async fn build_module(folder: &Path, is_first: bool) -> anyhow::Result<PathBuf> 
     module.context("the crate makes no module: its Cargo.toml needs [lib] crate-type = [\"cdylib\", \"rlib\"]")
 }
 
-/// Selects the wasm file from Cargo's JSON `messages`. Prefers the package of `manifest`, because a `cdylib` dependency
-/// yields a wasm file too. Falls back to other packages, because `manifest` may be a workspace without a package.
+/// Selects the wasm file from Cargo's JSON `messages`. Skips the files of `cdylib` dependencies, which Cargo leaves in
+/// `deps`. Prefers the package of `manifest`, which may also be a workspace without a package.
 fn select_module(messages: &str, manifest: &Path) -> Option<PathBuf> {
     let mut modules = Vec::new();
     for artifact in messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
         let is_own = artifact["manifest_path"].as_str().map(Path::new) == Some(manifest);
         let files = artifact["filenames"].as_array().into_iter().flatten().filter_map(Value::as_str).map(PathBuf::from);
         let files = files.filter(|file| file.extension().is_some_and(|ending| ending == "wasm"));
+        let files = files.filter(|file| !file.parent().is_some_and(|folder| folder.ends_with("deps")));
         modules.extend(files.map(|file| (is_own, file)));
     }
     modules.into_iter().max().map(|(_, file)| file)
@@ -177,7 +178,8 @@ mod tests {
         let own = r#"{"manifest_path":"/app/Cargo.toml","filenames":["/out/app.wasm","/out/libapp.rlib"]}"#;
         let expected = Some(PathBuf::from("/out/app.wasm"));
         assert_eq!(select_module(&format!("{dependency}\n{own}\n"), Path::new("/app/Cargo.toml")), expected);
-        assert_eq!(select_module(own, Path::new("/workspace/Cargo.toml")), expected);
+        assert_eq!(select_module(&format!("{dependency}\n{own}\n"), Path::new("/workspace/Cargo.toml")), expected);
+        assert_eq!(select_module(dependency, Path::new("/app/Cargo.toml")), None);
     }
 
     #[test]
