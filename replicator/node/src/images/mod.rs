@@ -260,7 +260,8 @@ impl NodeImages {
                     from = Some(manifest);
                 }
                 Err(why) => {
-                    tracing::warn!(%why, "no peer has sent an image yet");
+                    let remedy = "if the peers have only older images, run `replicator snapshot take PEER`";
+                    tracing::warn!(%why, remedy, "no peer has sent an image yet");
                     if let Some(error) = unread {
                         return Err(error.into()); // The next start may be able to read the image.
                     }

@@ -261,8 +261,9 @@ impl Quarantine {
             match blocking(move || quarantine.store_divergence(&divergence)).await {
                 Err(error) if error.is_full() => {
                     if !std::mem::replace(&mut has_warned, true) {
+                        self.set_remedy("its repair needs free space on its disk".into());
                         let found = found.describe();
-                        tracing::error!(%error, "{found}; this node answers no client, and its repair needs free space");
+                        tracing::error!(%error, "{found}; {DIVERGENCE_MESSAGE}, and its repair needs free space");
                     }
                 }
                 stored => return stored,
