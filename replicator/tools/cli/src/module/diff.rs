@@ -108,9 +108,9 @@ pub(crate) fn compare(
     compared.notes.iter().for_each(|note| output::print_remark(format, note));
     if compared.tally.requests() == 0 {
         let note = format!(
-            "no response was compared, because there is no request after entry {}. A comparison begins at the newest \
-             image or activation, so repeat it once clients have made calls",
-            compared.from.index
+            "no response was compared, because there is no request after entry {} and up to entry {}. A comparison \
+             begins at the newest image or activation, and needs calls after that",
+            compared.from.index, compared.to.index
         );
         output::print_remark(format, &note);
     }
