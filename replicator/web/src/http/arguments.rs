@@ -72,7 +72,8 @@ pub(super) async fn read(body: Body, stall_timeout: Duration, memory: &HeldMemor
         let frame = frame.map_err(|error| {
             let is_too_large = error.is::<LengthLimitError>();
             let status = if is_too_large { StatusCode::PAYLOAD_TOO_LARGE } else { StatusCode::BAD_REQUEST };
-            HttpError::invalid(status, format!("the body: {error}"))
+            let why = error.downcast_ref::<Status>().map_or_else(|| error.to_string(), |why| why.message().to_owned());
+            HttpError::invalid(status, format!("the body: {why}"))
         })?;
         if let Ok(data) = frame.into_data() {
             let unannounced = (bytes.len() + data.len()).saturating_sub(announced.max(bytes.len()));
