@@ -105,7 +105,7 @@ impl Talk {
     pub(super) fn forget_everything(&mut self) {
         (self.partner, self.conversations, self.unseen, self.unmarked, self.places) = Default::default();
         if let Some(terminal) = self.view.terminal() {
-            terminal.change_room(|rooms| *rooms = Rooms::default());
+            terminal.change_room(Rooms::reset);
         }
     }
 

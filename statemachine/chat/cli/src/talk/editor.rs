@@ -136,20 +136,25 @@ impl Editor {
 
     /// Takes the finished text, and adds it to the history.
     pub(super) fn finish(&mut self) -> String {
-        let text = std::mem::take(&mut self.draft).text;
-        self.recalled = None;
-        if !text.is_empty() && self.history.last() != Some(&text) {
-            self.history.push(text.clone());
+        let text = self.replace(Draft::default()).text;
+        self.record(&text);
+        text
+    }
+
+    fn record(&mut self, text: &str) {
+        if !text.is_empty() && self.history.last().is_none_or(|last| last != text) {
+            self.history.push(text.to_owned());
             if self.history.len() > HISTORY_MAX {
                 self.history.remove(0);
             }
         }
-        text
     }
 
-    /// Replaces the draft, and returns the previous draft.
+    /// Replaces the draft, and returns the previous draft. A draft that a recalled entry hides goes into the history.
     pub(super) fn replace(&mut self, draft: Draft) -> Draft {
-        self.recalled = None;
+        if let Some((_, hidden)) = self.recalled.take() {
+            self.record(&hidden.text);
+        }
         std::mem::replace(&mut self.draft, draft)
     }
 }
@@ -194,5 +199,8 @@ mod tests {
         assert_eq!(edited(&mut editor, &[Key::Up]), "seco|nd\nline");
         assert_eq!(edited(&mut editor, &[Key::Up, Key::Up]), "first|");
         assert_eq!(edited(&mut editor, &[Key::Down, Key::Down]), "dra|");
+        editor.edit(&Key::Up);
+        editor.replace(Draft::default());
+        assert_eq!(edited(&mut editor, &[Key::Up]), "dra|", "the hidden draft is in the history");
     }
 }

@@ -116,6 +116,7 @@ impl Talk {
                     self.next = unread_after(0, None);
                 }
                 self.live = Connection::start(&reader, None, self.next);
+                self.is_line_requested = false;
                 self.view.note("login", json!({ "state": "renewed" }), "your login had ended; logged in again")?;
                 if is_restored {
                     let text = "the chat was restored from a backup, so later messages are gone; /to NAME goes on";
@@ -125,7 +126,6 @@ impl Talk {
                     if is_restored {
                         // The job's ids may belong to other conversations and messages now.
                         self.failed += 1;
-                        self.opening = false;
                         self.view.failed(&job.failure_text(), &anyhow::anyhow!("the chat was restored"))?;
                     } else {
                         self.queue_line_job(job);

@@ -105,10 +105,7 @@ impl Talk {
                 self.queue_line_job(Job::Send(outgoing));
             }
             LineCommand::Open(None) => return self.open(None),
-            LineCommand::Open(Some(name)) => {
-                self.opening = true;
-                self.queue_line_job(Job::Find(name, None));
-            }
+            LineCommand::Open(Some(name)) => self.queue_line_job(Job::Find(name, None)),
             LineCommand::Reply(id, text) => return self.reply_to(id, text),
             LineCommand::Edit(message_id, text) => match self.place_of(message_id) {
                 Some(to) => self.queue_line_job(Job::Edit { to, message_id, text, is_by_id: self.has_conversations }),

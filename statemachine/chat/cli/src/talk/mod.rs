@@ -97,7 +97,6 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         has_conversations: false,
         next,
         places: BTreeMap::new(),
-        opening: false,
         contacts: Contacts::default(),
         unseen: BTreeMap::new(),
         unmarked: Vec::new(),
@@ -191,9 +190,6 @@ struct Talk {
     next: chat::ListChanges,
     /// The conversations of the latest messages that were shown or sent, by the messages' ids.
     places: BTreeMap<u64, Conversation>,
-    /// Whether the name given to `/to` is still being looked up. Further lines wait, because they may be meant for that
-    /// conversation.
-    opening: bool,
     contacts: Contacts,
     /// The unread messages that haven't been on the screen yet, by id.
     unseen: BTreeMap<u64, (Conversation, chat::Message)>,
@@ -203,8 +199,9 @@ struct Talk {
     renewing: bool,
     /// Whether the login has ended and couldn't be renewed automatically, so that the user must type `/login`.
     logged_out: bool,
-    /// Start times of the unfinished jobs for typed lines, oldest first.
-    in_flight: VecDeque<Instant>,
+    /// The unfinished jobs for typed lines, oldest first: when each started, and whether it [opens](Job::opens) a
+    /// conversation.
+    in_flight: VecDeque<(Instant, bool)>,
     slow_reported: bool,
     /// Jobs that failed because the login had ended. They are repeated after it is renewed.
     awaiting_login: VecDeque<Job>,
@@ -236,7 +233,7 @@ impl Talk {
         let waiting = self.awaiting_login.len() + self.queued_after_login.len();
         // After each login, input waits for the feed's backlog. That needs a login, so accept `/login` before it.
         let has_begun = self.live.is_caught_up || self.logged_out;
-        let is_free = self.presence_deadline.is_none() && !self.opening;
+        let is_free = self.presence_deadline.is_none() && !self.is_opening();
         let ready = has_begun && is_free && self.in_flight.len() + waiting < room;
         if ready && !self.is_line_requested && !self.ending {
             self.is_line_requested = true;
@@ -252,10 +249,17 @@ impl Talk {
         }
     }
 
+    /// Whether input waits for a conversation that is being opened, because it may be meant for that conversation. While
+    /// the user is logged out, input goes on, so that `/login` can be typed.
+    fn is_opening(&self) -> bool {
+        let mut waiting = self.awaiting_login.iter().chain(&self.queued_after_login);
+        self.in_flight.iter().any(|(_, opens)| *opens) || (!self.logged_out && waiting.any(Job::opens))
+    }
+
     fn draw(&mut self) {
-        let (prompt, status) = (self.prompt(), self.status());
+        let (prompt, status, is_opening) = (self.prompt(), self.status(), self.is_opening());
         if let Some(terminal) = self.view.terminal() {
-            terminal.update(prompt, self.is_line_requested, self.opening, status);
+            terminal.update(prompt, self.is_line_requested, is_opening, status);
         }
     }
 
@@ -313,11 +317,14 @@ impl Talk {
     /// Queues a job for a typed line. While the login is being renewed, the job is deferred, to preserve the order of
     /// lines.
     fn queue_line_job(&mut self, job: Job) {
+        if job.opens() {
+            self.partner = None; // Whatever the result, no later line goes to the previous conversation.
+        }
         if self.renewing || !(self.awaiting_login.is_empty() && self.queued_after_login.is_empty()) {
             self.queued_after_login.push_back(job);
             return;
         }
-        self.in_flight.push_back(Instant::now());
+        self.in_flight.push_back((Instant::now(), job.opens()));
         self.queue_job(job);
     }
 
@@ -349,7 +356,7 @@ impl Talk {
     /// due.
     fn tick(&mut self) -> Result<()> {
         let now = Instant::now();
-        if !self.slow_reported && self.in_flight.front().is_some_and(|since| now.duration_since(*since) > SLOW) {
+        if !self.slow_reported && self.in_flight.front().is_some_and(|(since, _)| now.duration_since(*since) > SLOW) {
             self.slow_reported = true;
             let json = json!({ "under_way": self.in_flight.len() });
             self.view.note("slow", json, "no answer yet; it is tried again until one comes, and done once")?;

@@ -59,8 +59,8 @@ impl Talk {
             }
             Err(error) => {
                 self.failed += 1;
-                if std::mem::take(&mut self.opening) {
-                    self.open(None)?; // Lines that were typed ahead must not go to the previous conversation.
+                if done.job.opens() {
+                    self.open(None)?;
                 }
                 let what = done.job.failure_text();
                 if needs_login(&error) {
@@ -76,18 +76,10 @@ impl Talk {
     fn reply(&mut self, job: Job, reply: Reply, executed: Option<Executed>) -> Result<()> {
         match (job, reply) {
             (Job::Send(outgoing), Reply::Sent(sent)) => self.sent(outgoing, &sent, executed),
-            (Job::Find(name, found), _) => {
-                self.opening = false;
-                match found {
-                    Some(found) => self.open(Some(found)),
-                    None => {
-                        // Leave the previous conversation, so that lines typed ahead aren't sent to it.
-                        self.open(None)?;
-                        let why =
-                            format!("there is no account or group called {}; /list shows all accounts", visible(&name));
-                        self.wrong(&why)
-                    }
-                }
+            (Job::Find(_, Some(found)), _) => self.open(Some(found)),
+            (Job::Find(name, None), _) => {
+                self.open(None)?;
+                self.wrong(&format!("there is no account or group called {}; /list shows all accounts", visible(&name)))
             }
             (Job::Save { message_id, path: Some(path) }, Reply::Done(_)) => {
                 self.view.show("saved", output::saved_json(message_id, &path), &output::saved(message_id, &path))

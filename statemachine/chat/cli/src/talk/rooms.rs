@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use replicator_proto::chat::v1::{Change, ChangeKind, Message, Messages};
 
 use super::editor::Draft;
-use crate::conversation::Conversation;
+use crate::{conversation::Conversation, output::lines_of};
 
 /// Maximum number of lines per room. Above it, the older half is dropped, and fetched again on demand.
 const LINES_MAX: usize = 5_000;
@@ -196,19 +196,30 @@ impl Rooms {
     }
 
     /// Removes the room of conversation `id`, which the user no longer has. The draft for another account moves to a new
-    /// room, because the user can still send it.
+    /// room, because the user can still send it. The draft for a group becomes a note in the lobby.
     pub(super) fn close(&mut self, id: u64) {
         if let Some(at) = self.rooms.iter().position(|room| room.conversation.as_ref().is_some_and(|own| own.id == id))
         {
-            let Room { conversation, draft, .. } = self.rooms.remove(at);
+            let room = self.rooms.remove(at);
             self.current = if self.current == at { 0 } else { self.current - usize::from(self.current > at) };
-            if let Some(direct) = conversation.filter(|own| !own.is_group && !draft.text.is_empty()) {
-                self.rooms.push(Room {
-                    conversation: Some(Conversation::with(&direct.name)),
-                    draft,
-                    ..Room::default()
-                });
+            match room.conversation.as_ref().filter(|own| !own.is_group && !room.draft.text.is_empty()) {
+                Some(own) => {
+                    let conversation = Some(Conversation::with(&own.name));
+                    self.rooms.push(Room { conversation, draft: room.draft, ..Room::default() });
+                }
+                None => self.note_unsent(&room),
             }
+        }
+    }
+
+    /// Empties the lobby, and removes all other rooms. Their drafts become notes.
+    pub(super) fn reset(&mut self) {
+        std::mem::take(self).rooms.iter().for_each(|room| self.note_unsent(room));
+    }
+
+    fn note_unsent(&mut self, room: &Room) {
+        if !room.draft.text.is_empty() {
+            self.rooms[0].note(format!("not sent, as its conversation was closed: {}", lines_of(&room.draft.text)));
         }
     }
 
@@ -272,6 +283,17 @@ mod tests {
         assert_eq!(rooms.rooms.len(), 3, "another account has taken the name");
         rooms.close(7);
         assert!(rooms.current().conversation.is_none());
+    }
+
+    #[test]
+    fn drafts_of_closed_rooms_are_shown_in_the_lobby() {
+        let mut rooms = Rooms::default();
+        rooms.room(&Conversation { is_group: true, ..with(1, "team") }).draft = Draft::new("for all".to_owned());
+        rooms.room(&with(2, "bob")).draft = Draft::new("for bob".to_owned());
+        rooms.close(1);
+        assert!(texts(rooms.current()).ends_with(": for all"));
+        rooms.reset();
+        assert!(texts(rooms.current()).ends_with(": for bob"));
     }
 
     #[test]

@@ -134,8 +134,13 @@ impl Terminal {
     /// Waits for the user's next action. Cancel-safe.
     pub(super) async fn input(&mut self) -> Input {
         loop {
+            // Ctrl-C discards the keys that wait for a conversation, so that the user can quit while no node responds.
+            if let Some(at) = self.keys.iter().position(|key| self.is_opening && *key == Key::Clear) {
+                self.keys.drain(..at);
+            }
             while let Some(key) = self.keys.pop_front() {
-                if self.is_opening || (key == Key::Enter && !self.is_ready) {
+                let is_for_room = !matches!(key, Key::Clear | Key::EndOfInput | Key::Suspend);
+                if (self.is_opening && is_for_room) || (key == Key::Enter && !self.is_ready) {
                     self.keys.push_front(key);
                     break;
                 }
@@ -197,6 +202,7 @@ impl Terminal {
             }
             Key::UnreadRoom if self.secret.is_none() => return Some(Input::NextUnread),
             Key::Tab if self.secret.is_none() => self.complete(),
+            Key::Up | Key::Down if self.secret.is_some() => {} // A password must not enter the history.
             key => {
                 let changed = self.editor.edit(&key);
                 let is_due = self.reported.is_none_or(|reported| reported.elapsed() >= EDITING_EVERY);
@@ -211,6 +217,9 @@ impl Terminal {
 
     /// Switches rooms by calling `change`. Each room keeps its own unfinished draft.
     pub(super) fn change_room(&mut self, change: impl FnOnce(&mut Rooms)) {
+        if self.secret.is_some() {
+            return change(&mut self.rooms); // A password is no room's draft.
+        }
         self.rooms.current_mut().draft = self.editor.replace(Draft::default());
         change(&mut self.rooms);
         let draft = std::mem::take(&mut self.rooms.current_mut().draft);
@@ -234,7 +243,7 @@ impl Terminal {
     }
 
     /// Sets the prompt and the status row, and redraws. `is_ready` is true if the event loop accepts another line, and
-    /// `is_opening` while a conversation is being looked up.
+    /// `is_opening` while a conversation is being opened.
     pub(super) fn update(&mut self, prompt: String, is_ready: bool, is_opening: bool, status: String) {
         (self.prompt, self.is_ready, self.is_opening, self.status) = (prompt, is_ready, is_opening, status);
         self.draw();

@@ -141,11 +141,10 @@ impl View {
         self.show("sent", json, &shown)
     }
 
-    /// Echoes a typed command above its output. Does nothing outside of a terminal.
+    /// Echoes a typed command above its output, and scrolls down to it. Does nothing outside of a terminal.
     pub(super) fn echo(&mut self, line: &str) -> Result<()> {
-        match self {
-            Self::Terminal(_) => self.note("", json!({}), &format!("> {}", lines_of(line))),
-            _ => Ok(()),
-        }
+        let Some(rooms) = self.rooms() else { return Ok(()) };
+        rooms.current_mut().scrolled = 0;
+        self.note("", json!({}), &format!("> {}", lines_of(line)))
     }
 }

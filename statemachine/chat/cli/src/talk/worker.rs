@@ -72,6 +72,11 @@ pub(super) enum Job {
 }
 
 impl Job {
+    /// Whether the job's result opens a conversation.
+    pub(super) const fn opens(&self) -> bool {
+        matches!(self, Self::Find(..) | Self::Execute(Action::CreateGroup(_)))
+    }
+
     /// Returns the prefix for this job's error message, such as `not sent to bob ("hi")`.
     pub(super) fn failure_text(&self) -> String {
         match self {

@@ -88,6 +88,13 @@ fn interactive_mode_resolves_names_like_commands() {
 }
 
 #[test]
+fn line_after_a_failed_group_goes_to_nobody() {
+    let (server, alice) = start(&["bob", "carl"]);
+    alice.run_with(1, &[], "/to bob\n/group party carl nobody\nsurprise\n");
+    assert_eq!(texts(&server, "bob"), [""; 0]);
+}
+
+#[test]
 fn name_with_a_kind_never_means_another_account() {
     let (server, alice) = start(&["bob", "group:ops", "id:99"]);
     for to in ["group:ops", "id:99"] {

@@ -237,7 +237,7 @@ fn terminal_asks_for_the_password_of_an_expired_login() {
     terminal.see("alice · 0 unread");
     alice.run(0, &["logout"]);
     terminal.see("/login asks for the password");
-    terminal.keys("@bob not lost\r");
+    terminal.keys("@bob not lost\r/to bob\r");
     for (password, told) in [("a guess", "the password is wrong"), ("secret of alice", "logged in again")] {
         terminal.keys("/login\r");
         terminal.see("Password of alice: ");
@@ -282,6 +282,32 @@ fn terminal_is_restored_when_a_conversation_ends_within_a_line() {
 }
 
 #[test]
+fn lines_typed_ahead_go_to_the_conversation_that_is_being_opened() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    server.enter("carl");
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("/to NAME chooses");
+    terminal.keys("@nobody x\r/to bob\rone\r/group party carl\rtwo\r/quit\r");
+    assert!(terminal.talk.child.wait().unwrap().success());
+    assert_eq!(server.texts("bob"), ["one"]);
+    assert_eq!(server.history("carl").last().unwrap().text, "two");
+}
+
+#[test]
+fn user_can_quit_while_a_name_is_being_resolved() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("/to NAME chooses");
+    server.set_paused(true);
+    terminal.keys("/to bob\rtyped ahead\x03\x04");
+    terminal.see("Ctrl-C ends at once");
+    terminal.keys("\x03");
+    assert!(terminal.talk.child.wait().unwrap().success());
+}
+
+#[test]
 fn draft_survives_the_deletion_of_a_conversations_only_message() {
     let server = Server::start(1);
     let (alice, _) = couple(&server);
@@ -318,7 +344,7 @@ fn backlog_stays_unread_until_it_was_on_the_screen() {
 }
 
 #[test]
-fn page_up_under_a_tall_draft_skips_no_message() {
+fn page_up_skips_no_message_under_a_tall_draft_and_a_command_scrolls_down() {
     let server = Server::start(1);
     let (alice, _) = couple(&server);
     (1..=60).for_each(|n| server.deliver("bob", "alice", &format!("line {n}.")));
@@ -329,6 +355,8 @@ fn page_up_under_a_tall_draft_skips_no_message() {
     let top = (1..=60).find(|n| terminal.screen.text().contains(&format!("line {n}."))).unwrap();
     terminal.keys("\x1b[5~"); // PgUp
     terminal.see(&format!("line {}.", top - 1));
+    terminal.keys("\x03/read 1\r");
+    terminal.see("line 1.");
 }
 
 #[test]
