@@ -122,6 +122,18 @@ fn two_people_talk_in_browsers_while_a_node_dies() {
             browser.shows(tab, "document.querySelector('.text a')?.rel", json!("noopener noreferrer")).await?;
         }
 
+        // A message that arrives behind a dialog stays unread until the dialog is closed.
+        let badge = "document.querySelector('.badge')?.innerText ?? 'none'";
+        browser
+            .evaluate(&bob, "document.hasFocus = () => true; dispatchEvent(new Event('focus')); click('.me')")
+            .await?;
+        browser.shows(&bob, &format!("!!document.querySelector('dialog') && ({badge})"), json!("none")).await?;
+        say(&mut browser, &alice, "Hidden").await?;
+        browser.shows(&bob, &format!("said().endsWith('Hidden') && ({badge})"), json!("1")).await?;
+        browser.evaluate(&alice, "type('message', 'a draft')").await?;
+        browser.evaluate(&bob, "document.querySelector('dialog').close()").await?;
+        browser.shows(&bob, badge, json!("none")).await?;
+
         let to_carol = "history.pushState(null, '', 'to/carol'); dispatchEvent(new PopStateEvent('popstate'))";
         browser.evaluate(&bob, to_carol).await?;
         browser.shows(&bob, "document.querySelector('.title h2')?.innerText", json!("carol")).await?;

@@ -15,6 +15,8 @@ const READ = 24;
 const READABLE_MS = 1_000;
 /** How long to wait after loading messages has failed. */
 const RETRY_MS = 1_000;
+/** How often to check whether a panel or a dialog still covers the messages. */
+const COVERED_POLL_MS = 250;
 
 export class Scroller {
   /** Whether the newest messages aren't visible. */
@@ -26,6 +28,7 @@ export class Scroller {
   /** The newest message. */
   #newest = 0n;
   #isLoading = false;
+  #coveredTimer: ReturnType<typeof setTimeout> | undefined;
   readonly #sizes = new ResizeObserver(() => this.settle());
 
   constructor(
@@ -46,6 +49,7 @@ export class Scroller {
   stop() {
     this.timeline.isFollowing = true;
     this.#sizes.disconnect();
+    clearTimeout(this.#coveredTimer);
     this.box.removeEventListener("scroll", this.#scrolled);
     removeEventListener("focus", this.#scrolled);
   }
@@ -64,7 +68,7 @@ export class Scroller {
     if (timeline.isOpening || timeline.isFollowing) {
       box.scrollTop = box.scrollHeight;
       this.#updateRecent();
-      const isUnread = timeline.isOpening || !document.hasFocus();
+      const isUnread = timeline.isOpening || !document.hasFocus() || this.#isCovered();
       this.#keepVisible(isUnread ? box.querySelector(".unread-line") : document.getElementById(`m${this.#recent.id}`));
       timeline.isOpening = false;
     } else if (this.#anchor?.element.isConnected) {
@@ -99,10 +103,19 @@ export class Scroller {
     this.#anchor = first && { element: first, top: first.getBoundingClientRect().top };
     timeline.firstVisible = idOf(first);
     const last = timeline.isFollowing ? (timeline.messages.value.at(-1)?.id ?? 0n) : idOf(this.#messageAt(bottom - READ));
+    clearTimeout(this.#coveredTimer);
+    if (this.#isCovered()) this.#coveredTimer = setTimeout(this.#scrolled, COVERED_POLL_MS);
     // If only unacknowledged messages are visible, the range is empty.
-    if (document.hasFocus()) this.seen(timeline.firstVisible || last + 1n, last);
+    else if (document.hasFocus()) this.seen(timeline.firstVisible || last + 1n, last);
     void this.#loadMore(below);
   };
+
+  /** Whether another element, such as a panel or a dialog, lies over the middle of the messages. */
+  #isCovered(): boolean {
+    const { left, top, width, height } = this.box.getBoundingClientRect();
+    const front = document.elementFromPoint(left + width / 2, top + height / 2);
+    return this.box.isConnected && front !== null && !this.box.contains(front);
+  }
 
   /** Loads more messages if the first or last loaded one is near, and repeats that until neither is. */
   async #loadMore(below: number) {
