@@ -125,8 +125,7 @@ impl Talk {
                 for job in self.waiting() {
                     if is_restored {
                         // The job's ids may belong to other conversations and messages now.
-                        self.failed += 1;
-                        self.view.failed(&job.failure_text(), &anyhow::anyhow!("the chat was restored"))?;
+                        self.fail_job(&job, &anyhow::anyhow!("the chat was restored"))?;
                     } else {
                         self.queue_line_job(job);
                     }

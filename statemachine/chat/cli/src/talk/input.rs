@@ -68,6 +68,9 @@ impl Talk {
         let command = match commands::parse(line) {
             Ok(command) => command,
             Err(why) => {
+                if line.split_whitespace().next() == Some("/group") {
+                    self.open(None)?; // As if the servers had refused the group.
+                }
                 self.view.echo(line)?;
                 return self.wrong(&why);
             }

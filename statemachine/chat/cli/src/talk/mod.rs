@@ -141,7 +141,7 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
             input = talk.view.input(), if talk.is_line_requested || talk.view.is_terminal() => talk.input(input),
             _ = ticks.tick() => talk.tick(),
         };
-        if let Err(error) = taken {
+        if let Err(error) = taken.and_then(|()| talk.reject_jobs_without_login()) {
             talk.end = Some(Err(error));
         }
         talk.advance();
@@ -231,10 +231,9 @@ impl Talk {
     fn advance(&mut self) {
         let room = if self.view.is_terminal() { LINES_MAX } else { 1 };
         let waiting = self.awaiting_login.len() + self.queued_after_login.len();
-        // After each login, input waits for the feed's backlog. That needs a login, so accept `/login` before it.
-        let has_begun = self.live.is_caught_up || self.logged_out;
+        // After each login, input waits for the feed's backlog. Without a login, it must go on for `/login`.
         let is_free = self.presence_deadline.is_none() && !self.is_opening();
-        let ready = has_begun && is_free && self.in_flight.len() + waiting < room;
+        let ready = self.logged_out || (self.live.is_caught_up && is_free && self.in_flight.len() + waiting < room);
         if ready && !self.is_line_requested && !self.ending {
             self.is_line_requested = true;
         }
@@ -249,11 +248,10 @@ impl Talk {
         }
     }
 
-    /// Whether input waits for a conversation that is being opened, because it may be meant for that conversation. While
-    /// the user is logged out, input goes on, so that `/login` can be typed.
+    /// Whether input waits for a conversation that is being opened, because it may be meant for that conversation.
     fn is_opening(&self) -> bool {
         let mut waiting = self.awaiting_login.iter().chain(&self.queued_after_login);
-        self.in_flight.iter().any(|(_, opens)| *opens) || (!self.logged_out && waiting.any(Job::opens))
+        self.in_flight.iter().any(|(_, opens)| *opens) || waiting.any(Job::opens)
     }
 
     fn draw(&mut self) {
@@ -314,13 +312,11 @@ impl Talk {
         }
     }
 
-    /// Queues a job for a typed line. While the login is being renewed, the job is deferred, to preserve the order of
+    /// Queues a job for a typed line. Until an ended login is renewed, the job is deferred, to preserve the order of
     /// lines.
     fn queue_line_job(&mut self, job: Job) {
-        if job.opens() {
-            self.partner = None; // Whatever the result, no later line goes to the previous conversation.
-        }
-        if self.renewing || !(self.awaiting_login.is_empty() && self.queued_after_login.is_empty()) {
+        let is_any_waiting = !(self.awaiting_login.is_empty() && self.queued_after_login.is_empty());
+        if self.renewing || self.logged_out || is_any_waiting {
             self.queued_after_login.push_back(job);
             return;
         }
@@ -343,6 +339,22 @@ impl Talk {
             self.renewing = true;
             self.queue_job(Job::Renew { gone: self.live.session.id(), keys: self.keys.clone() });
         }
+    }
+
+    /// While the user is logged out, fails the waiting jobs that would hold up input, and with it `/login`: those that open
+    /// a conversation, and those beyond `LINES_MAX`.
+    fn reject_jobs_without_login(&mut self) -> Result<()> {
+        if !self.logged_out {
+            return Ok(());
+        }
+        for job in self.waiting() {
+            if job.opens() || self.awaiting_login.len() == LINES_MAX {
+                self.fail_job(&job, &not_logged_in("the login has ended; write /login first"))?;
+            } else {
+                self.awaiting_login.push_back(job);
+            }
+        }
+        Ok(())
     }
 
     /// Removes and returns the jobs that wait for a login, in the order of their lines.
@@ -394,8 +406,7 @@ impl Talk {
 
     async fn finish(mut self) -> Result<()> {
         for job in self.waiting() {
-            self.failed += 1;
-            self.view.failed(&job.failure_text(), &not_logged_in("the login has ended"))?;
+            self.fail_job(&job, &not_logged_in("the login has ended"))?;
         }
         if let Some(terminal) = self.view.terminal() {
             terminal.leave();

@@ -57,20 +57,22 @@ impl Talk {
                 self.awaiting_login.push_back(done.job);
                 self.handle_lost_login(error)
             }
-            Err(error) => {
-                self.failed += 1;
-                if done.job.opens() {
-                    self.open(None)?;
-                }
-                let what = done.job.failure_text();
-                if needs_login(&error) {
-                    let error = error.context("the login ended meanwhile, so this may or may not have been done");
-                    self.view.failed(&what, &error)?;
-                    return self.handle_lost_login(error);
-                }
-                self.view.failed(&what, &error)
+            Err(error) if needs_login(&error) => {
+                let error = error.context("the login ended meanwhile, so this may or may not have been done");
+                self.fail_job(&done.job, &error)?;
+                self.handle_lost_login(error)
             }
+            Err(error) => self.fail_job(&done.job, &error),
         }
+    }
+
+    /// Reports that the job of a typed line has failed.
+    pub(super) fn fail_job(&mut self, job: &Job, error: &anyhow::Error) -> Result<()> {
+        self.failed += 1;
+        if job.opens() {
+            self.open(None)?; // Lines that were typed ahead must not go to the previous conversation.
+        }
+        self.view.failed(&job.failure_text(), error)
     }
 
     fn reply(&mut self, job: Job, reply: Reply, executed: Option<Executed>) -> Result<()> {

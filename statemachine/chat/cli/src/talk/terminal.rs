@@ -54,6 +54,8 @@ pub(super) struct Terminal {
     is_ready: bool,
     /// Whether a room is being opened. Typed keys wait, because they are meant for that room.
     is_opening: bool,
+    /// The notes since a room began to be opened. That room repeats them, or they would be visible only for a moment.
+    carried: Vec<String>,
     status: String,
     names: BTreeSet<String>,
     reported: Option<Instant>,
@@ -98,6 +100,7 @@ impl Terminal {
             secret: None,
             is_ready: false,
             is_opening: false,
+            carried: Vec::new(),
             status: String::new(),
             names: BTreeSet::new(),
             reported: None,
@@ -134,19 +137,18 @@ impl Terminal {
     /// Waits for the user's next action. Cancel-safe.
     pub(super) async fn input(&mut self) -> Input {
         loop {
-            // Ctrl-C discards the keys that wait for a conversation, so that the user can quit while no node responds.
-            if let Some(at) = self.keys.iter().position(|key| self.is_opening && *key == Key::Clear) {
-                self.keys.drain(..at);
-            }
             while let Some(key) = self.keys.pop_front() {
-                let is_for_room = !matches!(key, Key::Clear | Key::EndOfInput | Key::Suspend);
-                if (self.is_opening && is_for_room) || (key == Key::Enter && !self.is_ready) {
+                if self.is_opening || (key == Key::Enter && !self.is_ready) {
                     self.keys.push_front(key);
                     break;
                 }
                 if let Some(input) = self.press(key) {
                     return input;
                 }
+            }
+            // Held keys are never reordered or dropped, because later text could reach another conversation.
+            if self.keys.iter().rev().take_while(|key| **key == Key::Clear).count() >= 2 {
+                return Input::Failed(anyhow::anyhow!("interrupted; lines that were waiting may not have been sent"));
             }
             self.draw();
             tokio::select! {
@@ -215,6 +217,12 @@ impl Terminal {
         None
     }
 
+    /// Adds a note to the room on the screen.
+    pub(super) fn note(&mut self, text: &str) {
+        self.carried.extend(self.is_opening.then(|| text.to_owned()));
+        self.rooms.current_mut().note(text.to_owned());
+    }
+
     /// Switches rooms by calling `change`. Each room keeps its own unfinished draft.
     pub(super) fn change_room(&mut self, change: impl FnOnce(&mut Rooms)) {
         if self.secret.is_some() {
@@ -224,6 +232,8 @@ impl Terminal {
         change(&mut self.rooms);
         let draft = std::mem::take(&mut self.rooms.current_mut().draft);
         self.editor.replace(draft);
+        self.is_opening = false;
+        self.carried.drain(..).for_each(|text| self.rooms.current_mut().note(text));
     }
 
     /// Completes a name or a command as far as it is unambiguous, and lists the candidates if it isn't.

@@ -34,7 +34,7 @@ pub(super) enum Input {
     Cleared,
     /// The input has ended.
     End,
-    /// The input can't be read.
+    /// The input can't be read, or the user has interrupted the program.
     Failed(anyhow::Error),
 }
 
@@ -87,7 +87,7 @@ impl View {
     /// Shows an event: `json` for programs, `text` for people.
     pub(super) fn show(&mut self, kind: &str, mut json: Value, text: &str) -> Result<()> {
         match self {
-            Self::Terminal(terminal) => terminal.rooms.current_mut().note(text.to_owned()),
+            Self::Terminal(terminal) => terminal.note(text),
             Self::Plain(_) => write(text)?,
             Self::Json(_) => {
                 json["event"] = kind.into();

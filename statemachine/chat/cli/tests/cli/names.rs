@@ -90,7 +90,9 @@ fn interactive_mode_resolves_names_like_commands() {
 #[test]
 fn line_after_a_failed_group_goes_to_nobody() {
     let (server, alice) = start(&["bob", "carl"]);
-    alice.run_with(1, &[], "/to bob\n/group party carl nobody\nsurprise\n");
+    for group in ["party carl nobody", "\"party carl", ""] {
+        alice.run_with(1, &[], &format!("/to bob\n/group {group}\nsurprise\n"));
+    }
     assert_eq!(texts(&server, "bob"), [""; 0]);
 }
 

@@ -238,6 +238,7 @@ fn terminal_asks_for_the_password_of_an_expired_login() {
     alice.run(0, &["logout"]);
     terminal.see("/login asks for the password");
     terminal.keys("@bob not lost\r/to bob\r");
+    terminal.see("bob not opened");
     for (password, told) in [("a guess", "the password is wrong"), ("secret of alice", "logged in again")] {
         terminal.keys("/login\r");
         terminal.see("Password of alice: ");
@@ -288,7 +289,13 @@ fn lines_typed_ahead_go_to_the_conversation_that_is_being_opened() {
     server.enter("carl");
     let mut terminal = Terminal::start(alice.command(&[]));
     terminal.see("/to NAME chooses");
-    terminal.keys("@nobody x\r/to bob\rone\r/group party carl\rtwo\r/quit\r");
+    server.set_paused(true);
+    terminal.keys("@nobody x\r/to bob\r");
+    terminal.see("2 on the way");
+    server.set_paused(false);
+    terminal
+        .wait("the error in bob's room", |screen| screen.contains("to bob: ") && screen.contains("not sent to nobody"));
+    terminal.keys("/to bob\rone\r/group party carl\rtypo\x03two\r/quit\r");
     assert!(terminal.talk.child.wait().unwrap().success());
     assert_eq!(server.texts("bob"), ["one"]);
     assert_eq!(server.history("carl").last().unwrap().text, "two");
@@ -301,10 +308,9 @@ fn user_can_quit_while_a_name_is_being_resolved() {
     let mut terminal = Terminal::start(alice.command(&[]));
     terminal.see("/to NAME chooses");
     server.set_paused(true);
-    terminal.keys("/to bob\rtyped ahead\x03\x04");
-    terminal.see("Ctrl-C ends at once");
-    terminal.keys("\x03");
-    assert!(terminal.talk.child.wait().unwrap().success());
+    terminal.keys("/to bob\rtyped ahead\x03\x03");
+    terminal.see("may not have been sent");
+    assert_eq!(terminal.talk.child.wait().unwrap().code(), Some(1));
 }
 
 #[test]
