@@ -72,6 +72,14 @@ impl Room {
         self.lines.push(Line::Note(text));
     }
 
+    /// Adds those of `notes` that aren't among the room's last notes.
+    pub(super) fn repeat_notes(&mut self, notes: &[String]) {
+        let own = self.lines.iter().rev().filter(|line| matches!(line, Line::Note(_))).take(notes.len());
+        let mut missing: Vec<Line> = notes.iter().cloned().map(Line::Note).collect();
+        own.for_each(|line| missing.retain(|note| note != line));
+        self.lines.extend(missing);
+    }
+
     /// Drops the older half of the lines if there are too many, but keeps the messages from `first_kept` on.
     fn trim(&mut self, first_kept: u64) {
         if self.lines.len() > LINES_MAX {

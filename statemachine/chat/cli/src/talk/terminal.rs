@@ -54,7 +54,8 @@ pub(super) struct Terminal {
     is_ready: bool,
     /// Whether a room is being opened. Typed keys wait, because they are meant for that room.
     is_opening: bool,
-    /// The notes since a room began to be opened. That room repeats them, or they would be visible only for a moment.
+    /// The notes since input began to lag behind the user's keys. Each room that is opened meanwhile repeats them, or they
+    /// would be visible only for a moment.
     carried: Vec<String>,
     status: String,
     names: BTreeSet<String>,
@@ -148,7 +149,7 @@ impl Terminal {
             }
             // Held keys are never reordered or dropped, because later text could reach another conversation.
             if self.keys.iter().rev().take_while(|key| **key == Key::Clear).count() >= 2 {
-                return Input::Failed(anyhow::anyhow!("interrupted; lines that were waiting may not have been sent"));
+                return interrupted();
             }
             self.draw();
             tokio::select! {
@@ -158,7 +159,7 @@ impl Terminal {
                     _ => return Input::End,
                 },
                 _ = self.resized.recv() => {}
-                _ = self.terminated.recv() => return Input::End,
+                _ = self.terminated.recv() => return if self.keys.is_empty() { Input::End } else { interrupted() },
             }
         }
     }
@@ -219,7 +220,7 @@ impl Terminal {
 
     /// Adds a note to the room on the screen.
     pub(super) fn note(&mut self, text: &str) {
-        self.carried.extend(self.is_opening.then(|| text.to_owned()));
+        self.carried.push(text.to_owned());
         self.rooms.current_mut().note(text.to_owned());
     }
 
@@ -232,8 +233,7 @@ impl Terminal {
         change(&mut self.rooms);
         let draft = std::mem::take(&mut self.rooms.current_mut().draft);
         self.editor.replace(draft);
-        self.is_opening = false;
-        self.carried.drain(..).for_each(|text| self.rooms.current_mut().note(text));
+        self.rooms.current_mut().repeat_notes(&self.carried);
     }
 
     /// Completes a name or a command as far as it is unambiguous, and lists the candidates if it isn't.
@@ -256,6 +256,9 @@ impl Terminal {
     /// `is_opening` while a conversation is being opened.
     pub(super) fn update(&mut self, prompt: String, is_ready: bool, is_opening: bool, status: String) {
         (self.prompt, self.is_ready, self.is_opening, self.status) = (prompt, is_ready, is_opening, status);
+        if !is_opening && self.keys.is_empty() {
+            self.carried.clear();
+        }
         self.draw();
     }
 
@@ -320,6 +323,10 @@ impl Terminal {
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TSTP);
         let _ = self.enter(); // If this fails, the next read reports it.
     }
+}
+
+fn interrupted() -> Input {
+    Input::Failed(anyhow::anyhow!("interrupted; lines that were waiting may not have been sent"))
 }
 
 fn print(text: &str) -> io::Result<()> {

@@ -290,11 +290,11 @@ fn lines_typed_ahead_go_to_the_conversation_that_is_being_opened() {
     let mut terminal = Terminal::start(alice.command(&[]));
     terminal.see("/to NAME chooses");
     server.set_paused(true);
-    terminal.keys("@nobody x\r/to bob\r");
+    terminal.keys("@nobody x\r/to typo\rimportant\r/to carl\r");
     terminal.see("2 on the way");
     server.set_paused(false);
-    terminal
-        .wait("the error in bob's room", |screen| screen.contains("to bob: ") && screen.contains("not sent to nobody"));
+    let texts = ["to carl: ", "not sent to nobody", "called typo", "to whom?"];
+    terminal.wait("all errors in carl's room", |screen| texts.iter().all(|text| screen.contains(text)));
     terminal.keys("/to bob\rone\r/group party carl\rtypo\x03two\r/quit\r");
     assert!(terminal.talk.child.wait().unwrap().success());
     assert_eq!(server.texts("bob"), ["one"]);
