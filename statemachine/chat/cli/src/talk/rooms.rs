@@ -72,9 +72,9 @@ impl Room {
         self.lines.push(Line::Note(text));
     }
 
-    /// Adds those of `notes` that aren't among the room's last notes.
+    /// Adds those of `notes` that aren't among the room's last lines.
     pub(super) fn repeat_notes(&mut self, notes: &[String]) {
-        let own = self.lines.iter().rev().filter(|line| matches!(line, Line::Note(_))).take(notes.len());
+        let own = self.lines.iter().rev().take_while(|line| matches!(line, Line::Note(_))).take(notes.len());
         let mut missing: Vec<Line> = notes.iter().cloned().map(Line::Note).collect();
         own.for_each(|line| missing.retain(|note| note != line));
         self.lines.extend(missing);
@@ -291,6 +291,16 @@ mod tests {
         assert_eq!(rooms.rooms.len(), 3, "another account has taken the name");
         rooms.close(7);
         assert!(rooms.current().conversation.is_none());
+    }
+
+    #[test]
+    fn note_is_repeated_unless_the_room_ends_with_it() {
+        let (mut room, notes) = (Room::default(), ["error".to_owned()]);
+        room.repeat_notes(&notes);
+        room.repeat_notes(&notes);
+        room.put(message(1, "a"), "bob");
+        room.repeat_notes(&notes);
+        assert_eq!(texts(&room), "error a error");
     }
 
     #[test]
