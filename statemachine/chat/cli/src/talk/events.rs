@@ -36,7 +36,7 @@ impl Talk {
 
     fn handle_notice(&mut self, event: Event) -> Result<()> {
         match event {
-            // A group also pushes the user's own notices.
+            // A group's topic also delivers the user's own typing notices, which are ignored.
             Event::Typing(typing) if typing.from != self.name => {
                 self.contacts.start_typing(&typing.from, Instant::now());
                 self.view.show_notice("typing", json!({ "from": typing.from }))

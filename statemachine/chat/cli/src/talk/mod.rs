@@ -155,7 +155,7 @@ struct Connection {
     session: Session,
     notices: Notices,
     feed: Feed,
-    /// Whether the changes from before this connection have been shown.
+    /// Whether the feed's backlog, which predates this session, has been shown.
     is_caught_up: bool,
     /// The results of [`node::poll`].
     polled: mpsc::Receiver<Result<String, String>>,
@@ -231,7 +231,7 @@ impl Talk {
     fn advance(&mut self) {
         let room = if self.view.is_terminal() { LINES_MAX } else { 1 };
         let waiting = self.awaiting_login.len() + self.queued_after_login.len();
-        // After each login, input waits for the feed's backlog. Without a login, it must go on for `/login`.
+        // After each login, input waits for the feed's backlog. While logged out, it is always accepted, for `/login`.
         let is_free = self.presence_deadline.is_none() && !self.is_opening();
         let ready = self.logged_out || (self.live.is_caught_up && is_free && self.in_flight.len() + waiting < room);
         if ready && !self.is_line_requested && !self.ending {

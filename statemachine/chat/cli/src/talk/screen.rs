@@ -18,7 +18,7 @@ pub(super) struct Frame {
     pub(super) cursor: (usize, usize),
     /// The messages whose first row is among `rows`.
     pub(super) message_ids: Vec<u64>,
-    /// The number of rows for messages, which a tall draft reduces.
+    /// The number of rows that the input area and the status row leave for messages.
     pub(super) room_height: usize,
 }
 

@@ -147,7 +147,7 @@ impl Terminal {
                     return input;
                 }
             }
-            // Held keys are never reordered or dropped, because later text could reach another conversation.
+            // Two Ctrl-C behind queued keys quit. Dropping only those keys could send later text to another conversation.
             if self.keys.iter().rev().take_while(|key| **key == Key::Clear).count() >= 2 {
                 return interrupted();
             }
