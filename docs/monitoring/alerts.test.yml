@@ -50,6 +50,39 @@ tests:
         eval_time: 4m
         exp_samples:
           - { labels: '{alertname="ReplicatorNoWrites", job="replicator-b"}', value: 1 }
+  - name: n1 is first a deposed primary, then a follower, and then a second primary of the epoch of n2
+    interval: 1m
+    input_series:
+      - { series: 'replicator_info{job="replicator-a", instance="n1", cluster="c", lineage="l"}', values: 1+0x4 }
+      - { series: 'replicator_primary{job="replicator-a", instance="n1"}', values: 1 1 0 0 1 }
+      - { series: 'replicator_epoch{job="replicator-a", instance="n1"}', values: 2 2 3 3 3 }
+      - { series: 'replicator_info{job="replicator-a", instance="n2", cluster="c", lineage="l"}', values: 1+0x4 }
+      - { series: 'replicator_primary{job="replicator-a", instance="n2"}', values: 1+0x4 }
+      - { series: 'replicator_epoch{job="replicator-a", instance="n2"}', values: 3+0x4 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [] }
+      - { expr: *firing, eval_time: 3m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - { labels: '{alertname="ReplicatorTwoPrimaries", job="replicator-a"}', value: 1 }
+  - name: primaries of a recovered lineage, of another cluster and of another job have the same epoch
+    interval: 1m
+    input_series:
+      - { series: 'replicator_info{job="replicator-a", instance="n1", cluster="c", lineage="l"}', values: 1+0x4 }
+      - { series: 'replicator_primary{job="replicator-a", instance="n1"}', values: 1+0x4 }
+      - { series: 'replicator_epoch{job="replicator-a", instance="n1"}', values: 3+0x4 }
+      - { series: 'replicator_info{job="replicator-a", instance="n2", cluster="c", lineage="recovered"}', values: 1+0x4 }
+      - { series: 'replicator_primary{job="replicator-a", instance="n2"}', values: 1+0x4 }
+      - { series: 'replicator_epoch{job="replicator-a", instance="n2"}', values: 3+0x4 }
+      - { series: 'replicator_info{job="replicator-a", instance="n3", cluster="d", lineage="l"}', values: 1+0x4 }
+      - { series: 'replicator_primary{job="replicator-a", instance="n3"}', values: 1+0x4 }
+      - { series: 'replicator_epoch{job="replicator-a", instance="n3"}', values: 3+0x4 }
+      - { series: 'replicator_info{job="replicator-b", instance="n1", cluster="c", lineage="l"}', values: 1+0x4 }
+      - { series: 'replicator_primary{job="replicator-b", instance="n1"}', values: 1+0x4 }
+      - { series: 'replicator_epoch{job="replicator-b", instance="n1"}', values: 3+0x4 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
   - name: a chain of three replicas has one member left
     interval: 1m
     input_series:

@@ -18,6 +18,14 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "{{ $labels.job }} takes no writes" }
+      - alert: ReplicatorTwoPrimaries
+        # No failover causes this, so it fires at once. A deposed primary has an older epoch.
+        expr: >-
+          count_values by (job, cluster, lineage) ("epoch",
+          (replicator_epoch and on (job, instance) replicator_primary == 1)
+          * on (job, instance) group_right () replicator_info) > 1
+        labels: { severity: critical }
+        annotations: { summary: "{{ $labels.job }} has {{ $value }} primaries in epoch {{ $labels.epoch }}, and may lose writes" }
       - alert: ReplicatorOneCopy
         expr: >-
           replicator_copies < 2 and on (job, instance) replicator_primary == 1 and on (job, instance) replicator_voters > 1

@@ -19,11 +19,18 @@ use crate::{Fetches, refusals};
 pub(super) fn page(node: &Node, fetches: &Fetches, clients: &ConnectionSlots, started_us: i64) -> String {
     let status = node.status();
     let mut page = MetricsText::default();
-    let cluster = status.cluster.map(|(cluster, _)| cluster.to_string()).unwrap_or_default();
+    let (cluster, lineage) =
+        status.cluster.map(|(id, lineage)| (id.to_string(), lineage.to_string())).unwrap_or_default();
     let mode = node.config().mode.to_string();
-    page.head("info", "gauge", "Always 1. The labels name the `node`, its `cluster`, `mode` and `version`.");
+    page.head("info", "gauge", "Always 1. The labels name the `node`, its `cluster`, `lineage`, `mode` and `version`.");
     let version = env!("CARGO_PKG_VERSION");
-    let labels = [("node", node.config().name.as_str()), ("cluster", &cluster), ("mode", &mode), ("version", version)];
+    let labels = [
+        ("node", node.config().name.as_str()),
+        ("cluster", &cluster),
+        ("lineage", &lineage),
+        ("mode", &mode),
+        ("version", version),
+    ];
     page.sample("info", &labels, 1.0);
     let help = "Always 1. The label `version` names the build of replicator.";
     page.by_label(("build_info", "gauge"), help, "version", [(status.build, 1.0)]);

@@ -5,6 +5,7 @@ mod finding;
 mod module_notes;
 mod outage;
 mod placement;
+mod primaries;
 mod problems;
 mod survey;
 mod work;
@@ -30,6 +31,7 @@ pub(super) use self::{
     module_notes::ModuleNotes,
     outage::why_no_writes,
     placement::placement_lines,
+    primaries::describe_two_primaries,
     problems::{advice_json, problem_lines},
     survey::{Surveyor, longest_round_trip},
     work::work_lines,
@@ -43,7 +45,7 @@ const STATUS_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit code 0: a replica takes writes, or the nodes are blank. 1: none does, none answers, or the nodes belong to several clusters."
+    after_help = "Exit code 0: a replica takes writes, or the nodes are blank. 1: none does, none answers, the nodes belong to several clusters, or an epoch has two primaries."
 )]
 pub struct StatusArgs {
     /// Hash the whole state of every replica and compare them at the same log index; exit code 3 if they differ
@@ -121,6 +123,8 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
         Some(verdict @ ReplicaComparison::Equal { .. }) => format!("{text}{verdict}; {silent} did not answer"),
         _ => text,
     })?;
+    // Two primaries are the cause of whatever `--verify` has found.
+    check_primaries(answers(&nodes))?;
     match verdict {
         Some(ReplicaComparison::Differ(what)) => Err(Failure::Damage(anyhow!("the replicas differ: {what}"))),
         Some(ReplicaComparison::Unknown(why)) => Err(anyhow!("the replicas could not be compared: {why}").into()),
@@ -132,7 +136,11 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     }
 }
 
-/// Waits until all endpoints are ready.
+fn check_primaries<'a>(nodes: impl Iterator<Item = (&'a str, &'a StatusResponse)>) -> anyhow::Result<()> {
+    describe_two_primaries(nodes).map_or(Ok(()), |fault| Err(anyhow!(fault)))
+}
+
+/// Waits until all endpoints are ready. Gives up at once if an epoch has two primaries.
 async fn wait_ready(client: &Client, within: Duration) -> anyhow::Result<()> {
     let (began, endpoints) = (Instant::now(), client.endpoints());
     loop {
@@ -140,6 +148,8 @@ async fn wait_ready(client: &Client, within: Duration) -> anyhow::Result<()> {
         let client = client.with_deadline(left.clamp(STATUS_TIMEOUT_MIN, survey::UNKNOWN_NODE_MAX));
         let statuses = join_all(endpoints.iter().map(|endpoint| client.status(endpoint, false))).await;
         let members = Vec::from_iter(statuses.iter().flatten().flat_map(|status| status.members.clone()));
+        let answered = endpoints.iter().zip(&statuses);
+        let split = check_primaries(answered.filter_map(|(at, status)| Some((at.as_str(), status.as_ref().ok()?))));
         let mut unready = Vec::new();
         for (endpoint, status) in endpoints.iter().zip(statuses) {
             unready.extend(match (status, members.iter().find(|member| member.client_address == *endpoint)) {
@@ -152,6 +162,7 @@ async fn wait_ready(client: &Client, within: Duration) -> anyhow::Result<()> {
         if unready.is_empty() {
             return Ok(());
         }
+        split?;
         if began.elapsed() >= within {
             bail!("not ready after {} s: {}", within.as_secs(), unready.join("; "));
         }

@@ -92,6 +92,8 @@ struct Sample {
     rows: Vec<Row>,
     /// Why the cluster takes no writes. None if it takes them.
     write_refusal: Option<String>,
+    /// The error message if an epoch has several primaries.
+    two_primaries: Option<String>,
     notes: ModuleNotes,
     /// The time since the command started.
     since: Duration,
@@ -104,6 +106,7 @@ impl Sample {
         // A dead node's name is known from an earlier answer or from other members.
         let names = status::names(&nodes);
         let write_refusal = status::why_no_writes(&nodes);
+        let two_primaries = status::describe_two_primaries(status::answers(&nodes));
         let row = |node: NodeSurvey| {
             let earlier = before.and_then(|before| before.rows.iter().find(|row| row.node.endpoint == node.endpoint));
             let last = earlier.and_then(|row| row.applied);
@@ -121,7 +124,7 @@ impl Sample {
         let mut rows: Vec<Row> = nodes.into_iter().map(row).collect();
         // Sort by name, so that an unreachable node keeps its position in the table.
         rows.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
-        Self { rows, write_refusal, notes: ModuleNotes::default(), since: at.duration_since(began) }
+        Self { rows, write_refusal, two_primaries, notes: ModuleNotes::default(), since: at.duration_since(began) }
     }
 
     fn answers(&self) -> impl Iterator<Item = &StatusResponse> {
@@ -159,6 +162,7 @@ impl Sample {
             "elapsed_ms": u64::try_from(self.since.as_millis()).unwrap_or(u64::MAX),
             "primary_node_id": self.primary(),
             "write_refusal": self.write_refusal,
+            "two_primaries": self.two_primaries,
             "backup_stores": health::stores(self.answers()),
             "advice": status::advice_json(self.answers()),
             "nodes": nodes,
@@ -211,7 +215,8 @@ impl Sample {
         let work = work + &self.notes.text();
         let placement: String = status::placement_lines(self.answers()).into_iter().map(|line| line + "\n").collect();
         let refusal = self.write_refusal.iter().map(|why| format!("{yellow}no writes:{yellow:#} {why}\n"));
-        let refusal = refusal.collect::<String>();
+        let split = self.two_primaries.iter().map(|fault| format!("{yellow}{fault}{yellow:#}\n"));
+        let refusal = split.chain(refusal).collect::<String>();
         format!("{head}\n{refusal}{}{placement}{work}{}", output::table_text(&mut table), output::remarks(remarks))
     }
 }

@@ -3,7 +3,7 @@
 use replicator_proto::replicator::v1::StatusResponse;
 use serde_json::{Value, json};
 
-use super::{NodeSurvey, answers, describe_mixed_clusters, names, why_no_writes};
+use super::{NodeSurvey, answers, describe_mixed_clusters, describe_two_primaries, names, why_no_writes};
 use crate::backup::health;
 
 /// Returns a node's faults. Older releases don't separate advice from faults, so their whole `detail` counts as a
@@ -18,9 +18,11 @@ pub(crate) fn problem_lines(status: &StatusResponse) -> impl Iterator<Item = Str
     faults(status).iter().cloned().chain(status.advice.iter().map(|advice| format!("advice: {advice}")))
 }
 
-/// Returns the cluster-wide fault that makes `status` fail: mixed clusters, or writes being unavailable.
+/// Returns the cluster-wide fault that makes `status` fail: two primaries, mixed clusters, or unavailable writes.
 pub(super) fn find_cluster_fault(nodes: &[NodeSurvey]) -> Option<String> {
-    describe_mixed_clusters(nodes).or_else(|| Some(format!("the cluster takes no writes: {}", why_no_writes(nodes)?)))
+    describe_two_primaries(answers(nodes))
+        .or_else(|| describe_mixed_clusters(nodes))
+        .or_else(|| Some(format!("the cluster takes no writes: {}", why_no_writes(nodes)?)))
 }
 
 /// Returns an object with the `faults` and the `advice` of all nodes. A node that doesn't answer is a fault too.

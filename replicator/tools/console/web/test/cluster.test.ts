@@ -132,6 +132,11 @@ test("nodes of two clusters aren't shown as one", () => {
   equal(follow([sample([node("n1", "n1", 2, 10), node("n2", "n2", 1, 5, { cluster_id: "d" })])])[0]!.service, "mixed");
 });
 
+test("two primaries of one epoch are an alarm", () => {
+  const split = follow(repeat(8, { ...sample([node("n1", "n1", 2, 5), node("n2", "n2", 2, 10)]), two_primaries: "epoch 2 has 2 primaries" }));
+  deepEqual([split[0]!.service, titles(split)], ["split", ["Writes may be lost"]]);
+});
+
 test("a report that has no advice is shown in the node's words", () => {
   const reporting = (detail: string) => follow(repeat(8, sample([node("n1", "n1", 2, 10), node("n2", "n1", 2, 10, { detail }), node("n3", "n1", 2, 10)])));
   deepEqual(titles(reporting("its disk is full (3 MiB free)")), ["Full disk: n2"]);

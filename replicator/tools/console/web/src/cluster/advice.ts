@@ -71,7 +71,7 @@ const hasOnlyAdvice = ({ status }: AgreedNode) => status?.faults.length === 0 &&
 /** Returns the advice for the whole service, and then that for nodes. Nodes with the same trouble share theirs. */
 export function advise(now: Agreement): Advice[] {
   const whole = now.time - now.since >= LASTING_MS ? adviseOnService(now) : undefined;
-  if (now.service === "blank" || now.service === "mixed") return whole ? [whole] : [];
+  if (["blank", "mixed", "split"].includes(now.service)) return whole ? [whole] : [];
   const troubled = new Map<Topic, AgreedNode[]>();
   for (const node of now.nodes) {
     const topic = findTopic(node, now);
@@ -107,6 +107,7 @@ function adviseOnService({ service, refusal, nodes, isChain }: Agreement): Advic
   const alarm = (title: string, text: string, report = "") => ({ title, text, reports: report ? [report] : [], isAlarm: true });
   if (service === "blank") return { ...alarm("Create the cluster", "Run `replicator init --module FILE.wasm` with the addresses of these nodes."), isAlarm: false };
   if (service === "mixed") return alarm("Several clusters", "`replicator status` tells which node belongs to which. Start the console with the addresses of one cluster only.");
+  if (service === "split") return alarm("Writes may be lost", "Run `replicator status` now. It names the primaries, and tells which node to stop.");
   if (service === "silent") {
     const text = "Either the nodes are down, or this computer doesn't reach them. Check your own network first, and then start the nodes. They keep their data on their disks.";
     return alarm("No contact with the cluster", text, nodes.find(({ status }) => !status)?.message);

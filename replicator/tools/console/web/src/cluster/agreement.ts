@@ -20,7 +20,9 @@ export type Service =
   /** All nodes answer, and none belongs to a cluster. */
   | "blank"
   /** The nodes belong to several clusters. */
-  | "mixed";
+  | "mixed"
+  /** An epoch has several primaries. */
+  | "split";
 
 export interface AgreedNode {
   name: string;
@@ -148,7 +150,7 @@ export function agree(sample: Sample, time: number, faults: Faults | null = null
   const refusal = sample.write_refusal ?? "";
   const progress = { primary, epoch, history, committed, delayMs, waitingSince, isStuck };
   const agreement: Agreement = { ...topology, ...progress, time, service: "works", since: time, refusal, nodes };
-  agreement.service = histories.length > 1 ? "mixed" : judgeService(agreement, members.length > 0, earlier);
+  agreement.service = sample.two_primaries ? "split" : histories.length > 1 ? "mixed" : judgeService(agreement, members.length > 0, earlier);
   if (before?.service === agreement.service) agreement.since = before.since;
   return agreement;
 }

@@ -38,6 +38,7 @@ const HEADLINES: Record<Service, [tone: string, title: string]> = {
   silent: ["bad", "The cluster doesn't answer"],
   blank: ["waiting", "The nodes are blank"],
   mixed: ["bad", "These nodes belong to several clusters"],
+  split: ["bad", "The cluster has two primaries"],
 };
 
 /** Whether the service works, in one sentence, and how. */
@@ -60,7 +61,7 @@ function summarize(now: Agreement) {
   const share = (part: number, verb: string) => `${part} of ${members.length} ${members.length === 1 ? "node" : "nodes"} ${verb}`;
   if (!takesWrites(now)) {
     const answering = members.filter(({ status }) => status).length;
-    const state = service === "silent" ? "The nodes are down, or this computer doesn't reach them." : service === "mixed" ? "" : "Acknowledged writes are safe, and new ones wait.";
+    const state = service === "silent" ? "The nodes are down, or this computer doesn't reach them." : service === "mixed" || service === "split" ? "" : "Acknowledged writes are safe, and new ones wait.";
     return `${share(answering, answering === 1 ? "answers" : "answer")}. ${state}`;
   }
   const active = members.filter(takesPart).length;

@@ -99,6 +99,8 @@ export interface Sample {
   elapsed_ms: number;
   /** Why the cluster takes no writes. */
   write_refusal?: string | null;
+  /** The error message if an epoch has several primaries. */
+  two_primaries?: string | null;
   backup_stores?: BackupStore[];
   nodes: (NodeStatus | SilentNode)[];
 }
