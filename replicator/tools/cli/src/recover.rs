@@ -24,8 +24,8 @@ Use this only if so many nodes are lost for ever that the others have no majorit
 folders are left, recover the one with the most entries: the command first prints what a folder has, and without --dead it \
 changes nothing.
 
-The node becomes the only member of a new history (lineage) of the same cluster, with all entries of its log. Start the other \
-nodes with --rejoin, so that they join it with empty folders. None of them may continue with its old folder.")]
+The node becomes the only voter of a new history (lineage) of the same cluster, with all entries of its log. The other nodes \
+stay members without a vote, until they return with --rejoin or an empty folder. None of them may continue with its old folder.")]
 pub struct RecoverArgs {
     /// The stopped node's data folder
     #[arg(long, value_name = "DIR")]
@@ -78,8 +78,15 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
             "with `replicator node --rejoin`, one after the other, on new or old computers",
             "with `replicator witness --rejoin`",
         ];
+        let learners = match recovered.others.is_empty() {
+            true => "",
+            false => {
+                "- a node at a new address also needs `join`, or `replicator member add`\n\
+                 - the other nodes stay members, as learners without a vote. If one won't return, remove it with `replicator member remove`\n"
+            }
+        };
         format!(
-            "\n{node} is the only member of lineage {lineage} now, as disk {disk}. Next:\n{}\
+            "\n{node} is the only voter of lineage {lineage} now, as disk {disk}. Next:\n{}{learners}\
              - clients with an older session, event cursor or log index get LINEAGE_MISMATCH: they open a new session and read the state again. \
              Only by reading can they find out whether a request without an answer was executed",
             next(&recovered, joining)
