@@ -204,6 +204,35 @@ fn removed_node_redirects_clients_after_a_restart() {
     });
 }
 
+/// Both nodes still list each other as members, so each accepts the other.
+#[test]
+#[ignore = "a further case: make test-all"]
+fn removed_nodes_that_start_together_report_their_removal() {
+    for mode in ["chain", "majority"] {
+        scenario(async |s| {
+            let mut cluster = s.prepare_with(5, 0, &format!("mode = \"{mode}\"\n")).await?;
+            cluster.start_all().await?;
+            cluster.init(&module("counter"), &[]).await?;
+            cluster.wait_all_serve().await?;
+            cluster.kill(&[3, 4])?;
+            for node in ["n4", "n5"] {
+                cluster.replicator(&["member", "remove", node]).await?.exits(0)?;
+            }
+            for index in [3, 4] {
+                cluster[index].start(&[])?;
+            }
+            for index in [3, 4] {
+                cluster.wait_status(index, "runs", |status| !status.members.is_empty()).await?;
+            }
+            let is_refused = |status: &StatusResponse| status.excluded && status.detail.contains("no member");
+            for index in [3, 4] {
+                cluster.wait_status(index, "says that it was removed", is_refused).await?;
+            }
+            Ok(())
+        });
+    }
+}
+
 #[test]
 #[ignore = "a further case: make test-all"]
 fn chain_refuses_a_removal_that_leaves_no_majority_and_asks_no_removed_witness() {

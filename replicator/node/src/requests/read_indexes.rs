@@ -9,7 +9,7 @@ mod rounds;
 use std::{sync::Arc, time::Duration};
 
 use futures::{
-    FutureExt as _,
+    FutureExt as _, TryFutureExt as _,
     future::{BoxFuture, join_all},
 };
 use replicator_replication::{Member, transport::TransportError};
@@ -123,12 +123,32 @@ async fn request_read_index(
 /// Polls the other members, with timeout `bound`, to learn whether this node was removed. A node that was removed
 /// during an election never hears of the new primary, so it can't ask there.
 ///
-/// One accepting member outweighs all rejections: the other members may not know yet that this node was added.
+/// One accepting member outweighs all rejections: the other members may not know yet that this node was added. But
+/// nodes that were removed together accept each other, so only current members count, if a peer can list them.
 async fn excluded_by_members(running: &RunningReplica, addresses: &Addresses, bound: Duration) -> Option<Exclusion> {
     let members = running.members();
     let others = members.iter().filter(|member| member.disk != running.envelope.from);
-    let answers = join_all(others.map(|member| timeout(bound, request_read_index(running, addresses, member)))).await;
-    find_exclusion(answers.into_iter().flatten().collect())
+    let poll =
+        |member| timeout(bound, request_read_index(running, addresses, member)).map_ok(move |answer| (member, answer));
+    let answers: Vec<_> = join_all(others.map(poll)).await.into_iter().flatten().collect();
+    let mut current = None;
+    if answers.iter().any(|(_, answer)| answer.is_ok()) {
+        let rejecting = answers.iter().filter(|(_, answer)| matches!(answer, Err(NoReadIndex::Excluded(_))));
+        let lists = join_all(rejecting.map(|(member, _)| request_members(running, addresses, member, bound))).await;
+        current = lists.into_iter().flatten().next();
+    }
+    let is_current = |member: &Member| current.as_ref().is_none_or(|list| list.iter().any(|it| it.disk == member.disk));
+    find_exclusion(answers.into_iter().filter(|(member, _)| is_current(member)).map(|(_, answer)| answer).collect())
+}
+
+/// Requests the membership from `member`, which returns it only while it is caught up and in contact with a primary.
+async fn request_members(
+    running: &RunningReplica,
+    addresses: &Addresses,
+    member: &Member,
+    bound: Duration,
+) -> Option<Vec<Member>> {
+    addresses.member(member).ok()?.members(running.envelope.history(), bound).await.ok()?
 }
 
 /// Returns a rejection, unless some member accepts this node. Prefers a replica's rejection to a witness's, because
