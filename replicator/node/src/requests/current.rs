@@ -8,15 +8,17 @@
 //! [`Requests::current`] is for per-call decisions. It needs no round trip while the node is in [`Contact`] with a
 //! primary, and otherwise falls back to `latest`. So the contact's timeouts never fail a call on a slow network.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use futures::TryFutureExt as _;
 use replicator_machine::Rules;
 use replicator_types::{LogIndex, ModuleHash, Position, is_planted};
 use tokio::sync::watch;
 
 use super::{Requests, health::Contact};
 use crate::{apply::AppliedState, error::NodeError};
+
+/// How long a linearizable read waits for its read index to be applied before it requests another read index.
+const READ_INDEX_RETRY: Duration = Duration::from_secs(1);
 
 /// How recent this replica's state must be before it answers a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,12 +138,12 @@ impl Requests {
             ReadConsistency::Index(index) => index,
             ReadConsistency::Anything => return Ok(()),
         };
-        let mut state = self.applied();
-        // Drop the returned `watch::Ref`, which holds a read lock. `check_halted` takes the lock again, and would
-        // deadlock if the apply loop is waiting to write.
-        let reached = state.wait_for(|state| state.halted.is_some() || state.index() >= Some(index)).map_ok(drop);
-        // The inner result is an error if the apply loop has exited.
-        let in_time = tokio::time::timeout_at(deadline.into(), reached).await.is_ok_and(|reached| reached.is_ok());
+        let next_index = || async move {
+            let is_read_index = must_see == ReadConsistency::Acknowledged;
+            if is_read_index { Box::pin(self.health.read_index(deadline)).await.ok() } else { None }
+        };
+        let reached = wait_until_applied(self.applied(), index, next_index);
+        let in_time = tokio::time::timeout_at(deadline.into(), reached).await.unwrap_or(false);
         self.check_halted()?;
         if in_time {
             return Ok(());
@@ -187,5 +189,52 @@ impl Requests {
     #[must_use]
     pub fn applied_index(&self) -> AppliedIndex {
         AppliedIndex(self.applied())
+    }
+}
+
+/// Waits until `state` has reached `index` or has halted. Returns false if the apply loop has exited.
+///
+/// A new Raft leader's read index is that of its first entry, which may be uncommitted. If the next leader's log is
+/// shorter, an idle cluster never reaches that index. Any read index requested later is valid too, so the wait also
+/// ends at a lower index from `next_index`.
+async fn wait_until_applied<F: Future<Output = Option<LogIndex>>>(
+    mut state: watch::Receiver<AppliedState>,
+    mut index: LogIndex,
+    next_index: impl Fn() -> F,
+) -> bool {
+    loop {
+        let retry = async {
+            tokio::time::sleep(READ_INDEX_RETRY).await;
+            next_index().await
+        };
+        let reached =
+            async { state.wait_for(|state| state.halted.is_some() || state.index() >= Some(index)).await.is_ok() };
+        index = tokio::select! {
+            biased;
+            is_running = reached => return is_running,
+            next = retry => next.map_or(index, |next| next.min(index)),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    /// Returns whether a wait for index 101 ends on a replica that stays at index 51, if later read indexes are `next`.
+    async fn wait_ends(next: Option<u64>) -> bool {
+        let position = Some(Position::new(3, 51));
+        let (_apply_loop, state) = watch::channel(AppliedState { position, ..AppliedState::default() });
+        let reached = wait_until_applied(state, LogIndex(101), || ready(next.map(LogIndex)));
+        tokio::time::timeout(10 * READ_INDEX_RETRY, reached).await.unwrap_or(false)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn read_ends_at_the_read_index_of_a_leader_with_a_shorter_log() {
+        assert!(wait_ends(Some(51)).await);
+        assert!(!wait_ends(Some(52)).await);
+        assert!(!wait_ends(None).await);
     }
 }
