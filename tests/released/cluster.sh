@@ -40,7 +40,7 @@ reserve_ports() {
   flock --nonblock "$lock" && ! grep -q ":$(printf %03X $((port / 16))). " /proc/net/tcp*
 }
 
-configure() { # configure MODE [NODE…]: sets $nodes, and writes $dir/NODE.toml. Names of witnesses begin with w
+configure() { # configure MODE [NODE…]: sets $nodes and $first_port, and writes $dir/NODE.toml. Names of witnesses begin with w
   local node port peers=
   nodes=("${@:2}") address=()
   if [ $# = 1 ]; then
@@ -48,6 +48,8 @@ configure() { # configure MODE [NODE…]: sets $nodes, and writes $dir/NODE.toml
     [ "$1" = majority ] || nodes+=(w1 w2)
   fi
   eventually reserve_ports || fail "no ports are free"
+  # shellcheck disable=SC2034 # joins.sh uses the ports that are left.
+  first_port=$port
   for node in "${nodes[@]}"; do
     address[$node]=127.0.0.1:$port
     printf '%s = "%s"\n' name "$node" mode "$1" data_dir "$dir/nodes/$node" \

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a cluster with TLS node by node to this build, while a client of the release writes: upgrade.sh MODE
 # [FOLDER]. The release is the last one, from build.sh, or that in a folder COMMIT/ with replicator.xz and counter.wasm.
+# Halfway through an upgrade from the last release, nodes of both programs join (joins.sh).
 #
 # Until every member runs the new program, and while an operator holds the upgrade, the feature level stays, and a
 # downgrade works. If this build has a higher level, it is then raised, and the old program refuses the folder with an
@@ -10,6 +11,7 @@ mode=${1:?usage: upgrade.sh majority|chain [FOLDER]} folder=${2:+$(realpath "$2"
 cd "$(dirname "$0")/../.."
 commit=$(basename "${folder:-$(<tests/released/last/commit)}")
 . tests/released/cluster.sh "upgrade from $commit, $mode"
+. tests/released/joins.sh
 new=$replicator
 if [ -n "$folder" ]; then
   old=$dir/old module=$folder/counter.wasm
@@ -57,7 +59,10 @@ limits_are_refused() { # limits_are_refused REASON: checks that limits can't be 
   [[ $refused == *"$1"* ]] || fail "the refusal doesn't say that $1: $refused"
 }
 
+is_last_release() { [ "$commit" = "$(<tests/released/last/commit)" ]; }
+
 configure "$mode"
+if is_last_release; then hide_n2; fi
 (cd "$dir" && "$old" certificates node "${nodes[@]}" && "$old" certificates operator me) >/dev/null
 export REPLICATOR_TLS=$dir/certificates/me.pem
 for node in "${nodes[@]}"; do printf '[tls]\nidentity = "%s"\n' "$dir/certificates/$node.pem" >>"$dir/$node.toml"; done
@@ -77,9 +82,13 @@ is_backed_up() { "$new" status | grep -x "backup: [01] s old" >/dev/null; }
 if "$old" backup --help &>/dev/null; then follow "$old"; fi
 
 last=${nodes[-1]}
-for node in "${nodes[@]}"; do
-  [ "$node" = "$last" ] || replace "$node" "$new"
-done
+if is_last_release; then
+  upgrade_with_joins
+else
+  for node in "${nodes[@]}"; do
+    [ "$node" = "$last" ] || replace "$node" "$new"
+  done
+fi
 level_stays || fail "the level was raised before $last had the new program"
 limits_are_refused "$last runs an older program"
 replicas_are_equal "$old" || fail "replicas of both programs differ"
