@@ -94,8 +94,8 @@ declare module "replicator" {
     all(): Row[];
     all<T>(row: Type<T>): T[];
     all<F extends Fields>(row: F): Shape<F>[];
-    /** Returns each row as an array of its columns, which may have equal names. */
-    arrays(): SqlValue[][];
+    /** Returns each row as an array of its columns, which may have equal names. Stops after `limit` rows. */
+    arrays(limit?: number): SqlValue[][];
     /** Returns the first row, and throws if there is none. */
     one(): Row;
     one<T>(row: Type<T>): T;
@@ -124,6 +124,8 @@ declare module "replicator" {
   export class SqlError extends Error {
     /** Whether a constraint was violated, such as `unique` or `check`. */
     readonly isConstraint: boolean;
+    /** The name of SQLite's result code, such as `SQLITE_CONSTRAINT_UNIQUE` or `SQLITE_CONSTRAINT_FOREIGNKEY`. */
+    readonly code: string;
   }
 
   // Methods

@@ -107,7 +107,7 @@ pub use self::{
     call::{ReadOnly, has_only_read},
     columns::{RowUse, find_column, is_similar, json_text},
     dependencies::follow_tables,
-    functions::{changes, last_insert_rowid},
+    functions::{changes, last_insert_rowid, total_changes},
     migration_text::has_steps,
     rules::lock_workflow_tables,
     statements::with_statement,

@@ -27,10 +27,12 @@ export class SqlError extends Error {
   /**
    * @param {string} message
    * @param {boolean} isConstraint
+   * @param {string} [code]
    */
-  constructor(message, isConstraint) {
+  constructor(message, isConstraint, code) {
     super(message);
     this.isConstraint = isConstraint;
+    this.code = code;
   }
 }
 SqlError.prototype.name = "SqlError";

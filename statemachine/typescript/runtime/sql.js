@@ -14,8 +14,8 @@ for (const name of ["then", "length", "0", "rows", "map", "forEach", Symbol.iter
   });
 }
 
-/** @type {(message: string, isConstraint: boolean) => SqlError} */
-export function sqlError(message, isConstraint) {
+/** @type {(message: string, isConstraint: boolean, code: string) => SqlError} */
+export function sqlError(message, isConstraint, code) {
   const advice = message.startsWith('near "?"') ? "; ${…} is a value, unless it is a fragment made by sql`…`" : "";
-  return new SqlError(message + advice, isConstraint);
+  return new SqlError(message + advice, isConstraint, code);
 }

@@ -255,7 +255,7 @@ pub(crate) fn execute(
         Err(error) => {
             use sql::ErrorKind::{Check, ForeignKey, NotNull, Raised, Unique};
             let is_constraint = matches!(error.kind(), Unique | ForeignKey | NotNull | Check | Raised);
-            Err(sql_error(&error.to_string(), is_constraint))
+            Err(sql_error(&error.to_string(), is_constraint, error.code()))
         }
     }
 }
@@ -275,12 +275,16 @@ fn describe(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Value::array(vec![statement.text.as_str().into(), f64::from(parameters).into()]))
 }
 
-fn sql_error(message: &str, is_constraint: bool) -> Thrown {
-    runtime::call_hook("sqlError", &[message.into(), is_constraint.into()]).map_or(Thrown, Thrown::new)
+fn sql_error(message: &str, is_constraint: bool, code: &str) -> Thrown {
+    runtime::call_hook("sqlError", &[message.into(), is_constraint.into(), code.into()]).map_or(Thrown, Thrown::new)
 }
 
 fn run(arguments: &Arguments<'_>) -> Result<Value> {
-    read_rows(arguments, 0).map(|_| (sql::changes() as f64).into())
+    // `changes` keeps its value across statements of other kinds, such as a `select`.
+    let total_changes = || if call::has_tables() { sql::total_changes() } else { 0 };
+    let before = total_changes();
+    read_rows(arguments, 0)?;
+    Ok(if total_changes() == before { 0.0 } else { sql::changes() as f64 }.into())
 }
 
 fn all(arguments: &Arguments<'_>) -> Result<Value> {
@@ -289,7 +293,8 @@ fn all(arguments: &Arguments<'_>) -> Result<Value> {
 
 fn arrays(arguments: &Arguments<'_>) -> Result<Value> {
     let columns = |row: &Row<'_>| (0..row.as_ref().column_count()).map(|at| untyped(row.get_ref_unwrap(at))).collect();
-    execute(arguments.this, usize::MAX, |row| Ok(Value::array(columns(row)))).map(Value::array)
+    let limit = if arguments.get(0).is_nullish() { usize::MAX } else { arguments.number(0)? as usize };
+    execute(arguments.this, limit, |row| Ok(Value::array(columns(row)))).map(Value::array)
 }
 
 fn one(arguments: &Arguments<'_>) -> Result<Value> {
@@ -297,7 +302,7 @@ fn one(arguments: &Arguments<'_>) -> Result<Value> {
 }
 
 pub(crate) fn no_row() -> Thrown {
-    sql_error("the statement returned no row; first() allows that", false)
+    sql_error("the statement returned no row; first() allows that", false, "SQLITE_ERROR")
 }
 
 fn first(arguments: &Arguments<'_>) -> Result<Value> {

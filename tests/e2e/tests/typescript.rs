@@ -320,6 +320,32 @@ fn packages_from_npm_work() {
 }
 
 #[test]
+#[ignore = "compiles the engine for TypeScript, and better-sqlite3: make test-all"]
+fn drizzle_gives_the_results_of_better_sqlite3() {
+    scenario(async |s| {
+        let (app, node) = (Folder::new(s, "drizzle").await?, find_program("node")?);
+        app.copy_in("drizzle").await?;
+        let packages = source().join("tests/tools/node_modules");
+        symlink(&packages, app.0.join("node_modules"))?;
+        let oracle = packages.join("better-sqlite3");
+        if !oracle.join("build/Release/better_sqlite3.node").exists() {
+            // Use the headers beside Node.js, and don't optimise: that would take minutes.
+            let mut build = Command::new(find_program("npm")?);
+            build.args(["run", "build-release"]).current_dir(oracle).envs([("CFLAGS", "-O0"), ("CXXFLAGS", "-O0")]);
+            build.env("npm_config_nodedir", node.canonicalize()?.ancestors().nth(2).context("Node.js has no prefix")?);
+            run_command(build, STEP_MAX).await?.exits(0)?;
+        }
+        app.write("expected.json", run(&node, [app.0.join("expected.mjs")], &[]).await?.exits(0)?.stdout)?;
+        let tsconfig = app.read("tsconfig.json")?;
+        app.write("tsconfig.json", tsconfig.replace(r#""strict""#, r#""allowJs": true, "strict""#))?;
+        app.check_types().await?;
+        let tested = app.run("test -o json").await?.exits(0)?.json()?;
+        ensure!(tested["passed"].as_u64() > Some(40), "{tested}");
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
 fn dev_follows_sources_migrations_and_the_page() {
     scenario(async |s| {

@@ -1,12 +1,12 @@
 //! The error of a statement.
 
-use std::{borrow::Cow, fmt};
+use std::{borrow::Cow, ffi::c_int, fmt};
 
 use rusqlite::ffi;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::call::CALL;
+use super::{call::CALL, script};
 
 /// The result of a statement.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -17,6 +17,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, Clone)]
 pub struct Error {
     kind: ErrorKind,
+    /// SQLite's extended result code. `SQLITE_ERROR` if the error doesn't come from SQLite.
+    code: c_int,
     message: String,
     /// Whether the module's memory is full.
     pub(super) lacks_memory: bool,
@@ -49,9 +51,28 @@ impl Error {
         self.kind
     }
 
+    /// Returns the name of SQLite's [result code](https://sqlite.org/rescode.html), such as `SQLITE_CONSTRAINT_UNIQUE`.
+    /// An error without a more specific code has `SQLITE_ERROR`.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        macro_rules! named {
+            ($($name:ident)*) => { [$((ffi::$name, stringify!($name))),*] };
+        }
+        let codes = named!(
+            SQLITE_CONSTRAINT_CHECK SQLITE_CONSTRAINT_DATATYPE SQLITE_CONSTRAINT_FOREIGNKEY SQLITE_CONSTRAINT_NOTNULL
+            SQLITE_CONSTRAINT_PRIMARYKEY SQLITE_CONSTRAINT_ROWID SQLITE_CONSTRAINT_TRIGGER SQLITE_CONSTRAINT_UNIQUE
+            SQLITE_CONSTRAINT_VTAB SQLITE_CORRUPT_VTAB SQLITE_ERROR_MISSING_COLLSEQ SQLITE_LOCKED_VTAB
+            SQLITE_ABORT SQLITE_AUTH SQLITE_CONSTRAINT SQLITE_CORRUPT SQLITE_FULL SQLITE_IOERR SQLITE_LOCKED
+            SQLITE_MISMATCH SQLITE_NOMEM SQLITE_RANGE SQLITE_READONLY SQLITE_TOOBIG
+        );
+        let find = |code: c_int| codes.iter().find(|(known, _)| *known == code);
+        // The low byte of an extended code is its primary code.
+        find(self.code).or_else(|| find(self.code & 0xff)).map_or("SQLITE_ERROR", |(_, name)| name)
+    }
+
     /// Creates an error of the kind [`ErrorKind::Other`].
     pub fn new(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Other, message: message.into(), lacks_memory: false }
+        Self { kind: ErrorKind::Other, code: ffi::SQLITE_ERROR, message: message.into(), lacks_memory: false }
     }
 
     pub(super) fn no_row() -> Self {
@@ -59,12 +80,12 @@ impl Error {
     }
 
     pub(super) fn read_only() -> Self {
-        Self::new("a query is read-only: only a request can change the database")
+        Self { code: ffi::SQLITE_READONLY, ..Self::new("a query is read-only: only a request can change the database") }
     }
 
     pub(super) fn memory_full() -> Self {
         let message = "the module's memory is full: delete rows, or raise `replicator limits --memory-pages`";
-        Self { lacks_memory: true, ..Self::new(message) }
+        Self { code: ffi::SQLITE_FULL, lacks_memory: true, ..Self::new(message) }
     }
 
     /// Prefixes the message with the failure's location.
@@ -72,8 +93,9 @@ impl Error {
         Self { message: format!("{place}: {}", self.message), ..self }
     }
 
-    fn of_sqlite(code: ffi::Error, message: String) -> Self {
-        let kind = match code.extended_code.get() {
+    fn of_sqlite(error: ffi::Error, message: String) -> Self {
+        let code = error.extended_code.get();
+        let kind = match code {
             ffi::SQLITE_CONSTRAINT_UNIQUE | ffi::SQLITE_CONSTRAINT_PRIMARYKEY | ffi::SQLITE_CONSTRAINT_ROWID => {
                 ErrorKind::Unique
             }
@@ -85,11 +107,23 @@ impl Error {
             ffi::SQLITE_CONSTRAINT_CHECK => ErrorKind::Check,
             ffi::SQLITE_CONSTRAINT_COMMITHOOK => return Self::read_only(),
             ffi::SQLITE_FULL | ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => return Self::memory_full(),
-            ffi::SQLITE_AUTH => return Self::new(CALL.with(|call| call.denial.take()).map_or(message, Into::into)),
+            ffi::SQLITE_AUTH => {
+                return Self { code, ..Self::new(CALL.with(|call| call.denial.take()).map_or(message, Into::into)) };
+            }
             _ => ErrorKind::Other,
         };
-        Self { kind, ..Self::new(message) }
+        Self { kind, code, ..Self::new(message) }
     }
+}
+
+/// Whether `sql` is an `update` or `delete` whose syntax error at the byte `offset` is its `order by` or `limit`. Only
+/// some builds of SQLite have these clauses.
+fn is_limited_write(sql: &str, offset: c_int) -> bool {
+    let tokens = Vec::from_iter(script::outer_tokens(sql));
+    let is_one_of = |token: &str, words: [&str; 2]| words.iter().any(|word| token.eq_ignore_ascii_case(word));
+    script::begins_with(sql, &["update", "delete", "with"])
+        && tokens.iter().any(|(_, token)| is_one_of(token, ["update", "delete"]))
+        && tokens.iter().any(|(at, token)| *at == offset as usize && is_one_of(token, ["order", "limit"]))
 }
 
 impl From<rusqlite::Error> for Error {
@@ -98,6 +132,9 @@ impl From<rusqlite::Error> for Error {
             rusqlite::Error::SqliteFailure(code, message) => {
                 Self::of_sqlite(code, message.unwrap_or_else(|| code.to_string()))
             }
+            rusqlite::Error::SqlInputError { msg, sql, offset, .. } if is_limited_write(&sql, offset) => Self::new(
+                msg + "; an update or delete takes no `order by` or `limit`: write `where id in (select id from … limit …)`",
+            ),
             rusqlite::Error::SqlInputError { error, msg, .. } => Self::of_sqlite(error, msg),
             rusqlite::Error::QueryReturnedNoRows => Self::no_row(),
             rusqlite::Error::MultipleStatement => Self::new("the text has several statements: run each by itself"),

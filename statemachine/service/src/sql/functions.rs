@@ -25,7 +25,7 @@ pub(super) fn register(connection: &Connection) -> rusqlite::Result<()> {
         Ok(bytes)
     })?;
     connection.create_scalar_function(c"changes", 0, FLAGS, |_| Ok(changes() as i64))?;
-    connection.create_scalar_function(c"total_changes", 0, FLAGS, |_| Ok(call::database().call_changes() as i64))?;
+    connection.create_scalar_function(c"total_changes", 0, FLAGS, |_| Ok(total_changes() as i64))?;
     #[cfg(not(target_arch = "wasm32"))]
     native::add_math(connection)?;
     Ok(())
@@ -36,6 +36,12 @@ pub(super) fn register(connection: &Connection) -> rusqlite::Result<()> {
 pub fn changes() -> u64 {
     let database = call::database();
     if database.call_changes() == 0 { 0 } else { database.connection.changes() }
+}
+
+/// Returns how many rows this call has changed so far, also by triggers and foreign key actions.
+#[must_use]
+pub fn total_changes() -> u64 {
+    call::database().call_changes()
 }
 
 /// Returns the id of the last row that this call has inserted, or 0.

@@ -46,12 +46,16 @@ export function unpack(packed) {
   return kind === BIGINT ? BigInt(content) : kind === NUMBER ? Number(content) : undefined;
 }
 
-/** @typedef {[name: string, message: string, detail: unknown, stack: string]} PackedError */
+/**
+ * Only a `SqlError` has a `code`, and not in journals of 0.7 or earlier.
+ * @typedef {[name: string, message: string, detail: unknown, stack: string, code?: string]} PackedError
+ */
 
 /** @type {(error: unknown) => PackedError} */
 export function packError(error) {
   const { name = "Error", message = `${error}`, isConstraint, error: refusal, stack } = Object(error);
-  return [name, message, pack(isConstraint ?? refusal), stack];
+  const detail = pack(isConstraint ?? refusal);
+  return error instanceof SqlError ? [name, message, detail, stack, error.code] : [name, message, detail, stack];
 }
 
 /** @type {(packed: PackedError) => Error} */
@@ -59,8 +63,8 @@ export const unpackError = (packed) =>
   Object.defineProperty(createError(packed), "stack", { value: packed[3], writable: true, configurable: true });
 
 /** @type {(packed: PackedError) => Error} */
-function createError([name, message, detail]) {
+function createError([name, message, detail, , code]) {
   if (name === "Refusal") return new Refusal(unpack(detail));
-  if (name === "SqlError") return new SqlError(message, detail === true);
+  if (name === "SqlError") return new SqlError(message, detail === true, code);
   return new ([TypeError, RangeError, SyntaxError].find((type) => type.name === name) ?? Error)(message);
 }

@@ -40,6 +40,18 @@ fn code_on_the_page_is_from_the_auction() {
 }
 
 #[test]
+fn code_about_drizzle_is_the_tested_driver_and_service() {
+    let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
+    let [driver, app] = ["db.ts", "app.ts"].map(|file| read(&format!("tests/e2e/tests/typescript/drizzle/{file}")));
+    let page = read("docs/guide/drizzle.md");
+    let code = Vec::from_iter(blocks(&page).into_iter().filter(|(kind, _)| *kind == "ts").map(|(_, block)| block));
+    assert_eq!((code.len(), code[0].trim()), (2, driver.trim()));
+    for part in code[1].split('…') {
+        assert!(app.contains(part.trim()), "app.ts lacks: {part}");
+    }
+}
+
+#[test]
 fn code_about_tokens_is_from_a_tested_service() {
     let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
     let files = ["tokens.ts", "migrations/002_keys.sql"];

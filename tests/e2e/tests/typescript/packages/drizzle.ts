@@ -1,4 +1,5 @@
-// Methods that use Drizzle: as a builder of texts, and with its driver for other databases.
+// Methods that use Drizzle: as a builder of texts, and with its asynchronous proxy driver, which existing services have.
+// New services take ../drizzle/db.ts.
 import { eq, relations } from "drizzle-orm";
 import { integer, sqliteTable, text } from "drizzle-orm/sqlite-core";
 import { drizzle } from "drizzle-orm/sqlite-proxy";

@@ -44,7 +44,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     } catch (error) {
       console.log("once");
       await cx.sleep(1_000);
-      return [error.isConstraint, values()];
+      return [error.isConstraint && error.code.startsWith("SQLITE_CONSTRAINT_"), values()];
     }
   },
   signals: async (cx) => [await cx.sleep(1_000).then(() => cx.waitFor(number)), await cx.waitFor(number)],
