@@ -3,19 +3,24 @@
 //!
 //! An imported database may have orphans already. So orphans are listed before the change first touches a table, and
 //! again at the end. An orphan is identified by its tables and the values of its key, because rowids change in a
-//! rebuild. Only the touched tables and their children are read.
+//! rebuild. Only the touched tables and their children are read, and a statement that concerns no foreign key touches
+//! no table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rusqlite::{Connection, params_from_iter, types::Value};
+use rusqlite::{Connection, config::DbConfig, ffi, params_from_iter, types::Value};
 
 use super::{
-    Error, Result,
+    Error, Result, call,
     database::Database,
-    rules::Seen,
+    rules::{Author, Seen},
     schema::{self, quoted},
     script,
 };
+
+/// Maximum total length of the statements for one table that [`concerns_key`] inspects. Each inspection costs as much
+/// fuel as several inserts, so a long list of rows gets one check of its table instead.
+const INSPECTED_BYTES_MAX: usize = 100_000;
 
 /// Tracks the foreign key violations that existed before a change, to detect new violations. All names are in lower
 /// case.
@@ -31,6 +36,8 @@ pub(super) struct Orphans {
     keys: BTreeMap<[String; 3], u64>,
     /// Pre-existing "foreign key mismatch" errors, which later checks ignore.
     mismatches: BTreeSet<String>,
+    /// Total length of the inspected statements, by their target table.
+    inspected_bytes: BTreeMap<Option<String>, usize>,
 }
 
 pub(super) struct Orphan {
@@ -55,17 +62,26 @@ impl From<Orphan> for Error {
 
 impl Orphans {
     pub(super) fn new(connection: &Connection) -> Result<Self> {
-        let (touched, listed, keys, mismatches) = Default::default();
+        let (touched, listed, keys, mismatches, inspected_bytes) = Default::default();
         let old_tables = schema::names(connection)?;
-        Ok(Self { checked: old_tables.clone(), old_tables, touched, listed, keys, mismatches })
+        Ok(Self { checked: old_tables.clone(), old_tables, touched, listed, keys, mismatches, inspected_bytes })
     }
 
-    /// Records the existing orphans of the tables that `sql` will change. Call this before the statement runs.
-    pub(super) fn expect(&mut self, connection: &Connection, sql: &str, seen: &Seen) -> Result<()> {
+    /// Records the existing orphans of the tables that `sql` will change, unless it leaves all foreign keys alone. Call
+    /// this before the statement runs.
+    pub(super) fn expect(&mut self, database: &Database, sql: &str, seen: &Seen) -> Result<()> {
         let only_adds_column = script::begins_with(sql, &["alter"])
             && script::has_word(sql, "add")
             && !script::has_word(sql, "references");
-        seen.touched().filter(|_| !only_adds_column).try_for_each(|table| self.touch(connection, table))
+        if only_adds_column || seen.touched().all(|table| self.touched.contains(table)) {
+            return Ok(());
+        }
+        let inspected_bytes = self.inspected_bytes.entry(seen.target.clone()).or_default();
+        *inspected_bytes += sql.len();
+        if seen.changes_schema || *inspected_bytes > INSPECTED_BYTES_MAX || concerns_key(database, sql, seen)? {
+            seen.touched().try_for_each(|table| self.touch(&database.connection, table))?;
+        }
+        Ok(())
     }
 
     /// Records the existing orphans in `table` and its child tables. Call this before `table` changes.
@@ -127,6 +143,34 @@ impl Orphans {
         (self.checked, self.touched) = (tables, BTreeSet::new());
         Ok(None)
     }
+}
+
+/// Whether `sql`, which changes only rows, may add an orphan or delete one. A deleted orphan must be recorded, because a
+/// later statement may insert it again.
+///
+/// SQLite decides: with foreign keys on, it compiles a check for each key that the statement, its triggers or a
+/// `replace` may violate.
+fn concerns_key(database: &Database, sql: &str, seen: &Seen) -> Result<bool> {
+    let find_check = || -> rusqlite::Result<bool> {
+        let mut program = database.connection.prepare(&format!("explain {sql}"))?;
+        let mut instructions = program.raw_query();
+        while let Some(instruction) = instructions.next()? {
+            let (p1, p2): (i32, i32) = (instruction.get(2)?, instruction.get(3)?);
+            match &*instruction.get::<_, String>(1)? {
+                // Adds `p2` to the number of violations. A new parent or a deleted child only subtracts.
+                "FkCounter" if p2 > 0 || !seen.deleted.is_empty() => return Ok(true),
+                // A statement that writes a single row fails at once instead of counting.
+                "Halt" if p1 == ffi::SQLITE_CONSTRAINT_FOREIGNKEY => return Ok(true),
+                _ => {}
+            }
+        }
+        Ok(false)
+    };
+    let were_on = database.connection.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY)?;
+    database.set_foreign_keys(true)?;
+    // Compiling fails if a key's parent table or unique index is missing.
+    let has_check = call::written_by(Author::Framework, find_check).unwrap_or(true);
+    database.set_foreign_keys(were_on).map(|()| has_check)
 }
 
 /// Identifies the foreign key that made `insert` fail with these `values`. Inserts the row with foreign keys off, so

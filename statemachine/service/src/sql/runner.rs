@@ -87,13 +87,17 @@ impl<'a> Runner<'a> {
             self.database.set_foreign_keys(are_on)?;
         }
         backfills::check_schema_change(connection, sql, seen)?;
-        self.watch((sql, seen), || execute(prepared))
+        self.orphans.iter_mut().try_for_each(|orphans| orphans.expect(self.database, sql, seen))?;
+        self.losses.during(connection, (sql, seen), || execute(prepared))
     }
 
-    /// Executes the statement `sql` through `run`, and tracks cascading data loss and possible foreign key violations.
+    /// Imports rows through `run`, and tracks cascading data loss and possible foreign key violations. `sql` inserts one
+    /// row, and `seen` has the accesses of all statements in `run`.
     pub(super) fn watch(&mut self, (sql, seen): (&str, &Seen), run: impl FnOnce() -> Result<()>) -> Result<()> {
         let connection = &*self.database.connection;
-        self.orphans.iter_mut().try_for_each(|orphans| orphans.expect(connection, sql, seen))?;
+        if let Some(orphans) = &mut self.orphans {
+            seen.touched().try_for_each(|table| orphans.touch(connection, table))?;
+        }
         self.losses.during(connection, (sql, seen), run)
     }
 
