@@ -55,6 +55,44 @@ fn module_without_tables_gets_no_sql() {
 
 #[test]
 #[ignore = "a further case: make test-all"]
+fn input_without_rows_empties_no_table() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("bank")).await?;
+        let create = "create table pets (name); insert into pets values ('Rex'); create table toys (name)";
+        sql(&cluster, &["--write", create]).await?.exits(0)?;
+        let replace = async |name: &str, content: &[u8], more: &[&str]| {
+            cluster
+                .replicator(&[&["import", "--replace", &s.file(name, content)?.display().to_string()], more].concat())
+                .await
+        };
+        let (toys, blank) = (s.file("toys.jsonl", "{\"name\": \"ball\"}")?.display().to_string(), path(s, "blank.db"));
+        sqlite3(&blank, "vacuum").await?;
+        for (name, content, more) in [
+            ("pets.jsonl", &b""[..], &["--yes"][..]),
+            ("pets.jsonl", b"", &[&toys]),
+            ("pets.jsonl", b"\xef\xbb\xbf", &[]),
+            ("pets.ndjson", b" \r\n\n", &[]),
+            ("pets", b"\n", &["--format", "jsonl"]),
+            ("pets.csv", b"name\r\n", &[]),
+            ("schema.sql", b"create table pets (name);", &[]),
+            ("copy.db", &std::fs::read(&blank)?, &["--yes"]),
+        ] {
+            replace(name, content, more).await?.exits(1)?.complains_of(&[
+                "nothing was imported",
+                "has no rows",
+                "pets",
+            ])?;
+        }
+        ensure!(rows(&cluster, &["select * from pets"]).await? == json!([["Rex"]]), "the row is gone");
+        replace("toys.jsonl", b"", &[]).await?.exits(0)?; // The table is empty too.
+        replace("pets.csv", b"name\n", &["--yes"]).await?.exits(0)?;
+        ensure!(rows(&cluster, &["select * from pets"]).await? == json!([]), "the row has stayed");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "a further case: make test-all"]
 fn import_names_the_migrations_that_it_runs() {
     scenario(async |s| {
         let (cluster, file) = (s.cluster(1, &module("shop-tables")).await?, path(s, "old.db"));

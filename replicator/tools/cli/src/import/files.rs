@@ -4,7 +4,7 @@
 //! keys, so `stores.csv` and `staff.csv` may refer to each other. The module identifies a bad row by its line in the
 //! staged data.
 
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use serde_json::{Value, json};
 
 use super::{ImportArgs, explain_failure, input::Input, upload::Upload};
@@ -61,10 +61,7 @@ impl ImportArgs {
                 staged.add(name, None, text.as_bytes(), 1..=text.lines().count());
                 continue;
             }
-            let (table, rows) = self.read_rows(&mut writer, input, &text).await?;
-            if self.replace {
-                rows.check_children(&mut writer, &table).await.with_context(|| input.failed())?;
-            }
+            let (_, rows) = self.read_rows(&mut writer, input, &text).await?;
             staged.add(name, Some(rows.insert), &rows.values, rows.lines);
         }
         let upload = Upload::new(&self.cluster, &staged.data).await?;

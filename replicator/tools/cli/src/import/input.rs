@@ -40,6 +40,7 @@ impl<'a> Input<'a> {
             anyhow::ensure!(file.is_file(), "a SQLite file can't be read from a pipe: give its path");
             return Ok(Self { file, name, bytes: None });
         }
+        // The export of an empty table as JSON lines is an empty file.
         anyhow::ensure!(!bytes.is_empty() || has_extension(file, &["jsonl"]), "{name} is empty");
         let is_spreadsheet = SPREADSHEET_MAGICS.iter().any(|magic| bytes.starts_with(magic));
         anyhow::ensure!(!is_spreadsheet, "{name} is a spreadsheet or an archive: save its table as CSV");

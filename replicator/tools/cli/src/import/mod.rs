@@ -109,7 +109,7 @@ fn explain_failure(error: anyhow::Error) -> anyhow::Error {
 impl ImportArgs {
     async fn import_database(&self, input: &Input<'_>, dump: Option<String>) -> Result<(), Failure> {
         let mut writer = TableWriter::connect(&self.cluster, None, &self.writing).await?;
-        let (database, flaws) = {
+        let (database, content, flaws) = {
             // Dropping the temporary directory deletes the copies of the data, also on an early return.
             let scratch = tempfile::tempdir().context("can't create a temporary folder")?;
             let (file, folder, name) = (input.file.to_owned(), scratch.path().to_owned(), input.name.clone());
@@ -117,14 +117,14 @@ impl ImportArgs {
                 let read = dump
                     .map_or_else(|| sqlite::normalise(&file, &folder), |dump| sqlite::normalise_dump(&dump, &folder));
                 let database = read.with_context(|| format!("can't read {name}"))?;
-                Ok((database, sqlite::find_flaws(&folder)?))
+                Ok((database, sqlite::find_content(&folder)?, sqlite::find_flaws(&folder)?))
             };
             run_until_signal(in_background(read)).await??
         };
         flaws.iter().for_each(|flaw| output::print_remark(self.cluster.format(), flaw));
         let upload = Upload::new(&self.cluster, &database).await?;
         if self.replace {
-            replacing::confirm(&mut writer).await.map_err(explain_failure)?;
+            replacing::confirm(&mut writer, content).await.map_err(explain_failure)?;
         }
         let applied = self.applied.as_deref().map(|last| last.parse::<u64>().map_or_else(|_| last.into(), Value::from));
         if !writer.knows_files {
@@ -153,7 +153,8 @@ impl ImportArgs {
         Ok(())
     }
 
-    /// Parses the rows of `input`, whose decoded content is `text`. Returns the target table's name and the rows.
+    /// Parses the rows of `input`, whose decoded content is `text`, and checks that `--replace` is safe. Returns the
+    /// target table's name and the rows.
     async fn read_rows(
         &self,
         writer: &mut TableWriter<'_>,
@@ -163,6 +164,10 @@ impl ImportArgs {
         let schema: Schema = serde_json::from_value(writer.tables.query(Call::Tables {}.encode()).await?.0)?;
         let table = self.find_table(&schema, input)?;
         let rows = self.parse_rows(writer, table, input, text).await.with_context(|| input.failed())?;
+        if self.replace {
+            replacing::check_rows(writer, &table.name, &rows).await.with_context(|| input.failed())?;
+            rows.check_children(writer, &table.name).await.with_context(|| input.failed())?;
+        }
         let prefix = if self.files.len() > 1 { format!("{}: ", input.name) } else { String::new() };
         rows.remarks
             .iter()

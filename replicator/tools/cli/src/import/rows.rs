@@ -61,10 +61,6 @@ pub(super) struct RowSender<'a> {
 impl RowSender<'_> {
     /// Imports the rows of the file `name`, and returns the last log index.
     pub(super) async fn send(mut self, upload: Upload<'_>, name: &str) -> anyhow::Result<u64> {
-        if self.replaces {
-            let checked = self.rows.check_children(&mut self.writer, self.table).await;
-            checked.with_context(|| format!("nothing was imported from {name}"))?;
-        }
         let imported = self.import(&upload).await;
         let lines = &self.rows.lines;
         let failed = match self.batched.and_then(|rows| rows.checked_sub(1)) {
