@@ -16,7 +16,7 @@ pub(in crate::state) struct TableLosses {
 
 impl TableLosses {
     fn add(&mut self, what: String, kind: LossKind, count: u64) {
-        if count > 0 || matches!(kind, LossKind::Table | LossKind::Column) {
+        if count > 0 {
             self.list.push(Loss { what, kind, count, moved_to: None });
         }
     }
@@ -40,11 +40,14 @@ impl Databases<'_> {
         }
         let indexes = self.contentless_indexes(NEW)?;
         for index in self.contentless_indexes(OLD)?.into_iter().filter(|index| !indexes.contains(index)) {
-            // A full-text index with `columnsize=0` can't count its rows, so report 0 on error.
+            // A full-text index with `columnsize=0` can't count its rows, so it is reported even with a count of 0.
             let count =
                 self.connection
                     .query_row(&format!("select count(*) from {OLD}.{}", quoted(&index)), [], |row| row.get(0));
-            losses.add(index, LossKind::Table, count.map_or(0, i64::cast_unsigned));
+            match count {
+                Ok(count) => losses.add(index, LossKind::Table, i64::cast_unsigned(count)),
+                Err(_) => losses.list.push(Loss { what: index, kind: LossKind::Table, count: 0, moved_to: None }),
+            }
         }
         for new in created {
             losses.grown.push((new.name.clone(), self.count_rows(new)?));
@@ -156,7 +159,6 @@ mod tests {
     fn dropped_tables_columns_and_rows_are_named() {
         for (migration, expected) in [
             ("drop table orders", "orders: 3 rows of this table, which is dropped"),
-            ("drop table unused; create table other (a)", "unused: 0 rows of this table, which is dropped"),
             ("drop table notes", "notes: 1 row of this table, which is dropped"),
             (
                 r#"alter table orders drop "a ""note""""#,
@@ -196,6 +198,13 @@ mod tests {
         ] {
             assert_eq!(lost(migration), "", "{migration}");
         }
+    }
+
+    #[test]
+    fn empty_table_or_column_is_no_loss() {
+        assert_eq!(lost("drop table unused; create table other (a)"), "");
+        let [old, new] = files("create table t (a, b); insert into t values (1, null)", "alter table t drop b");
+        assert_eq!(Databases::open(Some(&old), Some(&new)).unwrap().unwrap().losses().unwrap().list, []);
     }
 
     #[test]
