@@ -26,8 +26,8 @@ pub fn error_without_details(error: &NodeError) -> pb::Error {
     pb::Error { retry_after_ms, ..new(code, reason, message(error)) }
 }
 
-/// Like [`error_without_details`], but adds the session's last sequence number to a sequence or window error, and the
-/// primary's address to an `Unavailable` error.
+/// Like [`error_without_details`], but adds the session's last sequence number to a sequence or window error, the
+/// primary's address to an `Unavailable` error, and a swap in progress to the errors that it can cause.
 pub fn error_with_details(node: &Node, error: NodeError) -> pb::Error {
     let mut converted = error_without_details(&error);
     if let NodeError::Refused(
@@ -38,6 +38,11 @@ pub fn error_with_details(node: &Node, error: NodeError) -> pb::Error {
     ) = error
     {
         converted.last_sequence = last.0;
+    }
+    if matches!(error, NodeError::NotReady(_) | NodeError::OutcomeUnknown | NodeError::Busy { .. })
+        && let Some(swap) = node.requests.swap()
+    {
+        converted.message += &format!(". This node {swap}");
     }
     if converted.code == i32::from(Code::Unavailable) {
         converted.primary_address = node.redirect_target().map(|(_, address)| address).unwrap_or_default();
@@ -62,7 +67,10 @@ pub fn of_activation(node: &Node, error: ActivateError) -> pb::Error {
     let words = error.to_string();
     let (code, reason, log_index) = match error {
         ActivateError::Node(NodeError::OutcomeUnknown) => {
-            let message = "no outcome in time: the module may have been activated, or may be yet; ask again with the same two hashes, and the answer says so".to_owned();
+            let swap = node.requests.swap().map(|swap| format!(". This node {swap}")).unwrap_or_default();
+            let message = format!(
+                "no outcome in time: the module may have been activated, or may be yet; ask again with the same two hashes, and the answer says so{swap}"
+            );
             return pb::Error { message, ..error_with_details(node, NodeError::OutcomeUnknown) };
         }
         ActivateError::Node(error) => return error_with_details(node, error),
@@ -131,7 +139,8 @@ fn message(error: &NodeError) -> String {
 fn too_expensive(call: &str) -> String {
     format!(
         "the {call} needs more computing time than one {call} may use, and had no effect; split the work into several \
-         calls. If it hashes a password, use accounts or a login provider instead"
+         calls. Hashes are a common cause: use random ids in place of cuid2, and accounts or a login provider in place \
+         of password hashes"
     )
 }
 

@@ -50,7 +50,7 @@ pub use replicator_scheduler::CallerId;
 pub use self::{
     apply::{
         AppliedState, LATENCY_BOUNDS_US, LONG_EXECUTION, LatencyHistogram, LongExecution, PushTarget, QueryAnswer,
-        QueryRequest, RequestMetrics, Subscription, SubscriptionEvent,
+        QueryRequest, RequestMetrics, Subscription, SubscriptionEvent, Swap,
     },
     changes::{BegunCall, CallKind, Changes, OperatorCall},
     error::{EnvelopeError, NodeError},

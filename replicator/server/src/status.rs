@@ -92,6 +92,7 @@ pub(super) async fn status(
         module_since_log_index: status.applied.modules.last().map_or(0, |span| span.from.index.0),
         previous_module_sha256: previous,
         awaited_engine: status.applied.awaited_engine.unwrap_or_default(),
+        swap: node.modules.describe_swap().unwrap_or_default(),
         module_paused_us: status.applied.last_switch.map_or(0, |(_, paused)| micros(paused)),
         divergence: status.divergence.map(|found| divergence_message(&found)),
         refusal: status.refusal.unwrap_or_default(),

@@ -9,7 +9,7 @@ use replicator_replication::{CommittedEntry, UnreadableEntry, transport::DigestA
 use replicator_types::{LogIndex, ModuleHash, Position};
 use tokio::time::Instant;
 
-use super::{ApplyError, ApplyLoop, BatchResult, EntryOutcome, long::LongExecution};
+use super::{ApplyError, ApplyLoop, BatchResult, EntryOutcome, Swap, long::LongExecution};
 use crate::folder::StartError;
 
 /// Maximum overhead of a log record: header, replication metadata and padding.
@@ -89,7 +89,12 @@ impl ApplyLoop {
         {
             *request = other.into();
         }
-        let applied = self.machine.apply(position, &entry)?;
+        let swap = Swap::of(&entry.command, self.entry_began).inspect(|swap| self.announce_swap(position.index, *swap));
+        let applied = self.machine.apply(position, &entry);
+        if swap.is_some() {
+            self.published.send_modify(|state| state.swap = None);
+        }
+        let applied = applied?;
         let took = self.end_entry();
         if matches!(entry.command, Command::Activate { .. } | Command::SetLimits { .. }) && took >= COSTLY_SWAP {
             self.state.last_costly_swap = Some(position.index);
@@ -121,6 +126,15 @@ impl ApplyLoop {
             }
         }
         Ok(self.record_digests(position.index, Some(&entry), results)?)
+    }
+
+    /// Publishes and logs that the entry at `index` begins a swap.
+    #[cold]
+    fn announce_swap(&self, index: LogIndex, swap: Swap) {
+        if let Some(module) = swap.module.filter(|_| !self.reported.includes(index)) {
+            tracing::info!(%module, index = index.0, "swapping in another module; calls wait until that ends");
+        }
+        self.published.send_modify(|state| state.swap = Some(swap));
     }
 
     /// Charges the outcome's reply to the client memory budget, because the session table may release the reply long

@@ -15,6 +15,7 @@ mod renewal;
 mod replies;
 mod state;
 mod subscriptions;
+mod swap;
 mod waiters;
 
 use std::{mem, sync::Arc, time::Duration};
@@ -47,6 +48,7 @@ pub use self::{
     queries::{QueryAnswer, QueryRequest},
     state::AppliedState,
     subscriptions::{PushTarget, Subscription, SubscriptionEvent},
+    swap::Swap,
 };
 use crate::{module_cache::ModuleCache, quarantine::Quarantine};
 
@@ -275,7 +277,7 @@ impl ApplyLoop {
             return;
         }
         tracing::error!(halt, "the state machine has halted; this node answers no client until it is restarted");
-        self.published.send_modify(|state| state.halted = Some(halt));
+        self.published.send_modify(|state| (state.halted, state.swap) = (Some(halt), None));
     }
 
     /// Stops applying entries until the node restarts. Replication continues (safety rule 18).

@@ -9,7 +9,7 @@ use replicator_machine::{
 };
 use replicator_types::{Digest, Lineage, LogIndex, ModuleHash, Position};
 
-use super::ApplyLoop;
+use super::{ApplyLoop, Swap};
 
 /// The status of the state machine, as last published by the apply loop.
 #[derive(Debug, Clone, Default)]
@@ -51,6 +51,8 @@ pub struct AppliedState {
     pub module: String,
     /// All modules so far, oldest first, with the positions of their activations. The last module is active.
     pub modules: Arc<[ModuleSpan]>,
+    /// The swap that blocks the apply loop now.
+    pub swap: Option<Swap>,
     /// Log index and duration of the last successful activation that this state machine executed.
     pub last_switch: Option<(LogIndex, Duration)>,
     /// Log index and time of the last erasure, which removes the traces of deleted data.

@@ -135,6 +135,15 @@ impl Modules {
         (true, ending)
     }
 
+    /// Describes the swap that this node is executing or rehearsing, as a predicate for the node's name.
+    #[must_use]
+    pub fn describe_swap(&self) -> Option<String> {
+        let current = self.rehearsal.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_rehearsing = current.as_ref().is_some_and(|(_, ending)| ending.peek().is_none());
+        let rehearsal = || is_rehearsing.then(|| "is rehearsing a swap, and serves calls meanwhile".to_owned());
+        self.requests.swap().map(|swap| swap.to_string()).or_else(rehearsal)
+    }
+
     /// Returns how many bytes of memory this node has free for a swap.
     pub async fn free_memory(&self) -> u64 {
         // The caller runs on the replication thread, which must not block on file I/O.

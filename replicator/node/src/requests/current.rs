@@ -15,7 +15,10 @@ use replicator_types::{LogIndex, ModuleHash, Position, is_planted};
 use tokio::sync::watch;
 
 use super::{Requests, health::Contact};
-use crate::{apply::AppliedState, error::NodeError};
+use crate::{
+    apply::{AppliedState, Swap},
+    error::NodeError,
+};
 
 /// How long a linearizable read waits for its read index to be applied before it requests another read index.
 const READ_INDEX_RETRY: Duration = Duration::from_secs(1);
@@ -149,7 +152,16 @@ impl Requests {
             return Ok(());
         }
         let applied = self.applier.state.borrow().index().unwrap_or_default();
-        Err(NodeError::NotReady(format!("this replica is behind: it has applied {applied}, not {index}")))
+        Err(NodeError::NotReady(match self.swap() {
+            Some(_) => format!("this replica hasn't applied the log index {index} yet"),
+            None => format!("this replica is behind: it has applied {applied}, not {index}"),
+        }))
+    }
+
+    /// Returns the swap that this replica is executing, for which all calls wait.
+    #[must_use]
+    pub fn swap(&self) -> Option<Swap> {
+        self.applier.state.borrow().swap
     }
 
     /// Returns whether `holds` is true for the rules of the cluster's feature level. Levels only rise, so only a

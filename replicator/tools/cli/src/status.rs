@@ -34,7 +34,7 @@ pub(super) use self::{
     primaries::describe_two_primaries,
     problems::{advice_json, problem_lines},
     survey::{Surveyor, longest_round_trip},
-    work::work_lines,
+    work::{describe_swap, work_lines},
 };
 use super::{ClusterArgs, Failure, backup, chain, connections, module::nodes::short, output, watch};
 

@@ -26,6 +26,8 @@ pub struct Rehearsal {
     pub stranded: StrandedRuns,
     /// Duration of the simulated swap.
     pub pause: Duration,
+    /// `MIGRATION:LINE` of each backfill that is part of `pause`, because a later migration had to wait for its end.
+    pub forced_backfills: Vec<String>,
 }
 
 /// Replays `history` up to `until`, and simulates a swap to `module` there.
@@ -60,9 +62,10 @@ pub fn rehearse(
     let interface = compiled.and_then(|compiled| compiled.interface()).unwrap_or_default();
     crate::check::finish_backfills(&interface, &mut machine)?;
     let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
+    let forced_backfills = crate::check::find_forced_backfills(&kept, &mut machine)?;
     let new = (hash, machine.stats().module_description);
     let (losses, stranded) = assess_takeover(machine, &written, waiting, &kept)?;
-    Ok(Rehearsal { position, old, new, pause, stranded, losses })
+    Ok(Rehearsal { position, old, new, pause, forced_backfills, stranded, losses })
 }
 
 /// Finds the data that a swap loses or endangers, and the workflow runs that can't resume. `written` and `waiting` come

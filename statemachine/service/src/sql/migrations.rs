@@ -48,6 +48,8 @@ pub(super) struct MigrationNotes {
     pub(super) risks: Vec<String>,
     /// `MIGRATION:LINE` of each unfinished backfill that a rollback has dropped.
     pub(super) dropped: Vec<String>,
+    /// `MIGRATION:LINE` of each backfill that had to finish at once, because a later migration was due.
+    pub(super) forced: Vec<String>,
 }
 
 impl MigrationNotes {
@@ -93,6 +95,7 @@ pub(super) fn migrate(
     for place in due {
         let (migration, text) = (&migrations[place], MigrationText::of(&migrations[place]));
         let named = |error: Error| error.at(&migration.name);
+        notes.forced.extend(backfills::unfinished(connection)?.into_iter().map(|backfill| backfill.place));
         backfills::advance(database, usize::MAX)?; // A migration may depend on all earlier ones.
         database.set_foreign_keys(false)?;
         database.begin().map_err(named)?;

@@ -137,6 +137,7 @@ fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
             "warnings": Vec::from_iter(warnings.chain(risks.iter().cloned())),
             "risks": store.notes.risks,
             "dropped": store.notes.dropped,
+            "forced": store.notes.forced,
             "interrupted": backfills::describe_interrupted(connection)?,
             "unfinished": Vec::from_iter(unfinished.iter().map(|it| &it.place)),
             "rows_left": unfinished.first().filter(|_| counts).and_then(|it| it.count_left(connection).ok()),

@@ -8,7 +8,8 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
-use replicator_offline::{Loss, OfflineError, has_workflows};
+use replicator_client::DEFAULT_DEADLINE;
+use replicator_offline::{Loss, OfflineError, Rehearsal, has_workflows};
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::LogIndex;
 use serde_json::Value;
@@ -69,13 +70,13 @@ pub struct RollbackArgs {
 
 #[derive(Debug, Args)]
 struct SwitchArgs {
-    /// How long to retry before giving up
+    /// How long to retry before giving up. The command waits as long as a node is swapping or rehearsing
     #[arg(long, value_name = "SECONDS", value_parser = output::seconds, default_value = "60")]
     timeout: Duration,
     /// Only show which data would be lost, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Don't ask if data is lost, or if the past of waiting runs changes
+    /// Don't ask if data is lost, if the past of waiting runs changes, or if the service pauses for more than 10 s
     #[arg(short, long)]
     yes: bool,
     /// Go on although waiting runs of workflows don't fit the module. They wait for a version that fits
@@ -104,7 +105,7 @@ enum Incoming<'a> {
 impl SwitchArgs {
     /// Returns an admin client whose `--timeout` starts now.
     fn nodes(&self) -> anyhow::Result<Nodes> {
-        Ok(Nodes::new(self.cluster.client()?, self.timeout))
+        Ok(Nodes::new(self.cluster.client()?, self.timeout).waiting_for_swaps(self.cluster.format()))
     }
 
     /// Simulates locally the swap from the module `expected` to `incoming`. None if the swap would be a no-op, or if
@@ -161,7 +162,19 @@ impl SwitchArgs {
         if rehearsal.pause < NOTABLE_PAUSE && self.max_pause.is_none() {
             return Ok(());
         }
+        for place in &rehearsal.forced_backfills {
+            let cause = format!(
+                "the pause includes the backfill at {place}, which must end before a later file runs. To avoid that, \
+                 keep the later files for the next version, and activate it when the backfill has ended"
+            );
+            output::print_remark(self.cluster.format(), &cause);
+        }
         announce_pause(self.cluster.format(), rehearsal.pause, self.max_pause)
+    }
+
+    /// Whether the pause makes calls time out, and the operator hasn't accepted it by `--max-pause`.
+    fn must_confirm_pause(&self, rehearsal: &Rehearsal) -> bool {
+        rehearsal.pause > DEFAULT_DEADLINE && self.max_pause.is_none()
     }
 
     /// Waits for the active module's backfills, and prints its migration warnings, except for the losses already
@@ -181,8 +194,8 @@ impl SwitchArgs {
         if writer.knows_steps { writer.finish_migrations(is_named).await.map(drop) } else { Ok(()) }
     }
 
-    /// Simulates the swap, prints the data that it would lose, and fails if the operator declines. None if there is no
-    /// result, for example with `--skip-check`.
+    /// Simulates the swap, prints its pause and the data that it would lose, and fails if the operator declines. None
+    /// if there is no result, for example with `--skip-check`.
     async fn accept_losses(
         &self,
         nodes: &Nodes,
@@ -205,6 +218,9 @@ impl SwitchArgs {
             }
             Ok(Some(check)) if !check.rehearsal.stranded.changed_calls.is_empty() => {
                 (format!("{} changes the past of waiting runs", check.rehearsal.new.1), Some(check))
+            }
+            Ok(Some(check)) if self.must_confirm_pause(&check.rehearsal) => {
+                (format!("calls that wait for more than {DEFAULT_DEADLINE:?} will time out"), Some(check))
             }
             Ok(check) => return Ok(check),
             Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::Backfill(_))) => {

@@ -64,7 +64,7 @@ impl LossCheck {
 
     /// Prints the result of a dry run.
     pub(super) fn print(&self, cluster: &ClusterArgs) -> Result<(), Failure> {
-        let Rehearsal { position, old, new, losses, pause, stranded } = &self.rehearsal;
+        let Rehearsal { position, old, new, losses, pause, stranded, .. } = &self.rehearsal;
         let module =
             |(hash, module): &(ModuleHash, String)| json!({ "module": module, "module_sha256": hash.to_string() });
         let json = json!({

@@ -15,7 +15,7 @@ use tonic::{Code, Request, Status, transport::Channel};
 
 use super::super::{
     output::{self, Format},
-    status::{NodeSurvey, Surveyor, answers, find_nodes, warn_if_old},
+    status::{NodeSurvey, Surveyor, answers, describe_swap, find_nodes, warn_if_old},
 };
 
 /// Maximum timeout of the RPC that lists modules, which needs a few round trips and no fsync.
@@ -36,7 +36,11 @@ pub type Admin = AdminServiceClient<Channel>;
 pub struct Nodes {
     pub(super) client: Client,
     /// When [`Self::call`] stops retrying.
-    deadline: Instant,
+    deadline: Mutex<Instant>,
+    /// The initial time until `deadline`.
+    timeout: Duration,
+    /// Set if a replica's swap postpones `deadline`. Holds the format of the remark that says so.
+    waits_for_swaps: Option<Format>,
     last_replica: Mutex<Option<LastReplica>>,
 }
 
@@ -50,12 +54,23 @@ struct LastReplica {
 
 impl Nodes {
     pub fn new(client: Client, within: Duration) -> Self {
-        Self { client, deadline: Instant::now() + within, last_replica: Mutex::default() }
+        let deadline = Mutex::new(Instant::now() + within);
+        Self { client, deadline, timeout: within, waits_for_swaps: None, last_replica: Mutex::default() }
+    }
+
+    /// Makes calls wait as long as their replica is executing or rehearsing a swap. The timeout then starts anew.
+    pub(super) fn waiting_for_swaps(self, format: Format) -> Self {
+        Self { waits_for_swaps: Some(format), ..self }
     }
 
     /// Returns a client with a new deadline, `within` from now, and moves the cached connection to it.
     pub(super) fn renew(&self, within: Duration) -> Self {
-        Self { last_replica: Mutex::new(self.replace_last_replica(None)), ..Self::new(self.client.clone(), within) }
+        let last_replica = Mutex::new(self.replace_last_replica(None));
+        Self { last_replica, waits_for_swaps: self.waits_for_swaps, ..Self::new(self.client.clone(), within) }
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.lock().unwrap_or_else(PoisonError::into_inner).saturating_duration_since(Instant::now())
     }
 
     fn replace_last_replica(&self, new: Option<LastReplica>) -> Option<LastReplica> {
@@ -105,7 +120,7 @@ impl Nodes {
                 };
                 let reusable = if is_upload { None } else { admin.as_ref().ok().cloned() };
                 let answered = match admin {
-                    Ok(admin) => call(admin).await,
+                    Ok(admin) => self.call_past_swap(&endpoint, admin, &call).await,
                     Err(error) => Err(Status::unavailable(error.to_string())),
                 };
                 match answered {
@@ -124,11 +139,11 @@ impl Nodes {
                     }
                     Err(status) => last = Some(anyhow::Error::new(status).context(endpoint)),
                 }
-                if Instant::now() >= self.deadline {
+                if self.time_left().is_zero() {
                     break;
                 }
             }
-            if Instant::now() + RETRY_BACKOFF >= self.deadline {
+            if self.time_left() <= RETRY_BACKOFF {
                 let nobody = || anyhow!("no replica answers; is the cluster running, and are these client addresses?");
                 return Err(last.unwrap_or_else(nobody));
             }
@@ -136,11 +151,36 @@ impl Nodes {
         }
     }
 
+    /// Tries `call` on one replica. With `waits_for_swaps`, repeats it while the replica reports a swap. Failing over
+    /// wouldn't help: the other replicas swap too, and each would begin a rehearsal of its own.
+    async fn call_past_swap<T>(
+        &self,
+        endpoint: &str,
+        admin: Admin,
+        call: &impl AsyncFn(Admin) -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        let mut last_swap = None;
+        loop {
+            let answered = call(admin.clone()).await;
+            // Only an error with details comes from the replica, which is then alive.
+            let may_be_swapping = answered.as_ref().is_err_and(|it| is_transient(it) && !it.details().is_empty());
+            let Some(format) = self.waits_for_swaps.filter(|_| may_be_swapping) else { return answered };
+            let swap = self.client.status(endpoint, false).await.ok().as_ref().and_then(describe_swap);
+            match (&last_swap, &swap) {
+                (None, None) => return answered,
+                (None, Some(swap)) => output::print_remark(format, &format!("waiting, as {swap}")),
+                // Also retry if the swap has ended, as that may have happened after the error.
+                (Some(_), _) => tokio::time::sleep(RETRY_BACKOFF).await,
+            }
+            last_swap = swap;
+            *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + self.timeout;
+        }
+    }
+
     /// Wraps `message` in a request whose timeout is the time until the overall deadline, clamped to `1 s..=max`.
     pub fn within<T>(&self, max: Duration, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        request.set_timeout(left.clamp(Duration::from_secs(1), max));
+        request.set_timeout(self.time_left().clamp(Duration::from_secs(1), max));
         request
     }
 
@@ -148,9 +188,7 @@ impl Nodes {
     pub async fn list(&self) -> anyhow::Result<Vec<pb::Module>> {
         let ask = async |mut admin: Admin| {
             let mut request = Request::new(pb::ListModulesRequest {});
-            request.set_timeout(
-                self.deadline.saturating_duration_since(Instant::now()).clamp(LIST_TIMEOUT_MIN, LIST_TIMEOUT_MAX),
-            );
+            request.set_timeout(self.time_left().clamp(LIST_TIMEOUT_MIN, LIST_TIMEOUT_MAX));
             admin.list_modules(request).await
         };
         Ok(self.call(ask).await?.into_inner().modules)

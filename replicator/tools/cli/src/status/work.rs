@@ -1,15 +1,20 @@
-//! Describes the requests and queries that run or wait at a node, by method.
+//! Describes the requests and queries that run or wait at a node, by method, and a swap in progress.
 
 use replicator_proto::replicator::v1::{BusyMethod, StatusResponse};
 
 /// Maximum number of methods listed in a line of text. The JSON output lists all.
 const NAMED_MAX: usize = 3;
 
-/// Returns a line for a node's requests and one for its queries, if it has any.
+/// Returns a line for a node's swap, one for its requests and one for its queries, if it has any.
 pub(crate) fn work_lines(status: &StatusResponse) -> Vec<String> {
     let requests = describe_calls(status, "requests", |method| (method.running_requests, method.waiting_requests));
     let queries = describe_calls(status, "queries", |method| (method.running_queries, method.waiting_queries));
-    requests.into_iter().chain(queries).collect()
+    describe_swap(status).into_iter().chain(requests).chain(queries).collect()
+}
+
+/// Describes the swap that a node is executing or rehearsing.
+pub(crate) fn describe_swap(status: &StatusResponse) -> Option<String> {
+    (!status.swap.is_empty()).then(|| format!("{} {}", status.node_id, status.swap))
 }
 
 /// Formats a node's busy methods for one `kind` of call. `count` returns a method's `(running, waiting)` calls.

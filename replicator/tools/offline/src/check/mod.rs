@@ -31,7 +31,7 @@ use replicator_types::User;
 
 use crate::{CostliestCall, History, OfflineError, Progress};
 
-pub(crate) use self::tables::{find_risks, finish_backfills};
+pub(crate) use self::tables::{find_forced_backfills, find_risks, finish_backfills};
 pub use self::{
     floats::FloatFunction,
     tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS},

@@ -29,6 +29,8 @@ enum TablesResponse {
         scans: Vec<Scan>,
         #[serde(default)]
         risks: Vec<String>,
+        #[serde(default)]
+        forced: Vec<String>,
     },
     Error(String),
 }
@@ -136,6 +138,12 @@ pub(crate) fn find_risks(state: &ModuleState, machine: &mut Machine) -> Result<V
     Ok(risks.into_iter().map(|what| Loss { what, kind: LossKind::Risk, count: 1, moved_to: None }).collect())
 }
 
+/// Returns `MIGRATION:LINE` of each backfill that the last swap had to finish. `state` is the snapshot of `machine`.
+pub(crate) fn find_forced_backfills(state: &ModuleState, machine: &mut Machine) -> Result<Vec<String>, OfflineError> {
+    let answer = state.database().map(|_| describe(machine)).transpose()?;
+    Ok(if let Some(TablesResponse::Ok { forced, .. }) = answer { forced } else { Vec::new() })
+}
+
 fn describe(machine: &mut Machine) -> Result<TablesResponse, OfflineError> {
     let operator = User::try_from(SQL_OPERATOR.to_owned()).expect("the name is short");
     Ok(match machine.query_as(Some(&operator), None, TABLES_QUERY).map_err(OfflineError::Query)? {
@@ -148,7 +156,7 @@ fn describe(machine: &mut Machine) -> Result<TablesResponse, OfflineError> {
 
 fn judge(answer: TablesResponse, report: &mut Report) {
     match answer {
-        TablesResponse::Ok { migrations, statements, faults, scans, risks } if faults.is_empty() => {
+        TablesResponse::Ok { migrations, statements, faults, scans, risks, .. } if faults.is_empty() => {
             let last = migrations.last().map_or("no migration", String::as_str);
             report.add("statements", Finding::Ok, format!("all {statements} fit the tables after {last}"));
             risks.into_iter().for_each(|risk| report.add("migrations", Finding::Warn, risk));
