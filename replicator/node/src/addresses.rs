@@ -1,13 +1,14 @@
 //! The address book: resolves peers to network addresses, and creates the channels to them.
 //!
-//! A peer's address has three sources: the peer's own report, this node's configuration, and the membership, which
-//! `meta` persists for the next start. Nodes can move, so any source may be stale. `identity` therefore tries a `Hello`
-//! RPC at every candidate address. Messages go to the address at which the peer last proved its identity or, until
-//! then, to the most likely address.
+//! A peer's address has three sources: this node's configuration, the membership, which `meta` persists for the next
+//! start, and the reports of peers that have contacted this node. Nodes can move, so any source may be stale.
+//! `identity` therefore tries a `Hello` RPC at every candidate address. Messages go to the address at which the peer
+//! last proved its identity or, until then, to the most likely address.
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use replicator_replication::{
@@ -15,15 +16,20 @@ use replicator_replication::{
     transport::{PeerChannel, Peers, TransportError},
 };
 use replicator_storage::NodeDir;
-use replicator_types::DiskId;
+use replicator_types::{DiskId, is_planted};
 use tokio::sync::Notify;
 
-use crate::config::ConfiguredPeer;
+use crate::config::{ConfiguredPeer, NODES_MAX};
+
+/// The number of reported addresses at which those of non-members are dropped.
+const REPORTED_MAX: usize = 4 * NODES_MAX;
 
 /// A peer and its candidate addresses.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KnownPeer {
-    is_member: bool,
+    pub(crate) is_member: bool,
+    /// True if the peer has contacted this node, or the primary has reported it.
+    is_reported: bool,
     /// Candidate addresses, without duplicates, the most likely first.
     pub(crate) addresses: Vec<String>,
 }
@@ -50,24 +56,19 @@ pub(crate) struct Addresses {
     dir: NodeDir,
     configured: Arc<[ConfiguredPeer]>,
     channels: Peers,
-    /// Addresses that peers have reported for themselves since this node started, by node name.
-    told: Arc<Mutex<BTreeMap<String, String>>>,
-    /// Members' addresses as reported by the primary, by node name. A new node needs them until its log contains the
-    /// membership.
-    introduced: Arc<Mutex<BTreeMap<String, String>>>,
+    /// The addresses that callers have reported for themselves, or the primary for the members, by node name. An
+    /// address is empty if the peer doesn't know it. Non-members stay until the membership changes.
+    reported: Arc<Mutex<BTreeMap<String, String>>>,
     news: Arc<Notify>,
 }
 
 impl Addresses {
     pub(crate) fn new(dir: NodeDir, configured: &[ConfiguredPeer], channels: Peers) -> Self {
-        Self {
-            dir,
-            configured: configured.into(),
-            channels,
-            told: Arc::default(),
-            introduced: Arc::default(),
-            news: Arc::default(),
-        }
+        Self { dir, configured: configured.into(), channels, reported: Arc::default(), news: Arc::default() }
+    }
+
+    fn reported(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.reported.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a handle to the same address book with separate connections, because a connection is bound to the
@@ -76,37 +77,38 @@ impl Addresses {
         Self { channels: self.channels.with_own_connections(), ..self.clone() }
     }
 
-    /// Returns all peers that are configured or known as members. While `meta` lists no members, includes the members
-    /// that the primary has reported.
+    /// Returns all peers that are members, reported or configured.
     pub(crate) fn others(&self) -> KnownPeers {
-        let meta = self.dir.meta();
-        let introduced = self.introduced.lock().unwrap_or_else(PoisonError::into_inner);
-        let introduced =
-            || introduced.iter().filter(|_| meta.members.is_empty()).map(|(node, at)| (node.as_str(), at.as_str()));
-        let names = self.configured().chain(introduced().map(|(node, _)| node));
-        let mut others: KnownPeers = names.map(|name| (name.to_owned(), KnownPeer::default())).collect();
+        let (meta, mut others) = (self.dir.meta(), KnownPeers::new());
         // Newest first: of two members with the same node name, the later has replaced the earlier.
-        let members = || meta.members.iter().rev().filter(|member| member.node != meta.node);
+        let members = || meta.members.iter().rev();
         for member in members() {
             let other = others.entry(member.node.clone()).or_default();
             other.is_member = true;
             other.may_be_at(&self.channels.known_address(member.disk).unwrap_or_default());
         }
-        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        let told = told.iter().map(|(node, address)| (node.as_str(), address.as_str()));
+        for (node, address) in self.reported().iter() {
+            let other = others.entry(node.clone()).or_default();
+            other.is_reported = true;
+            other.may_be_at(address);
+        }
         let configured = self.configured.iter().map(|peer| (peer.name.as_str(), peer.peer_address.as_str()));
         let joined = members().map(|member| (member.node.as_str(), member.peer_address.as_str()));
-        for (node, address) in told.chain(configured).chain(joined).chain(introduced()) {
-            if let Some(other) = others.get_mut(node) {
-                other.may_be_at(address);
-            }
+        for (node, address) in configured.chain(joined) {
+            others.entry(node.to_owned()).or_default().may_be_at(address);
         }
+        others.remove(&meta.node);
         others
     }
 
-    /// Returns the peers that `meta` lists as members.
-    pub(crate) fn members(&self) -> KnownPeers {
-        self.others().into_iter().filter(|(_, other)| other.is_member).collect()
+    /// Returns the peers that are members or reported. A peer that is only configured may have left long ago.
+    pub(crate) fn contacts(&self) -> KnownPeers {
+        self.others().into_iter().filter(|(_, other)| other.is_member || other.is_reported).collect()
+    }
+
+    /// Returns every candidate address of every peer.
+    pub(crate) fn all(&self) -> impl Iterator<Item = String> + use<> {
+        self.others().into_values().flat_map(|other| other.addresses)
     }
 
     /// Returns the names of the peers in this node's configuration.
@@ -114,32 +116,52 @@ impl Addresses {
         self.configured.iter().map(|peer| peer.name.as_str())
     }
 
-    /// Records the address that a peer reports for itself. Ignores unknown nodes, since anybody can claim a name.
-    pub(crate) fn on_reported_address(&self, node: &str, address: &str) {
-        let Some(known) = self.others().remove(node).filter(|_| !address.is_empty()) else { return };
-        let before =
-            self.told.lock().unwrap_or_else(PoisonError::into_inner).insert(node.to_owned(), address.to_owned());
-        if before.is_none_or(|before| before != address) && known.address() != address {
+    /// Returns the peer address of a future member. If its own has the host `0.0.0.0`, prefers the configured address.
+    pub(crate) fn of_newcomer(&self, member: &Member) -> String {
+        let is_wildcard = member.peer_address.parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified());
+        let configured = self.configured.iter().find(|peer| is_wildcard && peer.name.as_str() == member.node);
+        configured.map_or_else(|| member.peer_address.clone(), |peer| peer.peer_address.to_string())
+    }
+
+    /// Records the address that the caller `node` reports for itself. Wakes [`Self::wait_for_changes`] if the address
+    /// is new, or if the caller `needs_greeting`.
+    pub(crate) fn on_caller(&self, node: &str, address: &str, needs_greeting: bool) {
+        let known = self.others().remove(node);
+        if known.is_none() && is_planted("unanswered-caller") {
+            return;
+        }
+        if self.reported().len() >= REPORTED_MAX {
+            self.forget_non_members();
+        }
+        let is_repeated = self.reported().insert(node.to_owned(), address.to_owned()).is_some_and(|it| it == address);
+        if needs_greeting || !is_repeated && known.is_none_or(|known| known.address() != address) {
             self.news.notify_one();
         }
     }
 
-    /// Records the addresses of the other members, except witnesses, as reported by the primary.
+    /// Records the addresses of the members, except witnesses, as reported by the primary. A new node needs them until
+    /// its log contains the membership.
     pub(crate) fn learn_members(&self, members: &[Member]) {
-        let own = self.dir.meta().node.clone();
-        let others = members.iter().filter(|member| member.node != own && !member.witness);
-        let others: BTreeMap<_, _> = others.map(|member| (member.node.clone(), member.peer_address.clone())).collect();
-        if !others.is_empty() {
-            *self.introduced.lock().unwrap_or_else(PoisonError::into_inner) = others;
+        if self.dir.meta().members.is_empty() {
+            let mut reported = self.reported();
+            for member in members.iter().filter(|member| !member.witness) {
+                reported.entry(member.node.clone()).or_insert_with(|| member.peer_address.clone());
+            }
         }
     }
 
-    /// Wakes [`Self::wait_for_changes`] after a change of the members or their addresses.
-    pub(crate) fn members_changed(&self) {
+    /// Reacts to a change of the members in `meta`, and wakes [`Self::wait_for_changes`].
+    pub(crate) fn on_new_members(&self) {
+        self.forget_non_members();
         self.news.notify_one();
     }
 
-    /// Waits until the members or their addresses may have changed.
+    fn forget_non_members(&self) {
+        let meta = self.dir.meta();
+        self.reported().retain(|node, _| meta.members.iter().any(|member| member.node == *node));
+    }
+
+    /// Waits until the members or their addresses may have changed, or a caller needs a greeting.
     pub(crate) async fn wait_for_changes(&self) {
         self.news.notified().await;
     }
@@ -193,7 +215,7 @@ mod tests {
         let book = book(folder.path());
         let known = || book.others()["n2"].addresses.clone();
         assert_eq!(known(), [CONFIGURED, OLD]);
-        book.on_reported_address("n2", TOLD);
+        book.on_caller("n2", TOLD, false);
         assert_eq!(known(), [TOLD, CONFIGURED, OLD]);
         let group = book.with_own_connections();
         book.confirm_address(DiskId(2), OLD);
@@ -202,19 +224,21 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_address_of_a_known_node_is_reported() {
+    fn only_a_new_address_is_reported_and_callers_leave_with_the_next_membership() {
         let folder = tempfile::tempdir().expect("a folder");
         let book = book(folder.path());
         book.confirm_address(DiskId(2), CONFIGURED);
         let is_news = |node, address| {
-            book.on_reported_address(node, address);
+            book.on_caller(node, address, false);
             book.wait_for_changes().now_or_never().is_some()
         };
         assert!(!is_news("n2", CONFIGURED), "it is there");
         assert!(is_news("n2", TOLD));
         assert!(!is_news("n2", TOLD), "two that say hello to each other would never end");
-        assert!(!is_news("n2", ""));
-        assert!(!is_news("n9", TOLD), "a stranger");
-        assert!(!book.others().contains_key("n9"));
+        assert!(is_news("n9", TOLD) && book.contacts().contains_key("n9"), "an unknown caller");
+        book.on_new_members();
+        assert_eq!(Vec::from_iter(book.contacts().into_keys()), ["n2"]);
+        (0..1_000).for_each(|n| book.on_caller(&format!("caller{n}"), TOLD, false));
+        assert!(book.contacts().len() <= REPORTED_MAX && book.others()["n2"].addresses.contains(&TOLD.to_owned()));
     }
 }

@@ -58,7 +58,7 @@ pub use self::{
     folder::StartError,
     folder::{GROUP_LOG, LOG},
     founding::{ClusterSettings, FoundingError},
-    identity::{AdmissionError, NodeIdentity},
+    identity::NodeIdentity,
     images::{
         ImageHistory, ImageTransfer, LogReading, NodeImages, OutgoingImage, ReadLogError, TakeImageError, TakenImage,
     },

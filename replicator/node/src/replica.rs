@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use replicator_replication::{Member, ReplicaRole, Strategy, transport::Envelope};
+use replicator_replication::{
+    Member, ReplicaRole, Strategy,
+    transport::{Envelope, JoinAnswer},
+};
 use replicator_types::DiskId;
 use tokio::sync::watch;
 
@@ -62,9 +65,14 @@ impl RunningReplica {
         self.strategy.view().borrow().members.clone()
     }
 
+    /// Returns the member with the replica id `disk`.
+    pub(crate) fn member(&self, disk: DiskId) -> Option<Member> {
+        self.members().iter().find(|member| member.disk == disk).cloned()
+    }
+
     /// Returns true if this node is a permanent non-voter (`votes = false`).
     pub(crate) fn never_votes(&self) -> bool {
-        self.members().iter().any(|member| member.disk == self.envelope.from && member.never_votes())
+        self.member(self.envelope.from).is_some_and(|own| own.never_votes())
     }
 }
 
@@ -100,6 +108,8 @@ pub(crate) struct Replica {
     excluded: Arc<Mutex<Option<Exclusion>>>,
     /// The members that gave no usable response in the last round of `Hello` RPCs.
     unheard: Arc<Mutex<Vec<UnheardPeer>>>,
+    /// Why the last join request hasn't completed. Empty if no reason is known.
+    join_obstacle: Arc<Mutex<String>>,
 }
 
 impl Replica {
@@ -109,6 +119,7 @@ impl Replica {
             has_lost_primary: Arc::default(),
             excluded: Arc::default(),
             unheard: Arc::default(),
+            join_obstacle: Arc::default(),
         }
     }
 
@@ -154,6 +165,22 @@ impl Replica {
     /// Describes why the cluster rejects this node, if it does.
     pub(crate) fn refusal(&self) -> Option<String> {
         self.exclusion().map(|excluded| format!("the cluster refuses this node: {}", excluded.why))
+    }
+
+    /// Records the response to this node's last join request, and logs each new rejection.
+    pub(crate) fn set_join_answer(&self, answer: &JoinAnswer) {
+        let mut known = self.join_obstacle.lock().unwrap_or_else(PoisonError::into_inner);
+        if answer.detail != JoinAnswer::NOT_PRIMARY && answer.detail != *known {
+            known.clone_from(&answer.detail);
+            if !answer.accepted {
+                tracing::warn!(why = answer.detail, "this node isn't accepted as a member");
+            }
+        }
+    }
+
+    /// Explains why this node's last join request hasn't completed. Empty if no reason is known.
+    pub(crate) fn join_obstacle(&self) -> String {
+        self.join_obstacle.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Replaces the list of members without a usable response. Logs each new failure, unless the member is simply down.

@@ -54,7 +54,7 @@ impl StartProgress {
         let others = self.identity.addresses.others();
         let mut pause = ASK_AGAIN;
         while self.report.borrow().peers.is_empty() && !others.is_empty() {
-            let answers = self.identity.ask(&others).await.into_iter();
+            let answers = self.identity.send_hellos(&others, true).await.0.into_iter();
             let peers: Vec<_> = answers.map(|answer| (answer.node, answer.last_log_index)).collect();
             if peers.is_empty() {
                 tokio::time::sleep(pause).await;

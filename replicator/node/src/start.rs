@@ -12,10 +12,10 @@ use replicator_replication::{
     Strategy,
     chain::{self, Chain},
     majority::{self, Majority},
-    transport::{Envelope, Peers},
+    transport::{Envelope, JoinAnswer, Peers},
 };
 use replicator_storage::{Log as _, NodeDir};
-use replicator_types::{ClusterId, Lineage, LogIndex};
+use replicator_types::{ClusterId, Lineage, LogIndex, is_planted};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::WatchStream;
 
@@ -31,7 +31,7 @@ use crate::{
     folder::{LOG, NodeFolder, StartError, blocking},
     founding::{ClusterSettings, FoundingError},
     full_disk::watch_disk_space,
-    identity::{AdmissionError, NodeIdentity},
+    identity::NodeIdentity,
     images::NodeImages,
     module_cache::ModuleCache,
     modules::Modules,
@@ -123,11 +123,13 @@ pub(crate) async fn start(
         rehearsal: Default::default(),
     });
     let (adoptions, adopted) = mpsc::channel(1);
+    let is_alone = meta.members.iter().all(|member| !member.voter || member.node == meta.node);
     let identity = Arc::new(NodeIdentity {
         config,
         disk: meta.disk,
         incarnation,
         start: u64::from_le_bytes(environment.random()),
+        lone_start: known.filter(|_| is_alone && !is_planted("unanswered-caller")).map(|_| logs.last_index()),
         folder: folder.clone(),
         logs: logs.clone(),
         addresses: addresses.clone(),
@@ -135,7 +137,7 @@ pub(crate) async fn start(
         requests: requests.clone(),
         adoptions,
         lengths_paused_until: Arc::default(),
-        stranger: Default::default(),
+        accepted_by: Default::default(),
     });
     let restarting = StartProgress {
         identity: identity.clone(),
@@ -222,6 +224,7 @@ impl Node {
         let (cluster, lineage) = match known_cluster(dir, logs) {
             Some(cluster) => {
                 let peers = identity.check_disk().await?;
+                tracing::info!(own = logs.last_index().0, ?peers, "the logical clocks, by last log index");
                 peers.iter().for_each(|(_, last)| self.applier.reported.extend_to(*last));
                 restarting.report.send_modify(|restart| restart.peers = peers);
                 cluster
@@ -281,9 +284,12 @@ impl Node {
         &self,
         beginnings: &mut MembershipChannels,
     ) -> ((ClusterId, Lineage), Option<FoundingCall>) {
-        let mut detail = "waits for `replicator init`, or for a cluster among its peers to let it in".to_owned();
         loop {
-            self.identity.replica.set_stage(ReplicaState::Blank(detail.clone()));
+            let detail = match self.identity.replica.join_obstacle().as_str() {
+                "" => "waits for `replicator init`, or for `replicator member add` to add it to a cluster".to_owned(),
+                why => format!("not let in yet: {why}"),
+            };
+            self.identity.replica.set_stage(ReplicaState::Blank(detail));
             tokio::select! {
                 biased;
                 Some((founding, answer)) = beginnings.founded.recv() => {
@@ -296,17 +302,11 @@ impl Node {
                     }
                 }
                 Some(cluster) = beginnings.adopted.recv() => return (cluster, None),
-                asked = self.identity.ask_to_join() => match asked {
-                    Ok(cluster) => return (cluster, None),
-                    Err(AdmissionError::NoPrimary) => {}
-                    Err(refused) => {
-                        let why = refused.to_string();
-                        if detail != why {
-                            tracing::warn!("not let in yet: {why}");
-                        }
-                        detail = why;
+                answer = self.identity.ask_to_join() => {
+                    if let JoinAnswer { accepted: true, cluster: Some(cluster), .. } = answer {
+                        return (cluster, None);
                     }
-                },
+                }
             }
         }
     }

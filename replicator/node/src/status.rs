@@ -134,7 +134,11 @@ impl Node {
             // Report a full or stalled disk first, because it also keeps a node from voting or joining the chain.
             _ if health.lag == Some(Lag::Room) => describe_lag(Lag::Room),
             _ if health.lag == Some(Lag::Log) && self.logs.flush_latency() > STALLED_FLUSH => describe_lag(Lag::Log),
-            _ if !running.members().iter().any(votes) => "it has no vote yet",
+            _ if !running.members().iter().any(votes) => {
+                let obstacle = self.identity.replica.join_obstacle();
+                let separator = if obstacle.is_empty() { "" } else { ": " };
+                return Some(format!("it has no vote yet{separator}{obstacle}"));
+            }
             true if running.strategy.chain().is_some_and(|chain| chain.coordinator.is_some()) => {
                 describe_lag(health.lag?)
             }

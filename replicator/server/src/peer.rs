@@ -149,6 +149,7 @@ async fn answer(
                 ChangeResult::Elsewhere(_) => Err("the primary has changed".to_owned()),
             })
         }
+        PeerRequest::Invite(invitation) => single_answer(node.identity.on_invite(invitation).await),
         PeerRequest::Members(history) => single_answer(node.identity.on_members(history)),
         PeerRequest::Reach(nodes) => single_answer(node.identity.find_unreachable_nodes(&nodes).await),
         PeerRequest::Append(envelope) => {

@@ -68,8 +68,11 @@ pub enum MembershipState {
 /// A planned change of the cluster. Sent between nodes, so new variants must be added last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Add this node as a learner. The node then requests its promotion itself, with [`Self::Join`].
-    Add(Member),
+    /// Hand off leadership and leave the chain, because this process is shutting down. Never sent.
+    ///
+    /// Release 0.7 forwards `member add` under this variant's number. When that is rejected as malformed, it sends a
+    /// [`Self::Join`] in the new node's name.
+    Stop,
     /// Remove this member permanently.
     Remove(DiskId),
     /// Make this [non-voting replica](crate::Placement::NeverVotes) a voter.
@@ -82,8 +85,6 @@ pub enum Change {
     /// Transfer leadership to this preferred node, which runs release 0.6. Rejected if its flush latency, the
     /// `Duration`, is much higher than the primary's.
     Claim(DiskId, Duration),
-    /// Hand off leadership and leave the chain, because this process is shutting down.
-    Stop,
 }
 
 /// The result of a [`Change`]. Sent between nodes, so new variants must be added last.

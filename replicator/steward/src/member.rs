@@ -80,7 +80,7 @@ pub struct Join {
 }
 
 impl Join {
-    /// Builds the request by which an operator adds `member`. `chain` is true if the cluster runs in chain mode.
+    /// Builds a request in the name of `member`, which an operator adds. `chain` is true if the cluster runs in chain mode.
     #[must_use]
     pub fn inviting(member: &Member, chain: bool) -> Self {
         let Member { node, disk, client_address, peer_address, witness, placement, .. } = member.clone();

@@ -136,6 +136,10 @@ impl Steward {
         let mut needs = vec![Need { among: vec![member], count: 1, lack: String::new() }];
         needs.extend(self.majorities(&change.voters, "vote"));
         if !is_planted("early-vote") {
+            // Heartbeats don't show whether the member's disk has free space. Only its report does.
+            if self.answers(member.disk) && !self.is_heard(member.disk) {
+                return Err(Hold::Blocked(Obstacle::passing(format!("{} hasn't reported yet", member.node))));
+            }
             self.check_needs(&needs, request)?;
         }
         Ok(change)
@@ -177,21 +181,13 @@ impl Steward {
         Ok(Step::recorded(change, node, what))
     }
 
-    pub(crate) fn plan_addition(&self, member: &Member, request: &Request) -> Result<Step, Hold> {
-        self.check_settled()?;
-        if self.member(member.disk).is_some() {
-            return Err(done());
-        }
-        Ok(self.plan_join(&Join::inviting(member, self.situation.chain.is_some()), request)?.effect.into())
-    }
-
     /// Checks that a replica that isn't a member yet may join.
     fn check_newcomer(&self, join: &Join) -> Result<(), Hold> {
         let (members, old) = (&self.situation.members, self.namesakes(&join.node, join.disk).next());
         if old.is_none() && !join.invited {
             let names: Vec<&str> = members.iter().map(|member| member.node.as_str()).collect();
             return Err(refused(format!(
-                "no member is called {:?}; the members are {}. To be another one, it needs --join",
+                "no member is called {:?}; the members are {}. To be another one, it needs `replicator member add` or --join",
                 join.node,
                 names.join(", ")
             )));

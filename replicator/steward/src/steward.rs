@@ -135,7 +135,6 @@ impl Steward {
 
     fn plan(&self, request: &Request) -> Result<Step, Hold> {
         match &request.task {
-            Task::Asked(Change::Add(member)) => self.plan_addition(member, request),
             Task::Asked(Change::Remove(disk)) => self.plan_removal(*disk, request),
             Task::Asked(Change::Promote(disk)) => self.plan_promotion(*disk, request),
             Task::Asked(Change::Transfer(disk)) => self.plan_transfer(*disk, request),
@@ -221,7 +220,7 @@ impl Steward {
         let vote = Request::new(None, Task::Vote(disk), self.now());
         let answer = match self.plan(&vote) {
             Err(Hold::Answer(answer)) => answer,
-            Err(Hold::Blocked(obstacle)) => ChangeResult::Waiting(format!("learns: {}", obstacle.why)),
+            Err(Hold::Blocked(obstacle)) => ChangeResult::Waiting(obstacle.why),
             _ => {
                 if !self.has_task(&vote.task) {
                     self.advance(vote);

@@ -176,7 +176,7 @@ impl Run {
             0 => return Some(Event::Reported(disk, Peer::Silent)),
             1 => return Some(Event::Reported(disk, Peer::Old)),
             2..15 if disk != OWN => return Some(Event::Reported(disk, Peer::Reported(dice.report()))),
-            20 => Change::Add(dice.member(disk, false)),
+            20 => Change::Join(Join::inviting(&dice.member(disk, false), false)),
             21 => Change::Remove(disk),
             22 => Change::Promote(disk),
             23 => Change::Transfer(disk),

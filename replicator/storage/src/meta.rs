@@ -58,7 +58,7 @@ pub struct Meta {
 }
 
 /// What a node remembers about a peer, to detect a stale or duplicated data directory (safety rule 2).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownDisk {
     /// The peer's highest known incarnation (its count of starts).
     pub incarnation: Incarnation,
@@ -67,6 +67,19 @@ pub struct KnownDisk {
     pub start: u64,
     /// The highest log index that the peer reported as both committed and durable.
     pub durable: LogIndex,
+}
+
+impl KnownDisk {
+    /// Merges the peer's `report` into this record. Neither the incarnation nor the log length ever decreases.
+    pub fn advance(&mut self, report: Self) {
+        if self.incarnation < report.incarnation {
+            (self.incarnation, self.start) = (report.incarnation, report.start);
+        }
+        // A different nonce means another start, possibly of a copy of the peer's data directory.
+        if self.start == report.start {
+            self.durable = self.durable.max(report.durable);
+        }
+    }
 }
 
 /// A member of the cluster, as last known.
@@ -96,6 +109,12 @@ impl Format for Stored {
 }
 
 impl Meta {
+    /// Returns true if `members` lists the replica `disk`.
+    #[must_use]
+    pub fn has_member(&self, disk: DiskId) -> bool {
+        self.members.iter().any(|member| member.disk == disk)
+    }
+
     /// Creates the identity of a new node, which has given no votes or promises yet.
     pub(crate) fn new(node: &str, disk: DiskId) -> Self {
         Self { node: node.to_owned(), disk, ..Self::default() }

@@ -3,9 +3,9 @@
 use std::{fs, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_client::proto::{HoldUpgradeRequest, StatusResponse};
+use replicator_client::proto::{AddNodeRequest, HoldUpgradeRequest, Member, StatusResponse};
 use replicator_tests::{
-    Cluster, Load, Scenario, module, number, replicator, run, scenario, settle, until_reached, wait_until,
+    Cluster, Load, Scenario, free_ports, module, number, replicator, run, scenario, settle, until_reached, wait_until,
 };
 
 /// Number of writes between two changes.
@@ -85,6 +85,37 @@ fn single_node_grows_to_five_and_shrinks_to_another_single_node() {
         again.complains_of(&["n6", "votes already", "member remove n1"])?;
         cluster.remove_node("n5");
         cluster.verify().await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn node_that_cannot_work_is_not_added_and_the_cause_is_named() {
+    scenario(async |s| {
+        let mut cluster = s.cluster(1, &module("counter")).await?;
+        let new = cluster.add_node("n2", false)?;
+        let (address, sound) = (cluster[new].client_address.clone(), fs::read_to_string(&cluster[new].config)?);
+        let hidden = format!("peer_listen_address = \"127.0.0.1:{}\"", free_ports(1)?[0]);
+        for (mistake, cause) in
+            [("mode = \"chain\"", "mode = \"majority\""), (&hidden, "can't reach n2 at its peer address")]
+        {
+            fs::write(&cluster[new].config, format!("{mistake}\n{sound}"))?;
+            let status = cluster.start(new).await?;
+            cluster.replicator(&["member", "add", &address]).await?.exits(1)?.complains_of(&[cause])?;
+            if status.mode == "chain" {
+                // Released commands don't compare the modes, so the cluster must.
+                let StatusResponse { node_id, disk_id, peer_address, .. } = status;
+                let node = Some(Member { node_id, disk_id, peer_address, ..Member::default() });
+                let mut admin = cluster.client_of(0)?.admin(&cluster[0].client_address).await?;
+                let added = admin.add_node(AddNodeRequest { node }).await;
+                ensure!(added.as_ref().is_err_and(|status| status.message().contains(cause)), "{added:?}");
+            }
+            ensure!(cluster.status(0).await?.members.len() == 1, "n2 was added with {mistake}");
+            cluster.kill(&[new])?;
+        }
+        fs::write(&cluster[new].config, sound)?;
+        cluster.start(new).await?;
+        cluster.replicator(&["member", "add", &address]).await?.exits(0)?;
         Ok(())
     });
 }

@@ -1,66 +1,46 @@
 //! Establishes the identities of this node and its peers. A replica is identified by its *disk id*, a random id of its
 //! data directory (safety rule 1).
 //!
-//! - [`joining`] requests membership, and persists the member list.
-//! - [`answering`] handles peers' `Hello` and `Join` RPCs, and validates message headers.
+//! A *stale copy* of a data directory, such as a reverted virtual machine, may have forgotten votes and
+//! acknowledgements, so it must not take part (safety rule 2). Each start increments the directory's *incarnation*.
+//! Peers persist that incarnation, and the index up to which the replica's log was durable and committed. A peer that
+//! knows a later start or a longer log has seen a newer copy.
+//!
+//! - [`handshake`] has both ends of the `Hello` RPC, which detects stale copies and exchanges addresses.
+//! - [`starting`] decides whom a node greets, before it joins its group and afterwards.
+//! - [`joining`] has both ends of a request for membership, and [`membership`] keeps the member list up to date.
 //! - [`reaching`] checks connectivity before a bootstrap.
-//! - [`returning`] discovers the current members after a long downtime.
 //!
-//! This file detects whether the data directory is a stale copy, such as a restored backup, before the node joins its
-//! group (safety rule 2). Each start increments the directory's *incarnation*. Peers persist that incarnation, and the
-//! index up to which the replica's log was durable and committed. A peer that knows a later start or a longer log has
-//! seen a newer copy. This copy may then have forgotten votes and acknowledgements, so it must not vote again.
-//!
-//! docs/operations/recovery.md lists the stale copies that go undetected. Waiting for all voters would detect more, but
-//! one dead node would then prevent all others from restarting.
+//! This file validates the headers of all other messages.
 
-mod answering;
+mod handshake;
 mod joining;
+mod membership;
 #[cfg(test)]
 mod node_tests;
 mod reaching;
-mod returning;
+mod starting;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
-    time::{Duration, Instant},
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Instant,
 };
 
-use futures::{
-    StreamExt,
-    stream::{FuturesOrdered, FuturesUnordered},
-};
-use replicator_replication::transport::{Hello, HelloAnswer, TransportError};
-use replicator_storage::{KnownMember, Log};
+use replicator_replication::transport::Envelope;
 use replicator_types::{ClusterId, DiskId, Incarnation, Lineage, LogIndex};
 use tokio::sync::mpsc;
 
-pub use self::joining::AdmissionError;
 pub(crate) use self::joining::explain_low_level;
 use crate::{
-    addresses::{Addresses, KnownPeer, KnownPeers},
+    addresses::Addresses,
     config::NodeConfig,
-    folder::{NodeFolder, StartError},
+    error::EnvelopeError,
+    folder::NodeFolder,
     repair::NodeLogs,
-    replica::{Replica, ReplicaState, RunningReplica, UnheardPeer, explain_unheard_peers},
+    replica::{Replica, ReplicaState, RunningReplica},
     requests::Requests,
 };
-
-/// How long a starting node waits for all members to respond before a majority of the voters suffices. Checked only
-/// between rounds of `Hello` RPCs.
-const GRACE: Duration = Duration::from_secs(1);
-/// Delay between two rounds of `Hello` RPCs.
-const ROUND: Duration = Duration::from_millis(100);
-/// Base timeout of a `Hello` RPC. A peer that needs longer to persist this node's incarnation finishes the write
-/// anyway, and responds to a retry.
-const RPC_TIMEOUT: Duration = Duration::from_millis(900);
-/// Interval for sending `Hello` RPCs to members that haven't acknowledged this node's incarnation and log length yet,
-/// or that have several addresses.
-const REGISTER: Duration = Duration::from_secs(5);
-/// Interval between `Hello` rounds while no primary confirms its leadership. It is short, because `status` then uses
-/// the results to name the unreachable members.
-const REGISTER_WHILE_LOST: Duration = Duration::from_secs(1);
 
 /// Identifies this node to its peers, and checks the identity of peers.
 pub struct NodeIdentity {
@@ -70,6 +50,11 @@ pub struct NodeIdentity {
     /// A random nonce chosen at startup. It distinguishes this process from another that runs on a copy of the data
     /// directory, with the same incarnation.
     pub(crate) start: u64,
+    /// The last log index at startup, if this node has restarted without knowing another voter.
+    ///
+    /// Such a node needs no peer's consent to start, so it may be a stale copy whose log keeps growing. Each peer
+    /// therefore validates this index, and not the current one, before this node accepts any message from that peer.
+    pub(crate) lone_start: Option<LogIndex>,
     pub(crate) folder: NodeFolder,
     pub(crate) logs: NodeLogs,
     pub(crate) addresses: Addresses,
@@ -79,268 +64,84 @@ pub struct NodeIdentity {
     pub(crate) adoptions: mpsc::Sender<(ClusterId, Lineage)>,
     /// Until this time, peers' log lengths aren't persisted, because a write of `meta` was slow.
     pub(crate) lengths_paused_until: Arc<Mutex<Option<Instant>>>,
-    /// Peer address of the last node of this cluster that sent a `Hello` without being a known member.
-    pub(crate) stranger: Mutex<Option<String>>,
+    /// The peers that have accepted a `Hello` of this process, with their node names.
+    pub(crate) accepted_by: Mutex<BTreeMap<DiskId, String>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl NodeIdentity {
-    /// Returns the names of the voters, plus this node's name even if it isn't a voter. During a replacement, a node's
-    /// old and new disk ids are both voters, but its name counts once.
-    fn voter_names(&self) -> BTreeSet<String> {
-        let meta = self.folder.dir.meta();
-        let voters = meta.members.iter().filter(|member| member.voter);
-        voters.map(|member| member.node.clone()).chain([self.config.name.to_string()]).collect()
-    }
-
-    /// Checks with the peers that this data directory isn't a stale copy (safety rule 2). Waits until all members have
-    /// responded or, after [`GRACE`], a majority of the voters including this node. Fails if the directory is stale, or
-    /// this replica was replaced. Returns the name and last log index of each peer that responded.
-    pub(crate) async fn check_disk(&self) -> Result<Vec<(String, LogIndex)>, StartError> {
-        let began = Instant::now();
-        let mut answered: BTreeMap<String, HelloAnswer> = BTreeMap::new();
-        let mut told_before = String::new();
-        for round in 0_u64.. {
-            // Reload the members in each round, because peers may report new addresses or new members.
-            let (voters, others, mut unheard) = (self.voter_names(), self.addresses.members(), Vec::new());
-            answered.retain(|name, _| others.contains_key(name));
-            // `voters` always includes this node, but the status message counts only real voters. A non-voter thus
-            // needs half of the real voters, which intersects every majority.
-            let is_own_vote = |member: &KnownMember| member.voter && member.node == self.config.name.as_str();
-            let uncounted = usize::from(!self.folder.dir.meta().members.iter().any(is_own_vote));
-            let unanswered = others.iter().filter(|(name, _)| !answered.contains_key(*name));
-            for answer in self.hello_round(unanswered).await {
-                match answer {
-                    Ok(answer) => {
-                        self.check_not_stale(&answer)?;
-                        answered.insert(answer.node.clone(), answer);
-                    }
-                    Err(peer) => unheard.push(peer),
-                }
-            }
-            // Conclude that this replica was replaced only if all responses agree, because a single peer's log may
-            // contain a membership change that was never committed.
-            let replaced = answered.values().filter(|answer| answer.replaced).count();
-            if replaced > 0 && replaced == answered.len() && replaced >= voters.len() / 2 {
-                return Err(self.replaced());
-            }
-            // After an interrupted bootstrap, some voters don't know their cluster yet. Their responses count only if
-            // all members respond.
-            let knows = |answer: &&HelloAnswer| voters.contains(&answer.node) && answer.cluster.is_some();
-            let agreeing = 1 + answered.values().filter(knows).count();
-            let enough = agreeing > voters.len() / 2 && began.elapsed() >= GRACE;
-            if enough || answered.len() == others.len() {
-                break;
-            }
-            unheard.retain(|peer| !peer.is_down || voters.contains(&peer.node));
-            let exclusion = if began.elapsed() >= GRACE { self.learn_present_members().await? } else { None };
-            if self.voter_names() != voters {
-                continue;
-            }
-            let told = exclusion.unwrap_or_else(|| explain_unheard_peers(&unheard, voters.len() - uncounted));
-            // An unresponsive peer may still be starting, or be distant and have no measured round trip yet. So only a
-            // rejection is logged at once.
-            let refused = unheard.iter().any(|peer| !peer.is_down);
-            if !told.is_empty() && told != told_before && (refused || round > 0 && began.elapsed() >= GRACE) {
-                tracing::warn!("can't start yet: {told}");
-                told_before.clone_from(&told);
-            }
-            self.replica.set_stage(ReplicaState::Checking(format!(
-                "asking the voters whether this disk is the newest copy of itself: {} of {} agree, {} are needed. {told}",
-                agreeing - uncounted,
-                voters.len() - uncounted,
-                voters.len() / 2 + 1 - uncounted
-            )));
-            tokio::time::sleep(ROUND).await;
+    /// Checks that a message is addressed to this disk id, cluster and lineage, and isn't from a stale incarnation of
+    /// its sender. An uninitialised node adopts the sender's cluster: its disk id is random, so only a cluster that has
+    /// added the node knows it.
+    ///
+    /// # Errors
+    /// If a check fails, or this node isn't a running member yet.
+    pub fn check_envelope(&self, envelope: &Envelope) -> Result<Arc<RunningReplica>, EnvelopeError> {
+        let (name, Envelope { from, to, incarnation, .. }) = (&self.config.name, envelope);
+        if *to != self.disk {
+            return Err(EnvelopeError::AnotherDisk(format!("{name} is disk {}, not {to}", self.disk)));
         }
-        let peers: Vec<_> = answered.into_values().map(|answer| (answer.node, answer.last_log_index)).collect();
-        let clocks: Vec<String> = peers.iter().map(|(node, clock)| format!("{node} {clock}")).collect();
-        tracing::info!(
-            own = self.logs.last_index().0,
-            peers = clocks.join(", "),
-            "the logical clocks, by last log index"
-        );
-        Ok(peers)
-    }
-
-    /// Keeps every member informed of this node's incarnation and of its durable, committed log index, so that each can
-    /// detect a stale copy of the data directory later. Stops the node if it turns out to be stale or replaced.
-    pub(crate) async fn announce_start(self: Arc<Self>, running: Arc<RunningReplica>) {
-        let mut told: BTreeMap<String, LogIndex> = BTreeMap::new();
-        let mut health = self.requests.health.subscribe();
-        loop {
-            let floor = self.durable_committed_index(&running);
-            let others = self.addresses.members();
-            // Without a primary, contact all members. Their responses reveal whether a recovery has started a new
-            // lineage without this node.
-            let lost = !health.borrow_and_update().confirmed || running.chain_trouble().is_some();
-            let behind = |name: &String| told.get(name).is_none_or(|told| *told < floor);
-            let untold = others.iter().filter(|(name, other)| lost || behind(name) || other.addresses.len() > 1);
-            let (mut unheard, mut replaced) = (Vec::new(), 0);
-            for answer in self.hello_round(untold).await {
-                match answer {
-                    Ok(answer) => {
-                        replaced += usize::from(answer.replaced);
-                        if let Err(error) = self.check_not_stale(&answer) {
-                            return self.folder.fail(error);
-                        }
-                        told.insert(answer.node, floor);
-                    }
-                    Err(peer) => unheard.push(peer),
-                }
-            }
-            // Don't report permanent non-voters: starting them wouldn't restore a quorum.
-            let members = running.members();
-            unheard.retain(|peer| !members.iter().any(|member| member.node == peer.node && member.never_votes()));
-            self.replica.set_unheard(unheard);
-            // This replica may have been replaced during startup. All members must agree on that, because a single
-            // peer's log may contain a membership change that was never committed. This replica must also be a voter,
-            // because the others may not have heard of a new learner yet.
-            if replaced > 0 && replaced == others.len() && self.is_voter(self.disk) {
-                return self.folder.fail(self.replaced());
-            }
-            tokio::select! {
-                // A starting peer reports its address before it listens there, so wait briefly.
-                () = self.addresses.wait_for_changes() => tokio::time::sleep(ROUND).await,
-                _ = health.changed() => {}
-                () = tokio::time::sleep(if lost { REGISTER_WHILE_LOST } else { REGISTER }) => {}
-            }
-        }
-    }
-
-    fn replaced(&self) -> StartError {
-        StartError::Refused(format!(
-            "disk {} is no longer a member: another disk has joined as {}. To put this node back in its place, stop that one and start this one with \
-             --rejoin",
-            self.disk, self.config.name
-        ))
-    }
-
-    /// Returns the last log index that is both locally durable and committed. Such entries are never truncated, so a
-    /// log that later ends before this index is a stale copy.
-    fn durable_committed_index(&self, running: &RunningReplica) -> LogIndex {
-        let durable = self.logs.application.ends().durable.map_or(LogIndex(0), |at| at.index);
-        durable.min(running.strategy.progress().committed_here.unwrap_or_default())
-    }
-
-    fn hello(&self) -> Hello {
-        Hello {
-            cluster: self.folder.dir.meta().cluster,
-            node: self.config.name.to_string(),
-            disk: self.disk,
-            incarnation: self.incarnation,
-            start: self.start,
-            last_log_index: self.logs.last_index(),
-            floor: self.replica.running().map_or(LogIndex(0), |running| self.durable_committed_index(&running)),
-            peer_address: self.config.peer_address.advertised().to_owned(),
-        }
-    }
-
-    /// Sends a `Hello` to all known addresses of each node in `others`, concurrently. Returns one result per node: the
-    /// valid response from its most likely address, or the failure.
-    async fn hello_round<'a>(
-        &self,
-        others: impl Iterator<Item = (&'a String, &'a KnownPeer)>,
-    ) -> Vec<Result<HelloAnswer, UnheardPeer>> {
-        let hello = &self.hello();
-        let calls: FuturesUnordered<_> = others
-            .map(|(name, other)| {
-                let greet = move |address: &'a String| self.send_hello(&self.addresses, name, address, hello);
-                let mut answers: FuturesOrdered<_> = other.addresses.iter().map(greet).collect();
-                async move {
-                    let mut unheard = UnheardPeer::silent_at(name, &other.addresses);
-                    while let Some(answer) = answers.next().await {
-                        match answer {
-                            Ok(answer) => return Ok(answer),
-                            // An error response is more informative than an unreachable address.
-                            Err(why) if unheard.is_down && !why.is_down => unheard = why,
-                            Err(_) => {}
-                        }
-                    }
-                    Err(unheard)
-                }
-            })
-            .collect();
-        let mut answers: Vec<_> = calls.collect().await;
-        let refused = self.addresses.channels().refused_certificates();
-        if !refused.is_empty() {
-            // A certificate was rejected, so these peers are probably running. The remedy is a new certificate, not a
-            // restart.
-            let why = refused.into_iter().collect::<Vec<_>>().join("; ");
-            for peer in answers.iter_mut().filter_map(|answer| answer.as_mut().err()).filter(|peer| peer.is_down) {
-                (peer.is_down, peer.why) = (false, format!("{}: {why}", peer.why));
-            }
-        }
-        answers
-    }
-
-    /// Sends `hello` to `address`, and checks that the responder is the node `name` of this cluster. If so, later
-    /// messages to that node go to `address`.
-    async fn send_hello(
-        &self,
-        addresses: &Addresses,
-        name: &str,
-        address: &str,
-        hello: &Hello,
-    ) -> Result<HelloAnswer, UnheardPeer> {
-        let unheard = |why: String| UnheardPeer { node: name.to_owned(), why, is_down: false };
-        let silent = |error: TransportError| {
-            tracing::debug!(%error, address, "no answer to hello");
-            match error {
-                // The connection error means little to operators, so it appears only in the debug log.
-                TransportError::Unreachable(_) => UnheardPeer::silent_at(name, &[address.to_owned()]),
-                error => unheard(format!("{name} at {address}: {error}")),
+        let running = match self.replica.stage() {
+            ReplicaState::Running(running) => running,
+            ReplicaState::Checking(detail) => return Err(EnvelopeError::NotReady(detail)),
+            ReplicaState::Blank(detail) => {
+                let _ = self.adoptions.try_send(envelope.history());
+                return Err(EnvelopeError::NotReady(detail));
             }
         };
-        let channel = addresses.channel(address).map_err(silent)?;
-        let answer = match channel.hello(hello, RPC_TIMEOUT).await {
-            Ok(answer) => answer,
-            Err(TransportError::Refused(why)) => return Err(unheard(format!("{address} refuses: {why}"))),
-            Err(error) => return Err(silent(error)),
-        };
-        let another = match answer.cluster {
-            _ if answer.node != name => format!("{address} is node {}, not {name}", answer.node),
-            // A voter that nobody has contacted since the bootstrap doesn't know its cluster yet. Its disk id
-            // identifies it.
-            cluster if cluster == hello.cluster || (cluster.is_none() && self.is_voter(answer.disk)) => {
-                addresses.confirm_address(answer.disk, address);
-                return Ok(answer);
-            }
-            Some((cluster, _)) => format!("{name} at {address} belongs to cluster {cluster}"),
-            // A new replica knows nothing of this node's earlier starts, so its response doesn't count.
-            None => format!("{name} at {address} is blank: its disk is new"),
-        };
-        channel.resolve_again();
-        Err(unheard(another))
+        self.check_history(running.envelope.history(), envelope.history())?;
+        if self.folder.dir.meta().peers.get(from).is_some_and(|known| known.incarnation > *incarnation) {
+            return Err(EnvelopeError::Refused(format!("disk {from} has restarted since incarnation {incarnation}")));
+        }
+        if self.lone_start.is_some() && !lock(&self.accepted_by).contains_key(from) {
+            return Err(EnvelopeError::NotReady(format!("{name} hasn't reached disk {from} since its start")));
+        }
+        Ok(running)
     }
 
-    fn is_voter(&self, disk: DiskId) -> bool {
-        self.folder.dir.meta().members.iter().any(|member| member.disk == disk && member.voter)
+    /// Like [`Self::check_envelope`], but also requires the sender to be a member. Used for forwarded client requests,
+    /// because a non-member would never receive the log entries with their results.
+    ///
+    /// # Errors
+    /// As [`Self::check_envelope`], or if the sender isn't a member.
+    pub fn admit_member(&self, envelope: &Envelope) -> Result<Arc<RunningReplica>, EnvelopeError> {
+        let running = self.check_envelope(envelope)?;
+        if running.member(envelope.from).is_some() {
+            return Ok(running);
+        }
+        Err(match running.member(self.disk) {
+            // A node that was just bootstrapped or added hasn't received the membership yet.
+            None => EnvelopeError::NotReady("this node doesn't know the members yet".into()),
+            Some(_) => EnvelopeError::Refused(explain_removal(envelope.from)),
+        })
     }
 
-    /// Sends a `Hello` to the nodes in `others`, and returns the responses of those that proved their identity.
-    pub(crate) async fn ask(&self, others: &KnownPeers) -> Vec<HelloAnswer> {
-        self.hello_round(others.iter()).await.into_iter().flatten().collect()
-    }
-
-    /// Fails if `answer` proves that this data directory is a stale copy: the peer has seen another start with the same
-    /// or a higher incarnation, or a longer durable log.
-    fn check_not_stale(&self, answer: &HelloAnswer) -> Result<(), StartError> {
-        let own = self.logs.last_index();
-        let what = if answer.known_incarnation >= self.incarnation {
-            format!(
-                "has met start {} of this disk, and this is only start {}",
-                answer.known_incarnation, self.incarnation
-            )
-        } else if answer.known_durable > own {
-            format!("knows that this disk held the log up to {}, and it ends at {own}", answer.known_durable)
-        } else {
+    /// Rejects a peer of another cluster or lineage, and tells its operator what to do.
+    fn check_history(&self, ours: (ClusterId, Lineage), theirs: (ClusterId, Lineage)) -> Result<(), EnvelopeError> {
+        if ours == theirs {
             return Ok(());
-        };
-        Err(StartError::Damage(format!(
-            "{} is an old copy of this node's folder: {} {what}. Its votes may be outdated, so it must not take part. Start the node with --rejoin: it \
-             sets the folder's content aside and joins as a new disk, from its peers",
-            self.folder.dir.path().display(),
-            answer.node
-        )))
+        }
+        let belongs = format!(
+            "{} belongs to cluster {} lineage {}, and you to cluster {} lineage {}",
+            self.config.name, ours.0, ours.1, theirs.0, theirs.1
+        );
+        let recovered = "an operator has begun a new lineage with `replicator recover`";
+        Err(EnvelopeError::Refused(match self.requests.applied().borrow().lineages.contains(&theirs.1) {
+            _ if ours.0 != theirs.0 => belongs,
+            true => format!(
+                "{belongs}: {recovered}, and yours is of before. Start your node with --rejoin, to take part in the new one"
+            ),
+            false => format!("{belongs}: {recovered}. A node of the old one takes part in the new one with --rejoin"),
+        }))
     }
+}
+
+/// Explains that the replica `disk` was removed from the cluster, and what its operator can do.
+fn explain_removal(disk: DiskId) -> String {
+    format!(
+        "disk {disk} is no member of the cluster. Stop its node, or start it with --rejoin and --join to be a new one"
+    )
 }

@@ -22,7 +22,7 @@ async fn only_node_refuses_its_replacement_and_forgets_former_members() {
         node: "n1".into(),
         disk: DiskId(7),
         client_address: "127.0.0.1:3".into(),
-        peer_address: "127.0.0.1:4".into(),
+        peer_address: String::new(),
         witness: false,
         placement: Placement::Ordinary,
         chain: false,
@@ -51,8 +51,8 @@ async fn silent_member_is_named_with_its_present_and_its_former_address() {
     let [present, former] = sockets.each_ref().map(|socket| socket.local_addr().expect("it is bound").to_string());
     let mut peer = KnownPeer::default();
     peer.addresses.extend([present.clone(), former.clone()]);
-    let answers = node.identity.hello_round(std::iter::once((&"n2".to_owned(), &peer))).await;
-    let [Err(unheard)] = &answers[..] else { panic!("{answers:?}") };
+    let (_, unheard) = node.identity.send_hellos(&[("n2".to_owned(), peer)].into(), false).await;
+    let [unheard] = &unheard[..] else { panic!("{unheard:?}") };
     assert_eq!(unheard.why, format!("n2 doesn't answer at {present} or {former}"));
     assert!(unheard.is_down);
 }

@@ -49,7 +49,7 @@ impl NodeIdentity {
     pub async fn find_unreachable_nodes(&self, nodes: &[FoundingNode]) -> Vec<String> {
         // Use new connections, because an established connection can survive the closing of its port.
         let addresses = self.addresses.with_own_connections();
-        let (others, hello, own) = (addresses.others(), self.hello(), &self.config.name);
+        let (others, hello, own) = (addresses.others(), self.probe(), &self.config.name);
         let tried =
             nodes.iter().take(NODES_MAX).filter(|node| node.disk != self.disk).map(|FoundingNode { node, disk }| {
                 let (address, hello, addresses) = (others.get(node).map(KnownPeer::address), &hello, &addresses);

@@ -21,6 +21,11 @@ impl UnheardPeer {
         };
         Self { node: node.to_owned(), why, is_down: true }
     }
+
+    /// Describes a member at whose address a process runs, but gives no usable response.
+    pub(crate) fn rejecting(node: &str, why: String) -> Self {
+        Self { node: node.to_owned(), why, is_down: false }
+    }
 }
 
 /// Explains why members are unreachable, and what an operator can do. Empty if `unheard` is empty.

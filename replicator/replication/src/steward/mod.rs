@@ -238,14 +238,15 @@ pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
     let find = |disk| members.iter().find(|member| member.disk == disk);
     let (accepted, detail, leader) = match answer {
         ChangeResult::Done => (true, String::new(), None),
-        ChangeResult::Waiting(why) => (find(disk).is_some(), why, None),
+        ChangeResult::Waiting(why) if find(disk).is_some() => (true, why, None),
+        ChangeResult::Waiting(why) => (false, format!("{}{why}", JoinAnswer::TRANSIENT), None),
         ChangeResult::Refused(why) | ChangeResult::Unknown(why) => (false, why, None),
         ChangeResult::Elsewhere(leader) => (false, JoinAnswer::NOT_PRIMARY.to_owned(), find(leader)),
     };
     // A new node stops requesting its addition once it is accepted, so the addition must be committed first.
     let is_newcomer = accepted && is_invited && find(disk).is_some_and(|member| !member.voter);
     if is_newcomer && !group.committed_members().await.contains(&disk) {
-        return JoinAnswer { detail: JoinAnswer::NOT_PRIMARY.to_owned(), ..JoinAnswer::default() };
+        return JoinAnswer::failed(JoinAnswer::NOT_PRIMARY);
     }
     let primary_peer_address = leader.map(|leader| leader.peer_address.clone());
     JoinAnswer { accepted, detail, primary_peer_address, cluster: None }

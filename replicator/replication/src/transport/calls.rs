@@ -12,9 +12,9 @@ use serde::de::DeserializeOwned;
 use tonic::Streaming;
 
 use super::{
-    BatchOrder, DigestsAnswer, Envelope, ForwardResult, FoundingNode, Frame, Hello, HelloAnswer, ImagePart, Join,
-    JoinAnswer, Lane, LogEntries, ModuleStatus, Payload, PeerChannel, PeerRequest, PreparationStatus, TransportError,
-    channel::Call, decode,
+    BatchOrder, DigestsAnswer, Envelope, ForwardResult, FoundingNode, Frame, Hello, HelloAnswer, ImagePart, Invitation,
+    Join, JoinAnswer, Lane, LogEntries, ModuleStatus, Payload, PeerChannel, PeerRequest, PreparationStatus,
+    TransportError, channel::Call, decode,
 };
 use crate::{Member, Placement};
 
@@ -75,6 +75,11 @@ impl PeerChannel {
             placement => PeerRequest::PlacedJoin(join.clone(), placement),
         };
         self.ask(question, bound).await
+    }
+
+    /// Tells the peer to join this node's cluster, and returns the response that the peer has got.
+    pub async fn invite(&self, invitation: Invitation, bound: Duration) -> Result<JoinAnswer, TransportError> {
+        self.ask(PeerRequest::Invite(invitation), bound).await
     }
 
     /// Returns the current members of the cluster `history`. `None` if the peer's view may be stale, or is of another

@@ -245,8 +245,12 @@ impl Call {
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        let is_append = matches!(question, PeerRequest::Append(_));
         let frames = stream::iter([Frame::new(question)]).chain(more);
         let answers = grpc.streaming(Request::new(frames), PathAndQuery::from_static(PATH), Frames).await;
+        if is_append {
+            self.route().record_append(answers.as_ref().is_err_and(is_from_peer));
+        }
         if answers.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition) {
             self.peer.resolve_again();
         }
@@ -268,8 +272,8 @@ impl Call {
     async fn ping(&self) -> Option<Duration> {
         let began = Instant::now();
         match timeout(LATE_MAX, self.answer(PeerRequest::Clock)).await.ok()? {
-            // Only a transport error has a source. An error status from the peer still completes a round trip.
-            Err(status) if std::error::Error::source(&status).is_some() => None,
+            // An error status from the peer still completes a round trip.
+            Err(status) if !is_from_peer(&status) => None,
             _ => Some(began.elapsed()),
         }
     }
@@ -380,6 +384,11 @@ fn count_bytes(body: Body, sum: Arc<AtomicUsize>) -> Body {
         sum.fetch_add(frame.data_ref().map_or(0, Bytes::len), Relaxed);
         frame
     }))
+}
+
+/// Returns true if the peer has sent `status`. Only a transport error has a source.
+fn is_from_peer(status: &Status) -> bool {
+    std::error::Error::source(status).is_none()
 }
 
 fn no_answer(silence: Duration) -> TransportError {

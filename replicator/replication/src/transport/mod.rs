@@ -22,8 +22,9 @@ pub use channel::{Lane, PeerChannel};
 pub use frame::{Frame, Frames, PROTOCOL_VERSION, Payload, decode};
 pub use peers::{Peers, TransportError};
 pub use questions::{
-    BatchOrder, DigestAt, DigestsAnswer, Envelope, ForwardResult, FoundingNode, Hello, HelloAnswer, ImagePart, Join,
-    JoinAnswer, LogEntries, ModuleReadiness, ModuleStatus, NodeModuleStatus, PeerRequest, PreparationStatus,
+    BatchOrder, DigestAt, DigestsAnswer, Envelope, ForwardResult, FoundingNode, Hello, HelloAnswer, ImagePart,
+    Invitation, Join, JoinAnswer, LogEntries, ModuleReadiness, ModuleStatus, NodeModuleStatus, PeerRequest,
+    PreparationStatus,
 };
 
 /// The name of the gRPC service through which nodes call each other.

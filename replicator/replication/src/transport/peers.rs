@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use replicator_environment::Network;
 use replicator_types::{DiskId, codec::CodecError};
+use tokio::sync::Notify;
 use tonic::{Code, Status};
 
 use super::{PeerChannel, route::Route};
@@ -73,12 +74,19 @@ pub struct Peers {
     channels: Arc<Mutex<HashMap<String, PeerChannel>>>,
     /// The address at which each replica last responded.
     addresses: Arc<Mutex<HashMap<DiskId, String>>>,
+    rejections: Arc<Notify>,
 }
 
 impl Peers {
     #[must_use]
     pub fn new(network: Arc<dyn Network>) -> Self {
-        Self { network, routes: Arc::default(), channels: Arc::default(), addresses: Arc::default() }
+        let (routes, channels, addresses, rejections) = Default::default();
+        Self { network, routes, channels, addresses, rejections }
+    }
+
+    /// Waits until a reachable peer has begun to reject this leader's appends.
+    pub async fn wait_for_rejection(&self) {
+        self.rejections.notified().await;
     }
 
     /// Returns a clone that shares addresses and route measurements, but opens its own connections. Needed on another
@@ -143,8 +151,8 @@ impl Peers {
             return Ok(channel.clone());
         }
         let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
-        let route = routes.entry(address.to_owned()).or_default().clone();
-        let channel = PeerChannel::new(self.network.clone(), address, route)?;
+        let route = routes.entry(address.to_owned()).or_insert_with(|| Arc::new(Route::new(self.rejections.clone())));
+        let channel = PeerChannel::new(self.network.clone(), address, route.clone())?;
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

@@ -1,6 +1,6 @@
 //! The requests and responses of the RPCs between nodes.
 
-use std::{ops::Range, time::Duration};
+use std::{fmt, ops::Range, time::Duration};
 
 use bytes::Bytes;
 pub use replicator_steward::Join;
@@ -9,7 +9,7 @@ use replicator_types::{ClusterId, Digest, DiskId, Incarnation, Lineage, LogIndex
 use serde::{Deserialize, Serialize};
 
 use super::Payload;
-use crate::Placement;
+use crate::{Member, Placement};
 
 /// The first message of an RPC between nodes. New variants go last ([`PROTOCOL_VERSION`](super::PROTOCOL_VERSION)).
 ///
@@ -18,8 +18,8 @@ use crate::Placement;
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
     /// Announces a starting node, and asks what the receiver remembers about it (safety rule 2). Sent to each member
-    /// until it responds, and then periodically. Response: [`HelloAnswer`], once a member's new incarnation is
-    /// persisted.
+    /// and caller until it responds, and then periodically. Response: [`HelloAnswer`], once a member's new incarnation
+    /// is persisted.
     Hello(Hello),
     /// Asks to add a replica to the cluster. Repeated until the replica is a voter. Response: [`JoinAnswer`].
     Join(Join),
@@ -120,8 +120,22 @@ pub enum PeerRequest {
         flush_latency: Duration,
     },
     /// Requests the current members. Sent by a starting node that can't reach the voters it remembers. Response: a list
-    /// of [`Member`](crate::Member)s, or `None` if the receiver's view may be stale. Releases up to 0.6 reject it.
+    /// of [`Member`]s, or `None` if the receiver's view may be stale. Releases up to 0.6 reject it.
     Members((ClusterId, Lineage)),
+    /// Tells a node to join the sender's cluster. Sent by the member that handles `member add`. Response: the
+    /// [`JoinAnswer`] that the node has got for its own [`Self::Join`]. Releases up to 0.7 reject it.
+    Invite(Invitation),
+}
+
+/// An operator's request that a node join a cluster.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Invitation {
+    /// The cluster to join, and its lineage.
+    pub history: (ClusterId, Lineage),
+    /// The invited node, with the addresses at which it was reached.
+    pub member: Member,
+    /// The sender's peer address, to which the node sends its join request. `None` if the sender is no member.
+    pub sponsor: Option<String>,
 }
 
 /// Orders the batches that one follower process forwards to the primary.
@@ -168,6 +182,7 @@ pub struct Hello {
     pub node: String,
     pub disk: DiskId,
     /// How many times a node has started on this data directory. Incremented and fsynced before this message is sent.
+    /// 0 in a *probe*, of which the receiver stores nothing.
     pub incarnation: Incarnation,
     /// A random number drawn at each start. Distinguishes a retransmission from a `Hello` of a copy of the data
     /// directory.
@@ -214,6 +229,19 @@ pub struct JoinAnswer {
 impl JoinAnswer {
     /// The `detail` from a node that can't decide on the join, because it isn't the leader.
     pub const NOT_PRIMARY: &str = "not the primary";
+    /// The prefix of the `detail` of a rejection whose cause is probably transient.
+    pub const TRANSIENT: &str = "try again, as ";
+
+    /// Returns a negative response that names no cluster.
+    pub fn failed(detail: impl fmt::Display) -> Self {
+        Self { detail: detail.to_string(), ..Self::default() }
+    }
+
+    /// Returns true if a cluster has accepted or rejected the join, and hasn't just redirected it.
+    #[must_use]
+    pub fn is_decided(&self) -> bool {
+        self.cluster.is_some() && self.detail != Self::NOT_PRIMARY
+    }
 }
 
 /// The primary's response to forwarded entries.

@@ -6,11 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use replicator_node::{AdmissionError, Node};
+use replicator_node::Node;
 use replicator_proto::WAITING_KEY;
 use replicator_replication::{
     Member,
     steward::{self, Change, ChangeResult},
+    transport::JoinAnswer,
 };
 use replicator_types::DiskId;
 use tonic::{Request, Status};
@@ -19,6 +20,10 @@ use super::{AdminApi, errors, grpc_timeout, invalid_argument, operator_change::O
 
 /// Maximum time for which a call retries a change that is temporarily blocked.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long a call retries a join that has failed for a reason that may or may not last, such as an unreachable node.
+const JOIN_RETRY_MAX: Duration = Duration::from_secs(5);
+/// Delay between two attempts of a change.
+const RETRY: Duration = Duration::from_millis(100);
 /// Timeout for confirming this node's leadership. Two round trips are added.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 
@@ -44,9 +49,34 @@ async fn ask(node: &Node, change: Change, until: Instant) -> Result<ChangeResult
     let running = node.running().map_err(|error| errors::error_with_details(node, error))?;
     loop {
         match steward::ask(running.strategy.clone(), change.clone()).await {
-            ChangeResult::Waiting(_) if Instant::now() < until => tokio::time::sleep(Duration::from_millis(100)).await,
+            ChangeResult::Waiting(_) if Instant::now() < until => tokio::time::sleep(RETRY).await,
             answer => return Ok(answer),
         }
+    }
+}
+
+/// Tells `member` to join. Retries up to the deadline `until` if the obstacle is transient.
+async fn invite(node: &Node, member: &Member, until: Instant) -> Result<ChangeResult, Status> {
+    let (running, began) = (node.running().map_err(|error| errors::error_with_details(node, error))?, Instant::now());
+    // A replica that has just died still counts as alive, so the rejection of its replacement may not be final.
+    let is_replacement = running.members().iter().any(|old| old.node == member.node);
+    loop {
+        let JoinAnswer { accepted, detail, cluster, .. } = node.identity.invite(&running, member.clone()).await;
+        let result = match detail.strip_prefix(JoinAnswer::TRANSIENT) {
+            _ if accepted => return Ok(ChangeResult::Done),
+            Some(why) => ChangeResult::Waiting(why.to_owned()),
+            None if detail == JoinAnswer::NOT_PRIMARY => match node.status().refusal {
+                Some(why) => ChangeResult::Unknown(why), // The last leader's response may have been lost.
+                None => ChangeResult::Waiting("the nodes are electing a leader".into()),
+            },
+            None if cluster.is_some() && !is_replacement => return Ok(ChangeResult::Refused(detail)),
+            None => ChangeResult::Refused(detail),
+        };
+        let may_wait = matches!(result, ChangeResult::Waiting(_)) && Instant::now() < until;
+        if began.elapsed() >= JOIN_RETRY_MAX && !may_wait {
+            return Ok(result);
+        }
+        tokio::time::sleep(RETRY).await;
     }
 }
 
@@ -106,19 +136,7 @@ impl AdminApi {
     pub(super) async fn add_member<T: Sync>(&self, request: &Request<T>, member: Member) -> Result<(), Status> {
         let (node, until) = (&*self.node, wait_until(request));
         let record = self.change(request, format!("add {} at {}", member.node, member.client_address)).await;
-        let mut answer = match node.identity.check_invitation(&member).await {
-            Some(why) => Ok(ChangeResult::Refused(why)),
-            None => ask(node, Change::Add(member.clone()), until).await,
-        };
-        if matches!(answer, Ok(ChangeResult::Elsewhere(_))) {
-            answer = Ok(match node.identity.invite(&member).await {
-                Ok(()) => ChangeResult::Done,
-                // Only in this case may the change have happened, with the primary's response lost.
-                Err(error @ AdmissionError::NoPrimary) => ChangeResult::Unknown(error.to_string()),
-                Err(error) => ChangeResult::Refused(error.to_string()),
-            });
-        }
-        conclude(node, record, answer, Status::failed_precondition).await
+        conclude(node, record, invite(node, &member, until).await, Status::failed_precondition).await
     }
 
     pub(super) async fn transfer_role<T: Sync>(&self, request: &Request<T>, name: &str) -> Result<(), Status> {

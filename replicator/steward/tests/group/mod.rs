@@ -13,7 +13,8 @@ use replicator_types::{DiskId, Epoch, LogIndex};
 
 const TICK: Duration = Duration::from_millis(100);
 
-pub(crate) const STATES: [&str; 11] = [
+pub(crate) const STATES: [&str; 12] = [
+    "mute",      // Answers heartbeats and stores entries, but sends no report yet.
     "dead",      // Answers nothing.
     "hung",      // Answers heartbeats, but stores nothing, not even a new term.
     "full",      // Has too little room for a primary.
@@ -181,6 +182,7 @@ impl Group {
         if is_due || self.nodes[&at].steward.is_busy() {
             for other in self.members.keys().copied().filter(|other| *other != at).collect::<Vec<_>>() {
                 let peer = match self.reaches(at, other) {
+                    true if self.is(other, "mute") => Peer::Silent,
                     true if self.is(other, "old") => Peer::Old,
                     true => Peer::Reported(self.nodes[&other].steward.report().clone()),
                     false => Peer::Silent,

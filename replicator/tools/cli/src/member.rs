@@ -20,6 +20,9 @@ use super::{
     status::{find_nodes, not_ready, warn_if_old},
 };
 
+/// Minimum interval between two `waiting:` lines of `member add`, and the delay before the first.
+const PROGRESS_PERIOD: Duration = Duration::from_secs(3);
+
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
     /// List the members of the cluster
@@ -143,8 +146,9 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
     let (submitter, began) = (ChangeSubmitter::new(cluster, *timeout)?, Instant::now());
     let client = &submitter.client;
     let new = newcomer(client, address).await?;
-    let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
+    let (name, cluster_id, mode) = (new.node_id.clone(), new.cluster_id.clone(), new.mode.clone());
     let member = new_member(new, address);
+    let (mut obstacle, mut printed, mut print_at) = (String::new(), String::new(), began + PROGRESS_PERIOD);
     loop {
         let nodes = find_nodes(client, None).await;
         let (_, status) = participants(&nodes)?[0];
@@ -152,26 +156,36 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
             let theirs = output::hex(&cluster_id);
             bail!("{name} at {address} belongs to cluster {theirs}; only a node without a cluster can join");
         }
+        // Nodes up to release 0.7 don't check the mode of a node that they add.
+        if mode != status.mode {
+            bail!(
+                "{name} runs in mode {mode}: write mode = {:?} into its configuration, and start it again",
+                status.mode
+            );
+        }
         let known = status.members.iter().find(|known| known.disk_id == member.disk_id);
-        if let Some(known) = known.filter(|known| known.voter || known.never_votes)
-            && let Ok(new) = newcomer(client, address).await
-        {
-            match not_ready(&new) {
-                None => return Ok(known.clone()),
-                Some(why) if matches!(new.state(), NodeState::Halted | NodeState::Quarantined) => {
+        if let Some(known) = known {
+            match newcomer(client, address).await.map(|new| (not_ready(&new), new.state())) {
+                Ok((None, _)) if known.voter || known.never_votes => return Ok(known.clone()),
+                Ok((None, _)) => {}
+                Ok((Some(why), NodeState::Halted | NodeState::Quarantined)) if known.voter || known.never_votes => {
                     let stage = if known.voter { "votes" } else { "is a member" };
                     bail!("{name} {stage}, but can't answer clients: {why}");
                 }
-                Some(_) => {}
+                Ok((Some(why), _)) => obstacle = why,
+                Err(error) => obstacle = error.to_string(),
             }
-        }
-        if known.is_none() {
+        } else {
             let addition = pb::AddNodeRequest { node: Some(member.clone()) };
             submitter.ask(None, async |mut admin, _| Ok(admin.add_node(request(addition.clone())).await?)).await?;
         }
         if began.elapsed() > *timeout {
             let (secs, how) = (timeout.as_secs(), if known.is_some() { "caught up" } else { "become a member" });
             bail!("{name} was added, but has not {how} within {secs} s; `replicator status` shows its progress");
+        }
+        if Instant::now() >= print_at && obstacle != printed {
+            output::print_remark(cluster.format(), &format!("waiting: {obstacle}"));
+            (printed, print_at) = (obstacle.clone(), Instant::now() + PROGRESS_PERIOD);
         }
         tokio::time::sleep(POLL).await;
     }

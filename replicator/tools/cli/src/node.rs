@@ -72,7 +72,7 @@ fn settings() -> String {
             text += &format!("  {key:<23} {default:<28} {meaning}\n");
         }
     }
-    text + "\nA new node is blank: it waits for `replicator init`, or for its peers' cluster to let it in."
+    text + "\nA new node is blank: it waits for `replicator init`, or for a cluster to let it in."
 }
 
 /// Removes the backticks from a cell of a Markdown table, and replaces each link by its text.

@@ -1,0 +1,119 @@
+//! Keeps the member list in `meta` up to date, and this node's own entry in the group's membership.
+//!
+//! The list may be outdated after a long downtime. Suppose that n4 remembers n1, n2 and n3, but n5 and n6 have replaced
+//! n2 and n3. Then n4 requests the current membership from n1, persists it, and checks its data directory with those
+//! voters instead. Only a node that is caught up and in contact with a primary returns its membership, so the list is
+//! at most seconds old.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use replicator_replication::{Member, Placement};
+use replicator_storage::{Meta, StorageError};
+use replicator_types::{ClusterId, DiskId, Lineage};
+use tokio::time::sleep;
+
+use super::{NodeIdentity, explain_removal, joining::RETRY};
+use crate::{
+    folder::{blocking, known_member},
+    replica::RunningReplica,
+};
+
+/// Base timeout of the RPC that requests a peer's membership.
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which a node with `prefer_primary` polls whether the cluster's feature level supports that setting.
+const LEVEL_PERIOD: Duration = Duration::from_secs(1);
+
+impl NodeIdentity {
+    /// Persists each membership change in `meta` for the next start, and drops the records of removed replicas. Also
+    /// repeats the join request while this node knows no members, awaits promotion to voter, or is listed with outdated
+    /// addresses or placement. Returns when the group or the storage has failed.
+    pub(crate) async fn remember_members(self: Arc<Self>, running: Arc<RunningReplica>) -> Option<()> {
+        let mut view = running.strategy.view();
+        loop {
+            let (members, join) = (view.borrow_and_update().members.clone(), self.as_member());
+            self.store_members(&members).await.ok()?;
+            let meta = self.folder.dir.meta();
+            let has_former = !members.is_empty() && !meta.peers.keys().all(|disk| meta.has_member(*disk));
+            let committed = async {
+                sleep(RETRY).await;
+                running.strategy.group().committed_members().await
+            };
+            let own = members.iter().find(|member| member.disk == self.disk);
+            let is_behind = own.is_some_and(|own| !own.voter && !own.never_votes() || join.differs_from(own));
+            let awaits_level = self.config.placement == Placement::Preferred && join.placement != Placement::Preferred;
+            tokio::select! {
+                changed = view.changed() => changed.ok()?,
+                _ = self.ask_to_join(), if members.is_empty() || is_behind => {}
+                () = sleep(LEVEL_PERIOD), if awaits_level && !is_behind => {}
+                committed = committed, if has_former => self.store(move |meta| forget_others(meta, &committed)).await.ok()?,
+            }
+        }
+    }
+
+    /// Returns the membership to a restarting peer. `None` unless this node belongs to the cluster and lineage in
+    /// `history`, is in contact with a primary, and is caught up.
+    #[must_use]
+    pub fn on_members(&self, history: (ClusterId, Lineage)) -> Option<Vec<Member>> {
+        let running = self.replica.running().ok().filter(|running| running.envelope.history() == history)?;
+        let health = self.requests.health.get();
+        (health.confirmed && health.lag.is_none()).then(|| running.members().to_vec())
+    }
+
+    /// Requests the current membership from all known addresses, and persists the first list received if it includes
+    /// this replica. If it doesn't, returns instructions for the operator.
+    pub(super) async fn learn_present_members(&self) -> Result<Option<String>, StorageError> {
+        let history = self.folder.dir.meta().cluster;
+        let ask = async |at: String| self.addresses.channel(&at).ok()?.members(history?, RPC_TIMEOUT).await.ok()?;
+        let addresses = self.addresses.all().chain(self.config.join.as_ref().map(ToString::to_string));
+        let answers = addresses.map(ask).collect::<FuturesUnordered<_>>();
+        let members = answers.filter_map(std::future::ready).next().await.unwrap_or_default();
+        if !members.is_empty() && members.iter().all(|member| member.disk != self.disk) {
+            return Ok(Some(explain_removal(self.disk)));
+        }
+        self.store_members(&members).await.map(|()| None)
+    }
+
+    /// Persists `members` in `meta`, unless the list is empty or unchanged.
+    async fn store_members(&self, members: &[Member]) -> Result<(), StorageError> {
+        let members: Vec<_> = members.iter().map(known_member).collect();
+        if !members.is_empty() && self.folder.dir.meta().members != members {
+            self.store(move |meta| meta.members.clone_from(&members)).await?;
+            self.addresses.on_new_members();
+        }
+        Ok(())
+    }
+
+    /// Durably updates `meta`, waiting while the disk is full. Any error is reported as fatal.
+    async fn store(&self, change: impl Fn(&mut Meta) + Send + 'static) -> Result<(), StorageError> {
+        let folder = self.folder.clone();
+        blocking(move || folder.update_promises_when_possible(change)).await
+    }
+}
+
+/// Drops the peer records of replicas that are in neither `meta.members` nor the `committed` membership. The records
+/// serve to detect stale copies, which are harmless for former members: these have no vote, and receive all entries
+/// anew if they rejoin. An uncommitted removal may be rolled back, so it doesn't suffice.
+fn forget_others(meta: &mut Meta, committed: &BTreeSet<DiskId>) {
+    let Meta { peers, members, .. } = meta;
+    peers.retain(|disk, _| committed.contains(disk) || members.iter().any(|member| member.disk == *disk));
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator_storage::{KnownDisk, KnownMember};
+    use replicator_types::{Incarnation, LogIndex};
+
+    use super::*;
+
+    #[test]
+    fn only_disks_that_have_left_for_good_are_forgotten() {
+        let memory = KnownDisk { incarnation: Incarnation(3), start: 1, durable: LogIndex(9) };
+        let member = KnownMember { node: "n2".into(), disk: DiskId(2), peer_address: String::new(), voter: true };
+        let mut meta = Meta::default();
+        meta.peers = [2, 3, 4].map(|disk| (DiskId(disk), memory)).into();
+        meta.members = vec![member];
+        forget_others(&mut meta, &BTreeSet::from([DiskId(1), DiskId(3)]));
+        assert_eq!(meta.peers.into_keys().collect::<Vec<_>>(), [DiskId(2), DiskId(3)]);
+    }
+}
