@@ -7,6 +7,7 @@ mod judge;
 mod live;
 mod migrations;
 mod operator;
+mod orphans;
 mod plans;
 mod scripts;
 mod state;
