@@ -7,6 +7,7 @@ mod lines;
 pub(super) mod print;
 pub(super) mod query;
 mod session_file;
+mod timeout;
 mod vote;
 
 use std::{path::PathBuf, time::Duration};
@@ -100,6 +101,10 @@ impl AnswerArgs {
 }
 
 pub(super) async fn run(args: CallArgs) -> Result<(), Failure> {
+    timeout::explain(&args.answer.cluster.clone(), send(args).await).await
+}
+
+async fn send(args: CallArgs) -> Result<(), Failure> {
     let CallArgs { request, session, ttl, user, answer } = args;
     let (client, input, mut printer) = answer.open(&request).await?;
     if let Some(user) = user {

@@ -88,6 +88,10 @@ impl QueryArgs {
 }
 
 pub(crate) async fn run(args: QueryArgs) -> Result<(), Failure> {
+    super::timeout::explain(&args.answer.cluster.clone(), send(args).await).await
+}
+
+async fn send(args: QueryArgs) -> Result<(), Failure> {
     let consistency = args.consistency()?;
     let QueryArgs { request, min_log_index, session, node, user, answer, watch, .. } = args;
     let read =
