@@ -362,6 +362,26 @@ fn bench_applications_runs_each_load_and_compares_with_a_baseline() {
 }
 
 #[test]
+#[ignore = "depends on speed: make test-release"]
+fn bench_tables_runs_each_load_and_compares_with_a_baseline() {
+    scenario(async |s| {
+        s.may_take(3); // Builds and starts eight services.
+        let small = ["bench", "tables", "--rounds", "1", "--watchers", "100", "-o", "json"];
+        let program = replicator().display().to_string();
+        for (flags, figures_expected) in [(&[][..], 20), (&["--loads", "live", "--baseline", &program], 2)] {
+            let value = run_in_test_dir(s, &[&small, flags].concat()).await?.exits(0)?.json()?;
+            let (_, figures) = loads_and_figures(&value)?;
+            ensure!(figures.len() == figures_expected, "{value}");
+            for figure in figures {
+                above_zero(figure, &["median"])?;
+                ensure!(figure["ratio"].is_number() == flags.contains(&"--baseline"), "{figure}");
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "keeps all cores busy: make test-all"]
 fn bench_mixed_load_refuses_no_call_of_the_quiet_caller() {
     scenario(async |s| {

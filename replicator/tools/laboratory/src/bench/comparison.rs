@@ -1,7 +1,7 @@
 //! The results of a `replicator bench` experiment. Loads are compared with the first load, and *figures* (single
 //! metrics) with references, such as another system or the raw disk.
 
-use std::io;
+use std::{io, time::Duration};
 
 use anstyle::AnsiColor;
 use replicator_cli::{
@@ -19,6 +19,9 @@ use super::{
 
 /// Unit of throughput metrics: requests per second.
 pub(super) const RATE: &str = "/s";
+
+/// A load's metrics as `(name, unit, value)`. Every run of a load yields the same names in the same order.
+pub(super) type Figures = Vec<(String, &'static str, f64)>;
 
 pub(super) struct Comparison {
     machine: HostInfo,
@@ -153,6 +156,14 @@ impl Comparison {
         figure
     }
 
+    /// Records one round's figures, with those of the `baseline` as their references. `baseline` may be empty.
+    pub(super) fn add_round(&mut self, ours: Figures, baseline: &Figures) {
+        for (index, (what, unit, value)) in ours.into_iter().enumerate() {
+            let figure = self.figure(what, unit, value);
+            baseline.get(index).into_iter().for_each(|(.., value)| figure.add_reference("baseline", *value));
+        }
+    }
+
     pub(super) fn print(&self, format: Format) -> Result<(), Failure> {
         output::print(format, self.json(), || self.text())
     }
@@ -249,6 +260,13 @@ impl Comparison {
             "figures": self.figures.iter().flat_map(Figure::json).collect::<Vec<_>>(),
         })
     }
+}
+
+/// Returns a quantile of some durations, in milliseconds. 0 if there are none.
+pub(super) fn quantile_ms(mut times: Vec<Duration>, quantile: f64) -> f64 {
+    times.sort_unstable();
+    let index = ((times.len() as f64 * quantile).ceil() as usize).saturating_sub(1);
+    times.get(index).map_or(0.0, |time| time.as_secs_f64() * 1e3)
 }
 
 fn figures_table(figures: &[Figure]) -> String {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
 use replicator_cli::{Failure, Output, init, output};
@@ -109,4 +109,18 @@ impl LocalClusterArgs {
         let error = if unexpected_exits.is_empty() { error } else { error.context(unexpected_exits.join("; ")) };
         Err(error.into())
     }
+}
+
+/// Starts a cluster of the baseline `program`, within the directory of the cluster `ours` that it is compared with.
+pub(super) async fn start_baseline(
+    program: &Path,
+    module: &Bytes,
+    layout: &ClusterLayout,
+    settings: &str,
+    ours: &Cluster,
+) -> anyhow::Result<Cluster> {
+    let mut cluster = local_cluster::prepare_program(program, layout, settings, &ours.dir().join("baseline"))?;
+    let limits = pb::Limits { sessions: SESSIONS_MAX, ..pb::Limits::default() };
+    local_cluster::found_with(&mut cluster, module, Bytes::new(), limits).await.context("can't start the baseline")?;
+    Ok(cluster)
 }

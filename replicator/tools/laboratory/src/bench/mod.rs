@@ -22,9 +22,12 @@ mod report;
 mod soak;
 mod state;
 mod swap;
+mod tables;
 mod template;
 mod threads;
 mod traps;
+mod typescript;
+mod watchers;
 mod write_cost;
 
 use std::{path::PathBuf, sync::Arc};
@@ -132,6 +135,8 @@ pub struct BenchArgs {
 enum Experiment {
     /// Measure the paths that applications use: overload, long queries, HTTP calls, events and live queries
     Applications(applications::ApplicationsArgs),
+    /// Measure ordinary queries on tables: live queries, long pages, built statements and Drizzle
+    Tables(tables::TablesArgs),
     /// Measure what images cost clients and nodes, and how fast they are written and transferred
     Images(images::ImagesArgs),
     /// Measure how fast a restarted node applies its log
@@ -186,6 +191,7 @@ pub(crate) async fn run(mut args: BenchArgs, embedded: EmbeddedModules) -> Resul
         None if !args.against.is_empty() => against::run(&args).await,
         None => throughput(args).await,
         Some(Experiment::Applications(args)) => applications::run(args).await,
+        Some(Experiment::Tables(args)) => tables::run(args).await,
         Some(Experiment::Images(args)) => images::run(args).await,
         Some(Experiment::Replay(args)) => replay::run(args, embedded).await,
         Some(Experiment::Lag(args)) => lag::run(args).await,

@@ -42,7 +42,7 @@ use super::{
     BenchArgs,
     comparison::Comparison,
     load::{Load, LoadMeasurement, Work},
-    local_cluster_args::NodeSetup,
+    local_cluster_args::{NodeSetup, start_baseline},
     write_cost,
 };
 
@@ -169,11 +169,7 @@ pub(super) async fn run(args: &BenchArgs) -> Result<(), Failure> {
                 report.notes.extend(write_cost::check(cluster, load.work).await);
             }
             let baseline = match baseline {
-                Some((program, module)) => {
-                    let started =
-                        replicator::start_baseline(&program, &module, &layout, &cluster.dir().join("baseline")).await;
-                    Some(started.context("can't start the baseline")?)
-                }
+                Some((program, module)) => Some(start_baseline(&program, &module, &layout, "", cluster).await?),
                 None => None,
             };
             compare(cluster, baseline.as_ref(), selection, args, report).await

@@ -1,36 +1,17 @@
 //! Implements `OtherSystem` for a replicator cluster, of this program or of the baseline release.
 
-use std::{
-    path::Path,
-    sync::{Arc, atomic::AtomicU64},
-};
+use std::sync::{Arc, atomic::AtomicU64};
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use replicator_client::Consistency;
 use replicator_cluster::Cluster;
-use replicator_launcher::{cluster_layout::ClusterLayout, local_cluster};
-use replicator_proto::replicator::v1 as pb;
 
 use super::OtherSystem;
 use crate::bench::{
     bank::{self, Accounts, Call},
     load::{self, DEADLINE, Load, LoadMeasurement, Work},
-    local_cluster_args::SESSIONS_MAX,
 };
-
-/// Starts a cluster of the baseline `program`, with the same limits as the cluster that it is compared with.
-pub(super) async fn start_baseline(
-    program: &Path,
-    module: &Bytes,
-    layout: &ClusterLayout,
-    dir: &Path,
-) -> anyhow::Result<Cluster> {
-    let mut cluster = local_cluster::prepare_program(program, layout, "", dir)?;
-    let limits = pb::Limits { sessions: SESSIONS_MAX, ..pb::Limits::default() };
-    local_cluster::found_with(&mut cluster, module, Bytes::new(), limits).await?;
-    Ok(cluster)
-}
 
 impl OtherSystem for Cluster {
     fn pids(&self) -> Vec<u32> {

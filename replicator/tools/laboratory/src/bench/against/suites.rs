@@ -1,16 +1,16 @@
 //! The loads of `bench --against`, grouped into suites by wasm module. Each suite runs on fresh clusters.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use bytes::Bytes;
 use replicator_client::Consistency;
 use replicator_launcher::local_cluster::module_beside;
-use tokio::process::Command;
 
 use crate::bench::{
     bank::Accounts,
     load::{Load, Work},
+    typescript,
 };
 
 /// The files of the bank in TypeScript.
@@ -55,10 +55,7 @@ impl Suite {
     pub(super) async fn module(self, program: &Path) -> anyhow::Result<Bytes> {
         let name = match self {
             Self::RustBank => "bank",
-            Self::TypeScriptBank => {
-                let built = build_bank(program).await;
-                return built.with_context(|| format!("{} can't build the bank in TypeScript", program.display()));
-            }
+            Self::TypeScriptBank => return typescript::build(program, &BANK_SOURCES, None).await,
             Self::Echo => "echo",
             Self::Transfers => "transfers",
         };
@@ -66,19 +63,6 @@ impl Suite {
             format!("{name}.wasm is not in a folder `modules` beside {}; `make` builds it", program.display())
         })
     }
-}
-
-async fn build_bank(program: &Path) -> anyhow::Result<Bytes> {
-    let dir = tempfile::tempdir()?;
-    fs::create_dir(dir.path().join("migrations"))?;
-    for (name, text) in BANK_SOURCES {
-        fs::write(dir.path().join(name), text)?;
-    }
-    let mut build = Command::new(program);
-    build.args(["module", "build", "--out", "bank.wasm"]).current_dir(&dir).kill_on_drop(true);
-    let built = build.output().await?;
-    ensure!(built.status.success(), "{}: {}", built.status, String::from_utf8_lossy(&built.stderr).trim());
-    Ok(fs::read(dir.path().join("bank.wasm"))?.into())
 }
 
 fn bank_loads(seconds: f64) -> Vec<(&'static str, Load)> {

@@ -13,7 +13,6 @@ use futures::{
 };
 use replicator_client::{Session, Subscription};
 use replicator_cluster::Cluster;
-use replicator_proto::replicator::v1::{self as pb, watch_response};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpStream,
@@ -24,6 +23,7 @@ use super::{Figures, calls::HttpCaller, quantile_ms};
 use crate::bench::{
     load::{Load, Work, run_clients},
     machine::usage,
+    watchers::{WatchedCalls, Watchers},
 };
 
 /// How many events a burst has.
@@ -32,11 +32,15 @@ const BURST: usize = 256;
 const MARK: char = '~';
 /// Number of closed-loop writers in the measurement of write throughput with listeners attached.
 const SENDERS: usize = 16;
-/// How many live queries share a stream.
-const STREAM_QUERIES: u64 = 1_000;
+/// The watched counters begin at 0, so one addition sets a counter.
+const COUNTERS: WatchedCalls = WatchedCalls {
+    query: |name| format!(r#"{{"get":{{"name":"{name}"}}}}"#),
+    pointer: "/ok",
+    write: |name, amount| format!(r#"{{"add":{{"name":"{name}","amount":{amount}}}}}"#),
+};
 /// How many of the watched counters change each second.
 const CHANGES_PER_SECOND: u32 = 50;
-/// Timeout for an event burst or a live query update to reach the listeners.
+/// Timeout for an event burst to reach the listeners.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 enum Listener {
@@ -79,8 +83,8 @@ impl Listener {
     }
 }
 
-async fn add(session: &Session, name: impl std::fmt::Display, amount: u128) -> anyhow::Result<()> {
-    let answer = session.execute(format!(r#"{{"add":{{"name":"{name}","amount":{amount}}}}}"#)).await?.response;
+async fn send_event(session: &Session) -> anyhow::Result<()> {
+    let answer = session.execute(format!(r#"{{"add":{{"name":"{MARK}","amount":1}}}}"#)).await?.response;
     ensure!(answer.starts_with(br#"{"ok""#), "the module answered {}", String::from_utf8_lossy(&answer));
     Ok(())
 }
@@ -98,7 +102,7 @@ pub(super) async fn events(cluster: &Cluster, primary: usize, count: usize, seco
         listeners = connecting.buffer_unordered(64).try_collect().await.context("can't connect the listeners")?;
         let (began, before, mut deliveries) = (Instant::now(), usage(&cluster.pids()), 0);
         while began.elapsed().as_secs_f64() < seconds {
-            let sent = try_join_all(sessions.iter().map(|session| add(session, MARK, 1)));
+            let sent = try_join_all(sessions.iter().map(send_event));
             let received = try_join_all(listeners.iter_mut().map(|listener: &mut Listener| listener.receive(BURST)));
             timeout(DELIVERY_TIMEOUT, try_join(sent, received)).await.context("a burst of events hasn't arrived")??;
             deliveries += BURST * count;
@@ -117,58 +121,16 @@ pub(super) async fn events(cluster: &Cluster, primary: usize, count: usize, seco
     Ok(figures)
 }
 
-/// Measures the latency from sending a write to receiving the live query's update. Each write stores its send time in a
-/// counter.
+/// Measures the latency from sending a write to receiving the live query's update.
 pub(super) async fn live_queries(
     cluster: &Cluster,
     primary: usize,
     count: u64,
     seconds: u32,
 ) -> anyhow::Result<Figures> {
-    let client = cluster.builder_of(primary).build()?;
-    let mut node = client.node(&cluster[primary].client_address).await?;
-    let mut streams = Vec::new();
-    for first in (0..count).step_by(STREAM_QUERIES as usize) {
-        let query = |number| {
-            let request = format!(r#"{{"get":{{"name":"{number}"}}}}"#).into();
-            pb::WatchedQuery { number, request, ..pb::WatchedQuery::default() }
-        };
-        let queries = (first..count.min(first + STREAM_QUERIES)).map(query).collect();
-        streams.push(node.watch(pb::WatchRequest { queries }).await?.into_inner());
-    }
-    let mut results = stream::select_all(streams);
-    let mut next_value = async || loop {
-        match results.next().await.context("the live queries have ended")??.result {
-            Some(watch_response::Result::Response(answer)) => {
-                let answer: serde_json::Value = serde_json::from_slice(&answer.response)?;
-                return answer["ok"].as_u64().with_context(|| format!("the module answered {answer}"));
-            }
-            Some(watch_response::Result::Error(error)) => bail!("a live query has failed: {error:?}"),
-            None => {}
-        }
-    };
-    for _ in 0..count {
-        timeout(DELIVERY_TIMEOUT, next_value()).await.context("a first result hasn't arrived")??;
-    }
-    let (session, changes) = (client.open_session(None).await?, count.min((CHANGES_PER_SECOND * seconds).into()));
+    let mut watchers = Watchers::open(cluster, primary, COUNTERS, count).await?;
     let (began, before) = (Instant::now(), usage(&cluster.pids()));
-    let writing = async {
-        let mut turns = tokio::time::interval(Duration::from_secs(1) / CHANGES_PER_SECOND);
-        for change in 0..changes {
-            turns.tick().await;
-            add(&session, change * count / changes, began.elapsed().as_micros().max(1)).await?;
-        }
-        anyhow::Ok(())
-    };
-    let watching = async {
-        let mut delays = Vec::new();
-        for _ in 0..changes {
-            let written_us = timeout(DELIVERY_TIMEOUT, next_value()).await.context("a change hasn't arrived")??;
-            delays.push(began.elapsed().saturating_sub(Duration::from_micros(written_us)));
-        }
-        Ok(delays)
-    };
-    let ((), delays) = try_join(writing, watching).await?;
+    let delays = watchers.measure_delays(CHANGES_PER_SECOND * seconds, CHANGES_PER_SECOND).await?;
     let cpu_share = usage(&cluster.pids()).since(&before).cpu_seconds / began.elapsed().as_secs_f64();
     Ok(vec![
         (format!("a change reaches its watcher, {count} live queries: p50"), "ms", quantile_ms(delays.clone(), 0.5)),

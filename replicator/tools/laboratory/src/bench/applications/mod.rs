@@ -9,7 +9,7 @@ mod mixed;
 mod overload;
 mod queries;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, ValueEnum};
@@ -22,7 +22,7 @@ use replicator_launcher::local_cluster::{bundled_module, module_beside};
 use replicator_proto::replicator::v1 as pb;
 
 use super::{
-    comparison::Comparison,
+    comparison::{Comparison, Figures, quantile_ms},
     load::{self, Load, LoadMeasurement, Work},
     local_cluster_args::{LocalClusterArgs, NodeSetup},
     state,
@@ -93,9 +93,6 @@ enum Scenario {
     Mixed,
 }
 
-/// A load's metrics as `(name, unit, value)`. Every run of a load yields the same names in the same order.
-type Figures = Vec<(String, &'static str, f64)>;
-
 impl Scenario {
     const fn module(self) -> &'static str {
         match self {
@@ -155,10 +152,7 @@ pub(super) async fn run(args: ApplicationsArgs) -> Result<(), Failure> {
         }
         let report: &mut Comparison = report.as_mut().context("no load has run")?;
         for (ours, theirs) in rounds {
-            for (index, (what, unit, value)) in ours.into_iter().enumerate() {
-                let figure = report.figure(what, unit, value);
-                theirs.get(index).into_iter().for_each(|(.., value)| figure.add_reference("baseline", *value));
-            }
+            report.add_round(ours, &theirs);
         }
         report.print_ready(format)?;
     }
@@ -184,11 +178,4 @@ fn cpu_us_each(measured: &LoadMeasurement) -> anyhow::Result<f64> {
     ensure!(!measured.latency_us.is_empty(), "no request ended in time; give it more --seconds");
     let seconds = measured.server_cpu_seconds.context("can't read the CPU time of the nodes")?;
     Ok(seconds * 1e6 / measured.latency_us.len() as f64)
-}
-
-/// Returns a quantile of some durations, in milliseconds. 0 if there are none.
-fn quantile_ms(mut times: Vec<Duration>, quantile: f64) -> f64 {
-    times.sort_unstable();
-    let index = ((times.len() as f64 * quantile).ceil() as usize).saturating_sub(1);
-    times.get(index).map_or(0.0, |time| time.as_secs_f64() * 1e3)
 }
