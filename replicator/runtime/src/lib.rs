@@ -58,7 +58,7 @@ pub use self::{
     perf_map::PerfMap,
     presenter::{Presenter, Shown},
     program::{CompiledModule, SharedModule},
-    query::{DetachedQuery, QueryEnd, brief_fuel},
+    query::{DetachedQuery, QueryEnd},
     rollback::CopyDuration,
     sandbox::{Sandbox, SandboxError},
     shadow::{CHUNK_BYTES, FrozenMemory, is_zero},

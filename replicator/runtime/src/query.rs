@@ -9,9 +9,10 @@
 //! of two system calls and a hash each. Or they are copied directly into private pages of the view (the *overlay*).
 //! That is cheaper if the page is already private, so it is used while the view has few private pages.
 //!
-//! A query that exhausts [`BRIEF_FUEL`] can be restarted as a [`DetachedQuery`], on its own view, which later entries
-//! don't change.
+//! A query that exhausts its [`BriefFuel`] can be restarted as a [`DetachedQuery`], on its own view, which later
+//! entries don't change.
 
+mod brief_fuel;
 mod detached;
 mod instance;
 
@@ -22,17 +23,15 @@ use replicator_module::{
 use replicator_types::User;
 
 pub use self::detached::{DetachedQuery, QueryEnd};
-pub(crate) use self::instance::{QueryInstance, QueryState};
+pub(crate) use self::{
+    brief_fuel::BriefFuel,
+    instance::{QueryInstance, QueryState},
+};
 use crate::{
     decode::Output,
     guest::{CallResult, Failure, Guest},
     halt::Halt,
-    imitation::ImitatedHost,
 };
-
-/// Fuel that a query may use before it is restarted as a [`DetachedQuery`]. About 0.5 ms of execution, which is roughly
-/// the cost of detaching.
-const BRIEF_FUEL: u64 = 1 << 21;
 
 /// Multiplier on `query_fuel` for operators' queries, so that a report can scan the whole state.
 const OPERATOR_FUEL_FACTOR: u64 = 100;
@@ -40,14 +39,6 @@ const OPERATOR_FUEL_FACTOR: u64 = 100;
 /// Returns how much fuel a query of `user` may use.
 pub(crate) fn fuel_limit(query_fuel: u64, user: Option<&User>) -> u64 {
     if user.is_some_and(User::is_operator) { query_fuel.saturating_mul(OPERATOR_FUEL_FACTOR) } else { query_fuel }
-}
-
-/// Returns the fuel after which a query is restarted as a [`DetachedQuery`]. Tests and benchmarks can override it.
-pub fn brief_fuel() -> u64 {
-    match ImitatedHost::current() {
-        Some(ImitatedHost::BriefQueryFuel(fuel)) => fuel,
-        _ => BRIEF_FUEL,
-    }
 }
 
 /// Returns a copy-on-write fork of `live`, whose memory file must be up to date. Unless the caller pins the fork's

@@ -6,7 +6,7 @@
 //! ```text
 //! requests, imports ──▶ Slots ───▶ Gate ──▶ log ──┐
 //!                                                 ├─▶ MachineTurns ──▶ the apply thread, and helpers
-//! queries ─────────────────────┬──▶ BriefQueue ───┘                       │ not over after half a millisecond
+//! queries ─────────────────────┬──▶ BriefQueue ───┘                       │ not over after about 2 ms
 //! live queries ──▶ LiveQueue ──┘                                          ▼
 //!                       a thread for each core ◀── StepQueue ◀── LongQueue, TrialQueue
 //! ```

@@ -8,7 +8,7 @@
 use std::sync::{Arc, Weak};
 
 use replicator_module::outcome::{QueryOutcome, RequestRefusal};
-use replicator_runtime::{Application, Context, DetachedQuery, Halt, QueryRunner, brief_fuel};
+use replicator_runtime::{Application, Context, DetachedQuery, Halt, QueryRunner};
 use replicator_types::{Seed, SessionId, User};
 
 use super::Machine;
@@ -92,8 +92,9 @@ impl Machine {
     pub fn brief_queries(&mut self, threads: usize) -> Result<Result<Vec<BriefQueries<'_>>, QueryOutcome>, Halt> {
         self.check_not_halted()?;
         Ok(self.query_terms().map_err(QueryOutcome::Refused).and_then(|(application, terms)| {
+            let fuel = application.brief_fuel();
             let runners = application.query_runners(threads)?.into_iter();
-            Ok(runners.map(|runner| BriefQueries { runner, terms, fuel: brief_fuel() }).collect())
+            Ok(runners.map(|runner| BriefQueries { runner, terms, fuel }).collect())
         }))
     }
 

@@ -234,7 +234,7 @@ fn query_that_writes_more_pages_than_are_kept_has_no_effect() {
 
 #[test]
 fn only_a_query_that_may_use_more_fuel_counts_as_long() {
-    for (query_fuel, is_long) in [(1_000_000, false), (5_000_000, true)] {
+    for (query_fuel, is_long) in [(1_000_000, false), (20_000_000, true)] {
         let mut node = Node::with(&hostile(), Limits { query_fuel, ..limits() });
         let whole = node.machine.query(None, b"l").unwrap();
         assert!(matches!(result_of(whole.clone()), RequestResult::Trap(trap) if trap.kind == TrapKind::OutOfFuel));

@@ -18,7 +18,7 @@ use crate::{
     guest::{GlobalBits, Input},
     halt::Halt,
     host_memory::Rank,
-    query::{self, DetachedQuery, QueryInstance, QueryState},
+    query::{self, BriefFuel, DetachedQuery, QueryInstance, QueryState},
     stack,
 };
 
@@ -32,6 +32,7 @@ pub(super) struct Views {
     slots: Vec<Slot>,
     /// The live globals when runners were last created.
     globals: Vec<GlobalBits>,
+    brief_fuel: BriefFuel,
 }
 
 #[derive(Default)]
@@ -111,6 +112,11 @@ impl Application {
         outcome
     }
 
+    /// Returns the fuel after which a query should now be restarted by [`Self::detach_query`].
+    pub fn brief_fuel(&self) -> u64 {
+        self.views.brief_fuel.limit()
+    }
+
     /// Returns between 1 and `threads` runners: first for this thread, then for as many helper threads as the host has
     /// memory for.
     ///
@@ -121,7 +127,7 @@ impl Application {
         if threads > 1 || !self.try_overlay() {
             self.update_copy(Rank::Query).map_err(|halt| query::failure(&halt))?;
         }
-        let Views { slots, globals } = &mut self.views;
+        let Views { slots, globals, .. } = &mut self.views;
         globals.clear();
         globals.extend(self.live.globals());
         let state = QueryState { live: &self.live, globals, overlay: &self.journal.marks_aside };
@@ -172,7 +178,7 @@ impl Application {
         let mut detach = || {
             self.update_copy(Rank::Query)?;
             self.journal.shorten_copy_interval();
-            DetachedQuery::new(query::fork(&mut self.live, true)?, &input, fuel)
+            DetachedQuery::new(query::fork(&mut self.live, true)?, &input, fuel, self.views.brief_fuel.clone())
         };
         detach().unwrap_or_else(|halt| DetachedQuery::failed(query::failure(&halt)))
     }

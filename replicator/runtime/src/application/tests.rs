@@ -67,6 +67,23 @@ fn queries_between_calls_take_no_rollback_copy() {
 }
 
 #[test]
+fn medium_query_is_brief_unless_the_last_detached_query_was_long() {
+    // A bulk write costs one unit of fuel for each byte, so the query "l" needs about 4 million.
+    let fill = "(memory.fill (i32.const 0x100000) (i32.const 0) (i32.const 4000000))";
+    let text = include_str!("../../../machine/tests/machine/guest.wat");
+    let text = text.replace("(loop $ever (br $ever))", &format!("(drop (memory.grow (i32.const 80))) {fill}"));
+    let limits = Limits { request_bytes: 100, query_fuel: 20_000_000, ..Limits::default() };
+    let begin = |prepared| Application::begin(prepared, &limits, b"", Setup::default()).unwrap();
+    let (mut medium, mut endless) = (begin(precompile(&wat::parse_str(text).unwrap()).unwrap()), begin(prepared()));
+    let mut is_brief = |fuel| medium.query_runners(1).unwrap()[0].query(&CONTEXT, None, b"l", fuel).is_some();
+    assert!(is_brief(endless.brief_fuel()));
+    answer(endless.detach_query(&CONTEXT, None, b"l"));
+    assert!(!is_brief(endless.brief_fuel()));
+    answer(endless.detach_query(&CONTEXT, None, b"c"));
+    assert!(is_brief(endless.brief_fuel()));
+}
+
+#[test]
 fn helpers_get_only_spare_memory() {
     let container = Container::enter(100);
     let mut application = begun(8);

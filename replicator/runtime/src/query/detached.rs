@@ -15,7 +15,7 @@ use std::{
 
 use replicator_module::outcome::QueryOutcome;
 
-use super::{failure, outcome};
+use super::{BriefFuel, failure, outcome};
 use crate::{
     guest::{Guest, Input},
     halt::Halt,
@@ -56,11 +56,12 @@ impl From<&Revocation> for QueryEnd {
 }
 
 impl DetachedQuery {
-    /// Prepares a query on `fork`, which must be the newest view of its memory file.
-    pub(crate) fn new(mut fork: Guest, input: &Input<'_>, fuel: u64) -> Result<Self, Halt> {
+    /// Prepares a query on `fork`, which must be the newest view of its memory file. At its end, the query reports
+    /// its fuel use to `brief`.
+    pub(crate) fn new(mut fork: Guest, input: &Input<'_>, fuel: u64, brief: BriefFuel) -> Result<Self, Halt> {
         let arguments = fork.put_input(input, fuel)?;
         let lease = fork.file().lease_view(fork.memory().len())?;
-        Ok(Self { call: Box::pin(call(fork, arguments, lease.clone())), lease: Some(lease) })
+        Ok(Self { call: Box::pin(call(fork, arguments, lease.clone(), brief)), lease: Some(lease) })
     }
 
     pub fn failed(outcome: QueryOutcome) -> Self {
@@ -109,12 +110,14 @@ impl DetachedQuery {
     }
 }
 
-async fn call(mut guest: Guest, arguments: (u32, u32), lease: Lease) -> QueryEnd {
+async fn call(mut guest: Guest, arguments: (u32, u32), lease: Lease, brief: BriefFuel) -> QueryEnd {
+    let fuel = guest.fuel_left().unwrap_or_default();
     let region = guest.call_query_in_slices(arguments, lease.clone()).await;
     lease.end(); // No revocation can discard pages now, so the host may read the view.
     if let Some(revocation) = lease.revocation() {
         return revocation.into();
     }
+    brief.record_detached(fuel.saturating_sub(guest.fuel_left().unwrap_or_default()));
     let called = guest.take_query_output(region);
     let outcome = outcome(called, &mut guest).unwrap_or_else(|halt| failure(&halt));
     guest.recycle_view();
