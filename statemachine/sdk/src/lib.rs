@@ -100,6 +100,16 @@ pub use piped::{Piped, RecordReader};
 pub use refusing::refuse;
 pub use shown::Shown;
 
+/// Tells the host that `bytes` of the allocated memory are free for new data, such as a database's free pages. They
+/// then don't count as used. Call this again whenever the number has changed, before the module's call returns.
+#[doc(hidden)]
+#[inline]
+pub fn set_reusable_memory(bytes: usize) {
+    #[cfg(all(target_arch = "wasm32", feature = "allocator"))]
+    memory::set_reusable(bytes as u64);
+    let _ = bytes;
+}
+
 /// A replicated application. It defines how log entries change the state.
 ///
 /// The result of every method must depend only on the state and the arguments.

@@ -18,10 +18,12 @@ const RESERVE_BYTES: usize = 256 << 10;
 /// Minimum size of the out-of-memory reserve. If this allocation fails too, the module runs without a reserve.
 const RESERVE_BYTES_MIN: usize = 16 << 10;
 
-/// Allocated bytes, including the reserve even while it is released. Exported to the host
-/// (docs/reference/guest-abi.md).
+/// Bytes in use: the allocated bytes, including the reserve even while it is released, minus `REUSABLE`. Exported to
+/// the host (docs/reference/guest-abi.md).
 #[unsafe(export_name = "rsm_allocated")]
-static ALLOCATED: AtomicU64 = AtomicU64::new(0);
+static IN_USE: AtomicU64 = AtomicU64::new(0);
+/// Allocated bytes that hold no data, as last reported by [`set_reusable`].
+static REUSABLE: AtomicU64 = AtomicU64::new(0);
 /// Address of the out-of-memory reserve. Null while the reserve is released, or if there is none.
 static RESERVE: AtomicPtr<u8> = AtomicPtr::new(ptr::null_mut());
 /// Size of the memory reserve in bytes. 0 if there is none.
@@ -39,11 +41,11 @@ const fn cost(bytes: usize) -> u64 {
 }
 
 fn count(bytes: usize) {
-    ALLOCATED.store(ALLOCATED.load(Relaxed) + cost(bytes), Relaxed);
+    IN_USE.store(IN_USE.load(Relaxed).wrapping_add(cost(bytes)), Relaxed);
 }
 
 fn uncount(bytes: usize) {
-    ALLOCATED.store(ALLOCATED.load(Relaxed) - cost(bytes), Relaxed);
+    IN_USE.store(IN_USE.load(Relaxed).wrapping_sub(cost(bytes)), Relaxed);
 }
 
 fn reserve_layout(bytes: usize) -> Layout {
@@ -116,7 +118,7 @@ unsafe extern "C" {
 /// Adds the stack and the statics, which precede the heap, to the allocated bytes. Call it once, before anything else.
 pub(crate) fn begin() {
     let before_heap = (&raw const __heap_base).addr() as u64;
-    ALLOCATED.store(ALLOCATED.load(Relaxed) + before_heap, Relaxed);
+    IN_USE.store(IN_USE.load(Relaxed) + before_heap, Relaxed);
 }
 
 /// Allocates the memory reserve, after the machine was created or restored.
@@ -127,7 +129,7 @@ pub(crate) fn establish() {
     let mut sizes = halves.take_while(|bytes| *bytes >= RESERVE_BYTES_MIN);
     let reserved = sizes.find(|bytes| take_reserve(*bytes)).unwrap_or(0);
     RESERVED.store(reserved, Relaxed);
-    ALLOCATED.store(ALLOCATED.load(Relaxed) + reserved as u64 - before as u64, Relaxed);
+    IN_USE.store(IN_USE.load(Relaxed) + reserved as u64 - before as u64, Relaxed);
 }
 
 /// Returns true if the reserve was released and hasn't been reallocated yet.
@@ -142,5 +144,12 @@ pub(crate) fn renew_reserve() -> bool {
 
 /// Returns the number of allocated bytes, including the reserve.
 pub(crate) fn allocated() -> u64 {
-    ALLOCATED.load(Relaxed)
+    IN_USE.load(Relaxed).wrapping_add(REUSABLE.load(Relaxed))
+}
+
+/// Sets how many allocated bytes hold no data. If those bytes were freed since the last call, `IN_USE` may have wrapped
+/// around, and is correct again afterwards.
+pub(crate) fn set_reusable(bytes: u64) {
+    IN_USE.store(allocated().wrapping_sub(bytes), Relaxed);
+    REUSABLE.store(bytes, Relaxed);
 }

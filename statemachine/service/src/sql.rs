@@ -92,6 +92,7 @@ mod tables;
 mod traces;
 mod trap_site;
 mod trial_use;
+mod vacuum;
 mod varint;
 mod vfs;
 

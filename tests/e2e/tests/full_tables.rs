@@ -1,6 +1,6 @@
 //! Tests a module whose tables have filled its memory, or whose SQL uses up its fuel.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{Cluster, module, scenario, wait_until};
 use serde_json::json;
 
@@ -32,6 +32,53 @@ fn full_database_can_be_read_swapped_and_emptied() {
         ensure!(deleted.contains(&format!(r#""changes":{}"#, 300 * batches)), "{deleted}");
         cluster.replicator(&["call", "fill", "--accounts", "150000"]).await?.exits(0)?;
         ensure!(sql(&cluster, "pragma integrity_check").await?.contains(r#"[["ok"]]"#));
+        Ok(())
+    });
+}
+
+/// Returns the percentage of the memory limit that `replicator limits` shows as used.
+async fn used_percent(cluster: &Cluster) -> Result<u64> {
+    let listed = cluster.replicator(&["limits", "-o", "json"]).await?.exits(0)?.json()?;
+    let memory = listed["limits"].as_array().into_iter().flatten().find(|limit| limit["name"] == "memory_pages");
+    let percent = memory.and_then(|memory| Some(100 * memory["used"].as_u64()? / memory["value"].as_u64()?));
+    percent.with_context(|| format!("no use of the memory is in {listed}"))
+}
+
+#[test]
+#[ignore = "compiles a module with SQLite: make test-all"]
+fn deleted_rows_free_memory_and_a_full_database_can_be_vacuumed() {
+    scenario(async |s| {
+        let cluster = s.cluster_with(1, &module("bank"), &["--memory-pages", "1000"]).await?;
+        let insert = "insert into note (account, text) select id, printf('%.900c', 'x') from account limit 2000";
+        while sql(&cluster, insert).await?.contains(r#""changes":2000"#) {}
+        let warns = async || Ok::<_, anyhow::Error>(cluster.status(0).await?.detail.contains("its memory limit"));
+        let full = used_percent(&cluster).await?;
+        ensure!(full > 85 && warns().await?, "{full} %");
+
+        // Each page keeps three of its four rows, so only a vacuum frees memory.
+        sql(&cluster, "delete from note where id % 4 = 0").await?;
+        let (sparse, notes) = (used_percent(&cluster).await?, "select count(*), sum(id), sum(length(text)) from note");
+        let before = cluster.replicator(&["sql", notes]).await?.exits(0)?.stdout;
+        cluster.replicator(&["sql", "--write", "vacuum"]).await?.exits(0)?;
+        let compact = used_percent(&cluster).await?;
+        ensure!(sparse > 85 && (60..75).contains(&compact), "{sparse} %, and {compact} % after the vacuum");
+        ensure!(cluster.replicator(&["sql", notes]).await?.exits(0)?.stdout == before);
+
+        // These rows fill whole pages. A swap gives most of those pages no memory, which must not count twice.
+        sql(&cluster, "delete from note where id < (select max(id) / 2 from note)").await?;
+        let freed = used_percent(&cluster).await?;
+        ensure!((30..48).contains(&freed) && !warns().await?, "{freed} %");
+        wait_until("the feature level allows it", async || cluster.replicator(&["erase"]).await?.exits(0)).await?;
+        let swapped = used_percent(&cluster).await?;
+        cluster.replicator(&["sql", "--write", "vacuum"]).await?.exits(0)?;
+        let last = used_percent(&cluster).await?;
+        ensure!(swapped.abs_diff(freed) <= 2 && last.abs_diff(freed) <= 2, "{freed}, {swapped} and {last} %");
+        ensure!(sql(&cluster, "pragma integrity_check").await?.contains(r#"[["ok"]]"#));
+
+        let raised = cluster.replicator(&["limits", "--memory-pages", "65536"]).await?.exits(0)?.stdout;
+        ensure!(raised.contains("65535"), "{raised}");
+        let refused = cluster.replicator(&["limits", "--memory-pages", "65537"]).await?.exits(2)?.stderr;
+        ensure!(refused.contains("docs/operations/splitting.md"), "{refused}");
         Ok(())
     });
 }

@@ -127,11 +127,17 @@ impl Machine {
         self.metadata().map(|metadata| metadata.level)
     }
 
-    /// Returns all limits with their current use. Empty before the genesis entry. Reads the session table and the
-    /// retained pushes.
+    /// Returns all limits with their current use, for operators. Empty before the genesis entry. Reads the session
+    /// table and the retained pushes.
     #[must_use]
     pub fn limits_in_use(&self) -> Vec<LimitUse> {
-        self.state.as_ref().map_or_else(Vec::new, State::limits_in_use)
+        let Some(state) = &self.state else { return Vec::new() };
+        let mut limits = state.limits_in_use();
+        // The memory's size bounds how far the limit can be lowered, but only the part in use tells how full it is.
+        for memory in limits.iter_mut().filter(|used| used.limit == Limit::MemoryPages) {
+            memory.used = Some(state.application.memory_used().div_ceil(PAGE_BYTES as u64));
+        }
+        limits
     }
 }
 

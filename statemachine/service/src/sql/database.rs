@@ -20,6 +20,7 @@ use super::{
     rules::{self, Author},
     script,
     statements::Statements,
+    vacuum,
     vfs::{self, File},
 };
 
@@ -169,21 +170,10 @@ impl Database {
         is_vacuum
     }
 
-    /// Returns the database file, or a compacted copy if a script has requested a `vacuum`. Unlike an in-place vacuum,
-    /// the copy keeps all rowids and needs no journal.
+    /// Returns the database file, which is compacted first if a script has requested a `vacuum`. This connection must
+    /// run no statement afterwards.
     pub(super) fn file_for_next_connection(&self) -> Result<File> {
-        if !self.wants_vacuum.get() {
-            return Ok(self.file.clone());
-        }
-        let compact = File::default();
-        vfs::open_next(&compact);
-        self.execute_own("vacuum into 'compact'").map(|()| compact).map_err(|error| match error.lacks_memory {
-            true => Error::new(
-                "the module's memory is full, as vacuum needs room for a copy of all rows: raise `replicator limits \
-                 --memory-pages`. New rows use the room of deleted ones even without a vacuum",
-            ),
-            false => error,
-        })
+        if self.wants_vacuum.get() { vacuum::run(self) } else { Ok(self.file.clone()) }
     }
 
     /// Runs application statements, whose errors the application may handle. If SQLite has rolled back the transaction

@@ -84,7 +84,8 @@ impl Error {
     }
 
     pub(super) fn memory_full() -> Self {
-        let message = "the module's memory is full: delete rows, or raise `replicator limits --memory-pages`";
+        let message = "the module's memory is full: delete rows, or raise `replicator limits --memory-pages`. If that is \
+                       4 GiB already, see docs/operations/splitting.md";
         Self { code: ffi::SQLITE_FULL, lacks_memory: true, ..Self::new(message) }
     }
 

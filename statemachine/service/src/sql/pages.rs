@@ -10,6 +10,9 @@ use std::{
 /// Size of a page of the database. It is also the unit in which the host tracks writes, so chunks are aligned to it.
 pub(super) const PAGE_BYTES: usize = 4_096;
 const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK_PAGES: usize = CHUNK_BYTES / PAGE_BYTES;
+/// Offset of the number of free pages in a database's header.
+const FREE_PAGES_OFFSET: usize = 36;
 /// A growing database leaves `HEADROOM_BYTES + file size / 64` of memory free, so that reading and deleting still work.
 const HEADROOM_BYTES: usize = 3 << 20;
 
@@ -27,6 +30,8 @@ pub(super) struct Pages {
     /// None for a chunk that was never written, which reads as zeros.
     /// *Invariant:* the chunks cover `len` bytes, and in allocated chunks these bytes are initialised.
     chunks: Vec<Option<NonNull<u8>>>,
+    /// Number of `chunks` that are allocated.
+    allocated_chunks: usize,
     len: usize,
 }
 
@@ -122,7 +127,49 @@ impl Pages {
     /// them.
     pub(super) fn free_before(&mut self, offset: usize) {
         let chunks = self.chunks[..offset / CHUNK_BYTES].iter_mut().rev().map_while(|chunk| chunk.take().map(Some));
-        drop(Self { chunks: chunks.collect(), len: 0 });
+        let freed = Self::owning(chunks.collect());
+        self.allocated_chunks -= freed.allocated_chunks;
+    }
+
+    /// Returns how much of a database file's memory holds no data: the free pages, and the space after the file's end.
+    pub(super) fn reusable_bytes(&self) -> usize {
+        let Some(header) = self.page(0).and_then(|page| page[FREE_PAGES_OFFSET..].first_chunk()) else { return 0 };
+        let free_bytes = (u32::from_be_bytes(*header) as usize).saturating_mul(PAGE_BYTES);
+        // After a swap, free pages may have no chunk. So subtract the pages in use from the allocated memory.
+        (self.allocated_chunks * CHUNK_BYTES).saturating_sub(self.len.saturating_sub(free_bytes))
+    }
+
+    /// Makes the file consist of the pages with these `indexes`, in this order, and frees the other chunks. The pages
+    /// must be distinct, and must have been written. SQLite must have no pointers into the file.
+    pub(super) fn keep_in_order(&mut self, indexes: impl Iterator<Item = u32>) {
+        const DROPPED: u32 = u32::MAX;
+        // For each page, the index to which it must move.
+        let mut targets = vec![DROPPED; self.chunks.len() * CHUNK_PAGES];
+        let count = indexes.zip(0..).map(|(index, target)| targets[index as usize] = target).count();
+        // Remove the unallocated chunks, so that each target has memory.
+        let mut has_memory = self.chunks.iter().flat_map(|chunk| iter::repeat_n(chunk.is_some(), CHUNK_PAGES));
+        targets.retain(|_| has_memory.next() == Some(true));
+        self.chunks.retain(Option::is_some);
+        let address = |index: usize| {
+            let chunk = self.chunks[index / CHUNK_PAGES].expect("only allocated chunks are left");
+            chunk.as_ptr().cast::<[u64; PAGE_BYTES / 8]>().wrapping_add(index % CHUNK_PAGES)
+        };
+        for index in 0..targets.len() {
+            // Each swap puts one page at its target for good.
+            while targets[index] != DROPPED && targets[index] as usize != index {
+                let target = targets[index] as usize;
+                // SAFETY: both are whole pages within chunks. The swap is untyped, so they needn't be initialised.
+                unsafe { ptr::swap(address(index), address(target)) };
+                targets.swap(index, target);
+            }
+        }
+        drop(Self::owning(self.chunks.split_off(count.div_ceil(CHUNK_PAGES))));
+        (self.allocated_chunks, self.len) = (self.chunks.len(), count * PAGE_BYTES);
+    }
+
+    /// Returns an empty file that owns the allocated `chunks`, and frees them when it is dropped.
+    fn owning(chunks: Vec<Option<NonNull<u8>>>) -> Self {
+        Self { allocated_chunks: chunks.len(), chunks, len: 0 }
     }
 
     fn allocated(&self, index: usize) -> Option<NonNull<u8>> {
@@ -136,6 +183,7 @@ impl Pages {
         let chunk = NonNull::new(unsafe { alloc::alloc(Layout::new::<Chunk>()) }).ok_or(MemoryFull)?;
         // SAFETY: these bytes are within the chunk.
         unsafe { chunk.write_bytes(0, self.len.saturating_sub(index * CHUNK_BYTES).min(CHUNK_BYTES)) };
+        self.allocated_chunks += 1;
         Ok(*self.chunks[index].insert(chunk))
     }
 }

@@ -232,6 +232,7 @@ impl Store {
             dependencies::announce_anything();
             self.connect(self.database().file_for_next_connection()?)?;
         }
+        self.report_free_pages();
         Ok(())
     }
 
@@ -247,7 +248,13 @@ impl Store {
         self.staging.progress.hidden.iter().for_each(|hidden| hidden.watch(&database));
         self.database = Some(database);
         CALL.with(|call| call.has_changed_schema.set(false));
+        self.report_free_pages();
         Ok(())
+    }
+
+    /// Excludes the database's free pages from the memory use that operators see.
+    fn report_free_pages(&self) {
+        statemachine::set_reusable_memory(self.database().file.borrow().reusable_bytes());
     }
 
     fn disconnect(&mut self) {

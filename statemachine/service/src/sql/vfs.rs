@@ -16,7 +16,12 @@ use rusqlite::{
     ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_vfs},
 };
 
-use super::{call, journal::Journal, pages::Pages};
+use super::{
+    call,
+    journal::Journal,
+    pages::{PAGE_BYTES, Pages},
+    vacuum::{self, Vacuum},
+};
 
 const NAME: &CStr = c"replicator";
 /// The Unix epoch as a Julian day, in milliseconds.
@@ -38,17 +43,15 @@ struct OpenFile {
 
 enum Content {
     Database(File),
+    /// The compact copy that the running [`Vacuum`] writes.
+    VacuumCopy,
     Journal(Journal),
     /// Sorted runs, intermediate results, or the journal of one statement.
     Temporary(Pages),
 }
 
-pub(super) fn open_next(file: &File) {
-    OPENING.set(Some(file.clone()));
-}
-
 pub(super) fn connect(file: &File) -> rusqlite::Result<Connection> {
-    open_next(file);
+    OPENING.set(Some(file.clone()));
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     Connection::open_with_flags_and_vfs("tables", flags, NAME)
 }
@@ -102,6 +105,14 @@ unsafe fn content<'a>(file: *mut sqlite3_file) -> &'a mut Content {
     unsafe { &mut (*file.cast::<OpenFile>()).content }
 }
 
+fn is_vacuuming() -> bool {
+    vacuum::with_running(|_| ()).is_some()
+}
+
+fn with_vacuum<T>(access: impl FnOnce(&mut Vacuum) -> T) -> T {
+    vacuum::with_running(access).expect("the copy is open only during its vacuum")
+}
+
 /// Converts a file offset to `usize`. An unrepresentable offset becomes `usize::MAX`, which is beyond the end of every
 /// file.
 fn position(offset: i64) -> usize {
@@ -116,8 +127,11 @@ unsafe extern "C" fn open(
     granted_flags: *mut c_int,
 ) -> c_int {
     let content = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
-        let Some(database) = OPENING.take() else { return ffi::SQLITE_CANTOPEN };
-        Content::Database(database)
+        match OPENING.take() {
+            Some(database) => Content::Database(database),
+            None if is_vacuuming() => Content::VacuumCopy,
+            None => return ffi::SQLITE_CANTOPEN,
+        }
     } else if flags & ffi::SQLITE_OPEN_MAIN_JOURNAL != 0 {
         Content::Journal(Journal::default())
     } else {
@@ -140,7 +154,11 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
 unsafe extern "C" fn read(file: *mut sqlite3_file, buffer: *mut c_void, len: c_int, offset: i64) -> c_int {
     let buffer = unsafe { slice::from_raw_parts_mut(buffer.cast(), len as usize) };
     let read = match unsafe { content(file) } {
-        Content::Database(pages) => pages.borrow().read(position(offset), buffer),
+        Content::Database(pages) => match vacuum::with_running(|vacuum| vacuum.record_source_read(position(offset))) {
+            Some(false) => return ffi::SQLITE_IOERR_READ,
+            Some(true) | None => pages.borrow().read(position(offset), buffer),
+        },
+        Content::VacuumCopy => with_vacuum(|vacuum| vacuum.read_copy(position(offset), buffer)),
         Content::Journal(journal) => journal.read(offset as u64, buffer),
         Content::Temporary(pages) => pages.read(position(offset), buffer),
     };
@@ -156,6 +174,10 @@ unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, len: c
     let written = match unsafe { content(file) } {
         Content::Database(pages) if pages.borrow().is_at(position(offset), bytes) => Ok(()),
         Content::Database(pages) => pages.borrow_mut().write_with_headroom(position(offset), bytes),
+        Content::VacuumCopy => match bytes.try_into() {
+            Ok(page) => with_vacuum(|vacuum| vacuum.write_copy(position(offset) / PAGE_BYTES, page)),
+            Err(_) => return ffi::SQLITE_IOERR_WRITE,
+        },
         Content::Journal(journal) => journal.write(offset as u64, bytes),
         Content::Temporary(pages) => pages.write(position(offset), bytes),
     };
@@ -165,6 +187,7 @@ unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, len: c
 unsafe extern "C" fn truncate(file: *mut sqlite3_file, len: i64) -> c_int {
     match unsafe { content(file) } {
         Content::Database(pages) => pages.borrow_mut().resize(position(len)),
+        Content::VacuumCopy => with_vacuum(|vacuum| vacuum.resize_copy(position(len))),
         Content::Journal(journal) => *journal = Journal::default(),
         Content::Temporary(pages) => pages.resize(position(len)),
     }
@@ -175,6 +198,7 @@ unsafe extern "C" fn size(file: *mut sqlite3_file, len: *mut i64) -> c_int {
     unsafe {
         *len = match content(file) {
             Content::Database(pages) => pages.borrow().len() as i64,
+            Content::VacuumCopy => with_vacuum(|vacuum| vacuum.copy_len()) as i64,
             Content::Journal(journal) => journal.len() as i64,
             Content::Temporary(pages) => pages.len() as i64,
         };
@@ -184,8 +208,9 @@ unsafe extern "C" fn size(file: *mut sqlite3_file, len: *mut i64) -> c_int {
 
 unsafe extern "C" fn fetch(file: *mut sqlite3_file, offset: i64, len: c_int, address: *mut *mut c_void) -> c_int {
     let found = match unsafe { content(file) } {
-        Content::Database(pages) => pages.borrow().address(position(offset), len as usize),
-        Content::Journal(_) | Content::Temporary(_) => None,
+        // A vacuum overwrites the pages that were read, so SQLite must copy them.
+        Content::Database(pages) if !is_vacuuming() => pages.borrow().address(position(offset), len as usize),
+        _ => None,
     };
     unsafe { *address = found.unwrap_or(ptr::null_mut()).cast() };
     SQLITE_OK

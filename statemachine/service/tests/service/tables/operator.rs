@@ -128,6 +128,40 @@ fn vacuum_shrinks_the_file_and_keeps_the_rowids() {
 }
 
 #[test]
+fn vacuum_keeps_all_rows_of_a_database_that_exceeds_the_cache() {
+    let mut machine = Machine::<Library>::new();
+    // The schema has several pages, the long texts have overflow pages, and the pages of all b-trees are interleaved.
+    let column = "c".repeat(3_000);
+    let wide = Vec::from_iter((0..20).map(|table| format!("create table wide{table} ({column}1, {column}2)")));
+    machine.write(&wide.join(";")).unwrap();
+    machine.write("create table dropped as select zeroblob(1000000) as bytes").unwrap();
+    machine
+        .write(&format!(
+            "create table t (id integer primary key autoincrement, name text unique, body text);
+             create index by_body on t (body) where id % 7 = 0;
+             create table k (name text primary key, body text) without rowid;
+             create virtual table words using fts5 (name);
+             create view short as select id from t where length(body) < 100;
+             create trigger copies after insert on t begin
+               insert into k values (new.name, new.body); insert into words values (new.name);
+             end;
+             {} insert into t select i, 'n' || (i * 7919 % 1009), printf('%d%.*c', i, i * i % 9000, 'x') from n;
+             delete from t where id % 3 = 0 or id < 200; delete from k where length(body) % 2;
+             drop table dropped; analyze",
+            crate::tables::numbers(1_000)
+        ))
+        .unwrap();
+    let tables = ["t", "k", "words", "short", "sqlite_sequence"];
+    let content = |machine: &mut Machine<Library>| tables.map(|table| machine.rows(&format!("select * from {table}")));
+    // After a swap, long runs of free pages have no memory.
+    let mut machine = machine.swap::<Library>().unwrap();
+    let (before, bytes) = (content(&mut machine), machine.file().len());
+    machine.write("vacuum").unwrap();
+    assert!(content(&mut machine) == before && machine.file().len() < bytes * 3 / 4);
+    assert_eq!(machine.rows("pragma integrity_check"), json!([["ok"]]));
+}
+
+#[test]
 fn import_in_steps_gives_no_id_that_a_request_has_got_meanwhile() {
     for replace in [false, true] {
         let mut library = Machine::<Library>::new();
