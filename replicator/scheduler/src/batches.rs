@@ -42,13 +42,19 @@ impl BatchPlanner {
         self.shares(queries, BATCH_TIME) < self.usable_cores && queries < THREAD_QUERIES_MAX * self.threads(queries)
     }
 
+    /// Returns the number of threads that a large batch can use, as far as the earlier batches have shown.
+    #[must_use]
+    pub const fn usable_cores(&self) -> usize {
+        self.usable_cores
+    }
+
     /// Records that a batch requested `wanted` threads and received `got`.
     pub fn record_threads(&mut self, wanted: usize, got: usize) {
         self.usable_cores = if got < wanted { got } else { self.usable_cores.max(got) };
     }
 
-    /// Updates the moving average with a batch's query `times`. Each is capped at `BATCH_TIME`, because a brief query
-    /// takes longer only if its thread was preempted.
+    /// Updates the moving average with a batch's query `times`. Each is capped at `BATCH_TIME`, so that a preempted
+    /// thread doesn't distort the average.
     pub fn record(&mut self, times: impl Iterator<Item = Duration>) {
         let earlier = (ESTIMATE_WEIGHT * self.query_time, ESTIMATE_WEIGHT);
         let (sum, count) = times.fold(earlier, |(sum, count), took| (sum + took.min(BATCH_TIME), count + 1));

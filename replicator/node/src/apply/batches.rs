@@ -110,6 +110,7 @@ impl ApplyLoop {
         }
         let mut attempts = attempts.into_iter();
         let replies = groups.into_iter().map(|group| self.reply_to(group, &mut attempts)).collect();
+        self.times.query_cores = self.planner.usable_cores();
         self.times.query_batches += began.elapsed();
         self.waiters.set_execution_times(self.times);
         self.replies.push(replies);

@@ -117,7 +117,7 @@ impl ApplyLoop {
         }
         self.hub.publish(position.index, &applied.pushes);
         self.hub.changes.record(position.index, &applied);
-        self.state.count_memory_refusal(&applied.outcome);
+        self.state.count_memory_refusal(position, &applied.outcome);
         if results.has_waiters {
             let digest = self.machine.digest();
             match self.charge_reply_memory(applied.outcome) {

@@ -107,7 +107,7 @@ impl ApplyHandle {
             reported: reported.clone(),
             old_traps: 0,
             entry_began: Instant::now(),
-            times: ExecutionTimes::default(),
+            times: ExecutionTimes { query_cores: helpers.threads_max, ..ExecutionTimes::default() },
             long_executions: long_executions.clone(),
             queries: asked,
             turns: MachineTurns::default(),

@@ -26,6 +26,8 @@ pub struct RequestMetrics {
     pub queried: LatencyHistogram,
     /// Total wall-clock time that the apply thread spent on query batches. A batch's queries may run in parallel.
     pub query_batches: Duration,
+    /// Number of cores that brief queries may use. Less than all while the node lacks memory for helper threads.
+    pub query_cores: usize,
 }
 
 /// The fields of [`RequestMetrics`] that the apply loop fills.
@@ -34,6 +36,7 @@ pub(crate) struct ExecutionTimes {
     pub(crate) executed: LatencyHistogram,
     pub(super) queried: LatencyHistogram,
     pub(super) query_batches: Duration,
+    pub(super) query_cores: usize,
 }
 
 impl RequestMetrics {

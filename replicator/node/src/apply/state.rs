@@ -131,10 +131,12 @@ impl AppliedState {
         self.active_module().into_iter().chain(self.previous_module()).collect()
     }
 
-    /// Updates `memory_refusals` with an entry's `outcome`.
+    /// Updates `memory_refusals` with the `outcome` of the entry at `at`.
     #[inline]
-    pub(super) fn count_memory_refusal(&mut self, outcome: &Outcome) {
+    pub(super) fn count_memory_refusal(&mut self, at: Position, outcome: &Outcome) {
         match outcome {
+            // A client has resent a slow request, and gets the stored result again.
+            Outcome::Executed { position, .. } if *position != at => {}
             Outcome::Executed { result: RequestResult::Trap(trap), .. } if trap.kind == TrapKind::OutOfMemory => {
                 self.memory_refusals = self.memory_refusals.saturating_add(1);
             }
@@ -245,5 +247,21 @@ fn warn_of_memory(limits: &Limits) {
             limits.memory_bytes() >> 20,
             host >> 20
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator_machine::Trap;
+
+    use super::*;
+
+    #[test]
+    fn resent_request_counts_as_one_memory_refusal() {
+        let (mut state, position) = (AppliedState::default(), Position::new(1, 7));
+        let result = RequestResult::Trap(Trap::of(TrapKind::OutOfMemory));
+        let outcome = Outcome::Executed { result, position, digest: Digest::default() };
+        (7..10).for_each(|index| state.count_memory_refusal(Position::new(1, index), &outcome));
+        assert_eq!(state.memory_refusals, 1);
     }
 }

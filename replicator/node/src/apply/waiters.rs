@@ -375,9 +375,10 @@ impl Waiters {
         }
     }
 
-    pub(crate) fn set_execution_times(&self, ExecutionTimes { executed, queried, query_batches }: ExecutionTimes) {
+    pub(crate) fn set_execution_times(&self, times: ExecutionTimes) {
         let answers = &mut self.lock().answers;
-        (answers.executed, answers.queried, answers.query_batches) = (executed, queried, query_batches);
+        (answers.executed, answers.queried) = (times.executed, times.queried);
+        (answers.query_batches, answers.query_cores) = (times.query_batches, times.query_cores);
     }
 
     /// Returns the cumulative request metrics.

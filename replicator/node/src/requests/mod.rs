@@ -137,8 +137,15 @@ impl Requests {
 
     /// Registers `report` as the callback for module calls that take longer than [`crate::LONG_EXECUTION`]. `report`
     /// must return quickly. Only the first registration has an effect.
+    ///
+    /// Calls are reported only once the node has caught up after its start. Before, it executes old entries.
     pub fn report_long_executions(&self, report: impl Fn(LongExecution) + Send + Sync + 'static) {
-        self.applier.long_executions.report_to(Box::new(report));
+        let health = Arc::downgrade(&self.health); // The monitor owns the callback, through the apply handle.
+        self.applier.long_executions.report_to(Box::new(move |execution| {
+            if health.upgrade().is_some_and(|health| health.get().started) {
+                report(execution);
+            }
+        }));
     }
 
     /// Returns `now + fixed + estimated write latency`, where `fixed` is a timeout that suits a LAN.

@@ -189,6 +189,9 @@ fn write_requests(page: &mut MetricsText, node: &Node) {
                 query until it ended or moved to another thread.";
     page.histogram("execution_duration_seconds", help, &[("request", answers.executed), ("query", answers.queried)]);
     let help =
+        "How many cores brief queries may use. It falls if many queries wait, and the node lacks memory for more.";
+    page.gauge("query_cores", help, answers.query_cores as f64);
+    let help =
         "Errors that clients of this node got, by `reason`: docs/operations/trouble.md says what to do about each.";
     let refusals = refusals::counts().into_iter().map(|(reason, count)| (reason, count as f64));
     page.by_label(("refused_requests_total", "counter"), help, "reason", refusals);
