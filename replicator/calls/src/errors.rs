@@ -1,7 +1,10 @@
 //! Maps internal errors to client errors: gRPC code, reason, message and details.
 
 use bytes::Bytes;
-use replicator_machine::{RequestRefusal, RequestResult, Trap, TrapKind};
+use replicator_machine::{
+    RequestRefusal, RequestResult, Trap, TrapKind,
+    limits::{MEMORY_PAGES_MAX, names_memory_max},
+};
 use replicator_node::{ActivateError, ExecutedRequest, Node, NodeError, RemoveModuleError, StoreModuleError};
 use replicator_proto::replicator::v1::{self as pb, ErrorReason as Reason};
 use replicator_storage::StorageError;
@@ -147,6 +150,11 @@ fn too_expensive(call: &str) -> String {
 fn trap_message(trap: &Trap) -> String {
     match trap.kind {
         TrapKind::OutOfFuel => too_expensive("request"),
+        TrapKind::OutOfMemory if names_memory_max(&trap.message) => {
+            format!(
+                "the application's memory is full at its maximum of {MEMORY_PAGES_MAX} pages, so the request had no effect"
+            )
+        }
         TrapKind::OutOfMemory => {
             "the application's memory is full, so the request had no effect; its operator can give it more".to_owned()
         }

@@ -4,6 +4,7 @@ use replicator_types::ModuleHash;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    limits::{MEMORY_PAGES_MAX, memory_advice},
     load::{LoadError, ModuleInfo},
     trap::{Trap, TrapKind},
 };
@@ -49,7 +50,7 @@ pub enum ActivationRefusal {
     /// The active module trapped while exporting its logical snapshot.
     #[error(
         "the active module trapped in rsm_snapshot, after {bytes} bytes: {trap}; its state can't be taken over. If it ran out of \
-         memory, raise the limit with `replicator limits --memory-pages`"
+         memory, raise the limit with `replicator limits --memory-pages`. If that is 4 GiB already, see docs/operations/splitting.md"
     )]
     SnapshotTrapped {
         /// Snapshot bytes exported before the trap.
@@ -116,7 +117,8 @@ pub enum ActivationRefusal {
     /// The new module hit the memory limit during its initialization or the restore.
     #[error(
         "the new module trapped after {bytes} bytes of the state, as it needs more than the {pages} pages of memory that memory_pages \
-         allows; raise the limit with `replicator limits --memory-pages`"
+         allows; {}",
+        memory_advice(*pages == MEMORY_PAGES_MAX)
     )]
     OutOfMemory {
         /// Snapshot bytes consumed before the failure.

@@ -11,10 +11,13 @@ mod limit;
 mod usage;
 
 pub use limit::{Limit, LimitOutOfRange};
-pub use usage::{Fullness, LimitUse};
+pub use usage::{Fullness, LimitUse, memory_advice, names_memory_max};
 
 /// Size of a wasm page, the unit of [`Limits::memory_pages`].
 pub const PAGE_BYTES: usize = 64 << 10;
+
+/// Upper bound of [`Limits::memory_pages`]. It is one page less than 4 GiB, so that the memory's size fits in 32 bits.
+pub const MEMORY_PAGES_MAX: u32 = 65_535;
 
 /// Upper bound of [`Limits::request_bytes`]. A log entry, including its metadata, must fit in one log record and in one
 /// peer message.
@@ -116,7 +119,7 @@ impl Limits {
         let year_us = 366 * 24 * 3_600_000_000;
         match limit {
             Limit::ApplyFuel | Limit::QueryFuel => 10_000..=1_000_000_000_000,
-            Limit::MemoryPages => 1..=65_535,
+            Limit::MemoryPages => 1..=MEMORY_PAGES_MAX.into(),
             Limit::RequestBytes => 1..=REQUEST_BYTES_MAX,
             Limit::OutputBytes => 64..=OUTPUT_BYTES_MAX,
             Limit::Sessions => 1..=1 << 20,

@@ -46,7 +46,7 @@ const ERASURE_FUEL_PER_BYTE: u64 = 2_048;
 /// Serialized field names can outweigh their values.
 const SNAPSHOT_GROWTH_MAX: u64 = 16;
 /// The highest possible memory limit: 4 GiB minus one wasm page.
-const MEMORY_BYTES_MAX: u64 = 65_535 * PAGE_BYTES as u64;
+const MEMORY_BYTES_MAX: u64 = replicator_module::limits::MEMORY_PAGES_MAX as u64 * PAGE_BYTES as u64;
 
 /// Error of a module swap or a state export.
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,23 @@
 
 use std::fmt;
 
-use super::Limit;
+use super::{Limit, MEMORY_PAGES_MAX, PAGE_BYTES};
+
+/// Returns what an operator can do about a full memory. `is_at_max` is true if the limit is [`MEMORY_PAGES_MAX`].
+#[must_use]
+pub const fn memory_advice(is_at_max: bool) -> &'static str {
+    if is_at_max {
+        "no module can have more than 4 GiB, so delete data, or split the application: see docs/operations/splitting.md"
+    } else {
+        "`replicator limits --memory-pages` raises the limit"
+    }
+}
+
+/// True if `message`, an error about a full memory, says that the limit is [`MEMORY_PAGES_MAX`].
+#[must_use]
+pub fn names_memory_max(message: &str) -> bool {
+    message.contains(&format!(" {MEMORY_PAGES_MAX} pages"))
+}
 
 /// A limit and its current use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +53,7 @@ impl Fullness {
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         if self.limit == Limit::MemoryPages && self.used.saturating_mul(2) >= self.max {
-            return Some(format!("{self}, and above 80 % a new version may not be able to take over the state"));
+            return Some(format!("{self}. Above 80 %, a new version may not be able to take over the state"));
         }
         self.is_high().then(|| self.to_string())
     }
@@ -48,7 +64,10 @@ impl fmt::Display for Fullness {
         let percent = self.used.saturating_mul(100) / self.max.max(1);
         let flag = self.limit.name().replace('_', "-");
         match self.limit {
-            Limit::MemoryPages => write!(f, "the module uses {percent} % of its memory limit"),
+            Limit::MemoryPages => {
+                let is_at_max = self.max >= u64::from(MEMORY_PAGES_MAX) * PAGE_BYTES as u64;
+                return write!(f, "the module uses {percent} % of its memory limit; {}", memory_advice(is_at_max));
+            }
             Limit::Sessions => write!(f, "{percent} % of all sessions that there may be are open"),
             _ => write!(f, "{percent} % of the limit {} are in use", self.limit.name()),
         }?;
@@ -66,5 +85,13 @@ mod tests {
         assert_eq!([warning(Limit::MemoryPages, 49), warning(Limit::Sessions, 79)], [None, None]);
         assert!(warning(Limit::MemoryPages, 50).unwrap().contains("`replicator limits --memory-pages`"));
         assert!(warning(Limit::Sessions, 80).unwrap().contains("`replicator limits --sessions`"));
+    }
+
+    #[test]
+    fn warning_at_4_gib_leads_to_the_page_on_splitting() {
+        let warning = |pages: u64| Fullness { limit: Limit::MemoryPages, used: 3 << 30, max: pages << 16 }.warning();
+        let [below, at_max] = [65_534, 65_535].map(|pages| warning(pages).unwrap());
+        assert!(below.contains("--memory-pages") && !below.contains("splitting.md"), "{below}");
+        assert!(at_max.contains("docs/operations/splitting.md") && !at_max.contains("--memory-pages"), "{at_max}");
     }
 }

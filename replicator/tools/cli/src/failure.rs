@@ -90,8 +90,8 @@ impl Failure {
 pub fn error_json(error: &anyhow::Error) -> Value {
     let mut described = json!({ "message": join_messages(error) });
     let cause = error.chain().find_map(|cause| cause.downcast_ref::<Error>());
-    if let Some(flag) = cause.and_then(crate::limits::flag_that_helps) {
-        described["message"] = format!("{}. `replicator limits {flag}` raises the limit", join_messages(error)).into();
+    if let Some(advice) = cause.and_then(crate::limits::advice_for) {
+        described["message"] = format!("{}; {advice}", join_messages(error)).into();
     }
     let by_client = cause.and_then(Error::reason).map(|reason| reason.name().to_owned());
     let by_node =

@@ -16,7 +16,10 @@ use clap::Args;
 use indicatif::ProgressBar;
 use replicator_client::{Client, Error};
 use replicator_environment::Environment;
-use replicator_machine::Limits;
+use replicator_machine::{
+    Limits,
+    limits::{MEMORY_PAGES_MAX, memory_advice},
+};
 use replicator_offline::wasi;
 use replicator_proto::replicator::v1 as pb;
 use replicator_terminal::{milliseconds, size};
@@ -70,7 +73,7 @@ pub struct LimitFlags {
     query_fuel: Option<u64>,
     /// Maximum linear memory of the module, in pages of 64 KiB. Default: 16384, but at most two fifths of the memory
     /// limit of the first node's container
-    #[arg(long, value_name = "PAGES")]
+    #[arg(long, value_name = "PAGES", value_parser = memory_pages)]
     memory_pages: Option<u32>,
     /// Maximum size in bytes of a request, and of the application's configuration. Default: 1 MiB; at most 8 MiB
     #[arg(long, value_name = "BYTES", value_parser = size::<u32>)]
@@ -107,6 +110,14 @@ pub struct LimitFlags {
     /// Maximum size in bytes of each chunk of the logical snapshot that is passed between modules
     #[arg(long, value_name = "BYTES", value_parser = size::<u32>)]
     chunk_bytes: Option<u32>,
+}
+
+/// Parses `--memory-pages`. 4 GiB, which is one page more than the maximum, stands for the maximum.
+fn memory_pages(text: &str) -> Result<u32, String> {
+    match text.parse::<u32>().map_err(|error| error.to_string())? {
+        pages if pages > MEMORY_PAGES_MAX + 1 => Err(memory_advice(true).to_owned()),
+        pages => Ok(pages.min(MEMORY_PAGES_MAX)),
+    }
 }
 
 impl From<LimitFlags> for pb::Limits {

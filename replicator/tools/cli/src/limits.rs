@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use replicator_client::Error;
-use replicator_machine::limits::{Limit, Limits};
+use replicator_machine::limits::{Limit, Limits, memory_advice, names_memory_max};
 use replicator_proto::replicator::v1 as pb;
 use replicator_terminal::size;
 use serde_json::json;
@@ -102,8 +102,17 @@ fn too_little_memory(status: &pb::StatusResponse, pages: u64) -> Option<String> 
     })
 }
 
-/// Returns the flag that raises the limit behind `error`. Nodes omit this hint, because end users see their errors too.
-pub(super) fn flag_that_helps(error: &Error) -> Option<&'static str> {
+/// Returns what an operator can do about the limit behind `error`. Nodes omit this, because end users see their errors
+/// too.
+pub(super) fn advice_for(error: &Error) -> Option<String> {
+    Some(match flag_that_helps(error)? {
+        "--memory-pages" => memory_advice(names_memory_max(&error.to_string())).to_owned(),
+        flag => format!("`replicator limits {flag}` raises the limit"),
+    })
+}
+
+/// Returns the flag that raises the limit behind `error`.
+fn flag_that_helps(error: &Error) -> Option<&'static str> {
     const TRAPS: [(&str, &str); 5] = [
         ("than one request may use", "--apply-fuel"),
         ("than one query may use", "--query-fuel"),

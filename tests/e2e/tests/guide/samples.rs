@@ -214,6 +214,37 @@ fn shop_is_moved_asked_and_exported_as_on_the_page() {
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
+fn application_is_split_by_tenant_as_on_the_page() {
+    const PAGE: &str = "../operations/splitting.md";
+    const ROWS: &str = "insert into tenants values (1, 'Acme'), (2, 'Bolt');
+        insert into orders (tenant, cents) values (1, 100), (1, 200), (1, 300), (2, 400), (2, 500)";
+    scenario(async |s| {
+        let mut operator = Reader::new(s)?;
+        fs::create_dir(operator.folder.join("migrations"))?;
+        fs::write(operator.folder.join("migrations/001_shop.sql"), first_block(PAGE, "sql")?)?;
+        let app = r#"import { service } from "replicator"; export default service({ app: "shop", methods: {} });"#;
+        fs::write(operator.folder.join("app.ts"), app)?;
+        operator.run("replicator module build").await?.exits(0)?;
+        let module = operator.folder.join("target/shop.wasm");
+        let (old, new) = (s.cluster(1, &module).await?, s.cluster(1, &module).await?);
+        old.replicator(&["sql", "--write", ROWS]).await?.exits(0)?;
+        for (name, cluster) in [("OLD", &old), ("NEW", &new)] {
+            operator.environment.insert(name.to_owned(), cluster.endpoints().join(","));
+        }
+        for sample in samples::<8>(PAGE)? {
+            sample.check(&operator, &old).await?;
+        }
+        for (cluster, expected) in [(&old, "Acme,600"), (&new, "Bolt,900")] {
+            let sums = "select name, sum(cents) from tenants left join orders on tenant = tenants.id group by 1";
+            let found = cluster.replicator(&["sql", sums, "--format", "plain-csv"]).await?.exits(0)?.stdout;
+            ensure!(found.lines().skip(1).eq([expected]), "{found}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
 fn service_prints_the_samples_about_tokens_languages_and_workflows() {
     const APP: &str = r#"import { query, request, service, t } from "replicator";
         import { workflow } from "replicator/workflows";

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use replicator_machine::limits::Limit;
+use replicator_machine::limits::{Limit, MEMORY_PAGES_MAX, memory_advice};
 use replicator_proto::replicator::v1 as pb;
 use serde_json::Value;
 
@@ -40,8 +40,8 @@ impl<'a> Upload<'a> {
         let memory_bytes = value(Limit::MemoryPages)? * PAGE_BYTES;
         if data.len() as u64 > memory_bytes {
             let (data, memory) = (output::bytes(data.len() as u64), output::bytes(memory_bytes));
-            let advice = "`replicator limits --memory-pages` raises the limit";
-            return Err(anyhow!("the data has {data}, and the module's memory at most {memory}. {advice}").into());
+            let advice = memory_advice(value(Limit::MemoryPages)? == u64::from(MEMORY_PAGES_MAX));
+            return Err(anyhow!("the data has {data}, and the module's memory at most {memory}; {advice}").into());
         }
         let chunk_bytes = value(Limit::RequestBytes)?.saturating_sub(HEAD_BYTES).clamp(1, CHUNK_BYTES_MAX);
         Ok(Self { id: new_id(), data, chunk_bytes: chunk_bytes.try_into()? })

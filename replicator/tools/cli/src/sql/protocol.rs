@@ -3,6 +3,7 @@
 use std::ops::Not;
 
 use bytes::Bytes;
+use replicator_machine::limits::{memory_advice, names_memory_max};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -240,7 +241,7 @@ pub(crate) enum Refusal {
     OutOfFuel,
     #[error("the result is larger than the cluster's limit for an answer (--output-bytes), so the SQL had no effect")]
     AnswerTooLarge,
-    #[error("{0}. `replicator limits --memory-pages` raises the limit")]
+    #[error("{}; {}", .0, memory_advice(names_memory_max(.0)))]
     OutOfMemory(String),
     #[error("{0}")]
     Trapped(String),
