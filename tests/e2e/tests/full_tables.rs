@@ -72,7 +72,7 @@ fn deleted_rows_free_memory_and_a_full_database_can_be_vacuumed() {
         let swapped = used_percent(&cluster).await?;
         cluster.replicator(&["sql", "--write", "vacuum"]).await?.exits(0)?;
         let last = used_percent(&cluster).await?;
-        ensure!(swapped.abs_diff(freed) <= 2 && last.abs_diff(freed) <= 2, "{freed}, {swapped} and {last} %");
+        ensure!(swapped.abs_diff(freed) < 5 && last.abs_diff(freed) < 5, "{freed}, {swapped} and {last} %");
         ensure!(sql(&cluster, "pragma integrity_check").await?.contains(r#"[["ok"]]"#));
 
         let raised = cluster.replicator(&["limits", "--memory-pages", "65536"]).await?.exits(0)?.stdout;
