@@ -220,13 +220,15 @@ fuzz: ## Test random and damaged modules and output lists: SECONDS=60 for each. 
 	@FUZZ_SECONDS=$(SECONDS_EACH) FUZZ_SEED=$(GIVEN_SEED) FUZZ_TARGET=$(TARGET) FUZZ_CASE=$(CASE) $(CARGO) test --locked --release --workspace --test fuzz -- --nocapture
 
 judge: MODULES_DIR := $(TARGET_DIR)/judge
-judge: target ## Compare a module's SQLite, built with its assertions, with Python's: SEED=1-10 for more rounds. Needs the tools of `make sqlite`
+judge: target ## Compare a module's SQLite, built with its assertions, with Python's, and test its live queries: SEED=1-10 for more rounds. Needs the tools of `make sqlite`
 	statemachine/service/sqlite/build.sh $(MODULES_DIR) -DSQLITE_DEBUG -O1
 	@touch tests/modules/judge/src/lib.rs # Cargo doesn't know that the C library is new.
 	@$(call build_modules,judge,rustc,-- -L native=$(abspath $(MODULES_DIR)))
 	@grep -qF 'is_in_place(p)' $(MODULES_DIR)/judge.wasm || { echo "the module lacks SQLite's assertions"; exit 1; }
 	$(DEV) --bins
 	JUDGE_MODULE=$(abspath $(MODULES_DIR))/judge.wasm JUDGE_SEEDS=$(SEED) $(CARGO) test --locked --workspace --test end_to_end -- --ignored random_statements_in_rust
+	JUDGE_MODULE=$(abspath $(MODULES_DIR))/judge.wasm JUDGE_SEEDS=$(SEED) JUDGE_WRITES=100000 \
+	  $(CARGO) test --locked --workspace --test live_tables -- --ignored --nocapture
 
 api-docs: ## Build the API documentation of the SDK, `service` and the Rust client into target/doc
 	$(call timed,docs,RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features -p statemachine -p service -p replicator-client)

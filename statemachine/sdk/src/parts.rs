@@ -50,20 +50,32 @@ thread_local! {
 /// The test harness panics if a query's result changes although none of its parts did. Outside of queries, this
 /// function does nothing.
 pub fn depends_on(part: &str) {
-    declare(CallKind::Query, part, true);
+    declare(CallKind::Query, || hash(part), true);
 }
 
 /// Declares that the current request, tick or timer changes `part` of the state. See [`depends_on`].
 ///
 /// Clients never see the name. Outside of calls for log entries, this function does nothing.
 pub fn changed(part: &str) {
-    declare(CallKind::Entry, part, true);
+    declare(CallKind::Entry, || hash(part), true);
 }
 
 /// Like [`depends_on`], for libraries that read their own state during the application's query. The part counts only if
 /// the application names its parts too.
 pub fn also_depends_on(part: &str) {
-    declare(CallKind::Query, part, false);
+    declare(CallKind::Query, || hash(part), false);
+}
+
+/// Like [`also_depends_on`], for a library that computes the ids of its parts itself.
+#[inline]
+pub fn also_depends_on_id(id: u64) {
+    declare(CallKind::Query, || id, false);
+}
+
+/// Like [`changed`], for a library that computes the ids of its parts itself.
+#[inline]
+pub fn changed_id(id: u64) {
+    declare(CallKind::Entry, || id, true);
 }
 
 /// Makes nodes re-evaluate the current live query after every log entry, regardless of its declared parts.
@@ -83,10 +95,11 @@ pub fn depends_on_time() {
     DEPENDENCIES.with_borrow_mut(|declared| declared.ignores_time = false);
 }
 
-fn declare(call: CallKind, part: &str, is_declared: bool) {
+#[inline]
+fn declare(call: CallKind, id: impl FnOnce() -> u64, is_declared: bool) {
     DEPENDENCIES.with_borrow_mut(|declared| {
         if declared.call == Some(call) {
-            declared.parts.push(hash(part));
+            declared.parts.push(id());
             declared.is_declared |= is_declared;
         }
     });

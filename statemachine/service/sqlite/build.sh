@@ -16,8 +16,8 @@ trap 'rm -rf "$work"' EXIT
 cd "$work"
 
 # With copies, no path of this machine gets into the object.
-cp "$here"/*.c "$(dirname "$manifest")/sqlite3/sqlite3.c" .
-patch --quiet --force --fuzz 0 sqlite3.c "$here/in_place.patch"
+cp "$here"/*.[ch] "$(dirname "$manifest")/sqlite3/sqlite3.c" .
+for name in in_place keys; do patch --quiet --force --fuzz 0 sqlite3.c "$here/$name.patch"; done
 clang --target=wasm32-wasi -O2 -mbulk-memory -msign-ext -mnontrapping-fptoint -mmutable-globals \
   -fvisibility=hidden "${@:2}" -c module.c -o sqlite3.o
 

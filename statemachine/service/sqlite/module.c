@@ -87,7 +87,9 @@ _Noreturn void module_assertion_failed(const char *condition, const char *file, 
 #define __assert_fail module_assertion_failed
 #endif
 
+#include "keys.h"
 #include "in_place.c"
+#include "keys.c"
 
 int sqlite3_os_init(void) { return SQLITE_OK; }
 int sqlite3_os_end(void) { return SQLITE_OK; }

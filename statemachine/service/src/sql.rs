@@ -38,9 +38,10 @@
 //!
 //! # Live queries
 //!
-//! A node evaluates a live query again only after a change of a table that it has read, if the query can't have read
-//! anything else: its body doesn't use `self`, or the state has no fields. Other queries are evaluated after every log
-//! entry, unless they declare their dependencies on fields with [`depends_on`](crate::depends_on).
+//! A node evaluates a live query again only after a write to a key that the query has looked up, or to a table that it
+//! has scanned. That requires that the query can't have read anything else: its body doesn't use `self`, or the state
+//! has no fields. Other queries are evaluated after every log entry, unless they declare their dependencies on fields
+//! with [`depends_on`](crate::depends_on).
 
 mod backfill_timer;
 mod backfills;
@@ -60,6 +61,8 @@ mod import;
 mod in_place;
 mod journal;
 mod json;
+#[cfg(target_arch = "wasm32")]
+mod keys;
 mod library;
 mod losses;
 mod migration_text;

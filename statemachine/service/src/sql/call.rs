@@ -14,7 +14,7 @@ use super::{
     Error,
     database::Database,
     in_place,
-    rules::{Author, Seen},
+    rules::{Author, Effects, Seen},
 };
 use crate::context::part;
 
@@ -32,6 +32,8 @@ pub(super) struct Call {
     pub(super) author: Cell<Author>,
     /// Collects the table accesses of the statements being prepared, within [`Seen::during`].
     pub(super) seen: RefCell<Option<Seen>>,
+    /// Collects the effects of the statements being prepared, within [`Effects::during`].
+    pub(super) effects: Cell<Effects>,
     /// The reason why the authorizer denied the last statement.
     pub(super) denial: Cell<Option<&'static str>>,
     /// Whether a statement may have changed the schema, or anything else that prepared statements depend on.
@@ -55,16 +57,18 @@ thread_local! {
             random: RefCell::new(None),
             author: Cell::new(Author::Application),
             seen: RefCell::new(None),
+            effects: Cell::new(Effects::NONE),
             denial: Cell::new(None),
             has_changed_schema: Cell::new(false),
             has_lost_journal: Cell::new(false),
-keeps_journal: Cell::new(false),
+            keeps_journal: Cell::new(false),
             fatal_error: RefCell::new(None),
         }
     };
 }
 
-/// A guard for one call's use of the database. Dropping it deselects the database.
+/// A guard for one call's use of the database. Dropping it deselects the database, and names the keys that the
+/// call has accessed.
 pub(crate) struct Scope(());
 
 impl Scope {
@@ -74,10 +78,14 @@ impl Scope {
         seed[..16].copy_from_slice(&entry.seed);
         seed[16..24].copy_from_slice(&(!entry.index).to_le_bytes());
         seed[24..].copy_from_slice(&part(entry.kind, entry.session, entry.sequence).to_le_bytes());
+        #[cfg(target_arch = "wasm32")]
+        super::keys::begin(false);
         Self::begin(false, Some(entry.time_us), Some(seed))
     }
 
     pub(super) fn of_query(time_us: i64) -> Self {
+        #[cfg(target_arch = "wasm32")]
+        super::keys::begin(true);
         Self::begin(true, Some(time_us), Some([0xff; 32]))
     }
 
@@ -106,6 +114,8 @@ impl Drop for Scope {
     fn drop(&mut self) {
         in_place::skip_journal(false);
         select(None);
+        #[cfg(target_arch = "wasm32")]
+        super::keys::end();
     }
 }
 

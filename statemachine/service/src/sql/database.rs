@@ -96,6 +96,9 @@ impl Database {
             call::written_by(Author::Framework, || self.begin.borrow_mut().raw_execute())?;
         }
         self.has_begun.set(true);
+        // The SQLite of native tests doesn't report which keys it writes.
+        #[cfg(not(target_arch = "wasm32"))]
+        super::dependencies::announce_anything();
         Ok(())
     }
 

@@ -11,7 +11,6 @@ use super::{
     Result,
     call::{self, CALL},
     database::Database,
-    dependencies,
     json::{Cell, parameters},
     operator::bind,
     orphans::Orphans,
@@ -86,7 +85,6 @@ impl Script {
             let is_explain = statement.is_explain() != 0;
             if !is_explain && (!statement.readonly() || CALL.with(|call| call.has_changed_schema.get())) {
                 database.begin()?;
-                dependencies::announce_anything();
             }
             let end = used + statement.parameter_count();
             check_parameter_count(end, end.min(values.len()))?;

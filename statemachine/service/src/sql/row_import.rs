@@ -13,7 +13,6 @@ use serde_json::json;
 use super::{
     Error, ErrorKind, Result, backfills,
     database::Database,
-    dependencies,
     hidden_table::{self, HiddenTable},
     import::once,
     json::parameters,
@@ -131,7 +130,6 @@ pub(super) fn step(store: &mut Store, import: &RowImport, is_batch: bool) -> Res
     let (end, rows) = (progress.offset + STEP_BYTES_MAX, import.rows.max(1));
     database.begin()?;
     if is_batch {
-        dependencies::announce_anything();
         let mut runner = Runner::new(&database, None, import.refuse_losses);
         runner.watch((&import.sql, &seen), || progress.insert(&database, (&import.sql, &table), lines, (end, rows)))?;
         runner.losses.check(connection)?;

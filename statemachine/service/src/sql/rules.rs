@@ -4,6 +4,7 @@
 use std::{cell::Cell, collections::BTreeSet};
 
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
+use statemachine::parts::depends_on_everything;
 
 use super::call::CALL;
 
@@ -44,7 +45,6 @@ pub(super) struct Seen {
     pub(super) written_indirectly: BTreeSet<String>,
     /// Whether a trigger or a view is involved.
     pub(super) has_trigger: bool,
-    pub(super) has_pragma: bool,
     pub(super) changes_schema: bool,
 }
 
@@ -85,7 +85,6 @@ impl Seen {
                 self.updated.insert((lower(table_name), lower(column_name)));
             }
             AuthAction::Delete { table_name } => _ = self.deleted.insert(lower(table_name)),
-            AuthAction::Pragma { .. } => self.has_pragma = true,
             AuthAction::CreateTrigger { table_name, .. } | AuthAction::DropTrigger { table_name, .. } => {
                 self.with_changed_triggers.insert(lower(table_name));
             }
@@ -99,6 +98,23 @@ impl Seen {
         {
             self.written_indirectly.insert(table);
         }
+    }
+}
+
+/// What a statement does besides reading and writing rows. Cheaper to collect than [`Seen`].
+#[derive(Clone, Copy)]
+pub(super) struct Effects {
+    pub(super) changes_schema: bool,
+    pub(super) has_pragma: bool,
+}
+
+impl Effects {
+    pub(super) const NONE: Self = Self { changes_schema: false, has_pragma: false };
+
+    /// Runs `prepare`, and returns its result with the effects of the statements that it prepared.
+    pub(super) fn during<T>(prepare: impl FnOnce() -> T) -> (T, Self) {
+        CALL.with(|call| call.effects.set(Self::NONE));
+        (prepare(), CALL.with(|call| call.effects.get()))
     }
 }
 
@@ -164,9 +180,17 @@ pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
         if let Some(seen) = &mut *call.seen.borrow_mut() {
             seen.note(context);
         }
-        if author != Author::Inspection && changes_schema(action)
-            || author == Author::Script && changes_connection(context)
-        {
+        let mut effects = call.effects.get();
+        // A pragma can read what no key describes, such as the number of pages. FTS5 reads `data_version`, which only
+        // another connection could change.
+        if matches!(action, AuthAction::Pragma { pragma_name, .. } if pragma_name != "data_version") {
+            effects.has_pragma = true;
+            depends_on_everything();
+        }
+        let changes_schema = changes_schema(action);
+        effects.changes_schema |= changes_schema;
+        call.effects.set(effects);
+        if author != Author::Inspection && changes_schema || author == Author::Script && changes_connection(context) {
             call.has_changed_schema.set(true);
         }
         verdict(context, author).unwrap_or_else(|reason| {

@@ -39,8 +39,6 @@ pub(super) struct Column {
 pub(super) struct VirtualTable {
     pub(super) name: String,
     pub(super) module: String,
-    /// The value of the option `content`, unless it is empty: the table or view whose text a full-text index covers.
-    pub(super) content: Option<String>,
 }
 
 /// Returns the application's tables and views, ordered by name, without the shadow tables of virtual tables.
@@ -150,11 +148,8 @@ pub(super) fn virtual_tables(connection: &Connection) -> Result<Vec<VirtualTable
         .prepare_cached("select lower(name), lower(sql) from sqlite_schema where type = 'table' and rootpage = 0")?;
     let tables = tables.query_and_then([], |row| {
         let sql: String = row.get(1)?;
-        let tokens: Vec<&str> = script::tokens(&sql).map(|(_, token)| token).collect();
-        let module = tokens.iter().skip_while(|token| **token != "using").nth(1);
-        let option = tokens.windows(3).find(|option| option[..2] == ["content", "="]);
-        let content = option.map(|option| unquoted(option[2])).filter(|content| !content.is_empty());
-        Ok(VirtualTable { name: row.get(0)?, module: unquoted(module.unwrap_or(&"")), content })
+        let module = script::tokens(&sql).map(|(_, token)| token).skip_while(|token| *token != "using").nth(1);
+        Ok(VirtualTable { name: row.get(0)?, module: unquoted(module.unwrap_or_default()) })
     })?;
     tables.collect()
 }

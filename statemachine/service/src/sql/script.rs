@@ -67,6 +67,9 @@ pub(super) fn begins_with(sql: &str, words: &[&str]) -> bool {
 /// Writes `limit ?` as `limit +?`. SQLite would otherwise prepare the statement again for each call.
 pub(super) fn hide_limits(sql: &str) -> Cow<'_, str> {
     let mut hidden = Cow::Borrowed(sql);
+    if !sql.as_bytes().windows(5).any(|word| word.eq_ignore_ascii_case(b"limit")) {
+        return hidden;
+    }
     for pair in Vec::from_iter(tokens(sql)).windows(2).rev() {
         if pair[1].1 == "?" && pair[0].1.eq_ignore_ascii_case("limit") {
             hidden.to_mut().insert(pair[1].0, '+');

@@ -14,7 +14,10 @@ use serde::Serialize;
 use statemachine::parts::depends_on_everything;
 
 use super::{
-    Error, Registered, Result, StatementText, call, database::fatal_error, dependencies::Dependencies, rules::Author,
+    Error, Registered, Result, StatementText, call,
+    database::fatal_error,
+    dependencies,
+    rules::{Author, Effects},
     script,
 };
 
@@ -35,7 +38,7 @@ pub(super) struct Statements {
 struct Prepared {
     sql: String,
     statement: RefCell<Statement<'static>>,
-    dependencies: Dependencies,
+    changes_schema: bool,
     is_known: bool,
 }
 
@@ -57,17 +60,17 @@ pub fn with_statement<T>(sql: &str, run: impl FnOnce(&mut Statement<'_>) -> Resu
     let prepared = database.guard(|| database.statements.find_or_prepare(sql, false));
     // A schema change may make the statement valid, so a live query must be re-evaluated.
     let mut prepared = prepared.inspect_err(|_| depends_on_everything())?;
-    if prepared.dependencies.changes_schema && !database.has_begun() {
+    if prepared.changes_schema && !database.has_begun() {
         // A pragma takes effect when prepared, and some pragmas last only for a transaction. So prepare it again inside
         // one.
         database.begin()?;
         prepared = database.guard(|| database.statements.find_or_prepare(sql, false))?;
     }
     let mut statement = prepared.statement.borrow_mut();
-    if !statement.readonly() || prepared.dependencies.changes_schema {
+    if !statement.readonly() || prepared.changes_schema {
         database.begin()?;
     }
-    prepared.dependencies.announce();
+    dependencies::announce_read();
     let result = database.guard(|| run(&mut statement));
     statement.clear_bindings();
     result
@@ -104,12 +107,13 @@ impl Statements {
         if let Some(cached) = self.cache.borrow().get(&sql.len()).and_then(|similar| similar.iter().find(is_idle)) {
             return Ok(cached.clone());
         }
-        let statement =
-            self.connection.prepare_with_flags(&script::hide_limits(sql), PrepFlags::SQLITE_PREPARE_PERSISTENT)?;
-        let dependencies = Dependencies::of(self.connection, sql, &statement);
-        let prepared = Rc::new(Prepared { sql: sql.into(), statement: statement.into(), dependencies, is_known });
-        // Don't cache a statement that changes the schema: the authorizer must see each of its uses.
-        if !prepared.dependencies.changes_schema && (is_known || sql.len() <= UNKNOWN_BYTES_MAX) {
+        // A statement that won't outlast the query may use SQLite's lookaside allocator, which dirties fewer pages.
+        let flags = if call::is_query() { PrepFlags::empty() } else { PrepFlags::SQLITE_PREPARE_PERSISTENT };
+        let (statement, Effects { changes_schema, has_pragma }) =
+            Effects::during(|| self.connection.prepare_with_flags(&script::hide_limits(sql), flags));
+        let prepared = Rc::new(Prepared { sql: sql.into(), statement: statement?.into(), changes_schema, is_known });
+        // The authorizer must see each use of a pragma, or of a statement that changes the schema.
+        if !changes_schema && !has_pragma && (is_known || sql.len() <= UNKNOWN_BYTES_MAX) {
             self.insert(prepared.clone());
         }
         Ok(prepared)

@@ -9,7 +9,6 @@ use serde::Serialize;
 use super::{
     Error, Result,
     database::Database,
-    dependencies,
     losses::Losses,
     operator::bind,
     rules::Seen,
@@ -101,7 +100,6 @@ impl<'a> Stepped<'a> {
     ) -> Result<Progress> {
         let connection = &*database.connection;
         database.begin()?;
-        dependencies::announce_anything();
         let [from, to] = self.bounds(connection, after)?;
         let total = (from == FROM_START).then(|| schema::count_rows(connection, &self.table)).transpose()?;
         let (range, after) = self.next_range(connection, [from, to], rows)?;

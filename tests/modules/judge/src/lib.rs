@@ -3,6 +3,8 @@
 //! The service has the methods of `app.ts` in that folder. Only Rust can run a statement while another one is open, and
 //! link a SQLite that has its assertions.
 
+use std::cell::RefCell;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use service::{service, sql};
@@ -27,9 +29,21 @@ impl Judge {
         outcomes(&statements);
         Err("undone".to_owned())
     }
+
+    /// Makes later calls ignore a hook of `sqlite/keys.patch`, to show that the test of live queries needs it.
+    fn disable_hook(&mut self, name: String) {
+        DISABLED_HOOK.set(Some(name));
+    }
+}
+
+thread_local! {
+    /// Not a field, as a query that reads fields depends on every entry.
+    static DISABLED_HOOK: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 fn outcomes(statements: &[String]) -> String {
+    #[cfg(target_arch = "wasm32")]
+    hooks::filter();
     Value::from_iter(statements.iter().map(|statement| outcome(statement))).to_string()
 }
 
@@ -54,6 +68,46 @@ fn outcome(statement: &str) -> Value {
 /// The judge's tables hold only integers, texts and nulls.
 fn to_json(value: sql::rusqlite::types::ValueRef<'_>) -> Value {
     value.as_i64().map_or_else(|_| value.as_str().ok().into(), Value::from)
+}
+
+#[cfg(target_arch = "wasm32")]
+#[allow(unsafe_code)]
+mod hooks {
+    use std::{
+        cell::Cell,
+        ffi::{CStr, c_char},
+    };
+
+    use super::DISABLED_HOOK;
+
+    type Observer = Option<unsafe extern "C" fn(hook: *const c_char, tree: u32, key: u64)>;
+
+    unsafe extern "C" {
+        static mut module_read_observer: Observer;
+        static mut module_write_observer: Observer;
+    }
+
+    thread_local! {
+        static REPLACED: Cell<Observer> = const { Cell::new(None) };
+    }
+
+    /// If a hook is disabled, puts `forward` in front of the current call's observer. Call it once per call.
+    pub(super) fn filter() {
+        for observer in [&raw mut module_read_observer, &raw mut module_write_observer] {
+            // SAFETY: a module has one thread.
+            if unsafe { *observer }.is_some() && DISABLED_HOOK.with_borrow(Option::is_some) {
+                REPLACED.set(unsafe { observer.replace(Some(forward)) });
+            }
+        }
+    }
+
+    unsafe extern "C" fn forward(hook: *const c_char, tree: u32, key: u64) {
+        // SAFETY: hooks pass string literals.
+        let name = unsafe { CStr::from_ptr(hook) }.to_str().ok();
+        if let Some(replaced) = REPLACED.get().filter(|_| DISABLED_HOOK.with_borrow(|it| it.as_deref() != name)) {
+            unsafe { replaced(hook, tree, key) };
+        }
+    }
 }
 
 #[cfg(target_arch = "wasm32")]

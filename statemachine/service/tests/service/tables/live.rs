@@ -90,9 +90,10 @@ fn is_skipped(method: &str, read: &str, write: &str) -> bool {
     catch_unwind(AssertUnwindSafe(|| probe.write(None, write).unwrap())).is_err()
 }
 
+/// Only the SQLite of modules reports keys, so `replicator/tools/cli/tests/live_tables` tests which writes are skipped.
 #[test]
-fn write_outdates_only_the_queries_that_have_read_its_tables() {
-    let (other, book) = ("insert into history values ('x')", "update book set title = 'x'");
+fn query_of_tables_skips_requests_that_write_no_table() {
+    let (other, book) = ("select * from history", "update book set title = 'x'");
     for read in ["select * from shelf", "select * from search('a')", "select * from book, json_each('[]')"] {
         assert!(is_skipped("plain", read, other) && !is_skipped("plain", read, book), "{read}");
     }
