@@ -90,8 +90,9 @@ impl StateChanges {
                 changes.add_everything();
             }
         }
+        let mut changes = None;
         for part in applied.pushes.iter().filter_map(StatePart::named_by) {
-            self.lock().add(Dependency::Part(part), index);
+            changes.get_or_insert_with(|| self.lock()).add(Dependency::Part(part), index);
         }
     }
 

@@ -32,6 +32,9 @@ const QUERIES_MAX: usize = 16_384;
 /// Maximum number of changed dependencies remembered for running long queries. On overflow, a result counts as outdated
 /// if it precedes any forgotten change.
 const REMEMBERED_MAX: usize = 16_384;
+/// The node warns if this many consecutive updates leave a reply unchanged, and it has `MANY_QUERIES` live queries.
+pub(super) const NEEDLESS_UPDATES_MAX: u32 = 20;
+pub(super) const MANY_QUERIES: usize = 50;
 
 /// The next step of the task that evaluates live queries.
 #[derive(Debug, PartialEq, Eq)]
@@ -92,6 +95,8 @@ pub(super) struct Queries {
     bytes_max: usize,
     /// True while the evaluation task is running.
     pub(super) is_evaluated: bool,
+    /// True if needless updates were logged since the last change that invalidated all results, such as a swap.
+    pub(super) has_warned: bool,
 }
 
 impl Queries {
@@ -198,6 +203,7 @@ impl Queries {
             self.remembered.extend(changes.named.iter().copied());
         }
         if changes.is_everything {
+            self.has_warned = false;
             self.long.values_mut().for_each(|pending| pending.is_outdated = true);
             for (_, id) in mem::take(&mut self.current) {
                 self.turns.outdate(id);
@@ -317,8 +323,22 @@ impl Queries {
         } else {
             self.current.extend(watched.dependencies().map(|dependency| (dependency, id)));
         }
+        self.warn_of_needless_updates(id);
         self.queue_newcomers(id);
         self.shrink();
+    }
+
+    /// Logs a warning if a query's read set is much wider than its result, which delays the updates of all queries.
+    fn warn_of_needless_updates(&mut self, id: LiveId) {
+        let (live_queries, is_wasteful) =
+            (self.watched.len(), self.watched[&id].needless_updates == NEEDLESS_UPDATES_MAX);
+        if is_wasteful && live_queries >= MANY_QUERIES && !mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                live_queries,
+                "live queries keep running again with the same results, probably as they scan a table for lack of an \
+                 index; `replicator module check` names such statements"
+            );
+        }
     }
 
     /// Queues a query again if new watchers still wait for a result.

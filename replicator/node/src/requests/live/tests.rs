@@ -4,6 +4,7 @@ use replicator_machine::{StatePart, Trap, TrapKind};
 use replicator_types::{SessionId, User};
 
 use super::{
+    queries::{MANY_QUERIES, NEEDLESS_UPDATES_MAX},
     watched::{PARTS_MAX, query_bytes, tag_of},
     *,
 };
@@ -295,6 +296,24 @@ fn query_is_evaluated_only_when_one_of_its_latest_parts_changes() {
     assert_eq!(node.after(part(9), 6), update(&both[1..]), "it had no turn");
     drop(watchers);
     assert_eq!((node.after(part(3), 7), node.0.queries().bytes), (Next::End, 0));
+}
+
+#[test]
+fn node_warns_if_one_of_many_queries_is_updated_again_and_again_in_vain() {
+    let has_warned = |others: usize, parts: &[u64], replies: [&'static str; 2]| {
+        let (node, now) = node();
+        let other = |number: usize| QueryRequest { request: number.to_string().into(), ..query("") };
+        let _watchers = Vec::from_iter((0..=others).map(|number| node.watch(other(number), 1)));
+        for index in 0..=NEEDLESS_UPDATES_MAX {
+            let reply = reply_of_parts(replies[index as usize % 2], index.into(), parts);
+            node.publish(&[other(0)], true, vec![reply], now);
+        }
+        node.0.queries().has_warned
+    };
+    assert!(has_warned(MANY_QUERIES, &[1], ["same", "same"]));
+    assert!(!has_warned(MANY_QUERIES, &[1], ["one", "other"]));
+    assert!(!has_warned(MANY_QUERIES, &[], ["same", "same"]), "each tick updates a query without parts");
+    assert!(!has_warned(1, &[1], ["same", "same"]));
 }
 
 #[test]

@@ -42,6 +42,8 @@ pub(super) struct Watched {
     parts: Vec<StatePart>,
     /// Whether the latest result may change as time passes. True until the first evaluation.
     pub(super) may_read_time: bool,
+    /// Number of consecutive updates that left the reply unchanged, although the query declares a read set.
+    pub(super) needless_updates: u32,
 }
 
 /// Returns the memory of a query without its result, in bytes.
@@ -59,6 +61,7 @@ impl Watched {
             newcomers: Vec::new(),
             parts: Vec::new(),
             may_read_time: true,
+            needless_updates: 0,
         }
     }
 
@@ -102,6 +105,8 @@ impl Watched {
         let is_update = is_update || self.evaluated().is_none();
         let known = self.result.borrow().clone().filter(|known| known.has_reply(&reply, is_for_all));
         let is_known = known.is_some() && !self.is_behind;
+        let is_needless = is_known && !self.parts.is_empty();
+        self.needless_updates = if is_needless { self.needless_updates.saturating_add(is_update.into()) } else { 0 };
         let latest = match known {
             Some(known) => LiveResult { index, ..known },
             None => LiveResult { tag: tag_of(&reply), reply, index, is_for_all, text: Arc::default() },

@@ -160,10 +160,15 @@ fn judge(answer: TablesResponse, report: &mut Report) {
             let last = migrations.last().map_or("no migration", String::as_str);
             report.add("statements", Finding::Ok, format!("all {statements} fit the tables after {last}"));
             risks.into_iter().for_each(|risk| report.add("migrations", Finding::Warn, risk));
+            let lacks_index = scans.iter().any(|scan| scan.is_selective);
             for Scan { sql, at, tables, is_selective } in scans {
                 let (tables, sql) = (tables.join(" and "), sql.split_whitespace().collect::<Vec<_>>().join(" "));
                 let finding = if is_selective { Finding::Warn } else { Finding::Ok };
                 report.add("plans", finding, format!("{at} may read the whole table {tables}: {sql}"));
+            }
+            if lacks_index {
+                let advice = "add an index: without one, a live query also runs again after each write to the table";
+                report.add("plans", Finding::Warn, advice);
             }
         }
         TablesResponse::Ok { faults, .. } => {
