@@ -7,7 +7,6 @@
 
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -19,7 +18,7 @@ use replicator_storage::NodeDir;
 use replicator_types::{DiskId, is_planted};
 use tokio::sync::Notify;
 
-use crate::config::{ConfiguredPeer, NODES_MAX};
+use crate::config::{ConfiguredPeer, HostPort, NODES_MAX, is_routable};
 
 /// The number of reported addresses at which those of non-members are dropped.
 const REPORTED_MAX: usize = 4 * NODES_MAX;
@@ -116,9 +115,22 @@ impl Addresses {
         self.configured.iter().map(|peer| peer.name.as_str())
     }
 
+    /// Returns the address at which peers can call this node back: the `configured` one or, if that has the host
+    /// `0.0.0.0`, the one in the membership. Empty if neither is usable.
+    pub(crate) fn own(&self, configured: &HostPort) -> String {
+        let meta = self.dir.meta();
+        let listed = meta.members.iter().filter(|member| member.disk == meta.disk).map(|own| own.peer_address.as_str());
+        [configured.as_str()]
+            .into_iter()
+            .chain(listed)
+            .find(|address| is_routable(address))
+            .unwrap_or_default()
+            .to_owned()
+    }
+
     /// Returns the peer address of a future member. If its own has the host `0.0.0.0`, prefers the configured address.
     pub(crate) fn of_newcomer(&self, member: &Member) -> String {
-        let is_wildcard = member.peer_address.parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified());
+        let is_wildcard = !is_routable(&member.peer_address);
         let configured = self.configured.iter().find(|peer| is_wildcard && peer.name.as_str() == member.node);
         configured.map_or_else(|| member.peer_address.clone(), |peer| peer.peer_address.to_string())
     }

@@ -73,6 +73,10 @@ pub(crate) async fn start(
     // Increment the incarnation before sending anything, so that peers can distinguish any two starts on this data
     // directory (safety rule 2).
     let incarnation = dir.raise_incarnation()?;
+    let is_lone_voter = meta.members.iter().filter(|member| member.voter).map(|member| member.disk).eq([meta.disk]);
+    if is_lone_voter && meta.lone_start().is_none() && !is_planted("unanswered-caller") {
+        dir.update(|meta| meta.set_lone_start(Some(logs.last_index())))?;
+    }
     tracing::info!(records = report.records, bytes = report.bytes, new = report.created, "opened the log");
 
     dir.reserve_disk_space()?;
@@ -123,13 +127,11 @@ pub(crate) async fn start(
         rehearsal: Default::default(),
     });
     let (adoptions, adopted) = mpsc::channel(1);
-    let is_alone = meta.members.iter().all(|member| !member.voter || member.node == meta.node);
     let identity = Arc::new(NodeIdentity {
         config,
         disk: meta.disk,
         incarnation,
         start: u64::from_le_bytes(environment.random()),
-        lone_start: known.filter(|_| is_alone && !is_planted("unanswered-caller")).map(|_| logs.last_index()),
         folder: folder.clone(),
         logs: logs.clone(),
         addresses: addresses.clone(),

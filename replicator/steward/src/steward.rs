@@ -225,7 +225,7 @@ impl Steward {
                 if !self.has_task(&vote.task) {
                     self.advance(vote);
                 }
-                ChangeResult::Waiting("becomes a voter".into())
+                ChangeResult::Waiting("it is being promoted".into())
             }
         };
         self.answer(join, answer);

@@ -109,6 +109,29 @@ impl Format for Stored {
 }
 
 impl Meta {
+    /// Returns the last log index at which this replica started as the only voter, if no member has validated any of
+    /// its starts since (safety rule 2).
+    ///
+    /// The index is stored in `peers`, under this replica's own id. Releases up to 0.7 don't maintain that record, so it
+    /// is valid only for the current incarnation.
+    #[must_use]
+    pub fn lone_start(&self) -> Option<LogIndex> {
+        self.peers.get(&self.disk).filter(|own| own.incarnation == self.incarnation).map(|own| own.durable)
+    }
+
+    /// Sets or clears [`Self::lone_start`].
+    pub fn set_lone_start(&mut self, index: Option<LogIndex>) {
+        self.peers.remove(&self.disk);
+        let record = |durable| (self.disk, KnownDisk { incarnation: self.incarnation, start: 0, durable });
+        self.peers.extend(index.map(record));
+    }
+
+    /// Returns the highest log index that any peer has reported as committed and durable.
+    #[must_use]
+    pub fn peers_durable(&self) -> Option<LogIndex> {
+        self.peers.iter().filter(|(disk, _)| **disk != self.disk).map(|(_, peer)| peer.durable).max()
+    }
+
     /// Returns true if `members` lists the replica `disk`.
     #[must_use]
     pub fn has_member(&self, disk: DiskId) -> bool {

@@ -336,7 +336,9 @@ impl NodeDir {
     pub fn raise_incarnation(&self) -> Result<Incarnation, StorageError> {
         let mut raised = Incarnation(0);
         self.update(|meta| {
+            let lone_start = meta.lone_start();
             meta.incarnation = Incarnation(meta.incarnation.0 + 1);
+            meta.set_lone_start(lone_start);
             raised = meta.incarnation;
         })?;
         Ok(raised)

@@ -176,6 +176,55 @@ fn only_node_is_neither_replaced_nor_set_aside() {
     });
 }
 
+/// The copy's log becomes longer than the original's, and the copy restarts, before it has contact with the cluster.
+#[test]
+#[ignore = "a further case: make test-all"]
+fn copy_of_the_first_node_stops_although_it_has_run_alone() {
+    for mode in ["majority", "chain"] {
+        scenario(async |s| {
+            let mut cluster = s.prepare_with(1, 0, &format!("mode = \"{mode}\"\n")).await?;
+            cluster.start_all().await?;
+            cluster.init(&module("counter"), &[]).await?;
+            let (folder, old, real) = (cluster[0].data_dir.clone(), s.dir().join("old"), s.dir().join("real"));
+            cluster[0].shut_down().await?;
+            copy(&folder, &old)?;
+            cluster.restart(0).await?;
+            for name in ["n2", "n3"] {
+                let index = cluster.add_node(name, true)?;
+                cluster.restart(index).await?;
+            }
+            use_more(&cluster, "real").await?;
+            // At its start, the original tells both peers how long its log is.
+            cluster[0].shut_down().await?;
+            cluster.restart(0).await?;
+            let real_end = cluster.status(0).await?.last_log_index;
+            cluster.kill(&[0, 1, 2])?;
+            fs::rename(&folder, &real)?;
+            fs::rename(&old, &folder)?;
+            for _ in 0..4 {
+                cluster.restart(0).await?;
+                let session = cluster.client_of(0)?.open_session(None).await?;
+                while cluster.status(0).await?.last_log_index <= real_end {
+                    session.execute("add lost 1").await?;
+                }
+                cluster.kill(&[0])?;
+            }
+            cluster.restart(0).await?;
+            let since = cluster[0].log_bytes();
+            cluster[1].start(&[])?;
+            cluster[2].start(&[])?;
+            cluster[0].wait_for_exit_code(3, since, &["old copy"]).await?;
+
+            fs::remove_dir_all(&folder)?;
+            fs::rename(&real, &folder)?;
+            cluster.restart(0).await?;
+            use_more(&cluster, "after").await?;
+            cluster.verify().await?;
+            Ok(())
+        });
+    }
+}
+
 #[test]
 fn old_copy_of_a_folder_is_refused_until_started_with_rejoin() {
     scenario(async |s| {

@@ -21,6 +21,7 @@ use replicator_replication::{Placement, majority::RaftTiming, steward};
 use replicator_storage::NodeKind;
 
 use self::file::File;
+pub(crate) use self::values::is_routable;
 pub use self::{
     access::{AccessConfig, IpRange, LoginConfig, PublicUrl, is_plain_path},
     fetch::{FetchHost, HostPattern, Proxy, SecretError, SecretPlace, read_secret_file, read_secret_variable},

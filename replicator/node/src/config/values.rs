@@ -74,13 +74,16 @@ macro_rules! text {
 text!(NodeName);
 text!(HostPort);
 
+/// Returns false if `address` is only valid for listening: a wildcard such as `0.0.0.0:7101`, or port 0.
+pub(crate) fn is_routable(address: &str) -> bool {
+    !address.parse().is_ok_and(|address: SocketAddr| address.ip().is_unspecified() || address.port() == 0)
+}
+
 impl HostPort {
-    /// Returns the address to advertise to other nodes. Empty if it is only valid for listening: a wildcard such as
-    /// `0.0.0.0:7101`, or port 0.
+    /// Returns the address to advertise to other nodes. Empty if it is only valid for listening.
     #[must_use]
     pub fn advertised(&self) -> &str {
-        let leads_nowhere = |address: SocketAddr| address.ip().is_unspecified() || address.port() == 0;
-        if self.0.parse().is_ok_and(leads_nowhere) { "" } else { &self.0 }
+        if is_routable(&self.0) { &self.0 } else { "" }
     }
 
     /// Returns true if this is a host name that resolved to `bound`, a loopback address that other hosts can't reach.

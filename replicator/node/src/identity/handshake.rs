@@ -44,15 +44,13 @@ fn find_staleness(hello: &Hello, answer: &HelloAnswer) -> Option<String> {
 }
 
 impl NodeIdentity {
-    /// Builds this node's `Hello` for the peer called `name`.
-    pub(super) fn hello(&self, name: &str) -> Hello {
-        let unvalidated = self.lone_start.filter(|_| lock(&self.accepted_by).values().all(|peer| peer != name));
-        let last_log_index = unvalidated.unwrap_or_else(|| self.logs.last_index());
+    fn hello(&self) -> Hello {
+        let last_log_index = self.folder.dir.meta().lone_start().unwrap_or_else(|| self.logs.last_index());
         Hello {
             incarnation: self.incarnation,
             last_log_index,
             floor: self.durable_committed_index().min(last_log_index),
-            peer_address: self.config.peer_address.advertised().to_owned(),
+            peer_address: self.addresses.own(&self.config.peer_address),
             ..self.probe()
         }
     }
@@ -86,7 +84,7 @@ impl NodeIdentity {
         let round = self.send_hellos(peers, is_probe).await;
         for answer in &round.0 {
             // Build the `Hello` again: the peer may know of entries that have arrived here while the RPC was in flight.
-            if let Some(proof) = find_staleness(&self.hello(&answer.node), answer) {
+            if let Some(proof) = find_staleness(&self.hello(), answer) {
                 return Err(StartError::Damage(format!(
                     "{} is an old copy of this node's folder: {} {proof}. Its votes may be outdated, so it must not take part. Start the node with \
                      --rejoin: it sets the folder's content aside and joins as a new disk",
@@ -94,7 +92,13 @@ impl NodeIdentity {
                     answer.node
                 )));
             }
-            lock(&self.accepted_by).extend((!is_probe).then(|| (answer.disk, answer.node.clone())));
+        }
+        let (meta, accepting) =
+            (self.folder.dir.meta(), round.0.iter().filter(|_| !is_probe).map(|answer| answer.disk));
+        lock(&self.accepted_by).extend(accepting.clone());
+        // A caller that is no member may know nothing of this disk id, so its consent proves nothing.
+        if meta.lone_start().is_some() && accepting.clone().any(|disk| meta.has_member(disk)) {
+            self.store(|meta| meta.set_lone_start(None)).await?;
         }
         Ok(round)
     }
@@ -102,8 +106,8 @@ impl NodeIdentity {
     /// Sends a `Hello` or a [probe](Self::probe) to all addresses of `peers`, concurrently. Returns one result for each
     /// peer: the valid response from its most likely address, or the failure.
     pub(crate) async fn send_hellos(&self, peers: &KnownPeers, is_probe: bool) -> Round {
+        let hello = if is_probe { self.probe() } else { self.hello() };
         let calls = peers.iter().map(async |(name, peer)| {
-            let hello = if is_probe { self.probe() } else { self.hello(name) };
             let calls = peer.addresses.iter().map(|address| self.send_hello(&self.addresses, name, address, &hello));
             let (mut answers, mut unheard) =
                 (calls.collect::<FuturesOrdered<_>>(), UnheardPeer::silent_at(name, &peer.addresses));
@@ -176,7 +180,7 @@ impl NodeIdentity {
         let is_stale = find_staleness(&hello, &answer).is_some();
         if hello.cluster.is_some() && !answer.replaced && (!is_stale || is_planted("stored-copy")) {
             // The caller may be the only node that can tell whether this node is a stale copy, so greet it too.
-            let needs_greeting = !lock(&self.accepted_by).contains_key(&hello.disk);
+            let needs_greeting = !lock(&self.accepted_by).contains(&hello.disk);
             self.addresses.on_caller(&hello.node, &hello.peer_address, needs_greeting);
             self.record_start(&hello, answer.known_durable.max(hello.floor)).await?;
         }

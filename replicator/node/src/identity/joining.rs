@@ -74,6 +74,9 @@ impl NodeIdentity {
         let (join, history) = (Join::inviting(&member, self.config.mode == Mode::Chain), running.envelope.history());
         let sponsor = running.member(self.disk).map(|own| own.peer_address);
         let invitation = Invitation { history, member, sponsor };
+        if let Err(why) = self.check_settings(&join, running.member(join.disk).is_some()).await {
+            return JoinAnswer { cluster: Some(history), ..JoinAnswer::failed(why) };
+        }
         match async { self.addresses.channel(&join.peer_address)?.invite(invitation, 2 * RPC_TIMEOUT).await }.await {
             Ok(answer) => answer,
             // Releases up to 0.7 can't decode an invitation, so send the request in the node's name.
@@ -85,11 +88,12 @@ impl NodeIdentity {
     /// Handles a member's invitation, which acts like `--join` for one request.
     pub async fn on_invite(&self, Invitation { history, member, sponsor }: Invitation) -> JoinAnswer {
         let Member { node, disk, client_address, peer_address, .. } = member;
+        let reject = |detail| JoinAnswer { cluster: Some(history), detail, ..JoinAnswer::default() };
         if disk != self.disk {
-            return JoinAnswer::failed(format!("{peer_address}, the peer address of {node}, leads to another node"));
+            return reject(format!("{peer_address}, the peer address of {node}, leads to another node"));
         }
         if !matches!(self.replica.stage(), ReplicaState::Blank(_)) && self.folder.dir.meta().cluster != Some(history) {
-            return JoinAnswer::failed(format!("{node} belongs to another cluster or lineage: start it with --rejoin"));
+            return reject(format!("{node} belongs to another cluster or lineage: start it with --rejoin"));
         }
         // The invitation has addresses at which this node was reached, even if it is configured with 0.0.0.0.
         self.request_admission(&Join { client_address, peer_address, invited: true, ..self.as_member() }, sponsor).await

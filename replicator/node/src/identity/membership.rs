@@ -85,7 +85,7 @@ impl NodeIdentity {
     }
 
     /// Durably updates `meta`, waiting while the disk is full. Any error is reported as fatal.
-    async fn store(&self, change: impl Fn(&mut Meta) + Send + 'static) -> Result<(), StorageError> {
+    pub(super) async fn store(&self, change: impl Fn(&mut Meta) + Send + 'static) -> Result<(), StorageError> {
         let folder = self.folder.clone();
         blocking(move || folder.update_promises_when_possible(change)).await
     }

@@ -11,6 +11,10 @@
 //! - [`joining`] has both ends of a request for membership, and [`membership`] keeps the member list up to date.
 //! - [`reaching`] checks connectivity before a bootstrap.
 //!
+//! A node that restarts as the only voter needs no peer's consent, so it may run on a stale copy, whose log then keeps
+//! growing. Until one of its members has validated it, it presents the log length at which it started alone
+//! ([`Meta::lone_start`](replicator_storage::Meta::lone_start)), and accepts no messages.
+//!
 //! This file validates the headers of all other messages.
 
 mod handshake;
@@ -22,13 +26,13 @@ mod reaching;
 mod starting;
 
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Instant,
 };
 
 use replicator_replication::transport::Envelope;
-use replicator_types::{ClusterId, DiskId, Incarnation, Lineage, LogIndex};
+use replicator_types::{ClusterId, DiskId, Incarnation, Lineage};
 use tokio::sync::mpsc;
 
 pub(crate) use self::joining::explain_low_level;
@@ -42,6 +46,10 @@ use crate::{
     requests::Requests,
 };
 
+/// The incarnation with which a stopped node requests a read index, to learn whether its cluster works without it.
+/// Peers would reject a stale copy's real incarnation, and the request relies on nothing in the data directory.
+pub(crate) const STOPPED_NODE: Incarnation = Incarnation(u64::MAX);
+
 /// Identifies this node to its peers, and checks the identity of peers.
 pub struct NodeIdentity {
     pub(crate) config: NodeConfig,
@@ -50,11 +58,6 @@ pub struct NodeIdentity {
     /// A random nonce chosen at startup. It distinguishes this process from another that runs on a copy of the data
     /// directory, with the same incarnation.
     pub(crate) start: u64,
-    /// The last log index at startup, if this node has restarted without knowing another voter.
-    ///
-    /// Such a node needs no peer's consent to start, so it may be a stale copy whose log keeps growing. Each peer
-    /// therefore validates this index, and not the current one, before this node accepts any message from that peer.
-    pub(crate) lone_start: Option<LogIndex>,
     pub(crate) folder: NodeFolder,
     pub(crate) logs: NodeLogs,
     pub(crate) addresses: Addresses,
@@ -64,8 +67,8 @@ pub struct NodeIdentity {
     pub(crate) adoptions: mpsc::Sender<(ClusterId, Lineage)>,
     /// Until this time, peers' log lengths aren't persisted, because a write of `meta` was slow.
     pub(crate) lengths_paused_until: Arc<Mutex<Option<Instant>>>,
-    /// The peers that have accepted a `Hello` of this process, with their node names.
-    pub(crate) accepted_by: Mutex<BTreeMap<DiskId, String>>,
+    /// The peers that have accepted a `Hello` of this process.
+    pub(crate) accepted_by: Mutex<BTreeSet<DiskId>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -93,13 +96,16 @@ impl NodeIdentity {
             }
         };
         self.check_history(running.envelope.history(), envelope.history())?;
-        if self.folder.dir.meta().peers.get(from).is_some_and(|known| known.incarnation > *incarnation) {
+        let meta = self.folder.dir.meta();
+        if meta.peers.get(from).is_some_and(|known| known.incarnation > *incarnation) {
             return Err(EnvelopeError::Refused(format!("disk {from} has restarted since incarnation {incarnation}")));
         }
-        if self.lone_start.is_some() && !lock(&self.accepted_by).contains_key(from) {
-            return Err(EnvelopeError::NotReady(format!("{name} hasn't reached disk {from} since its start")));
+        // If this node is a stale copy of a lone voter, the real leader's entries would overwrite committed entries.
+        match meta.lone_start().filter(|_| *incarnation != STOPPED_NODE).map(|_| running.member(*from)) {
+            None => Ok(running),
+            Some(None) => Err(EnvelopeError::Refused(explain_removal(*from))),
+            Some(Some(_)) => Err(EnvelopeError::NotReady(format!("no member has validated the start of {name} yet"))),
         }
-        Ok(running)
     }
 
     /// Like [`Self::check_envelope`], but also requires the sender to be a member. Used for forwarded client requests,

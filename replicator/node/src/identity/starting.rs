@@ -39,7 +39,7 @@ impl NodeIdentity {
     /// Checks with the peers that this data directory isn't a stale copy (safety rule 2). Fails if it is, or if this
     /// replica was replaced. Returns the name and last log index of each peer that responded.
     pub(crate) async fn check_disk(&self) -> Result<Vec<(String, LogIndex)>, StartError> {
-        if self.lone_start.is_some() {
+        if self.folder.dir.meta().lone_start().is_some() {
             sleep(Duration::from_millis(LONE_HEARTBEATS * self.config.timing.heartbeat_ms)).await;
         }
         // Probe first. Otherwise a peer that can't tell a copy from the original would record the copy's start, and

@@ -47,7 +47,7 @@ pub struct KnownChain {
 
 impl FolderSummary {
     pub(super) fn of(meta: &Meta, found: &Findings) -> Self {
-        let peers_durable = meta.peers.values().map(|peer| peer.durable).max();
+        let peers_durable = meta.peers_durable();
         let record = found.chain.as_ref().and_then(|(book, _)| book.record.configuration.as_ref());
         let start = record.and_then(|now| now.start).map(|start| start.index);
         let chain = record.map(|now| KnownChain {

@@ -8,7 +8,7 @@ use replicator_replication::transport::{Envelope, Hello, HelloAnswer, Peers, Tra
 use replicator_storage::Meta;
 use replicator_types::{ClusterId, DiskId, Incarnation, LogIndex};
 
-use crate::config::NodeConfig;
+use crate::{config::NodeConfig, identity::STOPPED_NODE};
 
 /// Base timeout of a `Hello` RPC.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,10 +59,7 @@ pub(super) async fn is_dispensable(meta: &Meta, config: &NodeConfig, environment
         let answer = channel.hello(&hello, HELLO_TIMEOUT).await.ok()?;
         let (cluster, lineage) =
             answer.cluster.filter(|(cluster, _)| Some(*cluster) == meta.cluster.map(|own| own.0))?;
-        // Peers would reject a stale copy's real incarnation. Claiming the maximum is safe, because a read index
-        // request relies on nothing in this data directory.
-        let incarnation = Incarnation(u64::MAX);
-        let envelope = Envelope { cluster, lineage, from: meta.disk, incarnation, to: answer.disk };
+        let envelope = Envelope { cluster, lineage, from: meta.disk, incarnation: STOPPED_NODE, to: answer.disk };
         match channel.read_index(envelope, CONFIRM_MAX).await {
             Ok(confirmed) => confirmed.map(drop),
             Err(TransportError::Refused(_)) => Some(()), // The peer doesn't list this replica as a member.

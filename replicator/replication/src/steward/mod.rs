@@ -240,7 +240,8 @@ pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
         ChangeResult::Done => (true, String::new(), None),
         ChangeResult::Waiting(why) if find(disk).is_some() => (true, why, None),
         ChangeResult::Waiting(why) => (false, format!("{}{why}", JoinAnswer::TRANSIENT), None),
-        ChangeResult::Refused(why) | ChangeResult::Unknown(why) => (false, why, None),
+        ChangeResult::Refused(why) => (false, why, None),
+        ChangeResult::Unknown(why) => (false, format!("{}{why}", JoinAnswer::UNCERTAIN), None),
         ChangeResult::Elsewhere(leader) => (false, JoinAnswer::NOT_PRIMARY.to_owned(), find(leader)),
     };
     // A new node stops requesting its addition once it is accepted, so the addition must be committed first.

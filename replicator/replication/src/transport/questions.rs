@@ -231,6 +231,8 @@ impl JoinAnswer {
     pub const NOT_PRIMARY: &str = "not the primary";
     /// The prefix of the `detail` of a rejection whose cause is probably transient.
     pub const TRANSIENT: &str = "try again, as ";
+    /// The prefix of the `detail` of a join that has begun, and may still complete.
+    pub const UNCERTAIN: &str = "the outcome is unknown: ";
 
     /// Returns a negative response that names no cluster.
     pub fn failed(detail: impl fmt::Display) -> Self {

@@ -20,7 +20,7 @@ use super::{AdminApi, errors, grpc_timeout, invalid_argument, operator_change::O
 
 /// Maximum time for which a call retries a change that is temporarily blocked.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long a call retries a join that has failed for a reason that may or may not last, such as an unreachable node.
+/// How long a call retries a join that has failed for a reason that may or may not last, such as a lost response.
 const JOIN_RETRY_MAX: Duration = Duration::from_secs(5);
 /// Delay between two attempts of a change.
 const RETRY: Duration = Duration::from_millis(100);
@@ -60,17 +60,21 @@ async fn invite(node: &Node, member: &Member, until: Instant) -> Result<ChangeRe
     let (running, began) = (node.running().map_err(|error| errors::error_with_details(node, error))?, Instant::now());
     // A replica that has just died still counts as alive, so the rejection of its replacement may not be final.
     let is_replacement = running.members().iter().any(|old| old.node == member.node);
+    let mut may_have_begun = false;
     loop {
         let JoinAnswer { accepted, detail, cluster, .. } = node.identity.invite(&running, member.clone()).await;
+        // Without a cluster's response, the request may have reached the leader all the same.
+        may_have_begun |= cluster.is_none() || detail.starts_with(JoinAnswer::UNCERTAIN);
         let result = match detail.strip_prefix(JoinAnswer::TRANSIENT) {
             _ if accepted => return Ok(ChangeResult::Done),
             Some(why) => ChangeResult::Waiting(why.to_owned()),
             None if detail == JoinAnswer::NOT_PRIMARY => match node.status().refusal {
-                Some(why) => ChangeResult::Unknown(why), // The last leader's response may have been lost.
+                Some(why) => ChangeResult::Unknown(why),
                 None => ChangeResult::Waiting("the nodes are electing a leader".into()),
             },
-            None if cluster.is_some() && !is_replacement => return Ok(ChangeResult::Refused(detail)),
-            None => ChangeResult::Refused(detail),
+            None if may_have_begun => ChangeResult::Unknown(detail),
+            None if is_replacement => ChangeResult::Refused(detail),
+            None => return Ok(ChangeResult::Refused(detail)),
         };
         let may_wait = matches!(result, ChangeResult::Waiting(_)) && Instant::now() < until;
         if began.elapsed() >= JOIN_RETRY_MAX && !may_wait {

@@ -181,7 +181,8 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         }
         if began.elapsed() > *timeout {
             let (secs, how) = (timeout.as_secs(), if known.is_some() { "caught up" } else { "become a member" });
-            bail!("{name} was added, but has not {how} within {secs} s; `replicator status` shows its progress");
+            let why = if obstacle.is_empty() { obstacle } else { format!(" ({obstacle})") };
+            bail!("{name} was added, but has not {how} within {secs} s{why}; `replicator status` shows its progress");
         }
         if Instant::now() >= print_at && obstacle != printed {
             output::print_remark(cluster.format(), &format!("waiting: {obstacle}"));

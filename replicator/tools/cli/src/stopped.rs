@@ -10,7 +10,7 @@ use replicator_replication::{
     chain::offline as group,
     majority::offline::{self, GroupHistoryError},
 };
-use replicator_storage::{ImageListing, Meta, ReadLog, StoppedLog, StoppedNode, StorageError};
+use replicator_storage::{ImageListing, ReadLog, StoppedLog, StoppedNode, StorageError};
 use replicator_types::{LogIndex, Position, codec};
 
 /// Why a stopped node's data directory can't be read.
@@ -63,15 +63,10 @@ pub(crate) fn open(path: &Path) -> Result<Folder, StoppedError> {
         true => (|record| Ok(Some(record.payload.clone())), in_chain(&node, &log)?),
         false => (offline::command_of, in_majority(&node, &log)?),
     };
-    let committed = committed.max(durable_at_peers(node.meta()));
+    let committed = committed.max(node.meta().peers_durable());
     // Peers may have committed entries beyond the end of this log.
     let committed = committed.min(log.ends().last.map(|last| last.index));
     Ok(Folder::new(node, log, framing, committed)?)
-}
-
-/// Returns the highest log index that a peer has reported as durable and committed.
-fn durable_at_peers(meta: &Meta) -> Option<LogIndex> {
-    meta.peers.values().map(|peer| peer.durable).max()
 }
 
 /// Returns a lower bound of the commit index in Raft mode: the last durable index if this replica is the only voter,
