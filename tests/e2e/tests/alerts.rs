@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
+use replicator_cluster::copy_folder;
 use replicator_tests::{
     Cluster, Requests as _, find_program, free_ports, module, replicator, run, scenario, source, wait_until,
 };
@@ -285,4 +286,38 @@ fn planned_changes_are_silent_and_faults_fire_alerts() {
         monitor.forget();
         lose_the_majority(&mut cluster, &mut monitor, dir).await
     });
+}
+
+/// A lone voter and a copy of its data directory know nothing of each other, so both start the same epoch.
+#[test]
+#[ignore = "needs Prometheus: make test-all"]
+fn two_primaries_of_one_epoch_fail_status_and_fire_an_alert() {
+    for mode in ["majority", "chain"] {
+        scenario(async |s| {
+            let settings = format!("mode = \"{mode}\"\n");
+            let (mut original, mut copy) =
+                (s.prepare_with(1, 0, &settings).await?, s.prepare_with(1, 0, &settings).await?);
+            original.start_all().await?;
+            original.init(&module("counter"), &[]).await?;
+            original.kill(&[0])?;
+            copy_folder(&original[0].data_dir, &copy[0].data_dir)?;
+            let mut monitor = Monitor::default();
+            for (instance, cluster) in [("original", &mut original), ("copy", &mut copy)] {
+                let mut own = Monitor::default();
+                own.watch(cluster)?;
+                monitor.nodes.extend(own.nodes.into_iter().map(|(_, address)| (instance.to_owned(), address)));
+                cluster.restart(0).await?;
+            }
+            let endpoints = [original.endpoints(), copy.endpoints()].concat().join(",");
+            for flags in [&[][..], &["--wait", "ready"], &["--verify"], &["-o", "json"]] {
+                let shown = run(&replicator(), [&["status", "--endpoints", &endpoints], flags].concat(), &[]).await?;
+                let shown = shown.exits(1)?.complains_of(&["has 2 primaries", "--rejoin"])?;
+                ensure!(shown.stdout.contains("has 2 primaries") == flags.contains(&"json"), "{}", shown.stdout);
+            }
+            monitor.read().await?;
+            let firing = monitor.firing(s.dir(), &[0]).await?;
+            ensure!(firing == ["ReplicatorTwoPrimaries".to_owned()].into(), "{firing:?}");
+            Ok(())
+        });
+    }
 }
