@@ -10,15 +10,18 @@
 //! result     0 1 2
 //! ```
 //!
+//! The exception is a table with two equal indexes, which SQLite copies both from the first. Then no slot is reused.
+//!
 //! If SQLite reads an overwritten page again, that read fails. After any error the source is lost, so the call must be
 //! rolled back.
 
 use std::{cell::RefCell, collections::VecDeque, mem};
 
 use super::{
-    Error, Result,
+    Error, Result, call,
     database::Database,
     pages::{MemoryFull, PAGE_BYTES, Page, Pages},
+    rules::Author,
     vfs::File,
 };
 
@@ -27,15 +30,24 @@ use super::{
 const READ_SCHEMA: &str =
     "pragma shrink_memory; select count(type || name || tbl_name || rootpage || sql) from sqlite_schema";
 
+/// Returns a row if two indexes of a table may be equal. All expressions and all `where` clauses count as equal.
+const FIND_EQUAL_INDEXES: &str = r#"select 1 from sqlite_schema as t, pragma_index_list(t.name) as i
+    where t.type = 'table' and t.rootpage > 0
+    group by t.name, i."unique", i.partial,
+        (select group_concat(cid || ' ' || "desc" || lower(coll)) from pragma_index_xinfo(i.name))
+    having count(*) > 1"#;
+
 thread_local! {
     static RUNNING: RefCell<Option<Vacuum>> = const { RefCell::new(None) };
 }
 
 /// Moves the content of `database` into a compact file. The connection must run no statement afterwards.
 pub(super) fn run(database: &Database) -> Result<File> {
+    let has_equal_indexes =
+        call::written_by(Author::Framework, || database.connection.prepare(FIND_EQUAL_INDEXES)?.exists([]))?;
     RUNNING.set(Some(Vacuum::new(database.file.clone())));
     let copied = database.execute_own(READ_SCHEMA).and_then(|()| {
-        with_running(|vacuum| vacuum.has_read_schema = true);
+        with_running(|vacuum| vacuum.reuses_slots = !has_equal_indexes);
         database.execute_own("vacuum into 'compact'")
     });
     let vacuum = RUNNING.take().expect("it was set above");
@@ -54,7 +66,8 @@ pub(super) struct Vacuum {
     file: File,
     /// The state of each page of the source.
     source: Vec<SourcePage>,
-    has_read_schema: bool,
+    /// True if the pages that SQLite reads from now on are read only once.
+    reuses_slots: bool,
     /// The slots whose state is [`SourcePage::Read`], oldest first.
     reusable: VecDeque<u32>,
     /// The slot of each page of the copy. `None` if SQLite hasn't written the page.
@@ -64,7 +77,7 @@ pub(super) struct Vacuum {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SourcePage {
     Unread,
-    /// The page belongs to the schema table, or has no memory. Its slot is never reused.
+    /// SQLite may read the page again, or the page has no memory. Its slot is never reused.
     Kept,
     Read,
     Overwritten,
@@ -73,7 +86,7 @@ enum SourcePage {
 impl Vacuum {
     fn new(file: File) -> Self {
         let source = vec![SourcePage::Unread; file.borrow().len() / PAGE_BYTES];
-        Self { file, source, has_read_schema: false, reusable: VecDeque::new(), copy: Vec::new() }
+        Self { file, source, reuses_slots: false, reusable: VecDeque::new(), copy: Vec::new() }
     }
 
     /// Records that SQLite reads the source's page at `offset`. Returns false if that page is overwritten.
@@ -81,7 +94,7 @@ impl Vacuum {
         let slot = offset / PAGE_BYTES;
         let Some(state) = self.source.get_mut(slot) else { return true };
         match *state {
-            SourcePage::Unread if self.has_read_schema && slot > 0 && self.file.borrow().page(slot).is_some() => {
+            SourcePage::Unread if self.reuses_slots && slot > 0 && self.file.borrow().page(slot).is_some() => {
                 *state = SourcePage::Read;
                 self.reusable.push_back(slot as u32);
             }

@@ -162,6 +162,17 @@ fn vacuum_keeps_all_rows_of_a_database_that_exceeds_the_cache() {
 }
 
 #[test]
+fn vacuum_copies_two_equal_indexes() {
+    let mut machine = Machine::<Library>::new();
+    let create = "create table t (name); create index one on t (name); create index two on t (name)";
+    let fill = "insert into t select printf('%d%.500c', i, 'x') from n";
+    machine.write(&format!("{create}; {} {fill}", crate::tables::numbers(3_000))).unwrap();
+    machine.write("vacuum").unwrap();
+    assert_eq!(machine.rows("select count(*) from t"), json!([[3_000]]));
+    assert_eq!(machine.rows("pragma integrity_check"), json!([["ok"]]));
+}
+
+#[test]
 fn import_in_steps_gives_no_id_that_a_request_has_got_meanwhile() {
     for replace in [false, true] {
         let mut library = Machine::<Library>::new();
