@@ -47,6 +47,7 @@ fn long_swap_is_named_and_outlasts_the_timeout_of_activate() {
             Ok(())
         };
         let (activated, ()) = tokio::try_join!(cluster.replicator(&activate), observe)?;
+        ensure!(activated.stdout.contains("runs from log index"), "{activated:?}");
         activated.exits(0)?.complains_of(&["waiting"])?;
         ensure!(cluster.replicator(&["query", "value"]).await?.exits(0)?.stdout == "8000001\n");
         ensure!(cluster.status(0).await?.swap.is_empty(), "the swap has ended");

@@ -251,8 +251,14 @@ impl SwitchArgs {
         Ok(check)
     }
 
-    /// Saves the state from before the activation if data was lost, and prints the result.
-    async fn conclude(&self, done: pb::ActivateModuleResponse, mut check: Option<LossCheck>) -> Result<(), Failure> {
+    /// Saves the state from before the activation if data was lost, and prints the result. `is_retry` is true if
+    /// an earlier attempt of this command may have made the swap.
+    async fn conclude(
+        &self,
+        done: pb::ActivateModuleResponse,
+        is_retry: bool,
+        mut check: Option<LossCheck>,
+    ) -> Result<(), Failure> {
         let mut json = serde_json::to_value(&done)?;
         json["losses"] = check.as_ref().map(|check| losses_json(&check.rehearsal.losses)).into();
         json["stranded_runs"] = serde_json::to_value(check.as_ref().map(|check| &check.rehearsal.stranded))?;
@@ -273,7 +279,7 @@ impl SwitchArgs {
                 ),
             });
         }
-        print_activation(&self.cluster, &done, json)?;
+        print_activation(&self.cluster, &done, is_retry, json)?;
         remark.iter().for_each(|remark| output::print_remark(self.cluster.format(), remark));
         let mut named = Vec::new();
         if let Some(check) = check {
@@ -317,7 +323,7 @@ pub async fn run(ActivateArgs { module, expected: given, common }: ActivateArgs)
         }
         _ => activate_module(&cluster, &hash, &expected).await?,
     };
-    common.conclude(done, check).await
+    common.conclude(done, cluster.has_retried() && hash != expected, check).await
 }
 
 /// Extends the error of a rejected activation with a hint that the module stays uploaded, and how to delete it.
@@ -352,16 +358,25 @@ pub async fn roll_back(RollbackArgs { expected, common }: RollbackArgs) -> Resul
     let check = common.accept_losses(&cluster, Incoming::Previous, &expected).await?;
     let (cluster, order) = (cluster.renew(common.timeout), pb::RollbackModuleRequest { expected_sha256: expected });
     let roll_back = async |mut admin: Admin| admin.rollback_module(cluster.within(SWAP_TIMEOUT, order.clone())).await;
-    common.conclude(cluster.call(roll_back).await?.into_inner(), check).await
+    let done = cluster.call(roll_back).await?.into_inner();
+    common.conclude(done, cluster.has_retried(), check).await
 }
 
-fn print_activation(cluster: &ClusterArgs, done: &pb::ActivateModuleResponse, mut json: Value) -> Result<(), Failure> {
+fn print_activation(
+    cluster: &ClusterArgs,
+    done: &pb::ActivateModuleResponse,
+    is_retry: bool,
+    mut json: Value,
+) -> Result<(), Failure> {
     if done.already {
-        // Nothing was switched, so there are no measurements.
+        // The last RPC switched nothing, so there are no measurements.
         (json["paused_us"], json["state_digest"]) = (Value::Null, Value::Null);
     }
     let what = format!("{} ({})", done.description, short(&done.sha256));
     cluster.print(json, || match done.already {
+        true if is_retry && !done.previous_sha256.is_empty() => {
+            format!("{what} runs from log index {} on, in place of {}", done.log_index, short(&done.previous_sha256))
+        }
         true => format!("{what} is active already, since log index {}", done.log_index),
         false => format!(
             "{what} runs from log index {} on, in place of {}\nthis stopped the state machine of {} for {:.1} ms; digest {:016x}",

@@ -1,7 +1,10 @@
 //! Sends admin RPCs about modules to any replica, and fails over to the next replica after transient errors.
 
 use std::{
-    sync::{Mutex, PoisonError},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -41,6 +44,8 @@ pub struct Nodes {
     timeout: Duration,
     /// Set if a replica's swap postpones `deadline`. Holds the format of the remark that says so.
     waits_for_swaps: Option<Format>,
+    /// True once an RPC has failed with a transient error. That RPC may still have taken effect.
+    has_retried: AtomicBool,
     last_replica: Mutex<Option<LastReplica>>,
 }
 
@@ -55,7 +60,14 @@ struct LastReplica {
 impl Nodes {
     pub fn new(client: Client, within: Duration) -> Self {
         let deadline = Mutex::new(Instant::now() + within);
-        Self { client, deadline, timeout: within, waits_for_swaps: None, last_replica: Mutex::default() }
+        Self {
+            client,
+            deadline,
+            timeout: within,
+            waits_for_swaps: None,
+            has_retried: AtomicBool::new(false),
+            last_replica: Mutex::default(),
+        }
     }
 
     /// Makes calls wait as long as their replica is executing or rehearsing a swap. The timeout then starts anew.
@@ -67,6 +79,11 @@ impl Nodes {
     pub(super) fn renew(&self, within: Duration) -> Self {
         let last_replica = Mutex::new(self.replace_last_replica(None));
         Self { last_replica, waits_for_swaps: self.waits_for_swaps, ..Self::new(self.client.clone(), within) }
+    }
+
+    /// Whether an RPC of this client was repeated, so that its response may describe the effect of an earlier attempt.
+    pub(super) fn has_retried(&self) -> bool {
+        self.has_retried.load(Relaxed)
     }
 
     fn time_left(&self) -> Duration {
@@ -162,6 +179,7 @@ impl Nodes {
         let mut last_swap = None;
         loop {
             let answered = call(admin.clone()).await;
+            self.has_retried.fetch_or(answered.as_ref().is_err_and(is_transient), Relaxed);
             // Only an error with details comes from the replica, which is then alive.
             let may_be_swapping = answered.as_ref().is_err_and(|it| is_transient(it) && !it.details().is_empty());
             let Some(format) = self.waits_for_swaps.filter(|_| may_be_swapping) else { return answered };
