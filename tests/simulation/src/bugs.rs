@@ -74,7 +74,7 @@ const IN_STRATEGIES: [&str; 23] = [
 ];
 
 /// Faults that only real nodes can have.
-const IN_NODES: [&str; 17] = [
+const IN_NODES: [&str; 19] = [
     // A session executes a repeated request again.
     "repeated-request",
     // A machine that continues from an image has no sessions.
@@ -109,6 +109,10 @@ const IN_NODES: [&str; 17] = [
     "ready-once-started",
     // A new disk takes the place of the last member of a chain.
     "replaced-last-copy",
+    // A node doesn't greet a caller that it doesn't know, and a lone voter serves without waiting for callers.
+    "unanswered-caller",
+    // A node stores the start and the address of a stale copy that it rejects.
+    "stored-copy",
 ];
 
 static PLANTED: OnceLock<String> = OnceLock::new();
@@ -142,6 +146,7 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
         "early-vote" => &[("--story", "lagging_learner")],
         "ready-once-started" => &[("--mode", "majority"), ("--claim", "stuck-follower")],
         "replaced-last-copy" => &[("--mode", "witnesses"), ("--claim", "last-copy")],
+        "stored-copy" | "unanswered-caller" => &[("--claim", "copies")],
         "stubborn-voter" => &[("--story", "dead_candidate")],
         "hasty-elections" | "heartbeat-waits-for-disk" | "impatient-candidate" => &[("--story", "slow_disks")],
         "transfer-to-itself" => &[("--story", "transfer")],
@@ -152,7 +157,7 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 /// Returns a seed that has found this fault. After a change of the nodes it may miss, which only costs a search.
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
-        "repeated-activation" => 2,
+        "repeated-activation" | "stored-copy" | "unanswered-caller" => 2,
         "early-answer" | "early-read" => 3,
         "old-copy" => 4,
         "resumed-member" | "seal-before-log" | "skipped-image" | "unflushed-image" => 5,

@@ -128,6 +128,16 @@ fn no_node_decides_about_a_caller_from_an_old_state() {
     check_access("chain", "1..3");
 }
 
+#[test]
+fn stale_copies_stop_and_change_nothing_in_a_grown_cluster() {
+    for (mode, seed) in [("majority", "2"), ("chain", "4")] {
+        let output = simulate(&["--nodes", "real", "--seed", seed, "--mode", mode, "--claim", "copies"]);
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{printed}");
+        assert_counted(&printed, "copies_put_back copies_beside rejected_copies");
+    }
+}
+
 fn check_claims(mode: &str, claims: &[&str]) {
     for claim in claims {
         let output = simulate(&["--nodes", "real", "--seed", "1", "--mode", mode, "--claim", claim]);

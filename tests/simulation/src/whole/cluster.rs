@@ -1,6 +1,6 @@
 //! A cluster of real nodes, and what goes wrong in it.
 
-use std::{mem, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use replicator_cluster::progress::Replication;
 
@@ -41,8 +41,8 @@ pub(super) struct Cluster {
     /// The only host whose disk loses data in this run, by flipped bits or because it is replaced. The cluster needn't
     /// survive losses on several disks at once.
     lossy: Option<usize>,
-    /// Whether the next start of the host `lossy` gives up its folder, as with `--rejoin`.
-    rejoins: bool,
+    /// The host whose next start has `--rejoin`.
+    rejoining: Option<usize>,
     /// How many primaries have stopped without handing over.
     pub(super) abrupt_stops: u64,
 }
@@ -62,7 +62,7 @@ impl Cluster {
             settings,
             restarts_ns: vec![None; settings.hosts()],
             lossy: None,
-            rejoins: false,
+            rejoining: None,
             abrupt_stops: 0,
         }
     }
@@ -92,6 +92,13 @@ impl Cluster {
         host::replace_disk(self.folder, at);
     }
 
+    /// Restarts a node with `--rejoin`.
+    pub(super) fn rejoin(&mut self, at: usize) {
+        count("Rejoin", 1);
+        self.rejoining = Some(at);
+        self.crash(at, RESTART, false);
+    }
+
     /// Starts a program again that has ended by itself, as docs/operations/trouble.md says.
     fn on_ended(&mut self, at: usize, ending: Ending) {
         self.abrupt_stops += u64::from(matches!(ending, Ending::StoppedAsPrimary));
@@ -100,8 +107,7 @@ impl Cluster {
                 fail(&format!("{} reports damage of a sound disk: {why}", name(at)));
             }
             tell(format!("{} must rejoin: {why}", name(at)));
-            count("Rejoin", 1);
-            self.rejoins = true;
+            return self.rejoin(at);
         }
         self.crash(at, RESTART, false);
     }
@@ -131,7 +137,7 @@ impl World for Cluster {
             for (host, restart_ns) in self.restarts_ns.iter_mut().enumerate() {
                 if restart_ns.take_if(|restart_ns| *restart_ns <= now_ns()).is_some() {
                     tell(format!("{} starts", name(host)));
-                    let rejoins = self.lossy == Some(host) && mem::take(&mut self.rejoins);
+                    let rejoins = self.rejoining.take_if(|rejoining| *rejoining == host).is_some();
                     host::start(self.folder, host, &self.settings, rejoins);
                 }
             }

@@ -119,11 +119,18 @@ pub(super) struct Settings {
     pub(super) witnesses: usize,
     /// Whether the cluster begins with a held upgrade, at the first feature level.
     pub(super) is_held: bool,
+    /// Whether the cluster begins with one node. No configuration has `peers` then.
+    pub(super) grows: bool,
 }
 
 impl Settings {
     pub(super) const fn hosts(&self) -> usize {
         self.replicas + self.witnesses
+    }
+
+    /// Returns how many hosts, from the first on, found the cluster.
+    pub(super) const fn founders(&self) -> usize {
+        if self.grows { 1 } else { self.hosts() }
     }
 
     /// Returns the host of a random replica.
@@ -162,7 +169,7 @@ pub(super) fn run_thread<T>(body: impl FnOnce() -> T) -> T {
 
 /// Writes the configuration file of a node.
 pub(super) fn configure(folder: &Path, host: usize, settings: &Settings) -> io::Result<()> {
-    let peers = (0..settings.hosts()).map(|peer| {
+    let peers = (0..settings.hosts()).filter(|_| !settings.grows).map(|peer| {
         let (name, address) = (name(peer), network::address(peer));
         format!("    {{ name = \"{name}\", peer_address = \"{address}\" }},\n")
     });
@@ -196,12 +203,36 @@ fn data_dir(folder: &Path, host: usize) -> PathBuf {
     folder.join(name(host))
 }
 
+fn load_config(file: PathBuf, is_witness: bool) -> NodeConfig {
+    let flags = NodeFlags { config: Some(file), ..NodeFlags::default() };
+    NodeConfig::load(&flags, is_witness).unwrap_or_else(|error| fail(&error.to_string()))
+}
+
+/// Returns the configuration of the node `original`, with the data directory and the addresses of the host `at`.
+pub(super) fn load_config_of_copy(original: usize, at: usize, settings: &Settings) -> NodeConfig {
+    let folder = super::folder().expect("the cluster runs");
+    let mut text = fs::read_to_string(config_file(folder, original)).expect("the node was configured");
+    let values = |host| [data_dir(folder, host).display().to_string(), client_address(host), network::address(host)];
+    for (old, new) in values(original).into_iter().zip(values(at)) {
+        text = text.replace(&old, &new);
+    }
+    fs::write(config_file(folder, at), text).expect("there is room");
+    load_config(config_file(folder, at), original >= settings.replicas)
+}
+
+pub(super) fn environment(host: usize) -> Environment {
+    Environment {
+        clock: Arc::new(VirtualClock(host)),
+        network: Arc::new(SimulatedNetwork(host)),
+        faults: Some(Arc::new(SlowModule)),
+        ..Environment::real()
+    }
+}
+
 /// Starts the host's program. With `rejoins`, the program first moves the content of its folder aside.
 pub(super) fn start(folder: &Path, host: usize, settings: &Settings, rejoins: bool) {
     events::count_start(host);
-    let is_witness = host >= settings.replicas;
-    let flags = NodeFlags { config: Some(config_file(folder, host)), ..NodeFlags::default() };
-    let config = NodeConfig::load(&flags, is_witness).unwrap_or_else(|error| fail(&error.to_string()));
+    let config = load_config(config_file(folder, host), host >= settings.replicas);
     let stop = Arc::new(Notify::new());
     lock(&STOP_SIGNALS).insert(host, stop.clone());
     let run = move || {
@@ -230,12 +261,7 @@ pub(super) fn start(folder: &Path, host: usize, settings: &Settings, rejoins: bo
 
 /// Runs a node as `replicator node` does, until it gets the signal `stop`. Returns an error if it can't start.
 async fn run_node(config: NodeConfig, host: usize, rejoins: bool, stop: &Notify) -> Result<Ending, String> {
-    let environment = Environment {
-        clock: Arc::new(VirtualClock(host)),
-        network: Arc::new(SimulatedNetwork(host)),
-        faults: Some(Arc::new(SlowModule)),
-        ..Environment::real()
-    };
+    let environment = environment(host);
     if rejoins {
         set_folder_aside(&config, &environment).await.map_err(|error| error.to_string())?;
     }

@@ -79,27 +79,18 @@ pub(super) fn take_replaced() -> Option<usize> {
     lock(&REPLACED).take()
 }
 
-/// Founds a cluster of all hosts, which must be blank.
+/// Founds a cluster of the founders, which must be blank.
 pub(super) async fn found_cluster(client: &Client, settings: Settings, module: Bytes) -> Result<()> {
     *lock(&MODULE) = module.clone();
     let (mut members, mut module_sha256) = (Vec::new(), Bytes::new());
-    for client_address in (0..settings.hosts()).map(client_address) {
-        let status = loop {
-            match client.status(&client_address, false).await {
-                Ok(status) => break status,
+    for host in 0..settings.founders() {
+        members.push(loop {
+            match describe_member(client, host).await {
+                Ok(member) => break member,
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await, // The node is starting.
             }
-        };
-        module_sha256 = upload(client, &client_address, module.clone()).await?;
-        members.push(pb::Member {
-            node_id: status.node_id,
-            disk_id: status.disk_id,
-            client_address,
-            peer_address: status.peer_address,
-            voter: true,
-            witness: status.witness,
-            ..pb::Member::default()
         });
+        module_sha256 = upload(client, &client_address(host), module.clone()).await?;
     }
     if settings.is_held {
         upgrade::hold(client, settings).await?;
@@ -109,6 +100,20 @@ pub(super) async fn found_cluster(client: &Client, settings: Settings, module: B
     let request = pb::BootstrapRequest { cluster_id, members, module_sha256, app_config, limits };
     client.admin(&client_address(0)).await?.bootstrap(request).await?;
     Ok(())
+}
+
+/// Returns a blank node as the voter that it shall become.
+pub(super) async fn describe_member(client: &Client, host: usize) -> Result<pb::Member> {
+    let status = client.status(&client_address(host), false).await?;
+    Ok(pb::Member {
+        node_id: status.node_id,
+        disk_id: status.disk_id,
+        client_address: client_address(host),
+        peer_address: status.peer_address,
+        voter: true,
+        witness: status.witness,
+        ..pb::Member::default()
+    })
 }
 
 /// Uploads a module to one node. Returns its hash.

@@ -131,7 +131,7 @@ fn primary_after(stage: &mut Stage, seconds: u32) -> usize {
 }
 
 /// Restarts a node with these lines added to its original configuration.
-fn restart_with(stage: &mut Stage, at: usize, lines: &str) {
+pub(super) fn restart_with(stage: &mut Stage, at: usize, lines: &str) {
     let folder = folder().expect("the cluster runs");
     stage.cluster.crash(at, SECOND, false);
     host::configure(folder, at, &stage.settings).expect("there is room");

@@ -129,13 +129,13 @@ impl Scenario {
     pub(super) fn draw_settings(&self) -> Settings {
         let (mode, has_five, is_held) = (pick(Mode::ALL), one_in(4), one_in(4) && self.claim.is_none());
         let is_held = self.script.as_ref().map_or(is_held, |script| script.contains(&Fault::FinishedUpgrade));
-        match self.mode.unwrap_or(mode) {
-            Mode::Majority => {
-                Settings { is_chain: false, replicas: if has_five { 5 } else { 3 }, witnesses: 0, is_held }
-            }
-            Mode::Chain => Settings { is_chain: true, replicas: 3, witnesses: 0, is_held },
-            Mode::Witnesses => Settings { is_chain: true, replicas: 3, witnesses: 2, is_held },
-        }
+        let (is_chain, replicas, witnesses) = match self.mode.unwrap_or(mode) {
+            Mode::Majority => (false, if has_five { 5 } else { 3 }, 0),
+            Mode::Chain => (true, 3, 0),
+            Mode::Witnesses => (true, 3, 2),
+        };
+        let grows = self.claim.is_some_and(|(name, _)| name == "copies");
+        Settings { is_chain, replicas, witnesses, is_held, grows }
     }
 
     /// Draws how slow things stay after the faults. After a script, only slow disks of all hosts stay.

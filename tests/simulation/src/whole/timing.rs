@@ -20,21 +20,29 @@ use tonic::{Request, Status, transport::Channel};
 use super::{
     access, clients,
     cluster::Cluster,
-    distance,
+    copies, distance,
     host::{Settings, client_address},
     operator::{self, Result},
     overload,
     placement::{self, status},
     sickness,
 };
-use crate::{events::fail, network, node::name, run::World as _, system::lock, ways};
+use crate::{
+    events::fail,
+    network,
+    node::name,
+    run::World as _,
+    system::{lock, now_ns, ns},
+    ways,
+};
 
 /// Checks a claim on a new cluster that runs the module `counter`, or `workload` for the claim `access`.
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 25] = [
+pub(super) const CLAIMS: [(&str, Claim); 26] = [
     ("access", access::no_decision_comes_from_an_old_state),
+    ("copies", copies::stale_copy_stops_and_changes_nothing),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
     ("refused-transfer", refused_transfer_is_not_carried_out_later),
@@ -75,13 +83,15 @@ static PINNED_CALLS: AtomicU64 = AtomicU64::new(0);
 pub(super) struct Stage {
     pub(super) cluster: Cluster,
     pub(super) settings: Settings,
+    /// How many hosts, from the first on, belong to the cluster.
+    pub(super) members: usize,
     /// The deadline of the calls of pinned clients. None: the default of the nodes.
     pub(super) deadline: Option<Duration>,
 }
 
 /// Founds the cluster, and checks a claim. Fails the run if it doesn't hold.
 pub(super) fn check(claim: Claim, cluster: Cluster, settings: Settings, module: Bytes) {
-    let mut stage = Stage { cluster, settings, deadline: None };
+    let mut stage = Stage { cluster, settings, members: settings.founders(), deadline: None };
     stage.call(async move |client| operator::found_cluster(&client, settings, module).await);
     stage.wait_ready();
     claim(&mut stage);
@@ -323,9 +333,12 @@ impl Stage {
     }
 
     pub(super) fn wait_ready(&mut self) {
-        let hosts = self.settings.hosts();
+        let (members, deadline) = (self.members, now_ns() + ns(STEP_MAX - Duration::from_secs(1)));
         self.call(async move |client| {
-            while operator::find_unready(&client, hosts).await.is_some() {
+            while let Some(unready) = operator::find_unready(&client, members).await {
+                if now_ns() > deadline {
+                    fail(&unready);
+                }
                 sleep(Duration::from_millis(100)).await;
             }
             Ok(())

@@ -1,0 +1,271 @@
+//! The claim `copies`: a cluster grows from one node, and stale copies of its data directories are put back, or started
+//! beside their originals (safety rule 2).
+//!
+//! A copy that meets the cluster must exit without having served a client, and must change nothing. [`Writer`] checks
+//! that the real cluster loses no write, and [`Cluster`](super::cluster::Cluster) fails the run if a real node exits.
+//! The claim avoids only the cases that docs/operations/recovery.md calls undetectable.
+
+use std::{collections::BTreeSet, fs, rc::Rc, sync::Arc, time::Duration};
+
+use super::{
+    copy::{self, DirectoryCopy},
+    disk, folder, growth, host, operator,
+    placement::status,
+    probes::{Probes, Writer},
+    timing::Stage,
+};
+use crate::{
+    events::{count, fail, one_in, pick, random, random_ms, tell},
+    links,
+    node::name,
+    run::World as _,
+    system::now_ns,
+};
+
+/// How many random steps follow each addition of a node.
+const STEPS_PER_SIZE: u64 = 2;
+/// How many random steps follow when the cluster has all its nodes.
+const LAST_STEPS: u64 = 3;
+/// Peers know a node's log as it was five seconds ago. The rest is for the next write, and for the report's flush.
+const REPORT_DELAY: Duration = Duration::from_millis(6_000);
+/// How long a copy may run after it could first meet the cluster.
+const EXIT_MAX: Duration = Duration::from_secs(3);
+/// How long the real cluster may need for a write, while a quorum runs.
+const WRITE_MAX: Duration = Duration::from_secs(15);
+/// The downtime of a node that starts only when the claim says so.
+const FOREVER: Duration = Duration::from_secs(1 << 30);
+
+pub(super) fn stale_copy_stops_and_changes_nothing(stage: &mut Stage) {
+    let (hosts, flush_ms) = (stage.settings.hosts(), pick([0, 0, 3, 20]));
+    (0..=hosts).for_each(|host| disk::set_flush_ms(host, 0, flush_ms));
+    links::set_round_trip(None, hosts + 1, pick([0, 0, 2, 20]));
+    let writer = Writer::start(stage.settings);
+    let mut world = History { stage, writer, copies: Vec::new(), with_join: BTreeSet::new() };
+    world.settle();
+    world.take_copy(0);
+    if one_in(2) {
+        world.restart(0);
+        world.settle();
+    }
+    while world.stage.members < hosts {
+        world.grow();
+        (0..random(0..=STEPS_PER_SIZE)).for_each(|_| world.step());
+    }
+    (0..LAST_STEPS).for_each(|_| world.step());
+    // A real node that a peer takes for a copy learns of it with its next report.
+    world.stage.cluster.run_for(REPORT_DELAY);
+    world.settle();
+}
+
+/// A cluster, and the copies of its past.
+struct History<'a> {
+    stage: &'a mut Stage,
+    writer: Arc<Writer>,
+    copies: Vec<Rc<DirectoryCopy>>,
+    /// The hosts that have `join` in their configuration.
+    with_join: BTreeSet<usize>,
+}
+
+impl History<'_> {
+    /// Adds a node, and takes copies before and during its addition.
+    fn grow(&mut self) {
+        let new = self.stage.members;
+        if one_in(4) {
+            self.take_copy(new);
+        }
+        if growth::add_next_node(self.stage) {
+            self.with_join.insert(new);
+        }
+        self.writer.set_real(new, true);
+        self.stage.cluster.run_for(random_ms(0..=pick([20, 200, 1_000])));
+        self.take_copy(pick([0, new]));
+        self.settle();
+    }
+
+    /// Takes a random step, and waits until the cluster is whole again.
+    fn step(&mut self) {
+        let at = self.draw_member();
+        if one_in(2) {
+            self.take_copy(at);
+        }
+        // The first copy is the most dangerous: its node knows no peer.
+        let chosen = if one_in(4) { 0 } else { random(0..=self.copies.len() as u64 - 1) as usize };
+        let copy = self.copies[chosen].clone();
+        let is_replica = at < self.stage.settings.replicas;
+        match random(0..=9) {
+            0..=3 => self.put_back(&copy),
+            4..=6 => self.start_beside(&copy),
+            7 if self.has_spare_voter() => self.renew_disk(at),
+            8 if is_replica => {
+                tell(format!("{} takes an image, and gets the primary role", name(at)));
+                self.stage.call(async move |client| operator::take_image(&client, at).await);
+                self.stage.transfer(at);
+            }
+            _ => self.restart(at),
+        }
+        self.settle();
+    }
+
+    /// Reverts a node's disk to `copy`. After the copy has exited, the node gets its real disk back, or a new one.
+    fn put_back(&mut self, copy: &DirectoryCopy) {
+        let at = copy.host;
+        let starts_twice = self.wait_until_outdated(copy) && one_in(2);
+        let other = self.draw_member();
+        if other != at && self.has_spare_voter() && one_in(3) {
+            self.stage.cluster.run_for(REPORT_DELAY); // The nodes that keep running know the original by then.
+            tell(format!("{} crashes for a while", name(other)));
+            self.stage.cluster.crash(other, random_ms(1_000..=10_000), false);
+        }
+        let is_power_failure = one_in(3);
+        tell(format!("{} {}", name(at), if is_power_failure { "loses its power" } else { "crashes" }));
+        count("copies_put_back", 1);
+        self.writer.set_real(at, false);
+        self.stage.cluster.crash(at, FOREVER, is_power_failure);
+        copy::unplug_original(at);
+        self.stage.cluster.run_for(random_ms(100..=pick([500, 2_000, 6_000])));
+        self.run_copy(copy, at, true, starts_twice);
+        if self.has_spare_voter() {
+            self.expect_write("after a copy was rejected");
+        }
+        if self.has_spare_voter() && one_in(2) {
+            fs::remove_dir_all(format!("{}-original", name(at))).expect("the original was unplugged");
+            self.renew_disk(at);
+        } else {
+            tell(format!("{} gets its real disk back", name(at)));
+            self.remove_directory(at);
+            copy::plug_original(at);
+            self.stage.cluster.crash(at, random_ms(10..=1_000), false);
+        }
+        self.writer.set_real(at, true);
+    }
+
+    /// Starts `copy` on a spare host, with the original's configuration but other addresses.
+    fn start_beside(&mut self, copy: &DirectoryCopy) {
+        let starts_twice = self.wait_until_outdated(copy) && one_in(2);
+        count("copies_beside", 1);
+        let (spare, before) = (self.stage.settings.hosts(), self.describe_cluster());
+        let knows_peer = copy.meta.members.len() > 1 || self.with_join.contains(&copy.host);
+        self.run_copy(copy, spare, knows_peer, starts_twice);
+        self.remove_directory(spare);
+        self.expect_write("after a copy ran beside its original");
+        assert_eq!(self.describe_cluster(), before, "the cluster after a copy ran beside its original");
+    }
+
+    /// Runs `copy` on the host `at` until it exits. Unless `can_meet`, neither it nor the cluster knows the other's
+    /// address, and it is killed instead.
+    fn run_copy(&mut self, copy: &DirectoryCopy, at: usize, can_meet: bool, starts_twice: bool) {
+        let settings = self.stage.settings;
+        let start = || {
+            tell(format!("{copy} starts at {}", name(at)));
+            copy::start(at, host::load_config_of_copy(copy.host, at, &settings))
+        };
+        copy.install(at);
+        let cut = (!can_meet || one_in(3)).then(|| random_ms(500..=3_000));
+        // A lone voter that nobody reaches can't know that it is a copy.
+        let mut probes = match cut {
+            Some(_) if copy.is_lone_voter() => Probes::lengthen_log(settings, at, self.writer.log_index() + 30),
+            _ => Probes::expect_no_service(settings, at),
+        };
+        let mut exit = start();
+        if let Some(time) = cut {
+            tell(format!("no node reaches the copy for {} ms", time.as_millis()));
+            count("unreachable_copies", 1);
+            links::isolate(at, settings.hosts() + 1, time);
+            self.stage.cluster.run_for(time);
+        }
+        if can_meet {
+            self.expect_exit(copy, || exit.get().cloned());
+            // A second start raises the copy's incarnation, perhaps above the original's.
+            if cut.is_none() && starts_twice {
+                probes = Probes::expect_no_service(settings, at);
+                exit = start();
+                self.expect_exit(copy, || exit.get().cloned());
+            }
+        }
+        copy::kill(at);
+        drop(probes);
+        self.stage.cluster.run_for(Duration::from_millis(50)); // The probes end before a real node starts here.
+    }
+
+    fn expect_exit(&mut self, copy: &DirectoryCopy, exit: impl Fn() -> Option<String>) {
+        self.stage.cluster.wait_until(EXIT_MAX, || exit().is_some());
+        match exit() {
+            None => fail(&format!("{copy} still runs {} s after it could meet the cluster", EXIT_MAX.as_secs())),
+            Some(why) if why.contains("--rejoin") => count("rejected_copies", 1),
+            Some(why) => fail(&format!("{copy} has exited without advice: {why}")),
+        }
+    }
+
+    /// Waits until peers can tell `copy` from its original. Returns true if they can by the log's length, and false if
+    /// perhaps only by a later start.
+    fn wait_until_outdated(&mut self, copy: &DirectoryCopy) -> bool {
+        let has_log = copy.host < self.stage.settings.replicas; // A witness stores no entries.
+        let wait = match (has_log, copy.has_original_restarted()) {
+            (true, false) => REPORT_DELAY.saturating_sub(Duration::from_nanos(now_ns() - copy.taken_ns)),
+            (true, true) if one_in(6) => REPORT_DELAY,
+            (_, true) => return false,
+            (false, false) => {
+                self.restart(copy.host);
+                self.settle();
+                return false;
+            }
+        };
+        self.stage.cluster.run_for(wait);
+        true
+    }
+
+    /// Gives a node a new disk id, by `--rejoin` or a blank disk. The node must return without further help.
+    fn renew_disk(&mut self, at: usize) {
+        // A blank copy of a former disk is just another new disk, which may join.
+        self.copies.retain(|copy| copy.host != at || !copy.is_blank());
+        if one_in(2) {
+            count("blank_disks", 1);
+            self.stage.cluster.replace_disk(at);
+        } else {
+            tell(format!("{} restarts with --rejoin", name(at)));
+            self.stage.cluster.rejoin(at);
+        }
+    }
+
+    fn restart(&mut self, at: usize) {
+        tell(format!("{} restarts", name(at)));
+        self.stage.cluster.crash(at, random_ms(10..=1_000), one_in(2));
+    }
+
+    fn take_copy(&mut self, host: usize) {
+        self.copies.push(Rc::new(DirectoryCopy::take(host)));
+    }
+
+    fn remove_directory(&self, at: usize) {
+        host::replace_disk(folder().expect("the cluster runs"), at);
+    }
+
+    /// Waits until all members are ready, and a new write is acknowledged.
+    fn settle(&mut self) {
+        self.stage.wait_ready();
+        self.expect_write("although all nodes are ready");
+    }
+
+    fn expect_write(&mut self, when: &str) {
+        let before = self.writer.log_index();
+        if !self.stage.cluster.wait_until(WRITE_MAX, || self.writer.log_index() > before) {
+            fail(&format!("no write was acknowledged for {} s {when}", WRITE_MAX.as_secs()));
+        }
+    }
+
+    /// Returns the primary, its epoch, and the members' names with their addresses.
+    fn describe_cluster(&mut self) -> (String, u64, Vec<[String; 3]>) {
+        let status = status(self.stage, 0);
+        let members = status.members.into_iter().map(|it| [it.node_id, it.client_address, it.peer_address]);
+        (status.primary_node_id, status.epoch, members.collect())
+    }
+
+    /// True if the cluster has a quorum without any single node.
+    fn has_spare_voter(&self) -> bool {
+        self.stage.members >= 3
+    }
+
+    fn draw_member(&self) -> usize {
+        random(0..=self.stage.members as u64 - 1) as usize
+    }
+}
