@@ -55,7 +55,7 @@ fn module_without_tables_gets_no_sql() {
 
 #[test]
 #[ignore = "a further case: make test-all"]
-fn input_without_rows_empties_no_table() {
+fn empty_input_empties_no_table() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("bank")).await?;
         let create = "create table pets (name); insert into pets values ('Rex'); create table toys (name)";
@@ -73,8 +73,6 @@ fn input_without_rows_empties_no_table() {
             ("pets.jsonl", b"\xef\xbb\xbf", &[]),
             ("pets.ndjson", b" \r\n\n", &[]),
             ("pets", b"\n", &["--format", "jsonl"]),
-            ("pets.csv", b"name\r\n", &[]),
-            ("schema.sql", b"create table pets (name);", &[]),
             ("copy.db", &std::fs::read(&blank)?, &["--yes"]),
         ] {
             replace(name, content, more).await?.exits(1)?.complains_of(&[
@@ -85,7 +83,7 @@ fn input_without_rows_empties_no_table() {
         }
         ensure!(rows(&cluster, &["select * from pets"]).await? == json!([["Rex"]]), "the row is gone");
         replace("toys.jsonl", b"", &[]).await?.exits(0)?; // The table is empty too.
-        replace("pets.csv", b"name\n", &["--yes"]).await?.exits(0)?;
+        replace("pets.csv", b"name\n", &[]).await?.exits(0)?;
         ensure!(rows(&cluster, &["select * from pets"]).await? == json!([]), "the row has stayed");
         Ok(())
     });

@@ -109,7 +109,7 @@ fn explain_failure(error: anyhow::Error) -> anyhow::Error {
 impl ImportArgs {
     async fn import_database(&self, input: &Input<'_>, dump: Option<String>) -> Result<(), Failure> {
         let mut writer = TableWriter::connect(&self.cluster, None, &self.writing).await?;
-        let (database, content, flaws) = {
+        let (database, has_tables, flaws) = {
             // Dropping the temporary directory deletes the copies of the data, also on an early return.
             let scratch = tempfile::tempdir().context("can't create a temporary folder")?;
             let (file, folder, name) = (input.file.to_owned(), scratch.path().to_owned(), input.name.clone());
@@ -117,14 +117,14 @@ impl ImportArgs {
                 let read = dump
                     .map_or_else(|| sqlite::normalise(&file, &folder), |dump| sqlite::normalise_dump(&dump, &folder));
                 let database = read.with_context(|| format!("can't read {name}"))?;
-                Ok((database, sqlite::find_content(&folder)?, sqlite::find_flaws(&folder)?))
+                Ok((database, sqlite::has_tables(&folder)?, sqlite::find_flaws(&folder)?))
             };
             run_until_signal(in_background(read)).await??
         };
         flaws.iter().for_each(|flaw| output::print_remark(self.cluster.format(), flaw));
         let upload = Upload::new(&self.cluster, &database).await?;
         if self.replace {
-            replacing::confirm(&mut writer, content).await.map_err(explain_failure)?;
+            replacing::confirm(&mut writer, has_tables).await.map_err(explain_failure)?;
         }
         let applied = self.applied.as_deref().map(|last| last.parse::<u64>().map_or_else(|_| last.into(), Value::from));
         if !writer.knows_files {

@@ -5,7 +5,7 @@
 //! application's file then deletes the keys and the tiers. So the warning names every table with rows, whatever the
 //! file has.
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use replicator_offline::quoted;
 
 use super::rows::Rows;
@@ -18,50 +18,26 @@ use crate::{
     },
 };
 
-/// What an input holds. A failed export often leaves a file without rows.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Content {
-    Nothing,
-    /// The header of a CSV file, or the tables of a database, but no row.
-    OnlySchema,
-    Rows,
+/// Explains why an input with neither rows nor a schema, as a failed export leaves it, can't replace `tables`.
+fn explain_empty_input(tables: &str) -> String {
+    format!(
+        "it has no rows, so --replace would only delete those of {tables}. If you mean that, use `replicator sql --write`"
+    )
 }
 
-impl Content {
-    pub(super) const fn of(has_schema: bool, has_rows: bool) -> Self {
-        match (has_schema, has_rows) {
-            (_, true) => Self::Rows,
-            (true, false) => Self::OnlySchema,
-            (false, false) => Self::Nothing,
-        }
-    }
-
-    /// Fails unless an input with this content may replace the rows of `tables`.
-    fn check(self, writer: &TableWriter<'_>, tables: &str) -> anyhow::Result<()> {
-        let advice = match self {
-            Self::Rows => return Ok(()),
-            Self::OnlySchema if writer.args.yes => return Ok(()),
-            Self::OnlySchema => "If you mean that, give --yes",
-            Self::Nothing => "If you mean that, delete them with `replicator sql --write`",
-        };
-        bail!("it has no rows, so --replace would only delete those of {tables}. {advice}")
-    }
-}
-
-/// Fails if `rows` are empty, and would replace a `table` that isn't.
+/// Fails if the input has neither `rows` nor a header, and would replace a `table` that isn't empty.
 pub(super) async fn check_rows(writer: &mut TableWriter<'_>, table: &str, rows: &Rows) -> anyhow::Result<()> {
-    if rows.lines.is_empty() && may_have_rows(&mut writer.tables, table).await? {
-        Content::of(!rows.columns.is_empty(), false).check(writer, table)?;
-    }
+    let is_empty = rows.lines.is_empty() && rows.columns.is_empty();
+    ensure!(!is_empty || !may_have_rows(&mut writer.tables, table).await?, explain_empty_input(table));
     Ok(())
 }
 
-/// Names the cluster's tables that have rows, and fails if the file's `content` is too little, or the operator
-/// declines the loss. With `--yes`, with `-o json` or without a terminal, the function asks nothing.
-pub(super) async fn confirm(writer: &mut TableWriter<'_>, content: Content) -> anyhow::Result<()> {
+/// Names the cluster's tables that have rows. Fails unless the file `has_tables`, or if the operator declines the loss.
+/// With `--yes`, with `-o json` or without a terminal, the function asks nothing.
+pub(super) async fn confirm(writer: &mut TableWriter<'_>, has_tables: bool) -> anyhow::Result<()> {
     let filled = find_filled(&mut writer.tables).await?;
     if !filled.is_empty() {
-        content.check(writer, &filled.join(", "))?;
+        ensure!(has_tables, explain_empty_input(&filled.join(", ")));
         let remark = format!(
             "the file replaces the whole database, also tables and columns that it lacks. All present rows are deleted: {}",
             filled.join(", ")

@@ -14,7 +14,7 @@ use rusqlite::{
     Batch, Connection, config::DbConfig, fallible_iterator::FallibleIterator as _, limits::Limit, params_from_iter,
 };
 
-use super::{replacing::Content, trial_use};
+use super::trial_use;
 use crate::export::journals_of;
 
 const PAGE_FORMAT: &str = "pragma page_size = 4096; pragma auto_vacuum = none;";
@@ -71,20 +71,10 @@ pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u
     convert(&copy, scratch)
 }
 
-/// Returns whether the database that [`normalise`] has left in `scratch` has tables and rows of an application.
-pub(super) fn find_content(scratch: &Path) -> anyhow::Result<Content> {
-    let database = Connection::open(scratch.join("result"))?;
-    let own = "select name, type from pragma_table_list
-        where type in ('table', 'virtual') and name not glob 'sqlite_*' and name not glob 'rsm_*'";
-    let tables = text_pairs(&database, own)?;
-    // A virtual table of an unknown kind can't be read.
-    let may_have_rows = |name: &str| {
-        database
-            .prepare(&format!("select 1 from {}", quoted(name)))
-            .and_then(|mut rows| rows.exists([]))
-            .unwrap_or(true)
-    };
-    Ok(Content::of(!tables.is_empty(), tables.iter().any(|(name, _)| may_have_rows(name))))
+/// Returns true if the database that [`normalise`] has left in `scratch` has a table of an application.
+pub(super) fn has_tables(scratch: &Path) -> anyhow::Result<bool> {
+    let own = "select 1 from sqlite_schema where type = 'table' and name not glob 'sqlite_*' and name not glob 'rsm_*'";
+    Ok(Connection::open(scratch.join("result"))?.prepare(own)?.exists([])?)
 }
 
 /// Returns warnings about the database that [`normalise`] has left in `scratch`: unusable tables, and dangling
