@@ -166,8 +166,7 @@ impl Node {
 /// otherwise.
 fn why_limits_refuse(applied: &AppliedState, refuses_sessions: bool) -> Option<String> {
     let refusing = applied.fullness.iter().find(|fullness| match fullness.limit {
-        // While most of the memory is free, only oversized requests fail.
-        Limit::MemoryPages => applied.memory_refusals >= MEMORY_REFUSALS && fullness.warning().is_some(),
+        Limit::MemoryPages => applied.memory_refusals >= MEMORY_REFUSALS,
         Limit::Sessions => refuses_sessions && fullness.used >= fullness.max,
         _ => false,
     })?;
