@@ -236,6 +236,7 @@ impl Node {
         noted: &[LogIndex],
     ) -> Result<DigestsAnswer, EnvelopeError> {
         let running = self.running().map_err(|error| EnvelopeError::NotReady(error.to_string()))?;
+        self.identity.check_validated()?;
         comparison::answer(&self.applier.quarantine, &running, history, indexes, noted)
     }
 }

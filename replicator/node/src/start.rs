@@ -73,8 +73,7 @@ pub(crate) async fn start(
     // Increment the incarnation before sending anything, so that peers can distinguish any two starts on this data
     // directory (safety rule 2).
     let incarnation = dir.raise_incarnation()?;
-    let is_lone_voter = meta.members.iter().filter(|member| member.voter).map(|member| member.disk).eq([meta.disk]);
-    if is_lone_voter && meta.lone_start().is_none() && !is_planted("unanswered-caller") {
+    if meta.is_lone_voter() && meta.lone_start().is_none() && !is_planted("unanswered-caller") {
         dir.update(|meta| meta.set_lone_start(Some(logs.last_index())))?;
     }
     tracing::info!(records = report.records, bytes = report.bytes, new = report.created, "opened the log");

@@ -197,6 +197,7 @@ async fn answer(
             if Some(history) != node.status().cluster {
                 return Err(Status::failed_precondition("this node takes no part in that cluster's history"));
             }
+            node.identity.check_validated().map_err(envelope_error)?;
             if not_of_primary && node.is_primary() {
                 return Err(Status::failed_precondition(
                     "this node is the primary; another one's image is wanted first",

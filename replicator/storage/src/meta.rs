@@ -132,6 +132,12 @@ impl Meta {
         self.peers.iter().filter(|(disk, _)| **disk != self.disk).map(|(_, peer)| peer.durable).max()
     }
 
+    /// Returns true if this replica is the only voter in `members`.
+    #[must_use]
+    pub fn is_lone_voter(&self) -> bool {
+        self.members.iter().filter(|member| member.voter).map(|member| member.disk).eq([self.disk])
+    }
+
     /// Returns true if `members` lists the replica `disk`.
     #[must_use]
     pub fn has_member(&self, disk: DiskId) -> bool {

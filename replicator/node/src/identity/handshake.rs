@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, future::join_all, stream::FuturesOrdered};
 use replicator_replication::transport::{Hello, HelloAnswer, TransportError};
-use replicator_storage::{KnownDisk, Log as _, StorageError};
+use replicator_storage::{KnownDisk, KnownMember, Log as _, StorageError};
 use replicator_types::{Incarnation, LogIndex, is_planted};
 
 use super::{NodeIdentity, lock};
@@ -85,6 +85,7 @@ impl NodeIdentity {
         for answer in &round.0 {
             // Build the `Hello` again: the peer may know of entries that have arrived here while the RPC was in flight.
             if let Some(proof) = find_staleness(&self.hello(), answer) {
+                self.remember_voter(answer).await;
                 return Err(StartError::Damage(format!(
                     "{} is an old copy of this node's folder: {} {proof}. Its votes may be outdated, so it must not take part. Start the node with \
                      --rejoin: it sets the folder's content aside and joins as a new disk",
@@ -101,6 +102,21 @@ impl NodeIdentity {
             self.store(|meta| meta.set_lone_start(None)).await?;
         }
         Ok(round)
+    }
+
+    /// Adds the peer that has rejected this stale copy to `meta` as a voter, if the copy is a lone voter. The copy then
+    /// can't start alone again, and `--rejoin` knows whom to ask.
+    async fn remember_voter(&self, HelloAnswer { node, disk, .. }: &HelloAnswer) {
+        let (dir, peer_address) = (self.folder.dir.clone(), self.addresses.channels().known_address(*disk));
+        let voter = KnownMember {
+            node: node.clone(),
+            disk: *disk,
+            peer_address: peer_address.unwrap_or_default(),
+            voter: true,
+        };
+        if dir.meta().is_lone_voter() {
+            let _ = blocking(move || dir.update(|meta| meta.members.push(voter))).await; // The node stops anyway.
+        }
     }
 
     /// Sends a `Hello` or a [probe](Self::probe) to all addresses of `peers`, concurrently. Returns one result for each

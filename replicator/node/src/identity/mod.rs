@@ -96,15 +96,27 @@ impl NodeIdentity {
             }
         };
         self.check_history(running.envelope.history(), envelope.history())?;
-        let meta = self.folder.dir.meta();
-        if meta.peers.get(from).is_some_and(|known| known.incarnation > *incarnation) {
+        if self.folder.dir.meta().peers.get(from).is_some_and(|known| known.incarnation > *incarnation) {
             return Err(EnvelopeError::Refused(format!("disk {from} has restarted since incarnation {incarnation}")));
         }
-        // If this node is a stale copy of a lone voter, the real leader's entries would overwrite committed entries.
-        match meta.lone_start().filter(|_| *incarnation != STOPPED_NODE).map(|_| running.member(*from)) {
-            None => Ok(running),
-            Some(None) => Err(EnvelopeError::Refused(explain_removal(*from))),
-            Some(Some(_)) => Err(EnvelopeError::NotReady(format!("no member has validated the start of {name} yet"))),
+        match self.check_validated() {
+            Err(_) if running.member(*from).is_none() => Err(EnvelopeError::Refused(explain_removal(*from))),
+            Err(error) if *incarnation != STOPPED_NODE => Err(error),
+            _ => Ok(running),
+        }
+    }
+
+    /// Checks that this node may exchange entries, digests and images with its peers.
+    ///
+    /// # Errors
+    /// If it has started as a lone voter, and no member has validated it yet. It may then be a stale copy, with
+    /// committed entries and a state that the real cluster never had.
+    pub fn check_validated(&self) -> Result<(), EnvelopeError> {
+        match self.folder.dir.meta().lone_start() {
+            Some(_) => {
+                Err(EnvelopeError::NotReady(format!("no member has validated {} since it started", self.config.name)))
+            }
+            None => Ok(()),
         }
     }
 

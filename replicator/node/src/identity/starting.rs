@@ -70,8 +70,9 @@ impl NodeIdentity {
             answered.extend(answers.into_iter().map(|answer| (answer.node.clone(), answer)));
             pending.retain(|name, _| !answered.contains_key(name));
             // Conclude that this replica was replaced only if all responses agree, because a single peer's log may
-            // contain a membership change that was never committed.
-            if answered.len() >= 1.max(voters.len() / 2) && answered.values().all(|answer| answer.replaced) {
+            // contain a membership change that was never committed. A witness has no log by which to tell.
+            let judges = || answered.values().filter(|answer| answer.replaced || answer.last_log_index > LogIndex(0));
+            if judges().count() >= 1.max(voters.len() / 2) && judges().all(|answer| answer.replaced) {
                 return Err(self.replaced());
             }
             // After an interrupted bootstrap, some voters don't know their cluster yet. Their responses count only if
@@ -125,6 +126,14 @@ impl NodeIdentity {
             // Report only the members that a quorum may need.
             let members = running.members();
             unheard.retain(|peer| members.iter().any(|member| member.node == peer.node && !member.never_votes()));
+            // Without a leader, nobody else would notice soon enough that a member returns as a stale lone voter.
+            peers.retain(|name, _| is_lost && unheard.iter().any(|peer| peer.node == *name && peer.is_down));
+            let returned = async {
+                sleep(ROUND).await;
+                while self.send_hellos(&peers, true).await.0.is_empty() {
+                    sleep(ROUND).await;
+                }
+            };
             self.replica.set_unheard(unheard);
             // This replica may have been replaced during startup. All members must agree on that, because a single
             // peer's log may contain a membership change that was never committed. This replica must also be a voter,
@@ -142,6 +151,7 @@ impl NodeIdentity {
                 // A member that rejects this leader's entries has restarted. It may be a stale copy or have a new disk,
                 // and know no other node.
                 () = channels.wait_for_rejection() => accepted.clear(),
+                () = returned, if !peers.is_empty() => {}
                 _ = health.changed() => {}
                 () = sleep(if is_lost { ANNOUNCE_WHILE_LOST } else { ANNOUNCE }) => {}
             }

@@ -53,8 +53,14 @@ pub(super) async fn is_dispensable(meta: &Meta, config: &NodeConfig, environment
     let hello = introduction(config, environment);
     let configured = config.peers.iter().map(|peer| &peer.peer_address).chain(&config.join).map(|at| at.as_str());
     let members = meta.members.iter().filter(|member| member.disk != meta.disk);
-    let addresses: BTreeSet<&str> = configured.chain(members.map(|member| member.peer_address.as_str())).collect();
-    let asked = addresses.into_iter().map(async |address| {
+    let known = configured.chain(members.map(|member| member.peer_address.as_str()));
+    let mut addresses: BTreeSet<String> = known.map(String::from).collect();
+    // Only the primary confirms a read, and it may have joined after this node's last contact with the cluster.
+    let list =
+        async |address: &String| peers.channel(address).ok()?.members(meta.cluster?, HELLO_TIMEOUT).await.ok()?;
+    let present = join_all(addresses.iter().map(list)).await.into_iter().flatten().flatten();
+    addresses.extend(present.filter(|member| member.disk != meta.disk).map(|member| member.peer_address));
+    let asked = addresses.iter().map(async |address| {
         let channel = peers.channel(address).ok()?;
         let answer = channel.hello(&hello, HELLO_TIMEOUT).await.ok()?;
         let (cluster, lineage) =

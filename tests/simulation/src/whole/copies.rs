@@ -30,6 +30,8 @@ const LAST_STEPS: u64 = 3;
 const REPORT_DELAY: Duration = Duration::from_millis(6_000);
 /// How long a copy may run after it could first meet the cluster.
 const EXIT_MAX: Duration = Duration::from_secs(3);
+/// After a node has been down for this long, the cluster calls it before a lone voter's wait ends.
+const NOTICE_MAX: Duration = Duration::from_secs(3);
 /// How long the real cluster may need for a write, while a quorum runs.
 const WRITE_MAX: Duration = Duration::from_secs(15);
 /// The downtime of a node that starts only when the claim says so.
@@ -55,6 +57,16 @@ pub(super) fn stale_copy_stops_and_changes_nothing(stage: &mut Stage) {
     // A real node that a peer takes for a copy learns of it with its next report.
     world.stage.cluster.run_for(REPORT_DELAY);
     world.settle();
+}
+
+/// When a copy has contact with the cluster, unless its links are cut.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contact {
+    Prompt,
+    /// The cluster may not have noticed yet that the original is down.
+    Late,
+    /// Neither the copy nor the cluster knows the other's address.
+    Never,
 }
 
 /// A cluster, and the copies of its past.
@@ -122,8 +134,9 @@ impl History<'_> {
         self.writer.set_real(at, false);
         self.stage.cluster.crash(at, FOREVER, is_power_failure);
         copy::unplug_original(at);
-        self.stage.cluster.run_for(random_ms(100..=pick([500, 2_000, 6_000])));
-        self.run_copy(copy, at, true, starts_twice);
+        let downtime = random_ms(pick([100..=500, 100..=3_000, 3_000..=3_500, 3_000..=6_000]));
+        self.stage.cluster.run_for(downtime);
+        self.run_copy(copy, at, if downtime < NOTICE_MAX { Contact::Late } else { Contact::Prompt }, starts_twice);
         if self.has_spare_voter() {
             self.expect_write("after a copy was rejected");
         }
@@ -145,33 +158,37 @@ impl History<'_> {
         count("copies_beside", 1);
         let (spare, before) = (self.stage.settings.hosts(), self.describe_cluster());
         let knows_peer = copy.meta.members.len() > 1 || self.with_join.contains(&copy.host);
-        self.run_copy(copy, spare, knows_peer, starts_twice);
+        self.run_copy(copy, spare, if knows_peer { Contact::Prompt } else { Contact::Never }, starts_twice);
         self.remove_directory(spare);
         self.expect_write("after a copy ran beside its original");
         assert_eq!(self.describe_cluster(), before, "the cluster after a copy ran beside its original");
     }
 
-    /// Runs `copy` on the host `at` until it exits. Unless `can_meet`, neither it nor the cluster knows the other's
-    /// address, and it is killed instead.
-    fn run_copy(&mut self, copy: &DirectoryCopy, at: usize, can_meet: bool, starts_twice: bool) {
-        let settings = self.stage.settings;
+    /// Runs `copy` on the host `at` until it exits, or kills it if it never has `contact` with the cluster.
+    fn run_copy(&mut self, copy: &DirectoryCopy, at: usize, contact: Contact, starts_twice: bool) {
+        let (settings, can_meet) = (self.stage.settings, contact != Contact::Never);
         let start = || {
             tell(format!("{copy} starts at {}", name(at)));
             copy::start(at, host::load_config_of_copy(copy.host, at, &settings))
         };
         copy.install(at);
         let cut = (!can_meet || one_in(3)).then(|| random_ms(500..=3_000));
-        // A lone voter that nobody reaches can't know that it is a copy.
-        let mut probes = match cut {
-            Some(_) if copy.is_lone_voter() => Probes::lengthen_log(settings, at, self.writer.log_index() + 30),
-            _ => Probes::expect_no_service(settings, at),
+        // A lone voter that nobody has reached yet can't know that it is a copy.
+        let mut probes = match copy.is_lone_voter() && (cut.is_some() || contact == Contact::Late) {
+            true => Probes::lengthen_log(settings, at, self.writer.log_index() + 30),
+            false => Probes::expect_no_service(settings, at),
         };
         let mut exit = start();
         if let Some(time) = cut {
             tell(format!("no node reaches the copy for {} ms", time.as_millis()));
             count("unreachable_copies", 1);
             links::isolate(at, settings.hosts() + 1, time);
-            self.stage.cluster.run_for(time);
+            self.stage.cluster.run_for(time * 2 / 3);
+            if copy.is_lone_voter() && one_in(2) {
+                copy::kill(at); // The next start finds a log that has grown.
+                exit = start();
+            }
+            self.stage.cluster.run_for(time / 3);
         }
         if can_meet {
             self.expect_exit(copy, || exit.get().cloned());
