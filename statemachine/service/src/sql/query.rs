@@ -25,10 +25,10 @@ pub fn query(sql: &str) -> Query<'_> {
 
 /// Gives `run` rusqlite's connection, within the current call's transaction.
 ///
-/// `run` may use interfaces of SQLite that the framework doesn't track. So a live query that calls this function is re-evaluated after
-/// every log entry, and a request that calls it invalidates all live queries that read tables. The connection is
-/// replaced after a swap or a change of the schema: create SQL functions of your own before each use, and leave its
-/// hooks alone.
+/// `run` may use interfaces of SQLite that the framework doesn't track. So a live query that calls this function is
+/// re-evaluated after every log entry, and a request that calls it invalidates all live queries that read tables. The
+/// connection is replaced after a swap or a change of the schema: create SQL functions of your own before each use, and
+/// leave its hooks alone.
 ///
 /// # Errors
 /// Any error of `run`.

@@ -107,7 +107,7 @@ impl Statements {
         if let Some(cached) = self.cache.borrow().get(&sql.len()).and_then(|similar| similar.iter().find(is_idle)) {
             return Ok(cached.clone());
         }
-        // A statement that won't outlast the query may use SQLite's lookaside allocator, which dirties fewer pages.
+        // Few statements outlast the query that prepares them, and SQLite's lookaside allocator dirties fewer pages.
         let flags = if call::is_query() { PrepFlags::empty() } else { PrepFlags::SQLITE_PREPARE_PERSISTENT };
         let (statement, Effects { changes_schema, has_pragma }) =
             Effects::during(|| self.connection.prepare_with_flags(&script::hide_limits(sql), flags));

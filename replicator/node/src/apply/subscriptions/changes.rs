@@ -9,8 +9,8 @@ use replicator_machine::{AppliedEntry, Outcome, StatePart};
 use replicator_types::LogIndex;
 
 /// Maximum number of individually recorded changes. On overflow, everything counts as changed, so a node without live
-/// queries soon stops collecting.
-const CHANGES_MAX: usize = 16_384;
+/// queries soon stops collecting. A call with tables names up to 500 parts, and a tick runs up to 1,000 timers.
+const CHANGES_MAX: usize = 262_144;
 
 /// Something that the result of a query can depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -336,7 +336,7 @@ impl Queries {
             tracing::warn!(
                 live_queries,
                 "live queries keep running again with the same results, probably as they scan a table for lack of an \
-                 index; `replicator module check` names such statements"
+                 index; see docs/guide/live.md. `replicator module check` finds some such statements"
             );
         }
     }
