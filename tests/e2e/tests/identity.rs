@@ -193,7 +193,7 @@ fn copy_of_the_first_node_stops_although_it_has_run_alone() {
                 let index = cluster.add_node(name, true)?;
                 cluster.restart(index).await?;
             }
-            use_more(&cluster, "real").await?;
+            // No client writes here, so that only the growth outdates the copy.
             // At its start, the original tells both peers how long its log is.
             cluster[0].shut_down().await?;
             cluster.restart(0).await?;

@@ -5,12 +5,17 @@
 //! voters instead. Only a node that is caught up and in contact with a primary returns its membership, so the list is
 //! at most seconds old.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use replicator_machine::Command;
 use replicator_replication::{Member, Placement};
 use replicator_storage::{Meta, StorageError};
-use replicator_types::{ClusterId, DiskId, Lineage};
+use replicator_types::{ClusterId, DiskId, Lineage, SessionId};
 use tokio::time::sleep;
 
 use super::{NodeIdentity, explain_removal, joining::RETRY};
@@ -21,6 +26,8 @@ use crate::{
 
 /// Base timeout of the RPC that requests a peer's membership.
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of one attempt to commit a no-op.
+const NO_OP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval at which a node with `prefer_primary` polls whether the cluster's feature level supports that setting.
 const LEVEL_PERIOD: Duration = Duration::from_secs(1);
 
@@ -31,9 +38,15 @@ impl NodeIdentity {
     pub(crate) async fn remember_members(self: Arc<Self>, running: Arc<RunningReplica>) -> Option<()> {
         let mut view = running.strategy.view();
         loop {
-            let (members, join) = (view.borrow_and_update().members.clone(), self.as_member());
+            // Release the view's read lock before `as_member` takes it again, which could deadlock behind a writer.
+            let members = view.borrow_and_update().members.clone();
+            let join = self.as_member();
+            let was_lone_voter = self.folder.dir.meta().is_lone_voter();
             self.store_members(&members).await.ok()?;
             let meta = self.folder.dir.meta();
+            if was_lone_voter && !meta.is_lone_voter() && join.chain {
+                tokio::spawn(self.clone().outdate_lone_copies());
+            }
             let has_former = !members.is_empty() && !meta.peers.keys().all(|disk| meta.has_member(*disk));
             let committed = async {
                 sleep(RETRY).await;
@@ -48,6 +61,15 @@ impl NodeIdentity {
                 () = sleep(LEVEL_PERIOD), if awaits_level && !is_behind => {}
                 committed = committed, if has_former => self.store(move |meta| forget_others(meta, &committed)).await.ok()?,
             }
+        }
+    }
+
+    /// Commits a no-op to the application's log, to which a chain's membership changes add nothing. Peers could otherwise
+    /// not tell this data directory from a copy in which this node is still the only voter.
+    async fn outdate_lone_copies(self: Arc<Self>) {
+        let no_op = || Command::KeepAlive { session: SessionId::default() };
+        while self.requests.submit(no_op(), Instant::now() + NO_OP_TIMEOUT).await.is_err() {
+            sleep(RETRY).await;
         }
     }
 

@@ -100,7 +100,10 @@ impl NodeIdentity {
             return Err(EnvelopeError::Refused(format!("disk {from} has restarted since incarnation {incarnation}")));
         }
         match self.check_validated() {
-            Err(_) if running.member(*from).is_none() => Err(EnvelopeError::Refused(explain_removal(*from))),
+            // Report a removal only to a peer that has no proof that this node is stale.
+            Err(_) if running.member(*from).is_none() && lock(&self.accepted_by).contains(from) => {
+                Err(EnvelopeError::Refused(explain_removal(*from)))
+            }
             Err(error) if *incarnation != STOPPED_NODE => Err(error),
             _ => Ok(running),
         }
