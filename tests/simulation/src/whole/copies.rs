@@ -134,7 +134,8 @@ impl History<'_> {
         self.writer.set_real(at, false);
         self.stage.cluster.crash(at, FOREVER, is_power_failure);
         copy::unplug_original(at);
-        let downtime = random_ms(pick([100..=500, 100..=3_000, 3_000..=3_500, 3_000..=6_000]));
+        let (least_ms, most_ms) = pick([(100, 500), (100, 3_000), (3_000, 3_500), (3_000, 6_000)]);
+        let downtime = random_ms(least_ms..=most_ms);
         self.stage.cluster.run_for(downtime);
         self.run_copy(copy, at, if downtime < NOTICE_MAX { Contact::Late } else { Contact::Prompt }, starts_twice);
         if self.has_spare_voter() {
