@@ -73,7 +73,8 @@ pub(crate) async fn start(
     // Increment the incarnation before sending anything, so that peers can distinguish any two starts on this data
     // directory (safety rule 2).
     let incarnation = dir.raise_incarnation()?;
-    if meta.is_lone_voter() && meta.lone_start().is_none() && !is_planted("unanswered-caller") {
+    let is_alone = meta.is_lone_voter() || meta.members.is_empty() && meta.incarnation.0 > 0;
+    if is_alone && meta.lone_start().is_none() && !is_planted("unanswered-caller") {
         dir.update(|meta| meta.set_lone_start(Some(logs.last_index())))?;
     }
     tracing::info!(records = report.records, bytes = report.bytes, new = report.created, "opened the log");
@@ -326,6 +327,7 @@ impl Node {
         tokio::spawn(watch_group(folder.clone(), logs.clone(), running.clone()));
         tokio::spawn(identity.clone().remember_members(running.clone()));
         tokio::spawn(identity.clone().announce_start(running.clone()));
+        tokio::spawn(identity.clone().greet_returning_peers());
         tokio::spawn(clocks.clone().compare_periodically(running.clone(), identity.addresses.clone()));
         tokio::spawn(requests.clone().tick(running.clone()));
         tokio::spawn(self.fetches.clone().follow_role(running.clone()));

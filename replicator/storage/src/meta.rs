@@ -109,8 +109,8 @@ impl Format for Stored {
 }
 
 impl Meta {
-    /// Returns the last log index at which this replica started as the only voter, if no member has validated any of
-    /// its starts since (safety rule 2).
+    /// Returns the last log index at which this replica restarted without knowing another voter, if no member has
+    /// validated any of its starts since (safety rule 2).
     ///
     /// The index is stored in `peers`, under this replica's own id. Releases up to 0.7 don't maintain that record, so it
     /// is valid only for the current incarnation.

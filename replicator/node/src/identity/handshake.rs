@@ -5,7 +5,10 @@
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, future::join_all, stream::FuturesOrdered};
-use replicator_replication::transport::{Hello, HelloAnswer, TransportError};
+use replicator_replication::{
+    Strategy as _,
+    transport::{Hello, HelloAnswer},
+};
 use replicator_storage::{KnownDisk, KnownMember, Log as _, StorageError};
 use replicator_types::{Incarnation, LogIndex, is_planted};
 
@@ -14,7 +17,7 @@ use crate::{
     addresses::{Addresses, KnownPeers},
     error::EnvelopeError,
     folder::{StartError, blocking},
-    replica::UnheardPeer,
+    replica::{QUORUM_SILENCE, UnheardPeer},
 };
 
 /// Base timeout of a `Hello` RPC. A peer that needs longer to persist this node's incarnation finishes the write
@@ -44,7 +47,7 @@ fn find_staleness(hello: &Hello, answer: &HelloAnswer) -> Option<String> {
 }
 
 impl NodeIdentity {
-    fn hello(&self) -> Hello {
+    pub(super) fn hello(&self) -> Hello {
         let last_log_index = self.folder.dir.meta().lone_start().unwrap_or_else(|| self.logs.last_index());
         Hello {
             incarnation: self.incarnation,
@@ -78,45 +81,43 @@ impl NodeIdentity {
         durable.min(committed.unwrap_or_default())
     }
 
-    /// Sends a `Hello` or a [probe](Self::probe) to `peers`. Fails if a response proves that this data directory is a
+    /// Sends a `Hello` or a [probe](Self::probe) to `peers`. Stops the node if a response proves that this data directory is a
     /// stale copy. Probes must precede all other greetings of this process, whose start would count as a copy's.
-    pub(super) async fn greet(&self, peers: &KnownPeers, is_probe: bool) -> Result<Round, StartError> {
+    pub(super) async fn greet(&self, peers: &KnownPeers, is_probe: bool) -> Round {
         let round = self.send_hellos(peers, is_probe).await;
         for answer in &round.0 {
-            // Build the `Hello` again: the peer may know of entries that have arrived here while the RPC was in flight.
-            if let Some(proof) = find_staleness(&self.hello(), answer) {
-                self.remember_voter(answer).await;
-                return Err(StartError::Damage(format!(
-                    "{} is an old copy of this node's folder: {} {proof}. Its votes may be outdated, so it must not take part. Start the node with \
-                     --rejoin: it sets the folder's content aside and joins as a new disk",
-                    self.folder.dir.path().display(),
-                    answer.node
-                )));
+            self.stop_if_stale(answer).await;
+        }
+        for answer in round.0.iter().filter(|answer| !is_probe && !answer.replaced) {
+            lock(&self.accepted_by).insert(answer.disk);
+            // A caller that is no member may know nothing of this disk id, so its consent proves nothing.
+            let meta = self.folder.dir.meta();
+            if meta.lone_start().is_some() && (meta.has_member(answer.disk) || meta.members.is_empty()) {
+                let _ = self.store(|meta| meta.set_lone_start(None)).await; // An error stops the node.
             }
         }
-        let (meta, accepting) =
-            (self.folder.dir.meta(), round.0.iter().filter(|_| !is_probe).map(|answer| answer.disk));
-        lock(&self.accepted_by).extend(accepting.clone());
-        // A caller that is no member may know nothing of this disk id, so its consent proves nothing.
-        if meta.lone_start().is_some() && accepting.clone().any(|disk| meta.has_member(disk)) {
-            self.store(|meta| meta.set_lone_start(None)).await?;
-        }
-        Ok(round)
+        round
     }
 
-    /// Adds the peer that has rejected this stale copy to `meta` as a voter, if the copy is a lone voter. The copy then
-    /// can't start alone again, and `--rejoin` knows whom to ask.
-    async fn remember_voter(&self, HelloAnswer { node, disk, .. }: &HelloAnswer) {
-        let (dir, peer_address) = (self.folder.dir.clone(), self.addresses.channels().known_address(*disk));
-        let voter = KnownMember {
-            node: node.clone(),
-            disk: *disk,
-            peer_address: peer_address.unwrap_or_default(),
-            voter: true,
-        };
-        if dir.meta().is_lone_voter() {
-            let _ = blocking(move || dir.update(|meta| meta.members.push(voter))).await; // The node stops anyway.
+    /// Stops the node, and never returns, if `answer` proves that this data directory is a stale copy.
+    pub(super) async fn stop_if_stale(&self, answer: &HelloAnswer) {
+        // Build the `Hello` again: the peer may know of entries that have arrived here while the RPC was in flight.
+        let proof = find_staleness(&self.hello(), answer);
+        let (HelloAnswer { node, disk, .. }, dir) = (answer, self.folder.dir.clone());
+        // A rejected lone voter remembers the peer, so that `--rejoin` knows whom to ask. With the peer as a second
+        // voter, a stale copy also can't start alone again.
+        if (proof.is_some() || answer.replaced) && dir.meta().is_lone_voter() && !dir.meta().has_member(*disk) {
+            let peer_address = self.addresses.channels().known_address(*disk).unwrap_or_default();
+            let peer = KnownMember { node: node.clone(), disk: *disk, peer_address, voter: proof.is_some() };
+            let _ = blocking(move || dir.update(|meta| meta.members.push(peer))).await; // The node stops anyway.
         }
+        let Some(proof) = proof else { return };
+        self.folder.fail(StartError::Damage(format!(
+            "{} is an old copy of this node's folder: {node} {proof}. Its votes may be outdated, so it must not take part. Start the node with \
+             --rejoin: it sets the folder's content aside and joins as a new disk",
+            self.folder.dir.path().display()
+        )));
+        std::future::pending().await
     }
 
     /// Sends a `Hello` or a [probe](Self::probe) to all addresses of `peers`, concurrently. Returns one result for each
@@ -156,15 +157,7 @@ impl NodeIdentity {
         address: &str,
         hello: &Hello,
     ) -> Result<HelloAnswer, UnheardPeer> {
-        let failed = |error| match error {
-            // The connection error means little to operators, so it appears only in the debug log.
-            TransportError::Unreachable(error) => {
-                tracing::debug!(error, address, "no answer to hello");
-                UnheardPeer::silent_at(name, &[address.to_owned()])
-            }
-            TransportError::Refused(why) => UnheardPeer::rejecting(name, format!("{address} refuses: {why}")),
-            error => UnheardPeer::rejecting(name, format!("{name} at {address}: {error}")),
-        };
+        let failed = |error| UnheardPeer::failed(name, address, error);
         let channel = addresses.channel(address).map_err(failed)?;
         let answer = channel.hello(hello, RPC_TIMEOUT).await.map_err(failed)?;
         let why = match answer.cluster {
@@ -217,7 +210,10 @@ impl NodeIdentity {
         let is_repeated = (known.incarnation, known.start) == (hello.incarnation, hello.start);
         // On a slow disk, `meta` lags seconds behind the group's membership, so check both.
         let is_member =
-            meta.has_member(hello.disk) || running.is_ok_and(|running| running.member(hello.disk).is_some());
+            meta.has_member(hello.disk) || running.as_ref().is_ok_and(|running| running.member(hello.disk).is_some());
+        // A node with a shorter log may lack the entry that added the peer, unless it is the group's current leader.
+        let silence = running.ok().and_then(|running| running.strategy.group().progress().quorum_silent_for);
+        let is_informed = last_log_index >= hello.last_log_index || silence.is_some_and(|it| it < QUORUM_SILENCE);
         let has_namesake = meta.members.iter().any(|member| member.node == hello.node);
         HelloAnswer {
             cluster: meta.cluster,
@@ -226,9 +222,7 @@ impl NodeIdentity {
             known_incarnation: Incarnation(known.incarnation.0.saturating_sub(is_repeated.into())),
             known_durable: known.durable.max(matched.unwrap_or_default()),
             last_log_index,
-            // If this node's log is shorter than the peer's, it may lack the entry that added the peer. So it can't
-            // conclude that the peer was replaced.
-            replaced: hello.cluster.is_some() && has_namesake && !is_member && last_log_index >= hello.last_log_index,
+            replaced: hello.cluster.is_some() && has_namesake && !is_member && is_informed,
             disk_full: !self.logs.application.capacity().open,
         }
     }

@@ -121,11 +121,14 @@ impl NodeIdentity {
         result
     }
 
-    /// Sends `join` to `address`, unless the peer there reports that this former member was replaced. Otherwise this
-    /// replica would displace its replacement as soon as that is down for a few seconds.
+    /// Sends `join` to `address`, unless the peer there reports that this node is a stale copy, or was replaced. A copy
+    /// would take over the original's address, and a former member would displace its replacement once that is down.
     async fn send_join(&self, address: &str, join: &Join) -> JoinAnswer {
         let sending = async {
             let channel = self.addresses.channel(address)?;
+            if self.check_validated().is_err() {
+                self.stop_if_stale(&channel.hello(&self.hello(), RPC_TIMEOUT).await?).await;
+            }
             // Claim an empty log, because a peer with a shorter log never reports a replacement, and a witness has no
             // application log.
             let probe = Hello { last_log_index: LogIndex(0), ..self.probe() };

@@ -11,8 +11,8 @@
 //! - [`joining`] has both ends of a request for membership, and [`membership`] keeps the member list up to date.
 //! - [`reaching`] checks connectivity before a bootstrap.
 //!
-//! A node that restarts as the only voter needs no peer's consent, so it may run on a stale copy, whose log then keeps
-//! growing. Until one of its members has validated it, it presents the log length at which it started alone
+//! A node that restarts as the only voter, or before it knows any member, has nobody to ask. It may run on a stale copy,
+//! whose log then keeps growing. Until a member has validated it, it presents the log length at which it started alone
 //! ([`Meta::lone_start`](replicator_storage::Meta::lone_start)), and accepts no messages.
 //!
 //! This file validates the headers of all other messages.
@@ -99,9 +99,10 @@ impl NodeIdentity {
         if self.folder.dir.meta().peers.get(from).is_some_and(|known| known.incarnation > *incarnation) {
             return Err(EnvelopeError::Refused(format!("disk {from} has restarted since incarnation {incarnation}")));
         }
+        let is_removed = || running.member(*from).is_none() && running.member(self.disk).is_some();
         match self.check_validated() {
             // Report a removal only to a peer that has no proof that this node is stale.
-            Err(_) if running.member(*from).is_none() && lock(&self.accepted_by).contains(from) => {
+            Err(_) if is_removed() && lock(&self.accepted_by).contains(from) => {
                 Err(EnvelopeError::Refused(explain_removal(*from)))
             }
             Err(error) if *incarnation != STOPPED_NODE => Err(error),
@@ -112,7 +113,7 @@ impl NodeIdentity {
     /// Checks that this node may exchange entries, digests and images with its peers.
     ///
     /// # Errors
-    /// If it has started as a lone voter, and no member has validated it yet. It may then be a stale copy, with
+    /// If it has restarted alone, and no member has validated it yet. It may then be a stale copy, with
     /// committed entries and a state that the real cluster never had.
     pub fn check_validated(&self) -> Result<(), EnvelopeError> {
         match self.folder.dir.meta().lone_start() {
@@ -149,14 +150,8 @@ impl NodeIdentity {
             "{} belongs to cluster {} lineage {}, and you to cluster {} lineage {}",
             self.config.name, ours.0, ours.1, theirs.0, theirs.1
         );
-        let recovered = "an operator has begun a new lineage with `replicator recover`";
-        Err(EnvelopeError::Refused(match self.requests.applied().borrow().lineages.contains(&theirs.1) {
-            _ if ours.0 != theirs.0 => belongs,
-            true => format!(
-                "{belongs}: {recovered}, and yours is of before. Start your node with --rejoin, to take part in the new one"
-            ),
-            false => format!("{belongs}: {recovered}. A node of the old one takes part in the new one with --rejoin"),
-        }))
+        let remedy = ": an operator has begun a new lineage with `replicator recover`. A node of the old one takes part in the new one with --rejoin";
+        Err(EnvelopeError::Refused(if ours.0 == theirs.0 { belongs + remedy } else { belongs }))
     }
 }
 

@@ -16,32 +16,31 @@ const ROUNDS_MAX: u32 = 3;
 const TRYING_MAX: Duration = Duration::from_secs(20);
 
 impl NodeIdentity {
-    /// Tests all connections between `members`, for up to [`ROUNDS_MAX`] rounds. Describes the failures of the last
-    /// round.
+    /// Tests all connections between `members`, in both directions, for up to [`ROUNDS_MAX`] rounds. Describes the
+    /// failures of the last round.
     pub(crate) async fn find_failed_connections(&self, members: &[Member]) -> Vec<String> {
-        for _ in 1..ROUNDS_MAX {
-            if self.try_connections(members).await.is_empty() {
-                return Vec::new();
-            }
-        }
-        self.try_connections(members).await
-    }
-
-    /// Tests every connection between `members` once, in both directions, and describes the failures.
-    async fn try_connections(&self, members: &[Member]) -> Vec<String> {
         let founder = |member: &Member| FoundingNode { node: member.node.clone(), disk: member.disk };
         let nodes: Vec<FoundingNode> = members.iter().map(founder).collect();
-        let mut parted = self.find_unreachable_nodes(&nodes).await;
-        let asked = nodes.iter().filter(|node| node.disk != self.disk).map(|node| {
-            // A node without a confirmed address has no channel. Skip it: `parted` already reports it as unreachable.
-            let channel = self.addresses.channels().member(node.disk, "");
-            let nodes = nodes.clone();
-            async move {
-                let answer = channel.ok()?.find_unreachable(nodes, TRYING_MAX).await;
-                Some(answer.unwrap_or_else(|error| vec![format!("{} doesn't say whom it reaches: {error}", node.node)]))
+        let mut parted = Vec::new();
+        for _ in 0..ROUNDS_MAX {
+            parted = self.find_unreachable_nodes(&nodes).await;
+            let asked =
+                nodes.iter().filter(|node| node.disk != self.disk).map(|node| {
+                    // A node without a confirmed address has no channel. Skip it: `parted` already reports it as unreachable.
+                    let channel = self.addresses.channels().member(node.disk, "");
+                    let nodes = nodes.clone();
+                    async move {
+                        let answer = channel.ok()?.find_unreachable(nodes, TRYING_MAX).await;
+                        Some(answer.unwrap_or_else(|error| {
+                            vec![format!("{} doesn't say whom it reaches: {error}", node.node)]
+                        }))
+                    }
+                });
+            parted.extend(join_all(asked).await.into_iter().flatten().flatten());
+            if parted.is_empty() {
+                break;
             }
-        });
-        parted.extend(join_all(asked).await.into_iter().flatten().flatten());
+        }
         parted
     }
 

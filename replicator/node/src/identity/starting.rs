@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// How many heartbeat intervals a restarted lone voter waits for callers. If its data directory is a stale copy, the
-/// real leader retries its heartbeat in each interval, and greets this node once it rejects one.
+/// real leader retries its heartbeat in each interval, and greets this node within a [`ROUND`] of a rejection.
 const LONE_HEARTBEATS: u64 = 6;
 /// How long a starting node waits for all peers to respond before a majority of the voters suffices. Checked only
 /// between rounds of `Hello` RPCs.
@@ -36,8 +36,8 @@ const ANNOUNCE: Duration = Duration::from_secs(5);
 const ANNOUNCE_WHILE_LOST: Duration = Duration::from_secs(1);
 
 impl NodeIdentity {
-    /// Checks with the peers that this data directory isn't a stale copy (safety rule 2). Fails if it is, or if this
-    /// replica was replaced. Returns the name and last log index of each peer that responded.
+    /// Checks with the peers that this data directory isn't a stale copy (safety rule 2). Stops the node if it is, and
+    /// fails if this replica was replaced. Returns the name and last log index of each peer that responded.
     pub(crate) async fn check_disk(&self) -> Result<Vec<(String, LogIndex)>, StartError> {
         if self.folder.dir.meta().lone_start().is_some() {
             sleep(Duration::from_millis(LONE_HEARTBEATS * self.config.timing.heartbeat_ms)).await;
@@ -66,7 +66,7 @@ impl NodeIdentity {
             answered.retain(|name, _| pending.remove(name).is_some());
             let mut greeted = pending.clone();
             greeted.retain(|name, _| !silent.remove(name));
-            let (answers, mut unheard) = self.greet(&greeted, is_probe).await?;
+            let (answers, mut unheard) = self.greet(&greeted, is_probe).await;
             answered.extend(answers.into_iter().map(|answer| (answer.node.clone(), answer)));
             pending.retain(|name, _| !answered.contains_key(name));
             // Conclude that this replica was replaced only if all responses agree, because a single peer's log may
@@ -108,10 +108,9 @@ impl NodeIdentity {
     }
 
     /// Keeps every peer informed of this node's incarnation and of its durable, committed log index, so that each can
-    /// detect a stale copy of the data directory later. Returns only if this node turns out to be stale or replaced.
+    /// detect a stale copy of the data directory later. Stops the node if it turns out to be stale or replaced.
     pub(crate) async fn announce_start(self: Arc<Self>, running: Arc<RunningReplica>) {
         let (mut accepted, mut health) = (BTreeMap::<String, LogIndex>::new(), self.requests.health.subscribe());
-        let channels = self.addresses.channels();
         loop {
             let (floor, mut peers) = (self.durable_committed_index(), self.addresses.contacts());
             let member_count = peers.values().filter(|peer| peer.is_member).count();
@@ -119,21 +118,10 @@ impl NodeIdentity {
             // without this node.
             let is_lost = !health.borrow_and_update().confirmed || running.chain_trouble().is_some();
             peers.retain(|name, peer| is_lost || accepted.get(name) < Some(&floor) || peer.addresses.len() > 1);
-            let (answers, mut unheard) = match self.greet(&peers, false).await {
-                Ok(round) => round,
-                Err(error) => return self.folder.fail(error),
-            };
+            let (answers, mut unheard) = self.greet(&peers, false).await;
             // Report only the members that a quorum may need.
             let members = running.members();
             unheard.retain(|peer| members.iter().any(|member| member.node == peer.node && !member.never_votes()));
-            // Without a leader, nobody else would notice soon enough that a member returns as a stale lone voter.
-            peers.retain(|name, _| is_lost && unheard.iter().any(|peer| peer.node == *name && peer.is_down));
-            let returned = async {
-                sleep(ROUND).await;
-                while self.send_hellos(&peers, true).await.0.is_empty() {
-                    sleep(ROUND).await;
-                }
-            };
             self.replica.set_unheard(unheard);
             // This replica may have been replaced during startup. All members must agree on that, because a single
             // peer's log may contain a membership change that was never committed. This replica must also be a voter,
@@ -148,13 +136,23 @@ impl NodeIdentity {
                     accepted.clear();
                     sleep(ROUND).await; // A starting peer may report its address before it listens there.
                 }
-                // A member that rejects this leader's entries has restarted. It may be a stale copy or have a new disk,
-                // and know no other node.
-                () = channels.wait_for_rejection() => accepted.clear(),
-                () = returned, if !peers.is_empty() => {}
                 _ = health.changed() => {}
                 () = sleep(if is_lost { ANNOUNCE_WHILE_LOST } else { ANNOUNCE }) => {}
             }
+        }
+    }
+
+    /// Greets each peer that rejects this node's RPCs: it may have restarted on a stale copy or a new disk, and know no
+    /// other node. A leader's heartbeats show that at once. Without a primary, the members that are down are greeted too.
+    pub(crate) async fn greet_returning_peers(self: Arc<Self>) {
+        let channels = self.addresses.channels();
+        loop {
+            sleep(ROUND).await;
+            let (mut peers, unheard) = (self.addresses.contacts(), self.replica.unheard());
+            let is_awaited = |name: &String| unheard.iter().any(|peer| peer.node == *name && peer.is_down);
+            let is_lost = !self.requests.health.get().confirmed;
+            peers.retain(|name, peer| channels.take_rejection(&peer.addresses) || is_lost && is_awaited(name));
+            self.send_hellos(&peers, false).await; // `announce_start` validates this node itself.
         }
     }
 

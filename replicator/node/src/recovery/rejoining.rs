@@ -15,7 +15,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// there was nothing to move.
 ///
 /// First waits until the cluster works without this replica, which might otherwise hold the only copy of acknowledged
-/// writes. Skips the wait if `meta` is unreadable, since no node could start from such a directory.
+/// writes. Skips the wait if `meta` is unreadable, since no node could start from such a directory, or if the node has
+/// never learned the members.
 ///
 /// # Errors
 /// If the directory is locked or isn't a node's data directory, or a file can't be moved.
@@ -26,7 +27,7 @@ pub async fn set_folder_aside(config: &NodeConfig, environment: &Environment) ->
         Err(error @ StorageError::Locked { .. }) => return Err(error),
         Err(_) => None,
     };
-    if let Some(meta) = meta.filter(|meta| meta.cluster.is_some()) {
+    if let Some(meta) = meta.filter(|meta| !meta.members.is_empty()) {
         let mut was_told = false;
         while !is_dispensable(&meta, config, environment).await {
             if !was_told {

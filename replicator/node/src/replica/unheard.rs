@@ -1,5 +1,7 @@
 //! Describes members that this node can't communicate with, and suggests remedies to the operator.
 
+use replicator_replication::transport::TransportError;
+
 /// A member that is unreachable, or whose response this node can't use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnheardPeer {
@@ -20,6 +22,19 @@ impl UnheardPeer {
             _ => format!("{node} doesn't answer at {}", addresses.join(" or ")),
         };
         Self { node: node.to_owned(), why, is_down: true }
+    }
+
+    /// Describes a member whose RPC to `address` has failed with `error`.
+    pub(crate) fn failed(node: &str, address: &str, error: TransportError) -> Self {
+        match error {
+            // The connection error means little to operators, so it appears only in the debug log.
+            TransportError::Unreachable(error) => {
+                tracing::debug!(error, address, "no answer to hello");
+                Self::silent_at(node, &[address.to_owned()])
+            }
+            TransportError::Refused(why) => Self::rejecting(node, format!("{address} refuses: {why}")),
+            error => Self::rejecting(node, format!("{node} at {address}: {error}")),
+        }
     }
 
     /// Describes a member at whose address a process runs, but gives no usable response.

@@ -245,11 +245,11 @@ impl Call {
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-        let is_append = matches!(question, PeerRequest::Append(_));
+        let is_hello = matches!(question, PeerRequest::Hello(_));
         let frames = stream::iter([Frame::new(question)]).chain(more);
         let answers = grpc.streaming(Request::new(frames), PathAndQuery::from_static(PATH), Frames).await;
-        if is_append {
-            self.route().record_append(answers.as_ref().is_err_and(is_from_peer));
+        if !is_hello && answers.as_ref().is_err_and(is_from_peer) {
+            self.route().has_rejected.store(true, Relaxed);
         }
         if answers.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition) {
             self.peer.resolve_again();

@@ -4,14 +4,13 @@ use std::{
     collections::{BTreeSet, HashMap},
     fmt,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
 use replicator_environment::Network;
 use replicator_types::{DiskId, codec::CodecError};
-use tokio::sync::Notify;
 use tonic::{Code, Status};
 
 use super::{PeerChannel, route::Route};
@@ -74,19 +73,12 @@ pub struct Peers {
     channels: Arc<Mutex<HashMap<String, PeerChannel>>>,
     /// The address at which each replica last responded.
     addresses: Arc<Mutex<HashMap<DiskId, String>>>,
-    rejections: Arc<Notify>,
 }
 
 impl Peers {
     #[must_use]
     pub fn new(network: Arc<dyn Network>) -> Self {
-        let (routes, channels, addresses, rejections) = Default::default();
-        Self { network, routes, channels, addresses, rejections }
-    }
-
-    /// Waits until a reachable peer has begun to reject this leader's appends.
-    pub async fn wait_for_rejection(&self) {
-        self.rejections.notified().await;
+        Self { network, routes: Arc::default(), channels: Arc::default(), addresses: Arc::default() }
     }
 
     /// Returns a clone that shares addresses and route measurements, but opens its own connections. Needed on another
@@ -103,6 +95,15 @@ impl Peers {
         let known = self.known_address(disk);
         let routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
         routes.get(known.as_deref().unwrap_or(address))?.round_trip()
+    }
+
+    /// Returns true if the node at one of `addresses` has rejected an RPC since the last call.
+    pub fn take_rejection(&self, addresses: &[String]) -> bool {
+        let routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        addresses
+            .iter()
+            .filter_map(|address| routes.get(address))
+            .any(|it| it.has_rejected.swap(false, Ordering::Relaxed))
     }
 
     /// Records that the replica `disk` has responded at `address`. [`member`](Self::member) uses this address from now
@@ -151,8 +152,8 @@ impl Peers {
             return Ok(channel.clone());
         }
         let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
-        let route = routes.entry(address.to_owned()).or_insert_with(|| Arc::new(Route::new(self.rejections.clone())));
-        let channel = PeerChannel::new(self.network.clone(), address, route.clone())?;
+        let route = routes.entry(address.to_owned()).or_default().clone();
+        let channel = PeerChannel::new(self.network.clone(), address, route)?;
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

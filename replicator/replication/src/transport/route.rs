@@ -6,12 +6,12 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
     time::Duration,
 };
 
 use tokio::{
-    sync::{Notify, OwnedMutexGuard, watch},
+    sync::{OwnedMutexGuard, watch},
     time::{Instant, sleep},
 };
 
@@ -34,8 +34,8 @@ pub(super) struct Route {
     /// When response bytes last arrived from the address, on any connection.
     pub(super) arrivals: Arrivals,
     pub(super) silence_limit: SilenceLimit,
-    /// Notified when the peer begins to reject appends. Shared by all routes of a node.
-    rejections: Arc<Notify>,
+    /// True if the peer has rejected an RPC, other than a `Hello`, since this flag was last taken.
+    pub(super) has_rejected: AtomicBool,
     measured: Mutex<Measured>,
     outages: watch::Sender<Outages>,
     /// When the last probe began. Locked until that probe ends or reports an outage.
@@ -47,8 +47,6 @@ struct Measured {
     samples: VecDeque<Duration>,
     /// True if the last probe succeeded.
     answers: bool,
-    /// True if the peer rejected the last attempt to open an append stream.
-    rejects: bool,
 }
 
 impl Measured {
@@ -68,17 +66,6 @@ struct Outages {
 }
 
 impl Route {
-    pub(super) fn new(rejections: Arc<Notify>) -> Self {
-        Self { rejections, ..Self::default() }
-    }
-
-    /// Records whether the peer `rejects` an append stream, and reports the first rejection of a series.
-    pub(super) fn record_append(&self, rejects: bool) {
-        if !std::mem::replace(&mut self.measured().rejects, rejects) && rejects {
-            self.rejections.notify_one();
-        }
-    }
-
     fn measured(&self) -> MutexGuard<'_, Measured> {
         self.measured.lock().unwrap_or_else(PoisonError::into_inner)
     }
