@@ -168,6 +168,11 @@ impl Addresses {
         self.news.notify_one();
     }
 
+    /// Wakes [`Self::wait_for_changes`].
+    pub(crate) fn greet_again(&self) {
+        self.news.notify_one();
+    }
+
     fn forget_non_members(&self) {
         let meta = self.dir.meta();
         self.reported().retain(|node, _| meta.members.iter().any(|member| member.node == *node));

@@ -49,10 +49,13 @@ fn find_staleness(hello: &Hello, answer: &HelloAnswer) -> Option<String> {
 impl NodeIdentity {
     pub(super) fn hello(&self) -> Hello {
         let last_log_index = self.folder.dir.meta().lone_start().unwrap_or_else(|| self.logs.last_index());
+        // Entries that are both durable and committed are never truncated, so only a stale copy can lack them later.
+        let durable = self.logs.application.ends().durable.map_or(LogIndex(0), |at| at.index);
+        let committed = self.replica.running().ok().and_then(|running| running.strategy.progress().committed_here);
         Hello {
             incarnation: self.incarnation,
             last_log_index,
-            floor: self.durable_committed_index().min(last_log_index),
+            floor: durable.min(committed.unwrap_or_default()).min(last_log_index),
             peer_address: self.addresses.own(&self.config.peer_address),
             ..self.probe()
         }
@@ -73,14 +76,6 @@ impl NodeIdentity {
         }
     }
 
-    /// Returns the last log index that is both locally durable and committed. Such entries are never truncated, so a
-    /// log that later ends before this index is a stale copy.
-    pub(super) fn durable_committed_index(&self) -> LogIndex {
-        let durable = self.logs.application.ends().durable.map_or(LogIndex(0), |at| at.index);
-        let committed = self.replica.running().ok().and_then(|running| running.strategy.progress().committed_here);
-        durable.min(committed.unwrap_or_default())
-    }
-
     /// Sends a `Hello` or a [probe](Self::probe) to `peers`. Stops the node if a response proves that this data directory is a
     /// stale copy. Probes must precede all other greetings of this process, whose start would count as a copy's.
     pub(super) async fn greet(&self, peers: &KnownPeers, is_probe: bool) -> Round {
@@ -94,6 +89,7 @@ impl NodeIdentity {
             let meta = self.folder.dir.meta();
             if meta.lone_start().is_some() && (meta.has_member(answer.disk) || meta.members.is_empty()) {
                 let _ = self.store(|meta| meta.set_lone_start(None)).await; // An error stops the node.
+                self.addresses.greet_again(); // The peers can now learn the log's real length.
             }
         }
         round

@@ -35,6 +35,13 @@ const ANNOUNCE: Duration = Duration::from_secs(5);
 /// the results to name the unreachable members.
 const ANNOUNCE_WHILE_LOST: Duration = Duration::from_secs(1);
 
+/// Returns true if at least `count_min` of the `answers` report that this replica was replaced, and none disagrees. A
+/// single peer's log may contain a membership change that was never committed. A witness has no log, and may abstain.
+fn is_replaced<'a>(answers: impl Iterator<Item = &'a HelloAnswer> + Clone, count_min: usize) -> bool {
+    let mut judges = answers.filter(|answer| answer.replaced || answer.last_log_index > LogIndex(0));
+    judges.clone().count() >= count_min.max(1) && judges.all(|answer| answer.replaced)
+}
+
 impl NodeIdentity {
     /// Checks with the peers that this data directory isn't a stale copy (safety rule 2). Stops the node if it is, and
     /// fails if this replica was replaced. Returns the name and last log index of each peer that responded.
@@ -69,10 +76,7 @@ impl NodeIdentity {
             let (answers, mut unheard) = self.greet(&greeted, is_probe).await;
             answered.extend(answers.into_iter().map(|answer| (answer.node.clone(), answer)));
             pending.retain(|name, _| !answered.contains_key(name));
-            // Conclude that this replica was replaced only if all responses agree, because a single peer's log may
-            // contain a membership change that was never committed. A witness has no log by which to tell.
-            let judges = || answered.values().filter(|answer| answer.replaced || answer.last_log_index > LogIndex(0));
-            if judges().count() >= 1.max(voters.len() / 2) && judges().all(|answer| answer.replaced) {
+            if is_replaced(answered.values(), voters.len() / 2) {
                 return Err(self.replaced());
             }
             // After an interrupted bootstrap, some voters don't know their cluster yet. Their responses count only if
@@ -112,7 +116,7 @@ impl NodeIdentity {
     pub(crate) async fn announce_start(self: Arc<Self>, running: Arc<RunningReplica>) {
         let (mut accepted, mut health) = (BTreeMap::<String, LogIndex>::new(), self.requests.health.subscribe());
         loop {
-            let (floor, mut peers) = (self.durable_committed_index(), self.addresses.contacts());
+            let (floor, mut peers) = (self.hello().floor, self.addresses.contacts());
             let member_count = peers.values().filter(|peer| peer.is_member).count();
             // Without a primary, greet all peers. Their responses reveal whether a recovery has started a new lineage
             // without this node.
@@ -123,11 +127,9 @@ impl NodeIdentity {
             let members = running.members();
             unheard.retain(|peer| members.iter().any(|member| member.node == peer.node && !member.never_votes()));
             self.replica.set_unheard(unheard);
-            // This replica may have been replaced during startup. All members must agree on that, because a single
-            // peer's log may contain a membership change that was never committed. This replica must also be a voter,
-            // because the others may not have heard of a new learner yet.
-            let is_unanimous = answers.len() >= 1.max(member_count) && answers.iter().all(|answer| answer.replaced);
-            if is_unanimous && self.is_voter(self.disk) {
+            // This replica may have been replaced during startup. It must be a voter, because the others may not have
+            // heard of a new learner yet.
+            if is_replaced(answers.iter(), member_count) && self.is_voter(self.disk) {
                 return self.folder.fail(self.replaced());
             }
             accepted.extend(answers.into_iter().map(|answer| (answer.node, floor)));

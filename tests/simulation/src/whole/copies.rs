@@ -185,7 +185,7 @@ impl History<'_> {
             count("unreachable_copies", 1);
             links::isolate(at, settings.hosts() + 1, time);
             self.stage.cluster.run_for(time * 2 / 3);
-            if copy.is_lone_voter() && one_in(2) {
+            if copy.is_lone_voter() && starts_twice {
                 copy::kill(at); // The next start finds a log that has grown.
                 exit = start();
             }
