@@ -64,8 +64,9 @@ impl Watchers {
         let writing = async {
             let mut turns = tokio::time::interval(Duration::from_secs(1) / per_second);
             for change in 0..changes {
-                turns.tick().await;
-                let request = (self.calls.write)(change * self.count / changes, began.elapsed().as_micros().max(1));
+                // Use the scheduled time, so that a stall also counts for the writes that it delays.
+                let due = turns.tick().await.into_std().saturating_duration_since(began);
+                let request = (self.calls.write)(change * self.count / changes, due.as_micros().max(1));
                 let answer = self.session.execute(request).await?.response;
                 ensure!(answer.starts_with(br#"{"ok""#), "the module answered {}", String::from_utf8_lossy(&answer));
             }
