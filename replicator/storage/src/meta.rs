@@ -113,10 +113,13 @@ impl Meta {
     /// validated any of its starts since (safety rule 2).
     ///
     /// The index is stored in `peers`, under this replica's own id. Releases up to 0.7 don't maintain that record, so it
-    /// is valid only for the current incarnation.
+    /// is valid only for the current incarnation. They may store their own `Hello` there, which has a nonce.
     #[must_use]
     pub fn lone_start(&self) -> Option<LogIndex> {
-        self.peers.get(&self.disk).filter(|own| own.incarnation == self.incarnation).map(|own| own.durable)
+        self.peers
+            .get(&self.disk)
+            .filter(|own| (own.incarnation, own.start) == (self.incarnation, 0))
+            .map(|own| own.durable)
     }
 
     /// Sets or clears [`Self::lone_start`].

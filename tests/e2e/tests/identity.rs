@@ -226,6 +226,21 @@ fn copy_of_the_first_node_stops_although_it_has_run_alone() {
 }
 
 #[test]
+#[ignore = "a further case: make test-all"]
+fn node_that_reaches_itself_is_no_copy() {
+    scenario(async |s| {
+        let mut cluster = s.prepare(1).await?;
+        let own = cluster[0].peer_address.clone();
+        for _ in 0..2 {
+            cluster.kill(&[0])?;
+            cluster[0].start(&["--join", &own])?;
+            cluster.wait_status(0, "has asked itself", |status| status.detail.contains("takes no part")).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn old_copy_of_a_folder_is_refused_until_started_with_rejoin() {
     scenario(async |s| {
         let mut cluster = used_cluster(s).await?;

@@ -29,9 +29,6 @@ const SLOW_WRITE: Duration = Duration::from_millis(500);
 /// After a slow write of `meta` that took `t`, peers' log lengths aren't persisted for `PAUSE_FACTOR * t`.
 const PAUSE_FACTOR: u32 = 5;
 
-/// The results of a round of `Hello` RPCs: the valid responses, and the peers that gave none.
-pub(super) type Round = (Vec<HelloAnswer>, Vec<UnheardPeer>);
-
 /// Explains how `answer` proves that the sender of `hello` is a stale copy: the receiver has seen another start with
 /// the same or a higher incarnation, or a longer durable log. `None` if it proves neither.
 fn find_staleness(hello: &Hello, answer: &HelloAnswer) -> Option<String> {
@@ -76,27 +73,25 @@ impl NodeIdentity {
         }
     }
 
-    /// Sends a `Hello` or a [probe](Self::probe) to `peers`. Stops the node if a response proves that this data directory is a
-    /// stale copy. Probes must precede all other greetings of this process, whose start would count as a copy's.
-    pub(super) async fn greet(&self, peers: &KnownPeers, is_probe: bool) -> Round {
-        let round = self.send_hellos(peers, is_probe).await;
-        for answer in &round.0 {
+    /// Validates the responses to this node's `Hello`, or to its [probe](Self::probe), and records who has accepted it.
+    /// Probes must precede all other greetings of this process, whose start would count as a copy's.
+    pub(super) async fn validate(&self, answers: &[HelloAnswer], is_probe: bool) {
+        for answer in answers {
             self.stop_if_stale(answer).await;
         }
-        for answer in round.0.iter().filter(|answer| !is_probe && !answer.replaced) {
-            lock(&self.accepted_by).insert(answer.disk);
-            // A caller that is no member may know nothing of this disk id, so its consent proves nothing.
-            let meta = self.folder.dir.meta();
-            if meta.lone_start().is_some() && (meta.has_member(answer.disk) || meta.members.is_empty()) {
-                let _ = self.store(|meta| meta.set_lone_start(None)).await; // An error stops the node.
-                self.addresses.greet_again(); // The peers can now learn the log's real length.
-            }
+        let meta = self.folder.dir.meta();
+        let is_peer = |it: &HelloAnswer| it.cluster.is_some() && it.cluster == meta.cluster && it.disk != self.disk;
+        let mut accepting = answers.iter().filter(|it| !is_probe && is_peer(it) && !it.replaced).map(|it| it.disk);
+        lock(&self.accepted_by).extend(accepting.clone());
+        // A caller that is no member may know nothing of this disk id, so its consent proves nothing.
+        if meta.lone_start().is_some() && accepting.any(|disk| meta.has_member(disk) || meta.members.is_empty()) {
+            let _ = self.store(|meta| meta.set_lone_start(None)).await; // An error stops the node.
+            self.addresses.greet_again(); // The peers can now learn the log's real length.
         }
-        round
     }
 
     /// Stops the node, and never returns, if `answer` proves that this data directory is a stale copy.
-    pub(super) async fn stop_if_stale(&self, answer: &HelloAnswer) {
+    async fn stop_if_stale(&self, answer: &HelloAnswer) {
         // Build the `Hello` again: the peer may know of entries that have arrived here while the RPC was in flight.
         let proof = find_staleness(&self.hello(), answer);
         let (HelloAnswer { node, disk, .. }, dir) = (answer, self.folder.dir.clone());
@@ -118,7 +113,7 @@ impl NodeIdentity {
 
     /// Sends a `Hello` or a [probe](Self::probe) to all addresses of `peers`, concurrently. Returns one result for each
     /// peer: the valid response from its most likely address, or the failure.
-    pub(crate) async fn send_hellos(&self, peers: &KnownPeers, is_probe: bool) -> Round {
+    pub(crate) async fn send_hellos(&self, peers: &KnownPeers, is_probe: bool) -> (Vec<HelloAnswer>, Vec<UnheardPeer>) {
         let hello = if is_probe { self.probe() } else { self.hello() };
         let calls = peers.iter().map(async |(name, peer)| {
             let calls = peer.addresses.iter().map(|address| self.send_hello(&self.addresses, name, address, &hello));
@@ -182,8 +177,9 @@ impl NodeIdentity {
             self.check_history(ours, theirs)?;
         }
         let answer = self.describe_record(&hello);
-        let is_stale = find_staleness(&hello, &answer).is_some();
-        if hello.cluster.is_some() && !answer.replaced && (!is_stale || is_planted("stored-copy")) {
+        let is_sound = find_staleness(&hello, &answer).is_none() || is_planted("stored-copy");
+        // A node greets itself if it has taken over a peer's address.
+        if is_sound && hello.cluster.is_some() && !answer.replaced && hello.disk != self.disk {
             // The caller may be the only node that can tell whether this node is a stale copy, so greet it too.
             let needs_greeting = !lock(&self.accepted_by).contains(&hello.disk);
             self.addresses.on_caller(&hello.node, &hello.peer_address, needs_greeting);
@@ -195,10 +191,10 @@ impl NodeIdentity {
     /// Returns this node's identity, and what it has recorded about the sender of `hello`.
     fn describe_record(&self, hello: &Hello) -> HelloAnswer {
         let (meta, running, last_log_index) = (self.folder.dir.meta(), self.replica.running(), self.logs.last_index());
-        let known = meta.peers.get(&hello.disk).copied().unwrap_or_default();
+        let known = meta.peers.get(&hello.disk).filter(|_| hello.disk != self.disk).copied().unwrap_or_default();
         let matched = running.as_ref().ok().and_then(|running| {
             let progress = running.strategy.progress();
-            let (_, matched) = progress.matched.into_iter().find(|(disk, _)| *disk == hello.disk)?;
+            let (_, matched) = progress.matched.into_iter().find(|it| it.0 == hello.disk && it.0 != self.disk)?;
             Some(matched.min(progress.committed?)) // A new primary may still truncate entries above the commit index.
         });
         // For a repeated `Hello`, report the preceding incarnation. Otherwise the peer would mistake its own start for

@@ -127,7 +127,7 @@ impl NodeIdentity {
         let sending = async {
             let channel = self.addresses.channel(address)?;
             if self.check_validated().is_err() {
-                self.stop_if_stale(&channel.hello(&self.hello(), RPC_TIMEOUT).await?).await;
+                self.validate(&[channel.hello(&self.hello(), RPC_TIMEOUT).await?], false).await;
             }
             // Claim an empty log, because a peer with a shorter log never reports a replacement, and a witness has no
             // application log.

@@ -73,7 +73,8 @@ impl NodeIdentity {
             answered.retain(|name, _| pending.remove(name).is_some());
             let mut greeted = pending.clone();
             greeted.retain(|name, _| !silent.remove(name));
-            let (answers, mut unheard) = self.greet(&greeted, is_probe).await;
+            let (answers, mut unheard) = self.send_hellos(&greeted, is_probe).await;
+            self.validate(&answers, is_probe).await;
             answered.extend(answers.into_iter().map(|answer| (answer.node.clone(), answer)));
             pending.retain(|name, _| !answered.contains_key(name));
             if is_replaced(answered.values(), voters.len() / 2) {
@@ -122,14 +123,15 @@ impl NodeIdentity {
             // without this node.
             let is_lost = !health.borrow_and_update().confirmed || running.chain_trouble().is_some();
             peers.retain(|name, peer| is_lost || accepted.get(name) < Some(&floor) || peer.addresses.len() > 1);
-            let (answers, mut unheard) = self.greet(&peers, false).await;
+            let (answers, mut unheard) = self.send_hellos(&peers, false).await;
+            self.validate(&answers, false).await;
             // Report only the members that a quorum may need.
             let members = running.members();
             unheard.retain(|peer| members.iter().any(|member| member.node == peer.node && !member.never_votes()));
             self.replica.set_unheard(unheard);
             // This replica may have been replaced during startup. It must be a voter, because the others may not have
             // heard of a new learner yet.
-            if is_replaced(answers.iter(), member_count) && self.is_voter(self.disk) {
+            if answers.len() >= member_count && is_replaced(answers.iter(), 1) && self.is_voter(self.disk) {
                 return self.folder.fail(self.replaced());
             }
             accepted.extend(answers.into_iter().map(|answer| (answer.node, floor)));
