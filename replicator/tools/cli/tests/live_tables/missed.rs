@@ -126,7 +126,7 @@ impl Run {
                 let (response, changed) =
                     self.service.call(if chance == 4 { "refuse" } else { "write" }, json!([statements]));
                 let outcomes: Vec<serde_json::Value> =
-                    serde_json::from_str(response["ok"].as_str().unwrap_or("[]")).unwrap();
+                    serde_json::from_str(response["ok"].as_str().unwrap_or("[]")).expect("the rows are JSON");
                 let mut errors = outcomes.iter().filter_map(|outcome| outcome.as_str());
                 assert!(errors.all(|error| error.contains("constraint")), "{statements:?}: {response}");
                 (statements.join("; "), changed)
