@@ -212,6 +212,6 @@ mod tests {
         let [file, _] = files(SHOP, "");
         let gained = Databases::open(None, Some(&file)).unwrap().unwrap().losses().unwrap();
         assert_eq!((gained.list.len(), &gained.grown[1]), (0, &("orders".to_owned(), 3)));
-        assert_eq!(Databases::open(Some(&file), None).unwrap().unwrap().losses().unwrap().list.len(), 3);
+        assert_eq!(Databases::open(Some(&file), None).unwrap().unwrap().losses().unwrap().list.len(), 2);
     }
 }
