@@ -176,13 +176,12 @@ impl Run {
             0 => return Some(Event::Reported(disk, Peer::Silent)),
             1 => return Some(Event::Reported(disk, Peer::Old)),
             2..15 if disk != OWN => return Some(Event::Reported(disk, Peer::Reported(dice.report()))),
-            20 => Change::Join(Join::inviting(&dice.member(disk, false), false)),
             21 => Change::Remove(disk),
             22 => Change::Promote(disk),
             23 => Change::Transfer(disk),
             24 => Change::Claim(disk, dice.duration()),
             25 if dice.one_in(20) => Change::Stop,
-            26..30 => {
+            20 | 26..34 => {
                 self.joined.entry(disk).or_insert(self.log.last);
                 Change::Join(Join { invited: dice.one_in(2), ..Join::inviting(&dice.member(disk, false), false) })
             }
