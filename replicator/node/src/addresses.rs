@@ -115,8 +115,8 @@ impl Addresses {
         self.configured.iter().map(|peer| peer.name.as_str())
     }
 
-    /// Returns the address at which peers can call this node back: the `configured` one or, if that has the host
-    /// `0.0.0.0`, the one in the membership. Empty if neither is usable.
+    /// Returns the address at which peers can call this node back: `configured` or, if `configured` has the host
+    /// `0.0.0.0`, this node's address in the membership. Empty if neither address is usable.
     pub(crate) fn own(&self, configured: &HostPort) -> String {
         let meta = self.dir.meta();
         let listed = meta.members.iter().filter(|member| member.disk == meta.disk).map(|own| own.peer_address.as_str());

@@ -206,7 +206,7 @@ impl Requests {
 
 /// Waits until `state` has reached `index` or has halted. Returns false if the apply loop has exited.
 ///
-/// A new Raft leader's read index is that of its first entry, which may be uncommitted. If the next leader's log is
+/// A new Raft leader's read index points to its first entry, which may be uncommitted. If the next leader's log is
 /// shorter, an idle cluster never reaches that index. Any read index requested later is valid too, so the wait also
 /// ends at a lower index from `next_index`.
 async fn wait_until_applied<F: Future<Output = Option<LogIndex>>>(
