@@ -86,15 +86,17 @@ impl Addresses {
             other.is_member = true;
             other.may_be_at(&self.channels.known_address(member.disk).unwrap_or_default());
         }
+        // The operator may have configured a dedicated route, so a configured address precedes a reported one.
+        for peer in self.configured.iter() {
+            others.entry(peer.name.to_string()).or_default().may_be_at(peer.peer_address.as_str());
+        }
         for (node, address) in self.reported().iter() {
             let other = others.entry(node.clone()).or_default();
             other.is_reported = true;
             other.may_be_at(address);
         }
-        let configured = self.configured.iter().map(|peer| (peer.name.as_str(), peer.peer_address.as_str()));
-        let joined = members().map(|member| (member.node.as_str(), member.peer_address.as_str()));
-        for (node, address) in configured.chain(joined) {
-            others.entry(node.to_owned()).or_default().may_be_at(address);
+        for member in members() {
+            others.entry(member.node.clone()).or_default().may_be_at(&member.peer_address);
         }
         others.remove(&meta.node);
         others
@@ -165,7 +167,7 @@ impl Addresses {
     /// Reacts to a change of the members in `meta`, and wakes [`Self::wait_for_changes`].
     pub(crate) fn on_new_members(&self) {
         self.forget_non_members();
-        self.news.notify_one();
+        self.greet_again();
     }
 
     /// Wakes [`Self::wait_for_changes`].
@@ -227,16 +229,16 @@ mod tests {
     }
 
     #[test]
-    fn address_that_answered_is_tried_before_the_announced_one() {
+    fn confirmed_address_comes_first_and_a_configured_one_precedes_a_reported_one() {
         let folder = tempfile::tempdir().expect("a folder");
         let book = book(folder.path());
         let known = || book.others()["n2"].addresses.clone();
         assert_eq!(known(), [CONFIGURED, OLD]);
         book.on_caller("n2", TOLD, false);
-        assert_eq!(known(), [TOLD, CONFIGURED, OLD]);
+        assert_eq!(known(), [CONFIGURED, TOLD, OLD]);
         let group = book.with_own_connections();
         book.confirm_address(DiskId(2), OLD);
-        assert_eq!(known(), [OLD, TOLD, CONFIGURED]);
+        assert_eq!(known(), [OLD, CONFIGURED, TOLD]);
         assert_eq!(group.channels().known_address(DiskId(2)).as_deref(), Some(OLD), "the group doesn't hear of it");
     }
 
