@@ -232,9 +232,9 @@ fn node_that_reaches_itself_is_no_copy() {
         let mut cluster = s.prepare(1).await?;
         let own = cluster[0].peer_address.clone();
         for _ in 0..2 {
-            cluster.kill(&[0])?;
             cluster[0].start(&["--join", &own])?;
             cluster.wait_status(0, "has asked itself", |status| status.detail.contains("takes no part")).await?;
+            cluster.kill(&[0])?;
         }
         Ok(())
     });
