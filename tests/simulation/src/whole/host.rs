@@ -128,7 +128,7 @@ impl Settings {
         self.replicas + self.witnesses
     }
 
-    /// Returns how many hosts, from the first on, found the cluster.
+    /// Returns the number of hosts in the cluster's initial membership. They are the first hosts.
     pub(super) const fn founders(&self) -> usize {
         if self.grows { 1 } else { self.hosts() }
     }

@@ -180,7 +180,7 @@ impl Nodes {
         loop {
             let answered = call(admin.clone()).await;
             self.has_retried.fetch_or(answered.as_ref().is_err_and(is_transient), Relaxed);
-            // Only an error with details comes from the replica, which is then alive.
+            // An error without details is a transport failure, so a status request would only time out too.
             let may_be_swapping = answered.as_ref().is_err_and(|it| is_transient(it) && !it.details().is_empty());
             let Some(format) = self.waits_for_swaps.filter(|_| may_be_swapping) else { return answered };
             let swap = self.client.status(endpoint, false).await.ok().as_ref().and_then(describe_swap);
