@@ -26,7 +26,7 @@ use tokio::{sync::watch, task::JoinError};
 
 use crate::{
     majority::Majority,
-    transport::{Arrivals, Frame, TransportError},
+    transport::{Arrivals, Envelope, Frame, TransportError},
 };
 
 /// A committed entry. The payload is `None` for Raft's membership and no-op entries, which the state machine ignores.
@@ -279,11 +279,11 @@ pub trait Strategy: Send + Sync + 'static {
         std::future::ready(Ok(())).boxed()
     }
 
-    /// Handles a stream of chain messages from the replica `from`, until the stream ends. `arrivals` tracks when the
+    /// Handles a stream of chain messages with the header `envelope`, until the stream ends. `arrivals` tracks when the
     /// stream last received bytes. Fails in majority mode.
     fn on_messages(
         &self,
-        from: DiskId,
+        envelope: Envelope,
         arrivals: Arrivals,
         messages: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<(), PeerMessageError>>;

@@ -160,7 +160,7 @@ async fn answer(
         PeerRequest::Messages(envelope) => {
             let running = node.identity.check_envelope(&envelope).map_err(envelope_error)?;
             // Spawn a task, so that messages already received are still handled if the connection breaks.
-            let messages = running.strategy.on_messages(envelope.from, arrivals, readable(messages));
+            let messages = running.strategy.on_messages(envelope, arrivals, readable(messages));
             let taken = tokio::spawn(contain_panics(messages));
             stream::once(taken)
                 .filter_map(async |taken| taken.ok()?.err().map(|error| Err(message_error(error))))

@@ -157,8 +157,8 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 /// Returns a seed that has found this fault. After a change of the nodes it may miss, which only costs a search.
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
-        "repeated-activation" | "stored-copy" | "unanswered-caller" => 2,
-        "early-answer" | "early-read" => 3,
+        "repeated-activation" | "stored-copy" => 2,
+        "early-answer" | "early-read" | "unanswered-caller" => 3,
         "old-copy" => 4,
         "resumed-member" | "seal-before-log" | "skipped-image" | "unflushed-image" => 5,
         "lost-proposal" | "unequal-member" => 6,

@@ -90,7 +90,7 @@ async fn answer(node: Arc<Node>, request: Request<Streaming<Bytes>>) -> Result<R
             strategy.group().on_append(sender, readable(messages)).map_err(message_error).boxed()
         }
         PeerRequest::Messages(envelope) => {
-            let taken = tokio::spawn(strategy.on_messages(envelope.from, arrivals, readable(messages)));
+            let taken = tokio::spawn(strategy.on_messages(envelope, arrivals, readable(messages)));
             let refused =
                 stream::once(taken).filter_map(async |taken| taken.ok()?.err().map(|error| Err(message_error(error))));
             refused.boxed()

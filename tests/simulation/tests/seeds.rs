@@ -183,6 +183,12 @@ fn chain_is_repaired_although_its_coordinator_reaches_no_member() {
 
 #[test]
 #[ignore = "takes long: make test-all"]
+fn chain_keeps_its_epoch_after_a_power_loss_of_its_coordinator() {
+    check_claims("witnesses", &["restarted-coordinator"]);
+}
+
+#[test]
+#[ignore = "takes long: make test-all"]
 fn new_disk_joins_after_an_undone_addition_but_never_in_place_of_the_last_copy() {
     check_claims("witnesses", &["undone-addition", "last-copy"]);
 }

@@ -44,7 +44,9 @@ use super::{
 };
 use crate::{
     ChainView, ChangeError, GroupView, Images, Member, PromiseStore, ProposalOutcome, Strategy as _,
-    applying::ApplyTarget, majority::Majority, transport::Frame,
+    applying::ApplyTarget,
+    majority::Majority,
+    transport::{Envelope, Frame},
 };
 
 /// Maximum number of inputs handled before the tick timer is polled again.
@@ -58,8 +60,8 @@ pub(super) enum Input {
     /// A message from the driver of the given replica, which may be this replica. A remote message holds a permit,
     /// which bounds the queue so that peers can't exhaust this node's memory.
     Wire(DiskId, DriverMessage, Option<OwnedSemaphorePermit>),
-    /// A peer has opened a stream of messages.
-    Opened(Weak<IncomingStream>),
+    /// The sender in this header has opened a stream of messages.
+    Opened(Envelope, Weak<IncomingStream>),
     /// An event for the replica, from the log, the promise store, a connection or an image transfer.
     Replica(ReplicaEvent),
     /// Entries to append, and the channel for the proposal's result.
@@ -236,7 +238,10 @@ impl Driver {
             Input::Wire(by, DriverMessage::Measured(measurements), _) => {
                 self.step_coordinator(CoordinatorEvent::Measured { by, measurements });
             }
-            Input::Opened(stream) => self.meter.streams.push(stream),
+            Input::Opened(Envelope { from, incarnation, .. }, stream) => {
+                self.parts.mesh.on_incoming_stream(from, incarnation);
+                self.meter.streams.push(stream);
+            }
             Input::Replica(event) => {
                 self.meter.has_flushed |= matches!(event, ReplicaEvent::LogDurable(_));
                 self.step_replica(event);
@@ -352,7 +357,7 @@ impl Driver {
         } else {
             let node = self.replace_disk_ids(link.to.to_string());
             tracing::warn!(node, "answers, but gets no entries; connecting again");
-            self.parts.mesh.reconnect(link.to, &self.members);
+            self.parts.mesh.reconnect(link.to);
         }
     }
 

@@ -17,8 +17,9 @@ use futures::{
     future::{BoxFuture, try_join3},
 };
 use replicator_chain::ReplicaEvent;
-use replicator_types::DiskId;
+use replicator_types::{DiskId, Incarnation};
 use tokio::sync::{
+    Notify,
     mpsc::{self, UnboundedSender},
     watch,
 };
@@ -27,7 +28,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::Input;
 use crate::{
     Member,
-    transport::{Envelope, Frame, Lane, Peers, TransportError},
+    transport::{Envelope, Frame, Lane, PeerChannel, Peers, TransportError},
 };
 
 /// Capacity of the control connection's send queue. Further messages are dropped.
@@ -58,6 +59,10 @@ pub(super) struct Mesh {
 struct OutgoingLink {
     address: String,
     open: watch::Receiver<Option<Streams>>,
+    /// Makes the [`Keeper`] drop its streams, and open new ones.
+    reset: Arc<Notify>,
+    /// The newest incarnation in which the peer has opened a stream to this node.
+    incarnation: Option<Incarnation>,
 }
 
 /// The send queues of a link's two open streams, each on its own connection.
@@ -90,7 +95,7 @@ impl Mesh {
             if self.links.contains_key(&member.disk) {
                 continue;
             }
-            let (hold, open) = watch::channel(None);
+            let ((hold, open), reset) = (watch::channel(None), Arc::<Notify>::default());
             let keeper = Keeper {
                 node: member.node.clone(),
                 address: member.peer_address.clone(),
@@ -99,16 +104,30 @@ impl Mesh {
                 inputs: self.inputs.clone(),
                 retry: self.retry,
                 open: hold,
+                reset: reset.clone(),
             };
             tokio::spawn(keeper.run());
-            self.links.insert(member.disk, OutgoingLink { address: member.peer_address.clone(), open });
+            let address = member.peer_address.clone();
+            self.links.insert(member.disk, OutgoingLink { address, open, reset, incarnation: None });
         }
     }
 
     /// Closes and reopens the link to the member `disk`.
-    pub(super) fn reconnect(&mut self, disk: DiskId, members: &[Member]) {
-        self.links.remove(&disk);
-        self.connect_members(members);
+    pub(super) fn reconnect(&self, disk: DiskId) {
+        if let Some(link) = self.links.get(&disk) {
+            link.reset.notify_one();
+        }
+    }
+
+    /// Handles a new incoming stream of the member `disk`, and reconnects if the member has restarted. After a power
+    /// loss, its old connections look open for seconds. As the coordinator, it would then miss this node's heartbeats,
+    /// and reconfigure the chain.
+    pub(super) fn on_incoming_stream(&mut self, disk: DiskId, incarnation: Incarnation) {
+        let Some(link) = self.links.get_mut(&disk).filter(|link| link.incarnation < Some(incarnation)) else { return };
+        if link.incarnation.replace(incarnation).is_some() {
+            self.peers.member(disk, &link.address).iter().for_each(PeerChannel::reconnect);
+            link.reset.notify_one();
+        }
     }
 
     /// Returns true if both streams to the member `disk` are open.
@@ -153,25 +172,28 @@ struct Keeper {
     inputs: UnboundedSender<Input>,
     retry: Duration,
     open: watch::Sender<Option<Streams>>,
+    reset: Arc<Notify>,
 }
 
 impl Keeper {
     async fn run(self) {
-        tokio::select! {
-            () = self.keep() => {}
-            () = self.open.closed() => {}
+        let mut reached = true; // So that a peer that doesn't answer at the start is logged.
+        loop {
+            tokio::select! {
+                biased;
+                () = self.open.closed() => return,
+                () = self.reset.notified() => drop(self.open.send_replace(None)),
+                () = self.keep(&mut reached) => {}
+            }
         }
     }
 
-    async fn keep(&self) {
-        let mut reached = true; // So that a peer that doesn't answer at the start is logged.
+    async fn keep(&self, reached: &mut bool) {
         loop {
-            match self.connect(&mut reached).await {
+            match self.connect(reached).await {
                 // Streams end whenever the peer restarts, so warn only if reconnecting fails.
                 Ok(why) => tracing::debug!(node = self.node, %why, "the streams have ended"),
-                Err(error) if std::mem::take(&mut reached) => {
-                    tracing::warn!(node = self.node, %error, "doesn't answer")
-                }
+                Err(error) if std::mem::take(reached) => tracing::warn!(node = self.node, %error, "doesn't answer"),
                 Err(_) => {}
             }
             tokio::time::sleep(self.retry).await;

@@ -256,14 +256,14 @@ impl Strategy for Chain {
 
     fn on_messages(
         &self,
-        from: DiskId,
+        envelope: Envelope,
         arrivals: Arrivals,
         mut messages: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<(), PeerMessageError>> {
-        let (inputs, permits) = (self.inputs.clone(), self.wire_permits.clone());
+        let (from, inputs, permits) = (envelope.from, self.inputs.clone(), self.wire_permits.clone());
         async move {
             let stream = IncomingStream::new(from, arrivals);
-            let _ = inputs.send(Input::Opened(Arc::downgrade(&stream))); // Fails only when the node ends.
+            let _ = inputs.send(Input::Opened(envelope, Arc::downgrade(&stream))); // Fails only when the node ends.
             while let Some(message) = messages.next().await {
                 let wire: DriverMessage = transport::decode(&message)?;
                 stream.record_message(matches!(&wire, DriverMessage::Message(message) if message.has_entries()));

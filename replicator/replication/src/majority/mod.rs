@@ -492,7 +492,7 @@ impl Strategy for Majority {
 
     fn on_messages(
         &self,
-        _: DiskId,
+        _: Envelope,
         _: Arrivals,
         _: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<(), PeerMessageError>> {

@@ -42,7 +42,7 @@ pub(super) fn stale_copy_stops_and_changes_nothing(stage: &mut Stage) {
     (0..=hosts).for_each(|host| disk::set_flush_ms(host, 0, flush_ms));
     links::set_round_trip(None, hosts + 1, pick([0, 0, 2, 20]));
     let writer = Writer::start(stage.settings);
-    let mut world = History { stage, writer, copies: Vec::new(), with_join: BTreeSet::new(), restarted_ns: 0 };
+    let mut world = History { stage, writer, copies: Vec::new(), with_join: BTreeSet::new() };
     world.settle();
     world.take_copy(0);
     if one_in(2) {
@@ -76,8 +76,6 @@ struct History<'a> {
     copies: Vec<Rc<DirectoryCopy>>,
     /// The hosts that have `join` in their configuration.
     with_join: BTreeSet<usize>,
-    /// When [`Self::restart`] last stopped a node.
-    restarted_ns: u64,
 }
 
 impl History<'_> {
@@ -159,15 +157,12 @@ impl History<'_> {
     fn start_beside(&mut self, copy: &DirectoryCopy) {
         let starts_twice = self.wait_until_outdated(copy) && one_in(2);
         count("copies_beside", 1);
-        // A chain may begin a new epoch for seconds after a node's power loss, although all nodes are ready again.
-        let is_calm =
-            !self.stage.settings.is_chain || Duration::from_nanos(now_ns() - self.restarted_ns) > REPORT_DELAY;
-        let (spare, before) = (self.stage.settings.hosts(), self.describe_cluster(is_calm));
+        let (spare, before) = (self.stage.settings.hosts(), self.describe_cluster());
         let knows_peer = copy.meta.members.len() > 1 || self.with_join.contains(&copy.host);
         self.run_copy(copy, spare, if knows_peer { Contact::Prompt } else { Contact::Never }, starts_twice);
         self.remove_directory(spare);
         self.expect_write("after a copy ran beside its original");
-        assert_eq!(self.describe_cluster(is_calm), before, "the cluster after a copy ran beside its original");
+        assert_eq!(self.describe_cluster(), before, "the cluster after a copy ran beside its original");
     }
 
     /// Runs `copy` on the host `at` until it exits, or kills it if it never has `contact` with the cluster.
@@ -252,7 +247,6 @@ impl History<'_> {
 
     fn restart(&mut self, at: usize) {
         tell(format!("{} restarts", name(at)));
-        self.restarted_ns = now_ns();
         self.stage.cluster.crash(at, random_ms(10..=1_000), one_in(2));
     }
 
@@ -277,11 +271,11 @@ impl History<'_> {
         }
     }
 
-    /// Returns the primary, its epoch if `has_epoch`, and the members' names with their addresses.
-    fn describe_cluster(&mut self, has_epoch: bool) -> (String, Option<u64>, Vec<[String; 3]>) {
+    /// Returns the primary, its epoch, and the members' names with their addresses.
+    fn describe_cluster(&mut self) -> (String, u64, Vec<[String; 3]>) {
         let status = status(self.stage, 0);
         let members = status.members.into_iter().map(|it| [it.node_id, it.client_address, it.peer_address]);
-        (status.primary_node_id, has_epoch.then_some(status.epoch), members.collect())
+        (status.primary_node_id, status.epoch, members.collect())
     }
 
     /// True if the cluster has a quorum without any single node.

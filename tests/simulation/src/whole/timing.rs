@@ -40,7 +40,7 @@ use crate::{
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 26] = [
+pub(super) const CLAIMS: [(&str, Claim); 27] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("copies", copies::stale_copy_stops_and_changes_nothing),
     ("dead-follower", dead_follower_causes_no_election),
@@ -49,6 +49,7 @@ pub(super) const CLAIMS: [(&str, Claim); 26] = [
     ("removal", removal_refuses_no_call_at_other_nodes),
     ("cut-coordinator", coordinator_that_reaches_no_member_is_replaced),
     ("cut-witnesses", chain_keeps_its_copies_although_no_witness_reaches_them),
+    ("restarted-coordinator", power_loss_of_the_coordinator_keeps_the_epoch),
     ("undone-addition", disk_joins_again_after_its_addition_was_undone),
     ("last-copy", new_disk_does_not_replace_the_last_copy),
     ("removed-learner", placement::removed_learner_does_not_return),
@@ -181,6 +182,20 @@ fn chain_keeps_its_copies_although_no_witness_reaches_them(stage: &mut Stage) {
         stage.call(async |client| Ok(client.status(&client_address(2), false).await?.chain.ok_or("no chain")?));
     assert_eq!((chain.members.len(), chain.coordinator_node_id), (3, name(2)), "the length and the coordinator");
     stage.pin_clients(0..3);
+}
+
+/// For a chain with two witnesses, of which one stays down. So the other witness coordinates again soon after each of
+/// its power losses, which close no connection.
+fn power_loss_of_the_coordinator_keeps_the_epoch(stage: &mut Stage) {
+    stage.cluster.crash(4, 10 * STEP_MAX, false);
+    stage.cluster.run_for(Duration::from_secs(5));
+    let before = stage.primary();
+    for downtime_ms in [10, 100, 300, 600, 1_000, 1_500] {
+        assert_eq!(stage.chain().coordinator_node_id, name(3), "the coordinator");
+        stage.cluster.crash(3, Duration::from_millis(downtime_ms), true);
+        stage.cluster.run_for(Duration::from_millis(6_300));
+        assert_eq!(stage.primary(), before, "the primary and its epoch after a downtime of {downtime_ms} ms");
+    }
 }
 
 /// For a chain with two witnesses. The coordinator adds a new disk just after it was cut off, and that disk restarts.
