@@ -63,6 +63,9 @@ pub(crate) struct Addresses {
 
 impl Addresses {
     pub(crate) fn new(dir: NodeDir, configured: &[ConfiguredPeer], channels: Peers) -> Self {
+        let own = dir.clone();
+        let channels =
+            channels.with_validation(move || own.meta().lone_start().is_some() && !is_planted("leading-copy"));
         Self { dir, configured: configured.into(), channels, reported: Arc::default(), news: Arc::default() }
     }
 

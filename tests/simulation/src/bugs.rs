@@ -74,7 +74,7 @@ const IN_STRATEGIES: [&str; 23] = [
 ];
 
 /// Faults that only real nodes can have.
-const IN_NODES: [&str; 19] = [
+const IN_NODES: [&str; 20] = [
     // A session executes a repeated request again.
     "repeated-request",
     // A machine that continues from an image has no sessions.
@@ -111,6 +111,8 @@ const IN_NODES: [&str; 19] = [
     "replaced-last-copy",
     // A node doesn't greet a caller that it doesn't know, and a lone voter serves without waiting for callers.
     "unanswered-caller",
+    // A restarted lone voter replicates to a peer that hasn't validated it.
+    "leading-copy",
     // A node stores the start and the address of a stale copy that it rejects.
     "stored-copy",
 ];
@@ -146,6 +148,7 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
         "early-vote" => &[("--story", "lagging_learner")],
         "ready-once-started" => &[("--mode", "majority"), ("--claim", "stuck-follower")],
         "replaced-last-copy" => &[("--mode", "witnesses"), ("--claim", "last-copy")],
+        "leading-copy" => &[("--claim", "copies-with-learner")],
         "stored-copy" | "unanswered-caller" => &[("--claim", "copies")],
         "stubborn-voter" => &[("--story", "dead_candidate")],
         "hasty-elections" | "heartbeat-waits-for-disk" | "impatient-candidate" => &[("--story", "slow_disks")],
@@ -158,7 +161,7 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
         "repeated-activation" | "stored-copy" => 2,
-        "early-answer" | "early-read" | "unanswered-caller" => 3,
+        "early-answer" | "early-read" | "unanswered-caller" | "leading-copy" => 3,
         "old-copy" => 4,
         "resumed-member" | "seal-before-log" | "skipped-image" | "unflushed-image" => 5,
         "lost-proposal" | "unequal-member" => 6,

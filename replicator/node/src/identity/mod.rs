@@ -13,7 +13,8 @@
 //!
 //! A node that restarts as the only voter, or before it knows any member, has nobody to ask. It may run on a stale copy,
 //! whose log then keeps growing. Until a member has validated it, it presents the log length at which it started alone
-//! ([`Meta::lone_start`](replicator_storage::Meta::lone_start)), and accepts no messages.
+//! ([`Meta::lone_start`](replicator_storage::Meta::lone_start)), accepts no messages, and has its own rejected
+//! ([`Peers::with_validation`](replicator_replication::transport::Peers::with_validation)).
 //!
 //! This file validates the headers of all other messages.
 

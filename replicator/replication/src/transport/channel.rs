@@ -25,6 +25,7 @@ use futures::{
 };
 use http_body_util::BodyExt as _;
 use replicator_environment::{CertificateRefused, Network};
+use replicator_types::Incarnation;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -40,6 +41,7 @@ use tower::util::{MapRequest, MapResponse};
 
 use super::{
     Arrivals, Frame, Frames, PEER_MESSAGE_BYTES_MAX, PeerRequest, TransportError,
+    peers::IsUnvalidated,
     route::{Route, SAMPLES},
 };
 
@@ -77,6 +79,7 @@ struct Shared {
     network: Arc<dyn Network>,
     endpoint: Endpoint,
     route: Arc<Route>,
+    is_unvalidated: IsUnvalidated,
     /// The current connection of each [`Lane`], created on first use.
     lanes: Mutex<[Option<Arc<Connection>>; 2]>,
     /// True once a node other than the intended one may have responded on this channel.
@@ -107,7 +110,12 @@ impl fmt::Debug for PeerChannel {
 }
 
 impl PeerChannel {
-    pub(super) fn new(network: Arc<dyn Network>, address: &str, route: Arc<Route>) -> Result<Self, TransportError> {
+    pub(super) fn new(
+        network: Arc<dyn Network>,
+        address: &str,
+        route: Arc<Route>,
+        is_unvalidated: IsUnvalidated,
+    ) -> Result<Self, TransportError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| TransportError::Refused(format!("{address}: {error}")))?
             .connect_timeout(LATE_MAX)
@@ -116,7 +124,7 @@ impl PeerChannel {
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(16 << 20);
         let (lanes, wrong_node, refused_certificate) = Default::default();
-        Ok(Self(Arc::new(Shared { network, endpoint, route, lanes, wrong_node, refused_certificate })))
+        Ok(Self(Arc::new(Shared { network, endpoint, route, is_unvalidated, lanes, wrong_node, refused_certificate })))
     }
 
     /// Reports that the wrong node responds on this channel, so that [`Peers`](super::Peers) replaces the channel and
@@ -235,9 +243,15 @@ impl Call {
     /// Sends `question` followed by the messages in `more`, and returns the response stream. Has no timeout.
     pub(super) async fn open(
         &self,
-        question: PeerRequest,
+        mut question: PeerRequest,
         more: BoxStream<'static, Frame>,
     ) -> Result<Streaming<Bytes>, Status> {
+        if let PeerRequest::Append(envelope) | PeerRequest::Messages(envelope) | PeerRequest::Strategy(envelope, _) =
+            &mut question
+            && (self.peer.0.is_unvalidated)()
+        {
+            envelope.incarnation = Incarnation(0);
+        }
         let arrivals = self.arrivals.clone();
         let watch = move |response: Response<Body>| response.map(|body| arrivals.watch(body));
         let count = |request: http::Request<Body>| request.map(|body| count_bytes(body, self.sent_bytes.clone()));

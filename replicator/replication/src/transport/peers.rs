@@ -63,6 +63,9 @@ impl From<CodecError> for TransportError {
     }
 }
 
+/// Returns true while this node may be a stale copy of a data directory that no member has checked.
+pub(super) type IsUnvalidated = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// A pool with one channel per peer address, and the last known address of each replica. Clones share the state.
 #[derive(Clone)]
 pub struct Peers {
@@ -73,12 +76,22 @@ pub struct Peers {
     channels: Arc<Mutex<HashMap<String, PeerChannel>>>,
     /// The address at which each replica last responded.
     addresses: Arc<Mutex<HashMap<DiskId, String>>>,
+    is_unvalidated: IsUnvalidated,
 }
 
 impl Peers {
     #[must_use]
     pub fn new(network: Arc<dyn Network>) -> Self {
-        Self { network, routes: Arc::default(), channels: Arc::default(), addresses: Arc::default() }
+        let (routes, channels, addresses) = Default::default();
+        Self { network, routes, channels, addresses, is_unvalidated: Arc::new(|| false) }
+    }
+
+    /// Makes replication messages carry the incarnation 0 while `is_unvalidated` returns true. Every peer that has met
+    /// this replica rejects them then, so a stale copy that has elected itself can't overwrite a real log. An empty
+    /// node still learns its cluster from them.
+    #[must_use]
+    pub fn with_validation(self, is_unvalidated: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { is_unvalidated: Arc::new(is_unvalidated), ..self }
     }
 
     /// Returns a clone that shares addresses and route measurements, but opens its own connections. Needed on another
@@ -153,7 +166,7 @@ impl Peers {
         }
         let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
         let route = routes.entry(address.to_owned()).or_default().clone();
-        let channel = PeerChannel::new(self.network.clone(), address, route)?;
+        let channel = PeerChannel::new(self.network.clone(), address, route, self.is_unvalidated.clone())?;
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
     }

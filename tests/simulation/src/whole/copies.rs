@@ -59,6 +59,41 @@ pub(super) fn stale_copy_stops_and_changes_nothing(stage: &mut Stage) {
     world.settle();
 }
 
+/// The copy is from when the group's log had a learner, and `meta` didn't yet. So it knows nobody to ask, elects itself
+/// in a higher term than the real cluster's, and replicates to that node, which has long been a voter.
+pub(super) fn copy_that_has_elected_itself_overwrites_no_log(stage: &mut Stage) {
+    let settings = stage.settings;
+    disk::set_flush_ms(0, 0, 50);
+    let mut world = History { stage, writer: Writer::start(settings), copies: Vec::new(), with_join: BTreeSet::new() };
+    world.settle();
+    growth::ask_to_add(settings, 1, 0);
+    world.stage.members = 2;
+    world.writer.set_real(1, true);
+    let takes = std::iter::repeat_with(|| {
+        world.stage.cluster.run_for(Duration::from_millis(20));
+        DirectoryCopy::take(0)
+    });
+    let last = takes.take_while(|copy| copy.meta.members.len() == 1).last();
+    let copy = last.expect("the addition takes several flushes");
+    disk::set_flush_ms(0, 0, 0);
+    world.settle();
+    world.stage.cluster.run_for(REPORT_DELAY);
+
+    world.writer.set_real(0, false);
+    world.stage.cluster.crash(0, FOREVER, true); // After a power loss, the other node calls late.
+    copy::unplug_original(0);
+    copy.install(0);
+    let exit = copy::start(0, host::load_config_of_copy(0, 0, &settings));
+    world.expect_exit(&copy, || exit.get().cloned());
+    copy::kill(0);
+
+    world.remove_directory(0);
+    copy::plug_original(0);
+    world.stage.cluster.crash(0, Duration::from_millis(100), false);
+    world.writer.set_real(0, true);
+    world.settle();
+}
+
 /// When a copy has contact with the cluster, unless its links are cut.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Contact {

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::{
     clients,
-    host::client_address,
+    host::{Settings, client_address},
     operator::{self, Result},
     placement::restart_with,
     timing::Stage,
@@ -33,17 +33,22 @@ pub(super) fn add_next_node(stage: &mut Stage) -> bool {
         restart_with(stage, new, &format!("join = \"{}\"\n", network::address(contact)));
         stage.cluster.run_for(Duration::from_millis(1_300)); // The node starts after a second, and asks 300 ms later.
     } else {
-        tell(format!("{} is asked to add {}", name(contact), name(new)));
-        count("additions", 1);
-        clients::spawn(async move || {
-            let client = clients::connect(settings);
-            while let Err(error) = add_node(&client, new, contact).await {
-                tell(format!("{} isn't added yet: {error}", name(new)));
-                sleep(RETRY).await;
-            }
-        });
+        ask_to_add(settings, new, contact);
     }
     has_join
+}
+
+/// Asks the host `contact` to add the host `new`, until that succeeds.
+pub(super) fn ask_to_add(settings: Settings, new: usize, contact: usize) {
+    tell(format!("{} is asked to add {}", name(contact), name(new)));
+    count("additions", 1);
+    clients::spawn(async move || {
+        let client = clients::connect(settings);
+        while let Err(error) = add_node(&client, new, contact).await {
+            tell(format!("{} isn't added yet: {error}", name(new)));
+            sleep(RETRY).await;
+        }
+    });
 }
 
 async fn add_node(client: &Client, new: usize, contact: usize) -> Result<()> {

@@ -134,7 +134,7 @@ impl Scenario {
             Mode::Chain => (true, 3, 0),
             Mode::Witnesses => (true, 3, 2),
         };
-        let grows = self.claim.is_some_and(|(name, _)| name == "copies");
+        let grows = self.claim.is_some_and(|(name, _)| name.starts_with("copies"));
         Settings { is_chain, replicas, witnesses, is_held, grows }
     }
 

@@ -40,9 +40,10 @@ use crate::{
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 27] = [
+pub(super) const CLAIMS: [(&str, Claim); 28] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("copies", copies::stale_copy_stops_and_changes_nothing),
+    ("copies-with-learner", copies::copy_that_has_elected_itself_overwrites_no_log),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
     ("refused-transfer", refused_transfer_is_not_carried_out_later),
