@@ -42,6 +42,8 @@ pub struct Context<'a> {
     pub(crate) keyed: Option<Keyed>,
     /// Number of the running timer, from 1. 0 if this call isn't a timer.
     pub(crate) timer: u64,
+    /// How often the running timer has failed.
+    pub(crate) timer_failures: u32,
     /// The encoded HTTP response, if the running timer is the callback of a fetch.
     pub(crate) fetched: Option<Vec<u8>>,
     /// Derives an [`Origin`] for each timer that the running timer sets. None unless a timer with an origin is running.
@@ -122,6 +124,7 @@ impl<'a> Context<'a> {
             user,
             keyed,
             timer: 0,
+            timer_failures: 0,
             fetched,
             run: None,
             random,
@@ -313,6 +316,29 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn fetched(&self) -> Option<&[u8]> {
         self.fetched.as_deref()
+    }
+
+    /// Returns the idempotency key that the running timer's request got by default. Valid only if a timer made that
+    /// request. None once this call has set a timer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fetched_key(&self) -> Option<String> {
+        self.run.as_ref()?.first_key()
+    }
+
+    /// Returns how often the running timer has failed.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn timer_failures(&self) -> u32 {
+        self.timer_failures
+    }
+
+    /// Asks the cluster not to send the requests of the callbacks with these `numbers`, as in `7 12`. A request
+    /// that can't have arrived yet then gets the error `withdrawn`.
+    #[doc(hidden)]
+    pub fn withdraw_fetches(&mut self, numbers: &str) {
+        // No timer has the number 0, so the answer to the withdrawal itself is dropped.
+        self.output.fetch([0; 16], format!(":withdraw: {numbers}\n\n").as_bytes());
     }
 
     /// Cancels a timer. Returns false if the timer has already run or been cancelled. A repeating timer can be

@@ -100,6 +100,7 @@ impl<S: Service> Hosted<S> {
         let converted = self.framework.timers.may_be_outdated(&due).then(|| S::convert_timer(&due.call)).flatten();
         let mut cx = Context::new(entry, output, Some(&mut self.framework));
         (cx.timer, cx.fetched, cx.run) = (due.number, due.answer.take(), due.origin.map(TimerRun::new));
+        cx.timer_failures = due.failures;
         let call = converted.unwrap_or_else(|| due.call.clone());
         match requests::call(Target::Timer(&mut self.state), &mut cx, call.as_bytes()) {
             Ok(()) => self.framework.timers.succeeded(due.number, &call),

@@ -111,7 +111,7 @@ pub(crate) struct DueTimer {
     pub(crate) answer: Option<Vec<u8>>,
     /// The identity of this run, from which the idempotency keys of its fetches are derived.
     pub(crate) origin: Option<Origin>,
-    failures: u32,
+    pub(crate) failures: u32,
     is_repeated: bool,
 }
 

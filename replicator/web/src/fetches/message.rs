@@ -58,6 +58,7 @@ impl FetchRequest {
                 // Trim only ASCII whitespace: in the URL Standard, Unicode spaces are part of the URL.
                 ":url" => line[name.len() + 1..].trim_ascii().clone_into(&mut parsed.url),
                 ":error" => return Err(value.to_owned()),
+                ":withdraw" => return Err("no request, but the withdrawal of others".to_owned()),
                 ":timeout-ms" => parsed.timeout = Duration::from_millis(value.parse().map_err(|_| wrong())?),
                 ":secrets" if value == "body" => parsed.has_secrets_in_body = true,
                 ":attempts" if value == "at-most-once" => parsed.is_at_most_once = true,
@@ -73,6 +74,15 @@ impl FetchRequest {
         }
         Ok(parsed)
     }
+}
+
+/// Returns the [ids](replicator_machine::PendingFetch::timer_id) of the fetches that `request` withdraws, as in
+/// `:withdraw: 7 12`. `None` for an ordinary request.
+///
+/// A withdrawal is a fetch itself, so it needs no feature level: older primaries only answer it with an error.
+pub(super) fn withdrawn_ids(request: &[u8]) -> Option<impl Iterator<Item = u64>> {
+    let ids = str::from_utf8(request.strip_prefix(b":withdraw:")?).ok()?;
+    Some(ids.lines().next()?.split_whitespace().filter_map(|id| id.parse().ok()))
 }
 
 /// Encodes a server's response as the fetch's result.

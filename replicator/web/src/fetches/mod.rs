@@ -7,6 +7,8 @@
 //! An at-most-once fetch is marked as sent in the log before each attempt, and unmarked if the attempt certainly had no
 //! effect. A new primary fails marked fetches instead of resending them.
 //!
+//! A module can *withdraw* its fetches. Those that can't have arrived yet then fail instead of being sent.
+//!
 //! A fetch to a host that isn't configured fails immediately, unless the fetch comes from a recovery or restore. A
 //! backup contains neither hosts nor secrets, so such a fetch is *blocked*: it waits for a primary that has them.
 
@@ -19,7 +21,7 @@ mod sending;
 mod slots;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     panic::AssertUnwindSafe,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -31,11 +33,14 @@ use replicator_environment::{Environment, contain_panics};
 use replicator_machine::{FetchMark, PendingFetch};
 use replicator_node::{FetchQueue, Node, NodeError, Requests};
 use replicator_types::{FetchId, LogIndex};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::{
+    sync::Notify,
+    task::{AbortHandle, JoinSet},
+};
 
 pub use self::sending::FetchHostMetrics;
 use self::{
-    message::{FetchRequest, encode_error},
+    message::{FetchRequest, encode_error, withdrawn_ids},
     queue::Turn,
     sending::{FetchProgress, Sender},
 };
@@ -125,12 +130,12 @@ impl Fetches {
         }
         self.queue.apply_own_log().await;
         let mut changes = self.queue.watch();
-        let (mut tasks, mut handles) = (JoinSet::new(), HashMap::<FetchId, AbortHandle>::new());
+        let (mut tasks, mut handles) = (JoinSet::new(), HashMap::<FetchId, (AbortHandle, Arc<Notify>)>::new());
         // The previous primary may already have sent the fetches that are pending now.
         let last_taken_over = self.queue.pending().iter().map(|(_, fetch)| fetch.index).max();
         while let Some(pending) = changes.next().await {
             let began = Instant::now();
-            handles.retain(|id, task| {
+            handles.retain(|id, (task, _)| {
                 let is_pending = pending.get(id).is_some();
                 if !is_pending {
                     task.abort();
@@ -140,10 +145,18 @@ impl Fetches {
             while tasks.try_join_next().is_some() {}
             let mut new: Vec<_> = pending.iter().filter(|(id, _)| !handles.contains_key(id)).collect();
             new.sort_by_key(|(_, fetch)| (fetch.index, fetch.ordinal));
+            let withdrawn: HashSet<u64> =
+                new.iter().filter_map(|(_, fetch)| withdrawn_ids(&fetch.request)).flatten().collect();
+            let is_withdrawn = |fetch: &PendingFetch| withdrawn.contains(&fetch.timer_id());
+            let running = pending.iter().filter(|(_, fetch)| is_withdrawn(fetch)).filter_map(|(id, _)| handles.get(id));
+            running.for_each(|(_, withdrawal)| withdrawal.notify_one());
             for (id, fetch) in new {
-                let is_taken_over = Some(fetch.index) <= last_taken_over;
-                let task = tasks.spawn(self.clone().carry_out(*id, fetch.clone(), is_taken_over));
-                handles.insert(*id, task);
+                let (is_taken_over, withdrawal) = (Some(fetch.index) <= last_taken_over, Arc::new(Notify::new()));
+                if is_withdrawn(fetch) {
+                    withdrawal.notify_one();
+                }
+                let task = tasks.spawn(self.clone().carry_out(*id, fetch.clone(), is_taken_over, withdrawal.clone()));
+                handles.insert(*id, (task, withdrawal));
             }
             // Each pass scans all pending fetches, so limit scanning to about a tenth of the time.
             tokio::time::sleep(10 * began.elapsed()).await;
@@ -152,9 +165,15 @@ impl Fetches {
 
     /// Sends one fetch, with retries, and logs its result. `is_taken_over` means that an earlier primary may have sent
     /// it.
-    async fn carry_out(self: Arc<Self>, id: FetchId, fetch: PendingFetch, is_taken_over: bool) {
+    async fn carry_out(
+        self: Arc<Self>,
+        id: FetchId,
+        fetch: PendingFetch,
+        is_taken_over: bool,
+        withdrawal: Arc<Notify>,
+    ) {
         // Contain panics, or a fetch that causes a panic would crash each new primary in turn.
-        let sending = AssertUnwindSafe(self.send(id, &fetch, is_taken_over)).catch_unwind();
+        let sending = AssertUnwindSafe(self.send(id, &fetch, is_taken_over, &withdrawal)).catch_unwind();
         let panicked =
             |_| (encode_error("the node's program panicked, which is a bug; its log says where", true), None);
         let (answer, _turn) = contain_panics(sending).await.unwrap_or_else(panicked);
@@ -162,7 +181,13 @@ impl Fetches {
     }
 
     /// Parses and sends a fetch, and returns its encoded result, like [`Sender::send`].
-    async fn send(&self, id: FetchId, fetch: &PendingFetch, is_taken_over: bool) -> (Bytes, Option<Turn<'_>>) {
+    async fn send(
+        &self,
+        id: FetchId,
+        fetch: &PendingFetch,
+        is_taken_over: bool,
+        withdrawal: &Notify,
+    ) -> (Bytes, Option<Turn<'_>>) {
         let mut request = match FetchRequest::parse(&fetch.request) {
             Ok(request) => request,
             Err(why) => return (encode_error(&why, false), None),
@@ -185,7 +210,7 @@ impl Fetches {
         };
         request.gets_repeated_secrets = !state.module_names_sdk;
         let body_bytes_max = usize::try_from(state.request_bytes_max).unwrap_or(usize::MAX);
-        self.sender.send(id, &request, may_have_arrived, &mark_sent, body_bytes_max).await
+        self.sender.send(id, &request, may_have_arrived, &mark_sent, withdrawal, body_bytes_max).await
     }
 
     /// Replaces `mark` with a new random mark, locally and by a compare-and-set in the log. Returns false if the
@@ -231,7 +256,7 @@ impl Fetches {
     /// Lists all pending fetches, oldest first.
     pub async fn list(&self) -> Vec<ListedFetch> {
         let (pending, mut progress) = (self.queue.pending(), self.sender.progress());
-        let mut ordered: Vec<_> = pending.iter().collect();
+        let mut ordered: Vec<_> = pending.iter().filter(|(_, fetch)| withdrawn_ids(&fetch.request).is_none()).collect();
         ordered.sort_by_key(|(_, fetch)| (fetch.index, fetch.ordinal));
         let mut listed = Vec::with_capacity(ordered.len());
         for (id, fetch) in ordered {

@@ -7,13 +7,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use hyper::{Response, StatusCode};
 use replicator_environment::Environment;
 use replicator_node::config::FetchHost;
 use replicator_storage::LatencyHistogram;
 use replicator_types::FetchId;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
 
 use super::{
     attempt::{Hosts, host_of},
@@ -122,7 +125,8 @@ impl Sender {
     }
 
     /// Sends `request` with retries, and returns the encoded result of the last attempt. `may_have_arrived` is true if
-    /// an earlier primary may have sent it. `mark_sent` is called only for at-most-once requests.
+    /// an earlier primary may have sent it. `mark_sent` is called only for at-most-once requests. After `withdrawal`
+    /// is notified, no further attempt starts, unless the request may have arrived.
     ///
     /// Hold the returned [`Turn`] until the result is logged. This backpressure keeps responses from piling up while
     /// the log is unavailable.
@@ -132,6 +136,7 @@ impl Sender {
         request: &FetchRequest,
         may_have_arrived: bool,
         mark_sent: MarkSent<'_>,
+        withdrawal: &Notify,
         body_bytes_max: usize,
     ) -> (Bytes, Option<Turn<'_>>) {
         let (index, url) = match request.server().and_then(|url| Ok((self.hosts.find(&url)?, url))) {
@@ -144,14 +149,24 @@ impl Sender {
             }
         };
         let (mut attempts, mut left) = (Attempts { may_have_arrived, ..Attempts::default() }, request.timeout);
-        let _progress = ProgressGuard { id, sender: self };
+        let (_progress, mut pause) = (ProgressGuard { id, sender: self }, None);
         while !request.is_at_most_once || !attempts.may_have_arrived {
-            let turn = self.queues.wait_for_turn(host_of(&url), self.hosts.0[index].0.host.is_exact()).await;
+            let queued = async {
+                OptionFuture::from(pause.map(sleep)).await;
+                self.queues.wait_for_turn(host_of(&url), self.hosts.0[index].0.host.is_exact()).await
+            };
+            let turn = tokio::select! {
+                biased;
+                () = withdrawal.notified(), if !attempts.may_have_arrived => {
+                    return (encode_error("withdrawn", false), None);
+                }
+                turn = queued => turn,
+            };
             if request.is_at_most_once && !mark_sent(true).await {
                 break;
             }
             let began = Instant::now();
-            let pause = {
+            pause = {
                 // Boxed, so that the many queued fetches don't each reserve memory for this future.
                 let attempted = Box::pin(self.attempt(id, request, &turn, left, body_bytes_max)).await;
                 self.record_attempt(index, host_of(&url).0, began.elapsed(), &attempted);
@@ -168,13 +183,11 @@ impl Sender {
                     Err(error) => error.why,
                 };
                 lock(&self.progress).insert(id, FetchProgress { attempts: attempts.count, failure, is_blocked: false });
-                pause
+                Some(pause)
             };
             if request.is_at_most_once && !mark_sent(false).await {
                 break;
             }
-            drop(turn);
-            sleep(pause).await;
         }
         (encode_error("the primary has changed, or the cluster was recovered, before there was an answer", true), None)
     }

@@ -31,7 +31,7 @@ async fn send(sender: &Sender, request: String, may_have_arrived: bool) -> (Stri
         lock(&marks).push(is_sent);
         ready(true).boxed()
     };
-    let (answer, _) = sender.send(ID, &request, may_have_arrived, &mark_sent, 10_000).await;
+    let (answer, _) = sender.send(ID, &request, may_have_arrived, &mark_sent, &Notify::new(), 10_000).await;
     assert!(sender.progress().is_empty());
     (String::from_utf8(answer.to_vec()).unwrap(), lock(&marks).clone())
 }
@@ -184,4 +184,18 @@ async fn secret_that_the_server_repeats_is_overwritten_except_for_earlier_module
     assert!(!answer.contains("s3cret") && answer.ends_with("\n************ ********************"), "{answer}");
     let earlier = FetchRequest { gets_repeated_secrets: true, ..FetchRequest::parse(&request.into()).unwrap() };
     assert!(sender.send(ID, &earlier, false, &|_| ready(true).boxed(), 100).await.0.ends_with(body.as_bytes()));
+}
+
+#[tokio::test]
+async fn withdrawn_request_is_sent_only_if_it_may_have_arrived() {
+    let server = Server::start(&[OK]).await;
+    let (sender, request) =
+        (sender(&allow("127.0.0.1", server.port)), FetchRequest::parse(&post(&server, "").into()).unwrap());
+    for (may_have_arrived, expected) in [(false, ":error: withdrawn; "), (true, ":status: 200")] {
+        let withdrawal = Notify::new();
+        withdrawal.notify_one();
+        let (answer, _) =
+            sender.send(ID, &request, may_have_arrived, &|_| ready(true).boxed(), &withdrawal, 10_000).await;
+        assert!(answer.starts_with(expected.as_bytes()), "{answer:?}");
+    }
 }

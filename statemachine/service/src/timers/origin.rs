@@ -80,6 +80,12 @@ impl TimerRun {
         Self { origin, counts: BTreeMap::new() }
     }
 
+    /// Returns the key of the request whose response the running timer has. None once the run has derived an origin,
+    /// which replaces its own.
+    pub(crate) fn first_key(&self) -> Option<String> {
+        self.counts.is_empty().then(|| self.origin.key())
+    }
+
     /// Returns the origin of a new timer. `answer` is the fetch response that the running timer received, if any.
     pub(crate) fn next_origin(&mut self, answer: Option<&[u8]>, call: &str, trigger: Trigger<'_>) -> Origin {
         // Hash the response lazily, because most runs set no timer.

@@ -154,7 +154,9 @@ impl Service {
             },
             Action::Fetches => {
                 let pending = self.machine.pending_fetches();
-                let mut fetches: Vec<_> = pending.iter().collect();
+                // In a test, each request has left at once, so a withdrawal changes nothing.
+                let mut fetches: Vec<_> =
+                    pending.iter().filter(|(_, it)| !it.request.starts_with(b":withdraw:")).collect();
                 fetches.sort_by_key(|(_, fetch)| (fetch.index, fetch.ordinal));
                 fetches
                     .iter()
