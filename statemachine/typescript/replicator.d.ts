@@ -155,7 +155,10 @@ declare module "replicator" {
       /** Returns the user of the account with this name, whatever its case. */
       find(name: string): string | null;
     };
-    /** Returns how far a run of this workflow is. Null if there is none, or if it has ended over a day ago. */
+    /**
+     * Returns how far a run of this workflow is. Null if there is none, or if it has ended over a day ago. If another
+     * workflow's run has the id, the call fails at its end, unless it finds that run too.
+     */
     findRun<A, R>(workflow: Workflow<A, R>, runId: string): Run<R> | null;
   }
 
@@ -443,7 +446,7 @@ declare module "replicator/workflows" {
   export interface WorkflowContext extends Context {
     readonly runId: string;
     sleep(ms: number): Promise<void>;
-    /** Returns the next value of a signal. With `always`, the wait takes it even after it has lost a race. */
+    /** Returns the next value of a signal. With `always`, the wait uses it up even after it has lost a race. */
     waitFor<T>(signal: Signal<T>, options?: { timeoutMs?: undefined; always?: boolean }): Promise<T>;
     /** Returns the next value of a signal, or undefined after the timeout. */
     waitFor<T>(signal: Signal<T>, options: { timeoutMs?: number; always?: boolean }): Promise<T | undefined>;

@@ -56,3 +56,14 @@ test("each payment has a key of its own, which isn't the library's", async () =>
   expect(second.headers["idempotency-key"]).not.toBe(payment.headers["idempotency-key"]);
   expect(second.headers["idempotency-key"]).not.toContain("stripe");
 });
+
+test("a payment is sent again once the API key is right", async () => {
+  const { shop, payment, progress } = await ordered();
+  const rejection = { status: 401, json: { error: { type: "invalid_request_error", message: "Expired API key." } } };
+  await expect(payment.answer(rejection)).rejects.toThrow("Expired API key.");
+  await shop.advance({ minutes: 1 });
+  const [again] = await shop.fetches();
+  expect(again.headers["idempotency-key"]).toBe(payment.headers["idempotency-key"]);
+  await again.answer({ json: { id: "pi_1", status: "succeeded" } });
+  expect(await progress()).toEqual({ isOver: false, events: ["paid"] });
+});

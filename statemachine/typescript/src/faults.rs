@@ -55,13 +55,22 @@ fn text_of(value: js::Result<Value>) -> Option<String> {
 
 /// Returns the file and line of the author's code that is running.
 pub(crate) fn location() -> Option<String> {
+    running_places()?.into_iter().next()
+}
+
+/// Returns the files and lines of all running functions of the author, which tell the callers of a helper apart.
+pub(crate) fn call_site() -> Option<String> {
+    Some(running_places()?.join(" "))
+}
+
+fn running_places() -> Option<Vec<String>> {
     if js::context().is_null() {
         return None;
     }
     // SAFETY: the context is valid.
     let error = unsafe { Value::checked(JS_NewError(js::context())) };
     let stack = text_of(error.and_then(|error| error.get("stack")))?;
-    stack.lines().filter_map(Frame::parse).find(Frame::is_authors).map(|frame| frame.place.to_owned())
+    Some(stack.lines().filter_map(Frame::parse).filter(Frame::is_authors).map(|frame| frame.place.to_owned()).collect())
 }
 
 /// Returns where the call has run out of fuel. Unlike [`location`], this allocates nothing, so it works after a trap.

@@ -71,6 +71,9 @@ impl Script {
             Ok(result)
         });
         workflows::take_stretches();
+        if let Some(fault) = workflows::take_look_up_fault() {
+            abi::trap(&fault);
+        }
         result.map_err(|thrown: Thrown| {
             let exception = thrown.take();
             let error = exception.is_instance_of(&definition.refusal).then(|| exception.get("error").ok()).flatten();

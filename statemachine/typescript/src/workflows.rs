@@ -1,7 +1,10 @@
 //! Native support for `runtime/workflows`. A *stretch* is a piece of a workflow run's code that executes without
 //! waiting. Each stretch has its own clock and random number generator, which every replay reproduces.
 
-use std::cell::{Cell, RefCell};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+};
 
 use rand::{Rng as _, SeedableRng as _, rngs::ChaCha12Rng};
 
@@ -28,6 +31,8 @@ thread_local! {
     static HAS_NEW_RUNS: Cell<bool> = const { Cell::new(false) };
     /// Whether the current call has executed or replayed any code of a workflow.
     static HAS_STRETCHES: Cell<bool> = const { Cell::new(false) };
+    /// The ids of the runs that the current call has looked up, each with a fault if it has only named other workflows.
+    static LOOK_UPS: RefCell<BTreeMap<String, String>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 pub(crate) fn install(native: &Value) {
@@ -64,6 +69,14 @@ pub(crate) fn install(native: &Value) {
             (c"noteNewRuns", |_| Ok(HAS_NEW_RUNS.replace(true).into())),
             (c"joinSchemes", |_| Ok(literals::JOINS_SCHEMES.replace(true).into())),
             (c"answerBytes", |_| with_context(|cx| cx.fetched().unwrap_or_default().into())),
+            (c"answerKey", |_| with_context(|cx| cx.fetched_key().as_deref().into())),
+            (c"timerFailures", |_| with_context(|cx| f64::from(cx.timer_failures()).into())),
+            (c"withdraw", |arguments| {
+                let numbers = arguments.text(0)?;
+                with_entry("cancel runs", |cx| cx.withdraw_fetches(&numbers)).map(|()| Value::UNDEFINED)
+            }),
+            (c"noteLookUp", note_look_up),
+            (c"callSite", |_| Ok(faults::call_site().as_deref().into())),
             (c"describeError", |arguments| Ok(faults::describe(arguments.get(0)).as_str().into())),
             (c"hash", |arguments| {
                 Ok(f64::from(hash(arguments.number(0)? as u32, arguments.text(1)?.as_bytes())).into())
@@ -85,6 +98,23 @@ fn enter_stretch(arguments: &Arguments<'_>) -> Result<Value> {
     HAS_STRETCHES.set(true);
     STRETCH.set(Some(Stretch { time_us, random, drawn_bytes: 0, is_replay: arguments.get(2).is_true() }));
     Ok(Value::UNDEFINED)
+}
+
+/// Implements `noteLookUp(id, fault)`. An empty `fault` clears that of `id` for the rest of the call.
+fn note_look_up(arguments: &Arguments<'_>) -> Result<Value> {
+    let (id, fault) = (arguments.text(0)?.into_owned(), arguments.text(1)?.into_owned());
+    LOOK_UPS.with_borrow_mut(|faults| {
+        let known = faults.entry(id).or_insert_with(|| fault.clone());
+        if fault.is_empty() {
+            known.clear();
+        }
+    });
+    Ok(Value::UNDEFINED)
+}
+
+/// Returns why the current call must fail, if it has got null for a run that exists. Forgets the call's look-ups.
+pub(crate) fn take_look_up_fault() -> Option<String> {
+    LOOK_UPS.take().into_values().find(|fault| !fault.is_empty())
 }
 
 /// Tells QuickJS whether a workflow's clean-ups are running (quickjs/hooks/clean-up.patch).

@@ -2,9 +2,10 @@
 
 import { Cancelled, Refusal, checkOptions } from "../errors.js";
 import { t } from "../types.js";
+import { CHILD } from "./batches.js";
 import { wakeCall } from "./execution.js";
 import { hashOf } from "./hashes.js";
-import { CANCEL_MESSAGE, CHILD, send } from "./messages.js";
+import { CANCEL_MESSAGE, send } from "./messages.js";
 import { native } from "./native.js";
 import { formOf, nameOf, start, workflows } from "./runs.js";
 import { noteSignal } from "./successors.js";
@@ -87,10 +88,21 @@ function startFromRun(execution, workflow, args, options) {
 
 /** @typedef {Pick<import("./tables.js").Run, "status" | "user" | "result">} RunState */
 
-/** @type {(workflow: Declaration, id: string) => RunState | null} */
+/**
+ * Reads a run for `cx.findRun`. If the run is of another workflow, null would say that there is none. So the call then
+ * fails at its end, unless it also finds the run by the right workflow, as `findRun(a, id) ?? findRun(b, id)` does.
+ * @type {(workflow: Declaration, id: string) => RunState | null}
+ */
 function readRun(workflow, id) {
-  const run = findRun(id);
-  return run?.workflow === nameOf(workflow) ? { status: run.status, user: run.user, result: run.result } : null;
+  const [run, name] = [findRun(id), nameOf(workflow)];
+  if (!run) return null;
+  if (run.workflow === name) {
+    native.noteLookUp(id, "");
+    return { status: run.status, user: run.user, result: run.result };
+  }
+  const why = `cx.findRun(${name}, ${JSON.stringify(id)}): a run of ${run.workflow} has this id`;
+  native.noteLookUp(id, `${native.location() ?? workflow.place}: ${why}`);
+  return null;
 }
 
 /** Returns the result of `cx.findRun`. @type {(workflow: Declaration, run: RunState | null) => object | null} */
@@ -139,6 +151,7 @@ export function withRuns(plain) {
 function waitAtMost(execution, wait, ms) {
   if (typeof ms !== "number" || Number.isNaN(ms))
     throw new TypeError(`the time of ${wait.label} must be a number of milliseconds`);
+  wait.deadline = Date.now() + ms;
   return execution.wait(wait, native.hash(0, `${ms}`), (call) => (ms === Infinity ? null : native.after(ms, call)));
 }
 

@@ -7,6 +7,8 @@
 // Iterators are slow in QuickJS, so the code for each call avoids `for … of` and the destructuring of arrays.
 
 import { Cancelled, Refusal } from "../errors.js";
+import { t } from "../types.js";
+import { ANSWER } from "./batches.js";
 import { textOf } from "./migrated.js";
 import { native } from "./native.js";
 import { Replay } from "./replay.js";
@@ -20,7 +22,8 @@ import { pack, packError, unpack, unpackError } from "./values.js";
 /**
  * @typedef {object} Stretch
  * @property {number} time In milliseconds since 1970.
- * @property {string} after `START`, `CANCEL`, or the id of the wait that has ended: `STEP.CALL`, both counted from 1.
+ * @property {string} after `START`, `CANCEL`, `NOTHING`, or the id of the wait that has ended: `STEP.CALL`, both
+ *   counted from 1.
  * @property {unknown} [value] The arguments, or what the wait has got.
  * @property {Call[]} calls
  * @property {true} [isCancelled] Only in a first stretch that a cancellation has preceded.
@@ -40,15 +43,30 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
- * @property {(isRepeated: boolean) => {value: unknown} | undefined} [take] Reads the event when the timer
- *   is due, or sets another timer.
+ * @property {(trigger: Trigger) => {value: unknown} | undefined} [take] Reads the event, or sets another timer.
+ * @property {import("./races.js").Listener} [listener] Only for waits that may borrow a signal.
+ * @property {number} [deadline] When a sleep or a wait for a signal times out, in milliseconds since 1970.
+ * @property {number} [step] The step that has begun the wait.
+ * @property {string | null} [site] A hash of where the author's code has begun a write or a child.
  */
 
-export const [START, CANCEL] = ["start", "cancel"];
+/**
+ * A timer or a message that may end a wait.
+ * @typedef {object} Trigger
+ * @property {number} failures How often it has made its call fail.
+ * @property {boolean} [isRepeated] Whether the wait's request has had an unknown result before.
+ * @property {import("./answers.js").Received} [answer] The answer of the timer.
+ * @property {string} [result] The value of a message with a result.
+ */
+
+/** `NOTHING` stands for a signal that was taken back (loans.js). */
+export const [START, CANCEL, NOTHING] = ["start", "cancel", "nothing"];
 
 export const TOP_LEVEL_ADVICE =
   "A run must not depend on a top-level variable that changes, such as a cache, a limiter or the counter of a package";
 
+/** Reading a call site costs much fuel. After this many calls, a step is in a loop, and its last site serves again. */
+const SITES_MAX = 40;
 const [ROWS_MAX, JOURNAL_BYTES_MAX] = [10_000, 4 << 20];
 
 /** Matches the labels of calls that do no harm if they are made twice. */
@@ -103,11 +121,17 @@ export class Execution {
   /** Whether the last call had other arguments when it was recorded. */
   hasChanged = false;
   /**
-   * While a version is checked: the past requests and writes that have other values.
+   * While a version is checked: the past requests and writes, and the open waits, that have other values.
    * @type {Set<string> | undefined}
    */
   changes;
+  /** Where the signals of some steps have gone, by the step. @type {Map<number, import("./races.js").Delivery>} */
+  deliveries = new Map();
   #journalBytes = 0;
+  /** The hashes of all calls so far. @type {number[]} */
+  #hashes = [];
+  /** The ids of the waits for each message, oldest first. Some may have ended. @type {Map<string, string[]>} */
+  #receivers = new Map();
   /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */
   #replaced = new Set();
 
@@ -119,6 +143,8 @@ export class Execution {
   #calls = [];
   /** The position of the last call in its stretch. */
   #position = 0;
+  /** The last call site that was read. */
+  #site = "";
 
   /**
    * @param {import("./tables.js").Run} run
@@ -159,13 +185,49 @@ export class Execution {
     this.journalShare = Math.max(this.rows / ROWS_MAX, this.#journalBytes / JOURNAL_BYTES_MAX);
   }
 
-  /** @param {Stretch} stretch */
-  replay(stretch) {
+  /** Returns the ids of the waits for a message, oldest first. @param {string} name */
+  waitsFor(name) {
+    const ids = (this.#receivers.get(name) ?? []).filter((id) => this.waits.has(id));
+    this.#receivers.set(name, ids);
+    return ids;
+  }
+
+  /** Returns the wait that takes a message. Of several, that is the first of the newest step. @param {string} name */
+  findReceiver(name) {
+    const ids = name.startsWith(ANSWER) ? [name.slice(ANSWER.length)] : this.waitsFor(name);
+    const takes = (/** @type {string} */ id) => this.waits.has(id) && this.waits.get(id)?.takesSignal?.() !== false;
+    const newest = parseInt(ids.findLast(takes) ?? "");
+    return ids.find((id) => parseInt(id) === newest && takes(id));
+  }
+
+  /** Returns a text that is equal for two executions which have made the same calls, and ended alike. */
+  describeEffects() {
+    const { outcome, workflow, nextRound } = this;
+    const { value, error } = Object(outcome);
+    const hasResult = outcome && "value" in outcome && workflow.returns !== t.void && !nextRound;
+    const result = hasResult
+      ? workflow.returns.stringify(value)
+      : error instanceof Refusal && t.json.stringify(error.error);
+    return JSON.stringify([this.#hashes, this.isOver, Object.keys(outcome ?? {}), result, nextRound]);
+  }
+
+  /**
+   * Runs `execute`, which executes the stretch after the wait `id`, and keeps its delivery if that is a signal's.
+   * @type {(id: string, execute: () => void) => void}
+   */
+  follow(id, execute) {
+    const listener = this.waits.get(id)?.listener;
+    if (listener) this.deliveries.set(this.step + 1, listener.follow(execute));
+    else execute();
+  }
+
+  /** With `mayEnd`, the run may be over after the stretch. @type {(stretch: Stretch, mayEnd: boolean) => void} */
+  replay(stretch, mayEnd) {
     this.replaying = new Replay(stretch.calls);
     const drawn = this.#execute(stretch, stretch.seed ?? "");
     const omitted = this.replaying.next;
     if (omitted) throw this.fail(`the code no longer does "${omitted[0]}". ${TOP_LEVEL_ADVICE}`);
-    if (this.isOver) throw this.fail("the code ends where the run has waited");
+    if (this.isOver && !mayEnd) throw this.fail("the code ends where the run has waited");
     if (drawn !== (stretch.drawn ?? 0)) throw this.fail("the code draws other random numbers than the run did");
   }
 
@@ -231,7 +293,7 @@ export class Execution {
       this.stopping.begin(call, isCancelled);
     } else if (after === CANCEL) {
       this.stopping.cancel();
-    } else {
+    } else if (after !== NOTHING) {
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
       this.waits.delete(after);
       this.stopping.onWaitEnded(wait, value);
@@ -254,6 +316,7 @@ export class Execution {
     const position = this.replaying ? this.replaying.match(formerLabel, formerHash) : this.#calls.length;
     if (typeof position === "string") throw this.fail(position);
     this.#position = position;
+    this.#hashes.push(hash);
     const recorded = this.replaying && this.#calls[position];
     this.hasChanged = recorded !== null && recorded[1] !== hash;
     if (recorded) {
@@ -295,13 +358,20 @@ export class Execution {
    */
   wait(wait, hash, setTimer) {
     if (!this.stopping.admits(wait.kind, wait.label)) return "";
-    this.call(wait.label, hash, () => {
+    // The journal keeps the call site, as reading it in each replay would be costly.
+    wait.site = this.call(wait.label, hash, () => {
       const id = this.#lastId;
       this.run.waits[id] = { label: wait.label, message: wait.message, timer: setTimer(wakeCall(this.run, id)) };
-      return null;
+      if (!wait.hadEffect) return null;
+      if (this.#position < SITES_MAX) this.#site = native.hash(0, native.callSite() ?? "").toString(36);
+      return this.#site;
     });
     const id = this.#lastId;
+    if (this.hasChanged && this.changes && id in this.run.waits)
+      this.changes.add(`${native.location() ?? this.workflow.place}: ${wait.label}`);
     this.stopping.onWaitBegun?.(wait);
+    wait.step = this.step;
+    if (wait.message && !this.#receivers.get(wait.message)?.push(id)) this.#receivers.set(wait.message, [id]);
     this.waits.set(id, wait);
     return id;
   }

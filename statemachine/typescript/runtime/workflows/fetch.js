@@ -1,22 +1,23 @@
 // The standard `fetch`, as a wait for a fetch of the cluster.
 //
-// A request that changes something must not be reported as failed while it may still succeed. So once it has begun,
-// neither an abort nor a cancellation ends the wait. And if the node gives up without knowing the result, a request
-// with an `Idempotency-Key` is sent again, for as long as payment providers remember such keys.
+// A request that changes something must not be reported as failed while it may still succeed. So once it may have
+// arrived, neither an abort nor a cancellation ends the wait. And if the node gives up without knowing the result, a
+// request with an `Idempotency-Key` is sent again, for as long as payment providers remember such keys.
+//
+// A step that fails after an answer without effect, such as 401, would fail with that answer for ever. So its request
+// is sent again too.
 
 import { setReceived } from "../globals/web/headers.js";
 import { Request, Response, contentOf, signalOf } from "../globals/web/messages.js";
 import { completeRequest } from "../http.js";
+import { hadEffect, isRejection, isWithdrawn, leavesDoubt } from "./answers.js";
 import { wakeCall } from "./execution.js";
 import { native } from "./native.js";
-import { pack, unpack } from "./values.js";
+import { unpack } from "./values.js";
 
 /** @import { RequestOptions } from "../globals/web/messages.js" */
 /** @import { Execution } from "./execution.js" */
-/**
- * @typedef {{status?: number, error?: string, mayHaveArrived: boolean, headers: string, body: string |
- *   Uint8Array}} Answer
- */
+/** @import { Answer, Received } from "./answers.js" */
 
 /** The headers that the node sets itself. It also decompresses answers, unless a request has `accept-encoding`. */
 const OWN_HEADERS = "accept-encoding connection content-length expect host te trailer transfer-encoding upgrade".split(
@@ -26,7 +27,10 @@ const OWN_OPTIONS = new Map(["timeoutMs", "atMostOnce", "secretsIn"].map((name) 
 const KEY = "idempotency-key";
 const DOUBT_MAX_MS = 23 * 3_600_000;
 const TOO_LATE = "the result is unknown after 23 hours, and the server may have forgotten the idempotency key";
+const TOO_LARGE = "the answer doesn't fit the module's memory";
 const PAUSE_MS = 60_000;
+/** The number of failures of a step after which its timer's backoff has added up to about an hour. */
+const FAILURES_MAX = 6;
 
 /** @type {(execution: Execution, input: unknown, options?: RequestOptions) => Promise<Response>} */
 export function fetch(execution, input, options) {
@@ -71,8 +75,9 @@ function begin(execution, request, resolve, reject) {
   // A later version of the library may choose another key, but a repetition must have the first one.
   const key = headers.has(KEY) && execution.call(KEY, hash, () => headers.get(KEY));
   if (key) headers.set(KEY, key);
-  /** @type {(call: string) => string} */
-  const send = (call) => {
+  /** @type {(call: string, firstKey?: string) => string} */
+  const send = (call, firstKey) => {
+    if (firstKey) headers.set(KEY, firstKey);
     const sent = Object.fromEntries([...headers].filter((header) => !OWN_HEADERS.includes(header[0])));
     return native.fetch(completeRequest({ ...settings, url, method, headers: sent, body }), call);
   };
@@ -88,24 +93,40 @@ function begin(execution, request, resolve, reject) {
     label: `${method} ${url.split("?", 1)[0]}`,
     kind: isRead ? "read" : "write",
     hadEffect: isRead ? undefined : hadEffect,
-    take(isRepeated) {
-      const bytes = native.answerBytes();
+    take({ failures, result, ...timer }) {
+      /** @type {Received | undefined} */
+      const received = result ? JSON.parse(result) : timer.answer;
+      const isRepeated = (received ?? timer).isRepeated === true;
       // The timer of a pause has no answer.
-      const hasPaused = isRepeated && bytes.length === 0;
-      const answer = parseAnswer(bytes);
-      if (hasPaused) answer.error = TOO_LATE;
+      const hasPaused = isRepeated && !received;
+      const answer = received?.answer ?? {
+        error: hasPaused ? TOO_LATE : TOO_LARGE,
+        mayHaveArrived: true,
+        headers: "",
+        body: "",
+      };
       answer.mayHaveArrived ||= isRepeated;
-      if (!mayRepeat || isTooLate() || !leavesDoubt(answer, isRepeated)) {
-        return { value: Object.assign(answer, { body: pack(answer.body) }) };
+      const [stored, call] = [execution.run.waits[id], wakeCall(execution.run, id, isRepeated || undefined)];
+      if (mayRepeat && !isTooLate() && leavesDoubt(answer, isRepeated)) {
+        if (hasPaused && hasChanged) throw execution.fail(`"${wait.label}" must be sent again, but has changed`);
+        stored.timer = hasPaused ? send(call) : native.after(PAUSE_MS, wakeCall(execution.run, id, true));
+        return undefined;
       }
-      if (hasPaused && hasChanged) throw execution.fail(`"${wait.label}" must be sent again, but has changed`);
-      const call = wakeCall(execution.run, id, true);
-      execution.run.waits[id].timer = hasPaused ? send(call) : native.after(PAUSE_MS, call);
+      // Each copy waits for one more failure than the last. So the pause doubles, and the run is listed as failing.
+      const isDue = failures >= Math.min((stored.resent ?? 0) + 1, FAILURES_MAX);
+      const isSafe = !(settings.atMostOnce && answer.mayHaveArrived) && !(isRepeated && (hasChanged || isTooLate()));
+      if (!isDue || !isSafe || !isRejection(answer, isRead) || !execution.stopping.resendsRequests)
+        return { value: answer };
+      execution.warn(`sends ${wait.label} again, as its step has failed after ${answer.status ?? answer.error}`);
+      stored.resent = (stored.resent ?? 0) + 1;
+      if (!isRead && !key) stored.key ??= received?.key ?? undefined;
+      stored.timer = send(call, stored.key);
       return undefined;
     },
     /** @param {Answer} answer */
     end(answer) {
       const { status, error, mayHaveArrived, headers, body } = answer;
+      if (isWithdrawn(answer)) return execution.stopping.onWithdrawn?.();
       if (key && leavesDoubt(answer, true)) execution.doubts.set(key, firstSent);
       if (status) {
         const response = new Response(unpack(body), { status }, true);
@@ -123,47 +144,4 @@ function begin(execution, request, resolve, reject) {
   if (isRead) {
     signal?.addEventListener("abort", () => execution.abandon(id, "abort") && reject(signal.reason));
   }
-}
-
-/** @type {(answer: Answer) => boolean} */
-const hadEffect = ({ status, mayHaveArrived }) => (status ? status < 400 || status >= 500 : mayHaveArrived);
-
-/**
- * Whether the server may still act on a request, or may have acted.
- * @type {(answer: Answer, isRepeated: boolean) => boolean}
- */
-function leavesDoubt({ status, error, mayHaveArrived, body }, isRepeated) {
-  if (!status) return mayHaveArrived && !error?.startsWith("an operator");
-  // Stripe and Resend answer so while they work on the first copy.
-  if (status === 409) return /idempotency_key_in_use|concurrent_idempotent/.test(`${body}`);
-  return status >= 500 ? status !== 501 && status !== 505 : status === 429 || (status === 408 && isRepeated);
-}
-
-/** @type {(bytes: Uint8Array) => Answer} */
-function parseAnswer(bytes) {
-  let end = bytes.indexOf(10);
-  while (end >= 0 && bytes[end + 1] !== 10) end = bytes.indexOf(10, end + 1);
-  if (end < 0)
-    return { error: "the answer doesn't fit the module's memory", mayHaveArrived: true, headers: "", body: "" };
-  // The node's own fields, such as `:status`, come first.
-  let headers = native.decodeUtf8(bytes.subarray(0, end + 1), false);
-  /** @type {Record<string, string | undefined>} */
-  const own = {};
-  while (headers[0] === ":") {
-    const colon = headers.indexOf(":", 1);
-    const next = headers.indexOf("\n") + 1;
-    own[headers.slice(1, colon)] = headers.slice(colon + 1, next).trim();
-    headers = headers.slice(next);
-  }
-  const { status, error, arrived } = own;
-  const content = bytes.subarray(end + 2);
-  const text = native.decodeUtf8(content, false);
-  const body = text.includes("\ufffd") || text.includes("\0") ? content : text;
-  return {
-    status: status ? Number(status) : undefined,
-    error,
-    mayHaveArrived: arrived !== "no",
-    headers: headers.trimEnd(),
-    body,
-  };
 }

@@ -28,6 +28,7 @@
  * @typedef {object} StoppingRules
  * @property {boolean} isOver Whether the run has nothing left to do.
  * @property {boolean} takesCancellation Whether a cancellation would change anything.
+ * @property {boolean} [resendsRequests] Whether a rejected request is sent again if its step keeps failing.
  * @property {number} journalRoom The share of its limits that the journal may take.
  * @property {import("./tables.js").Phase} [storedPhase] What other calls learn of the run. Undefined until it stops.
  * @property {(call: () => Promise<unknown>, isCancelled: boolean) => void} begin Calls the workflow's function, and
@@ -36,9 +37,11 @@
  * @property {(kind: Wait["kind"], label: string) => boolean} admits Whether a wait begins. Otherwise it never ends.
  * @property {(wait: Wait) => void} [onWaitBegun]
  * @property {(wait: Wait, value: unknown) => void} onWaitEnded
+ * @property {() => void} [onWithdrawn] Called for each request that a cancellation has kept from being sent.
  * @property {(error: unknown) => void} onError Gets an error that the workflow's code hasn't caught.
  * @property {(ending: unknown) => void} [onStrayEnding] Gets a `Refusal` or `Cancelled` that no promise handles.
  * @property {() => void} endStretch
+ * @property {() => void} [onEnded] Called once, before the run or its round ends.
  */
 
 export {};

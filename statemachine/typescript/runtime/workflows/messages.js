@@ -1,17 +1,21 @@
-// What reaches a run from other calls: signals, the results of children, and cancellations.
+// What reaches a run from other calls: signals, results (batches.js), and cancellations.
 //
 // Such a *message* waits in a table, and sets a timer that wakes the run. So a run that fails can't undo the sender's
 // call. The table also has rows about a run that the run never gets, whose names begin with `#`.
 
+import { CHILD, countResult } from "./batches.js";
 import { wakeCall } from "./execution.js";
 import { native } from "./native.js";
 import { change, findRun, hasMessage, select } from "./tables.js";
 
 /** @import { Run } from "./tables.js" */
+/** @typedef {{number: number, name: string}} Message */
 
-const MESSAGES_MAX = 1_000;
-/** The names of messages that aren't signals. The child's id follows `CHILD`. */
-export const [CANCEL_MESSAGE, CHILD] = ["$cancel", "$child:"];
+const SIGNALS_MAX = 1_000;
+/** The name of a cancellation. The names of all messages but signals begin with `$`. */
+export const CANCEL_MESSAGE = "$cancel";
+/** The name of a signal's row while a wait has borrowed it (loans.js). */
+export const LENT = "#lent";
 /** The name of a row that says what a stopped run has left undone. It stays as long as the run's result. */
 export const NOTE = "#note";
 /** The name of the row with the run that may get this id next (successors.js), and then the signals after that row. */
@@ -25,8 +29,14 @@ export const OWN_ROWS = `run = ?1
 /** The id of the current call's run, while that is known to have no rows. Most runs never have one. */
 let withoutRows = "";
 
-/** Makes `hasMessages` read the table again. */
-export const forgetRows = () => void (withoutRows = "");
+/** Caches `inboxOf`. @type {{id: string, messages: Message[]} | undefined} */
+let inbox;
+
+/** Makes `hasMessages` and `inboxOf` read the table again. */
+export function forgetRows() {
+  withoutRows = "";
+  inbox = undefined;
+}
 
 /** @type {(id: string) => boolean} */
 export function hasMessages(id) {
@@ -35,17 +45,45 @@ export function hasMessages(id) {
   return id !== withoutRows;
 }
 
+/** Returns a run's oldest message of each name: a cancellation, and then the oldest first. @param {string} id */
+export function inboxOf(id) {
+  const oldest = `select min(number) number, name from rsm_messages where run = ? and name not glob '#*'
+    group by name order by name != '${CANCEL_MESSAGE}', 1`;
+  if (inbox?.id !== id) inbox = { id, messages: select(oldest, id) };
+  return inbox.messages;
+}
+
+/** Deletes a message of `inboxOf`, and returns its value. @type {(id: string, message: Message) => string} */
+export function takeMessage(id, message) {
+  /** @type {{value: string}[]} */
+  const [{ value }] = select("select value from rsm_messages where run = ? and number = ?", id, message.number);
+  change("delete from rsm_messages where run = ? and number = ?", id, message.number);
+  // Only a signal can have a successor with its name.
+  if (message.name[0] === "$") inbox?.messages.splice(inbox.messages.indexOf(message), 1);
+  else inbox = undefined;
+  return value;
+}
+
 /** Adds a row, and wakes nobody. @type {(id: string, name: string, value: string) => void} */
 export function store(id, name, value) {
-  forgetRows();
+  withoutRows = "";
+  if (inbox?.id === id && name[0] !== "#") inbox = undefined;
   const number = "select coalesce(max(number), 0) + 1 from rsm_messages where run = ?";
   change(`insert into rsm_messages values (?, (${number}), ?, ?)`, id, id, name, value);
 }
 
-/** Returns the values of a run's rows with this name, oldest first. @type {(id: string, name: string) => string[]} */
-export function readRows(id, name) {
+/**
+ * Returns the values of a run's rows with this name, oldest first.
+ * @type {(id: string, name: string, limit?: number) => string[]}
+ */
+export function readRows(id, name, limit = -1) {
   /** @type {{value: string}[]} */
-  const rows = select("select value from rsm_messages where run = ? and name = ? order by number", id, name);
+  const rows = select(
+    "select value from rsm_messages where run = ? and name = ? order by number limit ?",
+    id,
+    name,
+    limit,
+  );
   return rows.map(({ value }) => value);
 }
 
@@ -68,24 +106,30 @@ export function send(id, name, json) {
   /** @type {{id: string, workflow: string, started_ms: number}[]} */
   const [run] = select("select id, workflow, started_ms from rsm_runs where id = ? and status = 'waiting'", id);
   if (!run) return false;
-  const isSignal = !name.startsWith("$");
-  const has = (/** @type {string} */ condition, /** @type {unknown} */ value) =>
-    select(`select 1 from rsm_messages where run = ? ${condition}`, id, value).length > 0;
-  if (isSignal && has("limit 1 offset ?", MESSAGES_MAX - 1)) {
-    throw new RangeError(`${MESSAGES_MAX} signals wait for this run already`);
-  }
-  // If a message of the same kind is pending, its timer serves this one too.
-  const isFirst = name.startsWith(CHILD) ? !has("and name glob ? limit 1", `${CHILD}*`) : !hasMessage(id, name);
+  const delayMs = name === CANCEL_MESSAGE || name[0] !== "$" ? prepareFor(run, name) : countResult(id);
+  if (name !== CANCEL_MESSAGE || delayMs !== undefined) store(id, name, json);
+  if (delayMs !== undefined) native.after(delayMs, wakeCall(run));
+  return true;
+}
+
+/**
+ * Prepares a run for a signal or a cancellation. Returns 0 if a timer must wake the run. If a message of the same name
+ * is pending, its timer serves this message too.
+ * @type {(run: {id: string, workflow: string, started_ms: number}, name: string) => 0 | undefined}
+ */
+function prepareFor(run, name) {
+  const { id } = run;
+  const isFirst = !hasMessage(id, name);
   if (name === CANCEL_MESSAGE) {
     deleteRows(id, NEXT_RUN);
     native.retryFailed(wakeCall(run).slice(0, -"}}".length));
-    if (!isFirst) return true;
-    change("update rsm_runs set is_cancelled = 1 where id = ?", id);
+    if (isFirst) change("update rsm_runs set is_cancelled = 1 where id = ?", id);
+    return isFirst ? 0 : undefined;
   }
-  store(id, name, json);
-  const isAwaited = () => Object.values(findRun(id)?.waits ?? {}).some((wait) => wait.message === name);
-  if (isFirst && (!isSignal || isAwaited())) native.after(0, wakeCall(run));
-  return true;
+  const last = "select 1 from rsm_messages where run = ? and name not glob '[$#]*' limit 1 offset ?";
+  if (select(last, id, SIGNALS_MAX - 1).length > 0)
+    throw new RangeError(`${SIGNALS_MAX} signals wait for this run already`);
+  return isFirst && Object.values(findRun(id)?.waits ?? {}).some((wait) => wait.message === name) ? 0 : undefined;
 }
 
 /** Cancels the children that a run awaits, except for those of its clean-ups. @type {(run: Run) => void} */

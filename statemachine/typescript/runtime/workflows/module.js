@@ -4,9 +4,10 @@ import "./index.js";
 
 import { checkOptions } from "../errors.js";
 import { declareWorkflow } from "../functions.js";
+import { CHILD } from "./batches.js";
 import { awaitChild } from "./context.js";
-import { CHILD } from "./messages.js";
 import { native } from "./native.js";
+import { Listener } from "./races.js";
 import { hasStopped, nameOf, start } from "./runs.js";
 import { Stopping } from "./stopping.js";
 import { askForSuccessor } from "./successors.js";
@@ -27,7 +28,10 @@ const form = {
   Stopping,
   isStrict: true,
   waitOptions: ["timeoutMs", "always"],
-  watchSignal: (execution, promise, wait) => stoppingOf(execution).races.watch(promise, wait),
+  watchSignal(execution, promise, wait) {
+    const listener = (wait.listener = new Listener(promise, stoppingOf(execution).roots));
+    return () => listener.takesSignal();
+  },
   members: {
     undo: (execution) => (/** @type {unknown} */ action) => stoppingOf(execution).addCleanUp("cx.undo()", action),
     atEnd: (execution) => (/** @type {unknown} */ action) => stoppingOf(execution).addCleanUp("cx.atEnd()", action),
@@ -78,7 +82,7 @@ function runChild(execution, workflow, args, options = {}) {
 function checkChildId(execution, workflow, { id, again }) {
   const existing = findRun(id);
   if (!existing) return;
-  if (existing.status === "waiting" || execution.waits.values().some((wait) => wait.message === CHILD + id))
+  if (existing.status === "waiting" || execution.findReceiver(CHILD + id))
     throw new TypeError(`cx.run() starts a new run, but the run ${JSON.stringify(id)} hasn't ended`);
   if (!again || workflow.form !== form)
     throw new TypeError(`the run ${JSON.stringify(id)} has ended: give cx.run() another id, or { id, again: true }`);

@@ -17,6 +17,13 @@
  * @property {() => void} noteNewRuns Makes the engine call the hook `beginRuns` at the end of this call.
  * @property {() => void} joinSchemes Lets `"Bearer " + literal` count as a literal. src/literals.rs
  * @property {() => Uint8Array} answerBytes The answer of the running timer, as in docs/reference/guest-abi.md.
+ * @property {() => string | null} answerKey The idempotency key that the cluster gave the running timer's request.
+ * @property {() => number} timerFailures How often the running timer has failed.
+ * @property {(numbers: string) => void} withdraw Keeps the requests of these timers, which spaces separate, from being
+ *   sent, unless they may have arrived already.
+ * @property {(id: string, fault: string) => void} noteLookUp Makes this call fail at its end with `fault`, unless it
+ *   also notes `id` with an empty one.
+ * @property {() => string | null} callSite The files and lines of the author's running functions.
  * @property {(error: unknown) => string} describeError With file and line.
  * @property {(statement: unknown) => [text: string, parameters: number]} describeSql src/statement.rs
  * @property {(statement: unknown, type: unknown, method: string) => unknown[][]} recordRows src/recorded_rows.rs

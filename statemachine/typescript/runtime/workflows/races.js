@@ -1,111 +1,95 @@
-// Keeps a signal from a wait that has lost a race, where nobody would see it.
+// Tells whether the code of a run still awaits a wait for a signal, or whether that wait has lost a race.
 //
 // The value of a wait passes from promise to promise. After `await Promise.race([isApproved(), cx.sleep(DAY)])` has
-// timed out, it would pass from `cx.waitFor` to `isApproved`, and from there to the race, which is decided. If every way
-// ends like that, the wait has lost. The signal then stays in its table, for this wait's next `await` or another wait.
+// timed out, it would pass from `cx.waitFor` to `isApproved`, and from there to the race, which is decided. If every
+// path ends like that, the wait has lost, and doesn't use up a signal.
 //
-// A way may also end at a promise or a callback that nobody awaits. That may be a handler, or a part of a race that is
-// written by hand, and nothing tells which. It gets the signal. The difference matters only if the run then waits for
-// that signal anew, so this is a fault, unless the value was awaited meanwhile, or the author has said `always`.
+// A path may also end at a promise or a callback that nobody awaits. That may be a handler, or a part of a race that is
+// written by hand. Such a wait gets the signal, and loans.js takes it back if it makes no difference.
 
 import { native } from "./native.js";
 
-/** @import { Execution, Wait } from "./execution.js" */
+/**
+ * @typedef {object} Paths
+ * @property {unknown[]} holders The promises that get the value, each after the promise that passes it on.
+ * @property {boolean} isAwaited Whether a path reaches a root.
+ * @property {boolean} isLost Whether the value can only reach races that are decided.
+ * @property {number} lostRaces How many decided races the value reaches.
+ * @property {boolean} hasCode Whether a callback or an async function gets the value.
+ */
 
 /**
- * Follows the value of `promise`. Returns undefined if it reaches one of the `roots`. Unless the wait has lost,
- * `holders` has all promises that get the value.
- * @type {(promise: Promise<unknown>, roots: unknown[]) => {lostRaces: number, holders: unknown[]} | undefined}
+ * Where the value of a signal has gone in its step.
+ * @typedef {object} Delivery
+ * @property {unknown} holder The first promise on its paths that is still pending, such as a `Promise.all`.
+ * @property {boolean} isSeen Whether the value has reached the code of a root.
+ * @property {boolean} wasLost Whether the wait had lost before.
+ * @property {() => boolean} hasLost Whether the wait had lost, or the value is no longer on its way to a root.
  */
-function findEnds(promise, roots) {
-  /** @type {import("./native.js").Follower[]} */
-  const ways = [[promise, false]];
-  const visited = new Set();
-  let [lostRaces, hasCallback] = [0, false];
-  for (let way = ways.pop(); way; way = ways.pop()) {
-    const { 0: next, 1: hasCode } = way;
-    if (next === null) lostRaces++;
-    if (next === null || visited.has(next)) continue;
-    if (roots.includes(next)) return undefined;
-    visited.add(next);
-    const followers = native.followers(next);
-    followers.forEach((follower) => ways.push([follower[0], hasCode || follower[1]]));
-    hasCallback ||= hasCode && followers.length === 0;
-  }
-  return { lostRaces, holders: hasCallback || lostRaces === 0 ? [...visited] : [] };
-}
 
-/** The waits for signals of one execution. */
-export class Races {
-  /** The promises of the function and of the clean-ups, which the run itself awaits. @type {Promise<unknown>[]} */
-  roots = [];
-  #execution;
-  /**
-   * The taken signals that nothing has awaited, and whose steps began no wait.
-   * @type {{name?: string, step: number}[]}
-   */
-  #doubts = [];
-
-  /** @param {Execution} execution */
-  constructor(execution) {
-    this.#execution = execution;
-  }
+/** The promise of a `cx.waitFor`, in the graph of the run's promises. */
+export class Listener {
+  #promise;
+  #roots;
+  /** `lostRaces` when a signal was first pending for this lost wait. */
+  #lostBefore = 0;
 
   /**
-   * Returns a function that tells whether `wait` takes a pending signal now.
-   * @type {(promise: Promise<unknown>, wait: Wait) => () => boolean}
+   * @param {unknown} promise
+   * @param {unknown[]} roots The promises that the run itself awaits: of its function, and of its clean-ups.
    */
-  watch(promise, wait) {
-    const { end } = wait;
-    wait.end = (json) => {
-      if (json !== undefined) this.#addDoubt(wait, findEnds(promise, this.roots)?.holders ?? []);
-      end(json);
-    };
-    let lostBefore = 0;
-    return () => {
-      const ends = findEnds(promise, this.roots);
-      if (!ends || ends.holders.length > 0) return true;
-      lostBefore ||= ends.lostRaces;
-      // A promise that has been raced again since the signal came is being polled, and has lost only for lack of it.
-      return ends.lostRaces > lostBefore;
-    };
+  constructor(promise, roots) {
+    this.#promise = promise;
+    this.#roots = roots;
   }
 
-  /** @type {(wait: Wait, holders: unknown[]) => void} */
-  #addDoubt({ message: name }, holders) {
-    if (holders.length === 0) return;
-    const doubt = { name, step: this.#execution.step };
-    this.#doubts.push(doubt);
-    // Awaiting the value later ends the doubt. Both `await` and `then` read the promise's constructor.
-    const get = () => {
-      this.#doubts = this.#doubts.filter((other) => other !== doubt);
-      return Promise;
-    };
-    for (const promise of holders) {
-      const earlier = Object.getOwnPropertyDescriptor(promise, "constructor")?.get;
-      Object.defineProperty(promise, "constructor", { get: () => (earlier?.(), get()), configurable: true });
+  /** Returns whether the wait takes a pending signal now. */
+  takesSignal() {
+    const { isLost, lostRaces } = this.findPaths();
+    if (!isLost) return true;
+    this.#lostBefore ||= lostRaces;
+    // A promise that has been raced again since the signal came is being polled, and has lost only for lack of it.
+    return lostRaces > this.#lostBefore;
+  }
+
+  /** Follows the value of the pending promise, as far as the roots. @returns {Paths} */
+  findPaths() {
+    /** @type {import("./native.js").Follower[]} */
+    const open = [[this.#promise, false]];
+    const holders = new Set();
+    let [lostRaces, isAwaited, hasCode, hasHandler] = [0, false, false, false];
+    for (let path = open.pop(); path; path = open.pop()) {
+      const { 0: next, 1: isAfterCode } = path;
+      hasCode ||= isAfterCode;
+      if (next === null) lostRaces++;
+      if (next === null || holders.has(next)) continue;
+      holders.add(next);
+      const isRoot = this.#roots.includes(next);
+      const followers = isRoot ? [] : native.followers(next);
+      followers.forEach((follower) => open.push([follower[0], isAfterCode || follower[1]]));
+      isAwaited ||= isRoot;
+      hasHandler ||= isAfterCode && followers.length === 0;
     }
+    return { holders: [...holders], isAwaited, isLost: lostRaces > 0 && !isAwaited && !hasHandler, lostRaces, hasCode };
   }
 
-  /** Keeps the signals that the function has got from failing its clean-ups. */
-  forgetDoubts() {
-    this.#doubts = [];
-  }
-
-  /**
-   * Fails if a new wait may be missing its signal. Without a `wait`, checks for the next round.
-   * @param {Wait} [wait]
-   */
-  check(wait) {
-    if (this.#doubts.length === 0) return;
-    const { step, replaying } = this.#execution;
-    const earlier = this.#doubts.filter((doubt) => doubt.step !== step);
-    const missed = earlier.find(({ name }) => !wait || name === wait.message);
-    this.#doubts = earlier.filter(({ name }) => name !== missed?.name);
-    if (missed && !replaying)
-      this.#execution.fail(
-        `the signal ${missed.name} went to a wait or a callback that nothing awaited. If the code uses it, give that ` +
-          "cx.waitFor { always: true }. Else await it, by Promise.race or with timeoutMs, and send it again",
-      );
+  /** Runs `deliver`, which gives the wait its signal, and returns where the value is. @param {() => void} deliver */
+  follow(deliver) {
+    const [roots, { holders, isAwaited, isLost }] = [this.#roots, this.findPaths()];
+    deliver();
+    const findHolder = () => holders.find((promise) => native.followers(promise).length > 0);
+    const holder = findHolder();
+    const isStillAwaited = () => {
+      const now = findHolder();
+      return !roots.includes(now) && new Listener(now, roots).findPaths().isAwaited;
+    };
+    /** @type {Delivery} */
+    const delivery = {
+      holder,
+      isSeen: roots.includes(holder),
+      wasLost: isLost,
+      hasLost: () => isLost || (isAwaited && !isStillAwaited()),
+    };
+    return delivery;
   }
 }

@@ -1,9 +1,9 @@
 // Starts runs and ends them. activation.js executes their steps in between.
 
+import { ANSWER, CHILD, SINGLE } from "./batches.js";
 import { START, wakeCall } from "./execution.js";
 import {
   CANCEL_MESSAGE,
-  CHILD,
   LARGE,
   NEXT_RUN,
   NOTE,
@@ -109,7 +109,9 @@ export function beginAnew(run, { workflow, args }, delivered) {
   /** @type {Run} */
   const next = { ...run, workflow, waits: {}, is_cancelled: findRun(run.id)?.is_cancelled ?? 0 };
   dropJournal(run);
-  deleteRows(run.id, LARGE);
+  // The next round uses the ids of the waits again.
+  const ofRound = `name = '${LARGE}' or name glob '${ANSWER}*' or name glob '${SINGLE}*'`;
+  change(`delete from rsm_messages where run = ? and (${ofRound})`, run.id);
   if (!next.is_cancelled) {
     deleteRows(run.id, NOTE);
     noteBeginning(run.id, "round");
@@ -159,8 +161,8 @@ export function end(run, status, result) {
   if (run.parent !== null) send(run.parent, CHILD + run.id, JSON.stringify([status, result]));
   native.every(HOUR_MS, `{"${FORGET}":{}}`);
   if (!hasMessages(run.id)) return;
-  const [next, [signal]] = [decideSuccessor(run.id), unreadSignals(run.id)];
-  if (signal && status === "done")
+  const next = decideSuccessor(run.id);
+  for (const signal of status === "done" ? unreadSignals(run.id) : [])
     native.log(`run ${JSON.stringify(run.id)} has ended without taking the signal ${signal}`);
   change(`delete from rsm_messages where ${OWN_ROWS} and name not in ('${NOTE}', '${NEXT_RUN}')`, run.id);
   if (!next) return;

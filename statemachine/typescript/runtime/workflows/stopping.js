@@ -3,7 +3,8 @@
 // Vendors' libraries would take any exception for a failure, and try again. So a stopped run gets none: its new waits
 // just never end. For example, a checkout is cancelled during its payment:
 //
-// 1. It is *stopping*. The payment is under way, so its answer comes back, and the next line calls `cx.undo(refund)`.
+// 1. It is *stopping*. The payment has left, so its answer comes back, and the next line calls `cx.undo(refund)`. A
+//    request that was still queued would be withdrawn instead.
 // 2. The code goes on to `await ship()`, and stays there. That request isn't sent.
 // 3. Now nothing is under way, so the run is *cleaning up*: `refund` runs, and may wait like any other code.
 
@@ -12,12 +13,14 @@ import { t } from "../types.js";
 import { isEnding } from "./execution.js";
 import { NOTE, cancelChildren, hasMessages, store, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
-import { Races } from "./races.js";
 import { decideSuccessor } from "./successors.js";
 
 /** @import { Execution, Wait } from "./execution.js" */
 
-const [NOTES_MAX, NOTE_LENGTH_MAX] = [20, 300];
+const [NOTES_MAX, NOTE_LENGTH_MAX, PLACES_MAX] = [20, 300, 1_000];
+
+/** The places in the code for which the log has named a missing `cx.undo` since the last swap. @type {Set<string>} */
+const placesWithoutUndo = new Set();
 
 /** Whether a stopping run awaits this, as it may change something. @type {(wait: Wait) => boolean} */
 const isWork = ({ kind }) => kind === "write" || kind === "child";
@@ -25,15 +28,21 @@ const isWork = ({ kind }) => kind === "write" || kind === "child";
 export class Stopping {
   /** After its clean-ups, a run is stopping again. @type {"running" | import("./tables.js").Phase} */
   phase = "running";
+  /** The promises of the function and of the clean-ups, which the run itself awaits. @type {Promise<unknown>[]} */
+  roots = [];
   #execution;
   #isCancelled = false;
   #hasCleanUpBegun = false;
   #hasCleanUpEnded = false;
+  /** Whether only work is left among the waits. A stopping run begins no new ones. */
+  #hasOnlyWork = false;
+  /** The step in which the wait began that has ended last. */
+  #awaitedSince = 0;
   /** The oldest first. @type {{isUndo: boolean, action: () => unknown}[]} */
   #cleanUps = [];
   /**
-   * The work that may have had an effect, by the step of its result, unless that has added a clean-up.
-   * @type {string[]}
+   * The work that may have had an effect, by the step of its result, unless a clean-up has followed.
+   * @type {Wait[]}
    */
   #withoutUndo = [];
   /** @type {string[]} */
@@ -42,7 +51,6 @@ export class Stopping {
   /** @param {Execution} execution */
   constructor(execution) {
     this.#execution = execution;
-    this.races = new Races(execution);
   }
 
   get isOver() {
@@ -51,6 +59,11 @@ export class Stopping {
 
   get takesCancellation() {
     return !this.#isCancelled && !this.#hasCleanUpBegun;
+  }
+
+  /** A cancellation turns the errors of the function into notes, so only a clean-up can keep failing then. */
+  get resendsRequests() {
+    return !this.#isCancelled || this.#hasCleanUpBegun;
   }
 
   get journalRoom() {
@@ -71,12 +84,11 @@ export class Stopping {
     const { returns } = execution.workflow;
     if (isCancelled) this.cancel();
     const result = call();
-    this.races.roots.push(result);
+    this.roots.push(result);
     result.then(
       (value) => {
         // A result of the wrong type is an error like any other, so the run can still be cancelled.
         if (returns !== t.void && !execution.nextRound) returns.stringify(value);
-        if (execution.nextRound && !this.#isCancelled) this.races.check();
         execution.outcome = { value };
       },
       (error) => (isEnding(error) ? (execution.outcome = { error }) : this.onError(error)),
@@ -86,6 +98,11 @@ export class Stopping {
   cancel() {
     this.#isCancelled = true;
     this.#stop();
+    const { run, waits, replaying } = this.#execution;
+    if (replaying || this.#hasReturned) return;
+    const requests = [...waits].filter(([, { kind }]) => kind === "read" || kind === "write");
+    const timers = requests.flatMap(([id]) => run.waits[id].timer?.split("@", 1) ?? []);
+    if (timers.length > 0) native.withdraw(timers.join(" "));
   }
 
   /** @type {(call: "cx.undo()" | "cx.atEnd()", action: unknown) => void} */
@@ -93,7 +110,8 @@ export class Stopping {
     this.#execution.checkCurrent();
     if (typeof action !== "function") throw new TypeError(`${call} takes a function, such as () => refund(payment)`);
     this.#cleanUps.push({ isUndo: call === "cx.undo()", action: () => action() });
-    delete this.#withoutUndo[this.#execution.step];
+    // After a `Promise.all`, the clean-up also follows the work that has ended meanwhile.
+    this.#withoutUndo.splice(this.#awaitedSince + 1);
   }
 
   /** @type {(kind: Wait["kind"], label: string) => boolean} */
@@ -104,15 +122,15 @@ export class Stopping {
     return false;
   }
 
-  /** @param {Wait} wait */
-  onWaitBegun(wait) {
-    this.races.check(wait);
-  }
-
   /** @type {(wait: Wait, value: unknown) => void} */
   onWaitEnded(wait, value) {
+    this.#awaitedSince = wait.step ?? 0;
     if (this.#hasCleanUpBegun) native.enterCleanUp();
-    else if (wait.hadEffect?.(/** @type {never} */ (value))) this.#withoutUndo[this.#execution.step] = wait.label;
+    else if (wait.hadEffect?.(/** @type {never} */ (value))) this.#withoutUndo[this.#execution.step] = wait;
+  }
+
+  onWithdrawn() {
+    this.#note("has withdrawn requests that hadn't left yet", false);
   }
 
   /** An error is a fault, but it can't keep a cancelled run from its clean-ups. @param {unknown} error */
@@ -144,7 +162,7 @@ export class Stopping {
       this.#dropIdleWaits();
       if (execution.waits.size > 0) return;
       if (!this.#hasCleanUpBegun) this.#conclude();
-      if (this.#cleanUps.length === 0) return this.#noteUnreadSignals();
+      if (this.#cleanUps.length === 0) return;
       this.#beginCleanUps();
     }
     if (this.phase === "cleaning up" && execution.waits.size === 0)
@@ -163,7 +181,8 @@ export class Stopping {
   /** Drops all waits but those for work. */
   #dropIdleWaits() {
     const { waits } = this.#execution;
-    if (waits.size === 0) return;
+    if (waits.size === 0 || this.#hasOnlyWork) return;
+    this.#hasOnlyWork = true;
     const isWorking = waits.values().some(isWork);
     waits.forEach((wait, id) => {
       if (isWork(wait)) return;
@@ -180,17 +199,34 @@ export class Stopping {
     if (this.#isCancelled && execution.outcome)
       this.#note(`has ended ${execution.nextRound ? "a round " : ""}before its cancellation could stop it`);
     execution.outcome ??= { error: new Cancelled() };
-    if (!this.#hasReturned) this.#withoutUndo.forEach((label) => this.#note(`has no cx.undo() right after ${label}`));
+    if (!this.#hasReturned) this.#noteMissingUndos();
     this.#hasCleanUpBegun = true;
-    this.races.forgetDoubts();
+  }
+
+  /** Notes each place in the code once for this run, and logs it once for all runs. */
+  #noteMissingUndos() {
+    const { run, replaying } = this.#execution;
+    const noted = new Set();
+    this.#withoutUndo.forEach(({ label, site, child }) => {
+      // A library may call `fetch` while no function of the author is running. Its server then tells the places apart.
+      const place = `${run.workflow} ${site} ${child ?? label.split("/", 3).join("/")}`;
+      if (noted.has(place)) return;
+      noted.add(place);
+      const text = `has no cx.undo() right after ${label}`;
+      this.#note(text, false);
+      if (replaying || placesWithoutUndo.has(place)) return;
+      this.#execution.warn(text.slice(0, NOTE_LENGTH_MAX).toWellFormed());
+      if (placesWithoutUndo.size < PLACES_MAX) placesWithoutUndo.add(place);
+    });
   }
 
   #beginCleanUps() {
     this.phase = "cleaning up";
+    this.#hasOnlyWork = false;
     // A clean-up may free a lock or abort a signal, which must not wake the stopped code.
     native.enterCleanUp();
     const all = this.#runCleanUps();
-    this.races.roots.push(all);
+    this.roots.push(all);
     all.then(
       () => (this.#hasCleanUpEnded = true),
       (error) => this.onError(error),
@@ -203,9 +239,10 @@ export class Stopping {
       if (!next.isUndo || !this.#hasReturned) await next.action();
   }
 
-  #noteUnreadSignals() {
+  /** Notes the signals that the run leaves unread. */
+  onEnded() {
     const { run, nextRound } = this.#execution;
-    if (this.#execution.replaying || (nextRound && this.#hasReturned) || !hasMessages(run.id)) return;
+    if ((nextRound && this.#hasReturned) || !hasMessages(run.id)) return;
     decideSuccessor(run.id);
     // The end of a run that is done logs this anyway.
     for (const name of unreadSignals(run.id))

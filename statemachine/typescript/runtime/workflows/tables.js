@@ -25,6 +25,8 @@ import { native } from "./native.js";
  * @property {string | null} timer
  * @property {string} [message] The name of the message that ends the wait.
  * @property {Phase} [phase] Only if the run has stopped.
+ * @property {number} [resent] How often the request was sent again, as its step had failed.
+ * @property {string} [key] The idempotency key that the cluster gave the first copy of such a request.
  * @property {string} [args] The run's arguments, while it waits for its first step.
  */
 
@@ -90,7 +92,7 @@ export function findRun(id) {
  * @type {(id: string) => {stretch: string, bytes: number}[]}
  */
 export const journalOf = (id) =>
-  select("select stretch, octet_length(stretch) bytes from rsm_steps where run = ? order by number", id);
+  select("select stretch, octet_length(stretch) bytes from rsm_steps where run = ? and number > 0 order by number", id);
 
 /** Whether a message with this name waits for a run. @type {(id: string, name: string) => boolean} */
 export const hasMessage = (id, name) =>

@@ -26,8 +26,8 @@ test("a cancelled order is refunded, although the API key was wrong for a while"
   await charge.answer({ json: {} });
   await expect(ann.ship({ order })).rejects.toThrow("closed");
   const [refund] = await shop.fetches();
-  await refund.answer({ status: 401 });
-  await shop.advance({ minutes: 11 });
+  await expect(refund.answer({ status: 401 })).rejects.toThrow("rejects the API key");
+  await shop.advance({ minutes: 1 });
   const [again] = await shop.fetches();
   expect(again.url).toBe("https://pay.example/refunds");
   expect(again.headers["idempotency-key"]).toBe(refund.headers["idempotency-key"]);
@@ -56,7 +56,7 @@ test("a charge stays unknown if the run is cancelled between two attempts", asyn
   await charge.fail("lost");
   await shop.advance({ minutes: 1 });
   const [again] = await shop.fetches();
-  await again.answer({ status: 401 });
+  await expect(again.answer({ status: 401 })).rejects.toThrow("rejects the API key");
   await ann.cancel({ order });
   await shop.advance({ hours: 1 });
   expect(await shop.fetches()).toEqual([]);

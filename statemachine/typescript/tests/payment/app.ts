@@ -1,17 +1,15 @@
 // The service that the guide's page on workflows quotes for a payment without a vendor's library.
 
 import { query, refuse, request, service, sql, t } from "replicator";
-import { type WorkflowContext, signal, workflow } from "replicator/workflows";
+import { signal, workflow } from "replicator/workflows";
 
 /** Returns the provider's answer, or null if there is none. */
-async function post(cx: WorkflowContext, path: string, key: string, body: object): Promise<Response | null> {
+async function post(path: string, key: string, body: object): Promise<Response | null> {
   const headers = { authorization: "Bearer {secret:pay}", "content-type": "application/json", "idempotency-key": key };
   const options = { method: "POST", headers, body: JSON.stringify(body) };
-  for (;;) {
-    const answer = await fetch(`https://pay.example${path}`, options).catch(() => null);
-    if (answer?.status !== 401) return answer;
-    await cx.sleep(10 * 60_000); // until the operator has corrected the API key
-  }
+  const answer = await fetch(`https://pay.example${path}`, options).catch(() => null);
+  if (answer?.status === 401) throw new Error("the provider rejects the API key");
+  return answer;
 }
 
 const shipped = signal("shipped", t.boolean);
@@ -19,12 +17,12 @@ const shipped = signal("shipped", t.boolean);
 const purchase = workflow({ order: t.int, key: t.string }, async (cx, { order, key }) => {
   const record = (payment: string) => sql`update orders set payment = ${payment} where id = ${order}`.run();
   record("charge unknown");
-  const charge = await post(cx, "/charges", `charge-${key}`, { order });
+  const charge = await post("/charges", `charge-${key}`, { order });
   if (charge?.status === 402) record("declined");
   if (!charge?.ok) return refuse("the order isn't paid");
   cx.undo(async () => {
     record("refund unknown");
-    const refund = await post(cx, "/refunds", `refund-${key}`, { order });
+    const refund = await post("/refunds", `refund-${key}`, { order });
     if (refund?.ok) record("refunded");
   });
   record("paid");

@@ -7,6 +7,7 @@ use std::{env, fs, os::unix::fs::symlink, path::Path};
 use anyhow::{Result, ensure};
 use replicator_tests::{Cluster, CommandOutput, Scenario, find_program, run, scenario, source, wait_until};
 use serde_json::{Value, json};
+use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 
 use super::Folder;
 
@@ -147,6 +148,99 @@ fn no_version_strands_a_run_unasked() {
         cluster.replicator(&delete).await?.exits(1)?.complains_of(&["can only be read"])?;
         command(&cluster, &format!("module activate --yes {plain}")).await?.exits(0)?;
         cluster.replicator(&delete).await?.exits(0).map(drop)
+    });
+}
+
+/// Waits until the run `id` has this status, and returns its result.
+async fn wait_for_status(cluster: &Cluster, id: &str, status: &str) -> Result<Value> {
+    wait_until(&format!("{id} is {status}"), async || {
+        let run = json_of(cluster, &format!("workflows --show {id}")).await?;
+        ensure!(run["status"] == status && run["waits"][0] != "its first step", "{run}");
+        Ok(run["result"].clone())
+    })
+    .await
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn version_argument_changes_the_past_and_a_dropped_timeout_is_named_and_ends_no_wait() {
+    scenario(async |s| {
+        let app = Folder::new(s, "version").await?;
+        let new = r#"import { request, service, signal, sql, t } from "replicator";
+            import { workflow } from "replicator/workflows";
+            const go = signal("go", t.int);
+            const welcome = async () => sql`update counter set value = value + 1`.run();
+            const subscription = workflow({ version: t.int.optional() }, async (cx, { version }) => {
+              if (version) await welcome();
+              await cx.waitFor(go);
+              sql`update counter set value = value + 100`.run();
+            });
+            const begin = request({ id: t.string }, (cx, { id }) => {
+              cx.start(subscription, { version: 2 }, { id, again: false });
+            });
+            const tell = request({ id: t.string }, (cx, { id }) => void cx.signal(id, go, 1));
+            export default service({ app: "version", methods: { begin, tell }, workflows: { subscription } });"#;
+        let old = (new.replace("{ version: t.int.optional() }", "{}").replace("{ version: 2 }", "{}"))
+            .replace("if (version) await welcome();", "")
+            .replace("waitFor(go)", "waitFor(go, { timeoutMs: 15_000 })");
+        let (old, new) = (build(&app, "old", &old).await?, build(&app, "new", new).await?);
+        let cluster = s.cluster(1, Path::new(&old)).await?;
+        command(&cluster, &format!("module upload {new}")).await?.exits(0)?;
+        command(&cluster, "call begin old").await?.exits(0)?;
+        wait_for_status(&cluster, "old", "waiting").await?;
+        let activated = command(&cluster, &format!("module activate {new}")).await?.exits(0)?;
+        activated.complains_of(&["subscription: app.ts:7: cx.waitFor go, in 1 run: old", "`version`"])?;
+        for id in ["old", "new"] {
+            command(&cluster, &format!("call begin {id}")).await?.exits(0)?;
+            wait_for_status(&cluster, id, "waiting").await?;
+        }
+        wait_until("the old timer has run", async || {
+            let timers = command(&cluster, "timers").await?.stdout;
+            ensure!(!timers.contains("subscription"), "{timers}");
+            Ok(())
+        })
+        .await?;
+        let value = async || cluster.replicator(&["sql", "-o", "json", "select value from counter"]).await?.json();
+        ensure!(value().await?["rows"][0][0] == 1, "only the new run is welcomed, and none has gone on");
+        command(&cluster, "call tell old").await?.exits(0)?;
+        wait_for_status(&cluster, "old", "done").await.map(drop)
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn cancelled_mailing_sends_no_queued_request() {
+    const SLOTS: usize = 16;
+    scenario(async |s| {
+        let (app, server) = (Folder::new(s, "mailing").await?, TcpListener::bind("127.0.0.1:0").await?);
+        let host = server.local_addr()?.to_string();
+        let code = r#"import { request, service } from "replicator";
+            import { workflow } from "replicator/workflows";
+            const mail = (_: unknown, to: number) => fetch(`http://HOST/${to}`, { method: "POST" });
+            const mailing = workflow({}, async () => void (await Promise.all(Array.from({ length: 100 }, mail))));
+            const begin = request({}, (cx) => void cx.start(mailing, {}, { id: "a" }));
+            export default service({ app: "mailing", methods: { begin }, workflows: { mailing } });"#;
+        let module = build(&app, "mailing", &code.replace("HOST", &host)).await?;
+        let mut cluster = s.prepare_with(1, 0, &format!("[[fetch_host]]\nhost = '{host}'\n")).await?;
+        cluster.start_all().await?;
+        cluster.init(Path::new(&module), &[]).await?;
+        command(&cluster, "call begin").await?.exits(0)?;
+        let mut in_flight = Vec::new();
+        for _ in 0..SLOTS {
+            in_flight.push(server.accept().await?.0);
+        }
+        command(&cluster, "workflows --cancel a").await?.exits(0)?;
+        wait_until("only the requests in flight are pending", async || {
+            let listed = command(&cluster, "fetches").await?.exits(0)?.stdout;
+            ensure!(listed.matches(&host).count() == SLOTS, "{listed}");
+            Ok(())
+        })
+        .await?;
+        for connection in &mut in_flight {
+            connection.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").await?;
+        }
+        // A further request would get no answer, and keep the run waiting.
+        wait_for_status(&cluster, "a", "cancelled").await.map(drop)
     });
 }
 

@@ -16,7 +16,9 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::{
-    losses::{LossCheck, announce_pause, changed_past_text, confirm, losses_json, losses_text, stranded_text},
+    losses::{
+        LossCheck, VERSION_ADVICE, announce_pause, changed_past_text, confirm, losses_json, losses_text, stranded_text,
+    },
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
     quoted, store, upload,
 };
@@ -152,8 +154,7 @@ impl SwitchArgs {
             .iter()
             .for_each(|text| output::print_remark(self.cluster.format(), text));
         let Some(text) = stranded_text(&rehearsal.stranded) else { return Ok(()) };
-        let advice = "Keep the old function under its name until its runs have ended, and give the new one another name. --strand-runs goes on anyway";
-        anyhow::ensure!(self.strand_runs, "{text}\n{advice}");
+        anyhow::ensure!(self.strand_runs, "{text}\nTo keep them, {VERSION_ADVICE}. --strand-runs goes on anyway");
         output::print_remark(self.cluster.format(), &text);
         Ok(())
     }

@@ -149,7 +149,11 @@ pub(super) fn stranded_text(StrandedRuns { count, examples, .. }: &StrandedRuns)
     (*count > 0).then(|| format!("the module can't continue {runs}:\n  {}", examples.join("\n  ")))
 }
 
-/// Lists the past calls of waiting workflow runs that the new module would make with other values. None if there are
+/// How an author changes what waiting runs have passed already.
+pub(super) const VERSION_ADVICE: &str =
+    "give the workflow an optional argument such as `version`, and change its past only for the runs that have it";
+
+/// Lists the past calls and open waits of workflow runs that have other values in the new module. None if there are
 /// none.
 pub(super) fn changed_past_text(runs: &StrandedRuns) -> Option<String> {
     let lines = runs.changed_calls.iter().map(|(call, runs)| {
@@ -161,8 +165,8 @@ pub(super) fn changed_past_text(runs: &StrandedRuns) -> Option<String> {
     (!lines.is_empty()).then(|| {
         format!(
             "waiting runs have made these calls with other values than the module would:\n{lines}\
-             The calls aren't repeated, but the runs go on with the new values. To avoid that, keep the old function \
-             under its name until its runs have ended"
+             The calls aren't repeated, and open waits keep their old times, but the runs go on with the new values. \
+             To avoid that, {VERSION_ADVICE}"
         )
     })
 }

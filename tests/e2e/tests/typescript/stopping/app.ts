@@ -1,10 +1,11 @@
-import { query, request, service, sql, t } from "replicator";
+import { query, refuse, request, service, sql, t } from "replicator";
 import { workflow } from "replicator/workflows";
 
 import { note, number } from "./effects";
 import { jobs, reportIsDue } from "./jobs";
 import { program } from "./program.mjs";
 import { Script, scripted } from "./scripts";
+import { signalled, signals } from "./signals";
 
 const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, depth }) => {
   const waitFor = (timeoutMs) => cx.waitFor(number, { timeoutMs, always: true });
@@ -14,7 +15,7 @@ const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, de
 
 export default service({
   app: "stopping",
-  workflows: { ...jobs, random, scripted },
+  workflows: { ...jobs, random, scripted, signalled },
   timers: { reportIsDue },
   methods: {
     begin: request({ ...Script, again: t.boolean.optional() }, (cx, { again, ...script }) => {
@@ -25,10 +26,16 @@ export default service({
     }),
     begin_job: request({ job: t.string }, (cx, { job }) => void cx.start(jobs[job], {}, { id: "it" })),
     begin_random: request({ seed: t.int }, (cx, { seed }) => void cx.start(random, { seed, depth: 4 }, { id: "it" })),
+    begin_signalled: request({ seed: t.int }, (cx, { seed }) => void cx.start(signalled, { seed }, { id: "it" })),
+    send: request({ name: t.string, value: t.int }, t.boolean, (cx, { name, value }) => {
+      return cx.signal("it", signals[name], value);
+    }),
     schedule: request({}, (cx) => void cx.at("00:00 UTC", reportIsDue, {})),
     tell: request({ value: t.int }, t.boolean, (cx, { value }) => cx.signal("it", number, value)),
     cancel: request({}, t.boolean, (cx) => cx.cancelRun("it")),
     find: query({}, t.json, (cx) => cx.findRun(scripted, "it")),
+    find_other: query({}, t.json, (cx) => cx.findRun(random, "it") ?? refuse("no such run")),
+    find_any: query({}, t.json, (cx) => cx.findRun(random, "it") ?? cx.findRun(scripted, "it")),
     notes: query({}, t.list(t.string), () => sql`select text from notes order by rowid`.all(t.string)),
   },
 });

@@ -141,13 +141,58 @@ for (const way of Object.keys(races)) {
 }
 
 for (const way of Object.keys(racesByHand)) {
-  test(`a run fails rather than miss a signal that a callback has taken: ${way}`, async () => {
-    const { service, ann, answer } = await begun(way === "guarded" ? "racingAtEnd" : "racing", way);
+  test(`a signal returns from a callback that nothing awaits: ${way}`, async () => {
+    const { service, ann, answer, pending } = await begun(way === "guarded" ? "racingAtEnd" : "racing", way);
     await service.advance({ seconds: 2 });
     await ann.tell({ value: 7 });
-    await expect(answer("remind")).rejects.toThrow("a callback that nothing awaited");
+    await answer("remind");
+    await service.advance({ ms: 500 });
+    expect(await service.logs()).toEqual(['run "it" takes the signal number back from a wait that nothing awaits']);
+    // Each attempt of `abandoned` begins with a wait that it ignores, and that borrows the signal again.
+    expect([await pending(), (await ann.find()).status]).toEqual([[], way === "abandoned" ? "waiting" : "done"]);
   });
 }
+
+test("a wait that has lost a race sets its flag", async () => {
+  const { service, ann, answer } = await begun("subscribing");
+  await service.advance({ seconds: 2 });
+  await ann.tell({ value: 1 });
+  await service.swap();
+  await answer("charge");
+  expect([await ann.find(), await service.logs()]).toMatchObject([{ status: "done" }, []]);
+});
+
+test("a wait that has lost a race makes no call, and the log says so", async () => {
+  const { service, ann, answer, pending } = await begun("subscribing", "with a call");
+  await service.advance({ seconds: 2 });
+  await ann.tell({ value: 1 });
+  await answer("charge");
+  expect([await pending(), await ann.notes()]).toEqual([["charge"], []]);
+  expect((await service.logs())[0]).toContain("keeps the signal number from a wait that has lost a race");
+});
+
+test("a signal returns from a Promise.all that has failed", async () => {
+  const { ann, answer, pending } = await begun("retrying");
+  await pending();
+  await ann.tell({ value: 7 });
+  await answer("ask", 404);
+  await answer("ask");
+  expect(await ann.find()).toMatchObject({ result: 7 });
+});
+
+test("hundreds of signals in one Promise.all fit a call's fuel", async () => {
+  const { service, ann } = await begun("voting", "400");
+  await service.advance({ ms: 0 });
+  for (let value = 0; value < 400; value++) await ann.tell({ value });
+  await service.advance({ seconds: 5 });
+  expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 400 }, []]);
+});
+
+test("a look-up fails rather than deny a run of another workflow", async () => {
+  const { ann } = await begun("deaf");
+  await expect(ann.find_other()).rejects.toThrow('cx.findRun(random, "it"): a run of scripted has this id');
+  expect(await ann.find_any()).toMatchObject({ status: "waiting" });
+});
 
 test("handlers get their signals, with `always` even after a race", async () => {
   const { service, ann, answer } = await begun("flagging");
@@ -159,14 +204,16 @@ test("handlers get their signals, with `always` even after a race", async () => 
   expect(await ann.find()).toMatchObject({ result: [1, 2] });
 });
 
-test("a callback that is awaited later has seen its signal, but a new round misses that of any other", async () => {
-  const { ann, answer } = await begun("prefetching");
+test("a callback that is awaited later has seen its signal, and a new round gets that of any other", async () => {
+  const { service, ann, answer } = await begun("prefetching");
   for (const value of [1, 2]) await ann.tell({ value });
   await answer("ask");
   expect(await ann.find()).toMatchObject({ result: [1, 2] });
   await ann.begin({ name: "forgetting", again: true });
   await ann.tell({ value: 3 });
-  await expect(answer("remind")).rejects.toThrow("a callback that nothing awaited");
+  await answer("remind");
+  await answer("mail");
+  expect(await service.logs()).toEqual(['run "it" has ended without taking the signal number']);
 });
 
 test("a repeated signal starts no run, although the first came with a start", async () => {

@@ -8,6 +8,7 @@ import { type WorkflowContext, workflow } from "replicator/workflows";
 import { MINUTE_MS, SERVER, note, number, post } from "./effects";
 
 const nap = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+const range = (count: string) => Array.from({ length: Number(count) }, (_, at) => at);
 const child = (cx: WorkflowContext, name: string, text = "", options = {}) => cx.run(scripted, { name, text }, options);
 
 /** Ways to wait for a signal for at most a second. Each returns a function for one attempt. */
@@ -155,6 +156,32 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     const answer = Promise.race([cx.waitFor(number), cx.sleep(MINUTE_MS)]);
     await cx.sleep(2 * MINUTE_MS);
     return answer;
+  },
+  async subscribing(cx, handler) {
+    let hasLeft = false;
+    const left = cx.waitFor(number).then(() => (hasLeft = handler ? !note("left") : true));
+    await Promise.race([left, cx.sleep(1)]);
+    while (!hasLeft) await post("charge");
+  },
+  async voting(cx, count) {
+    const votes = Promise.all(range(count).map(async () => await cx.waitFor(number)));
+    return (await Promise.race([votes, cx.sleep(MINUTE_MS)])).length;
+  },
+  async retrying(cx) {
+    const attempt = () => Promise.all([cx.waitFor(number), post("ask")]);
+    return (await attempt().catch(attempt))[0];
+  },
+  mailing: (cx, count) => Promise.all(range(count).map((at) => post(`mail/${at}`).then(() => note(at)))),
+  mailingByChildren: (cx, count) => Promise.all(range(count).map((at) => child(cx, "deaf").then(() => note(at)))),
+  async booking(cx) {
+    await post("pay");
+    await Promise.all([post("flight"), post("hotel")]);
+    cx.undo(() => note("undone"));
+    await cx.sleep(MINUTE_MS);
+  },
+  async throwing(cx, way) {
+    await fetch(SERVER, { method: "POST", atMostOnce: way === "once" });
+    throw new Error("a bug");
   },
   deaf: () => post("mail"),
   digest: (cx) => cx.waitFor(number).then((value) => post(`mail/${value}`)),

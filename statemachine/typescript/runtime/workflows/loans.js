@@ -1,0 +1,135 @@
+// Keeps a signal until it has changed what its run does.
+//
+// A signal whose step makes no call is only *lent*: its value may lie in a `Promise.all` that later loses a race, or in
+// a variable that nobody reads. The signal keeps its place in the queue, as a row named `LENT`. When another wait needs
+// it, or the run ends, the journal is replayed without that step. If the code makes the same calls, the signal returns
+// to the queue, and the run goes on as if it had arrived only now. Otherwise the signal is used up.
+
+import { NOTHING, wakeCall } from "./execution.js";
+import { LENT, forgetRows, hasMessages } from "./messages.js";
+import { native } from "./native.js";
+import { change, select } from "./tables.js";
+
+/** @import { Activation } from "./activation.js" */
+/** @import { Execution, Stretch } from "./execution.js" */
+/** @import { Message } from "./messages.js" */
+/** @import { Delivery } from "./races.js" */
+
+/**
+ * @typedef {object} Loan
+ * @property {number} number The signal's position in the queue.
+ * @property {string} name
+ * @property {number} step The step that has delivered the signal.
+ */
+
+export class Loans {
+  #activation;
+  /** The loans by their steps. @type {Map<number, Loan>} */
+  #loans = new Map();
+
+  /**
+   * @param {Activation} activation
+   * @param {string} [id] The run's id, unless it has no steps yet.
+   */
+  constructor(activation, id) {
+    this.#activation = activation;
+    if (!id || !hasMessages(id)) return;
+    /** @type {{value: string}[]} */
+    const rows = select("select value from rsm_messages where run = ? and name = ?", id, LENT);
+    for (const loan of rows.map(({ value }) => JSON.parse(value))) this.#loans.set(loan.step, loan);
+  }
+
+  get isEmpty() {
+    return this.#loans.size === 0;
+  }
+
+  /** Whether `step` has delivered a signal that is still lent. @param {number} step */
+  has(step) {
+    return this.#loans.has(step);
+  }
+
+  /** Whether a wait has borrowed a signal of this name after it had lost a race. @param {string} name */
+  isLentToLoser(name) {
+    return this.#loans.values().some((loan) => loan.name === name && this.#deliveryOf(loan)?.wasLost);
+  }
+
+  /** Lends the signal that the last step has delivered. @param {Message} message */
+  lend({ number, name }) {
+    const { run, step } = this.#activation.execution;
+    const loan = { number, name, step };
+    this.#loans.set(step, loan);
+    change("insert into rsm_messages values (?, ?, ?, ?)", run.id, number, LENT, JSON.stringify(loan));
+  }
+
+  /** Returns or uses up each lent signal that a wait needs now, and all of them at the end of a run or round. */
+  settle() {
+    if (this.isEmpty) return;
+    // The values in one promise are used together or not at all. So a `Promise.all` of many signals costs one replay.
+    const groups = Map.groupBy(this.#loans.values(), (loan) => this.#deliveryOf(loan)?.holder ?? loan.name);
+    /** The step in which a signal's receiver has begun, by the signal's name. @type {Map<string, number>} */
+    const receivers = new Map();
+    const { execution } = this.#activation;
+    const isDue = (/** @type {Loan[]} */ loans) => {
+      /** @type {boolean | undefined} */
+      let hasLost;
+      return loans.some((loan) => {
+        if (!receivers.has(loan.name)) receivers.set(loan.name, parseInt(execution.findReceiver(loan.name) ?? "0"));
+        const since = Number(receivers.get(loan.name));
+        return since > loan.step || (since > 0 && (hasLost ??= this.#deliveryOf(loans[0])?.hasLost()));
+      });
+    };
+    for (const loans of [...groups.values()].filter((loans) => execution.isOver || isDue(loans))) this.#decide(loans);
+  }
+
+  /** @type {(loan: Loan) => Delivery | undefined} */
+  #deliveryOf({ step }) {
+    return this.#activation.execution.deliveries.get(step);
+  }
+
+  /** Replays the run without these signals, and returns them if they have made no difference. @param {Loan[]} loans */
+  #decide(loans) {
+    const { execution: real, journal: realJournal } = this.#activation;
+    const [{ id }, journal] = [real.run, realJournal.slice()];
+    /** @type {Stretch[]} */
+    const lent = loans.map(({ step }) => JSON.parse(journal[step - 1].stretch));
+    loans.forEach(({ step }, at) => {
+      const stretch = JSON.stringify({ time: lent[at].time, after: NOTHING, calls: [] });
+      journal[step - 1] = { stretch, bytes: stretch.length };
+    });
+    const without = this.#activation.tryJournal(journal);
+    const isUnused =
+      without?.describeEffects() === real.describeEffects() &&
+      (real.isOver || loans.some(({ name }) => without.findReceiver(name)));
+    const paths = lent.map(({ after }) => without?.waits.get(after)?.listener?.findPaths());
+    // The run still awaits these waits, so their signals may yet make a difference.
+    if (isUnused && paths.some((found) => found?.isAwaited)) return;
+
+    loans.forEach(({ number, name, step }, at) => {
+      this.#loans.delete(step);
+      change("delete from rsm_messages where run = ? and number = ?", id, number);
+      if (isUnused) change("insert into rsm_messages values (?, ?, ?, ?)", id, number, name, lent[at].value);
+    });
+    forgetRows();
+    if (!isUnused || real.isOver) return;
+
+    loans.forEach(({ name, step }, at) => {
+      change("update rsm_steps set stretch = ? where run = ? and number = ?", journal[step - 1].stretch, id, step);
+      reopenWait(without, lent[at].after);
+      if (paths[at]?.isLost === false) real.warn(`takes the signal ${name} back from a wait that nothing awaits`);
+    });
+    Object.assign(this.#activation, { execution: without, journal });
+  }
+}
+
+/**
+ * Stores a wait again whose signal was taken back, with the rest of its timeout.
+ * @type {(execution: Execution, id: string) => void}
+ */
+function reopenWait({ run, waits }, id) {
+  const wait = waits.get(id);
+  // A wait that has ended in this call is still stored.
+  if (!wait || run.waits[id]?.timer) return;
+  const { label, message, deadline = Infinity } = wait;
+  const timer = deadline === Infinity ? null : native.after(deadline - Date.now(), wakeCall(run, id));
+  run.waits[id] = { label, message, timer };
+}

@@ -1,0 +1,87 @@
+// The guide's rules for signals, without promises or replays:
+//
+// 1. The oldest queued signal goes to the first wait for it that the code still awaits.
+// 2. A signal is used up only when its value reaches the code. If it is left in a lost race, it is queued again.
+// 3. A wait that has lost a race still sets its flag.
+
+import type { Statement, Tree } from "./signals";
+
+type Signal = { name: string; value: number };
+/** `result` is set when the node has ended, and `used` has the signals in that result. */
+type Node = { tree: Tree; parts: Node[]; due: number; result?: { value: unknown; used: Signal[] } };
+
+export class Model {
+  notes: string[] = [];
+  /** The signals that aren't used up, oldest first. */
+  unused: Signal[] = [];
+  #stoppedBy: number | null = null;
+  #root: Node | undefined;
+
+  constructor(
+    public now: number,
+    private statements: Statement[],
+  ) {
+    this.#proceed();
+  }
+
+  get isOver() {
+    return this.notes.length === this.statements.length;
+  }
+
+  send(signal: Signal) {
+    if (signal.name === "stop" && this.#stoppedBy === null) this.#stoppedBy = signal.value;
+    else this.unused.push(signal);
+    this.#proceed();
+  }
+
+  advance(ms: number) {
+    const end = this.now + ms;
+    for (;;) {
+      const [next] = awaited(this.#root).sort((a, b) => a.due - b.due || 0);
+      if (!next || next.due > end) break;
+      [this.now, next.result] = [next.due, { value: undefined, used: [] }];
+      this.#proceed();
+    }
+    this.now = end;
+  }
+
+  /** Runs the program until it needs more time or another signal. */
+  #proceed() {
+    while (!this.isOver) {
+      const { tree, isStoppable } = this.statements[this.notes.length];
+      const root = (this.#root ??= begin(tree, this.now));
+      const result = isStoppable && this.#stoppedBy !== null ? { value: undefined, used: [] } : resultOf(root);
+      if (result) {
+        this.notes.push(JSON.stringify([this.now, result.value, this.#stoppedBy]));
+        [this.unused, this.#root] = [this.unused.filter((signal) => !result.used.includes(signal)), undefined];
+        continue;
+      }
+      const waitFor = ({ name }: Signal) =>
+        awaited(root).find(({ tree }) => tree.kind === "wait" && tree.name === name);
+      const signal = this.unused.find((signal) => !held(root).includes(signal) && waitFor(signal));
+      if (!signal) return;
+      waitFor(signal)!.result = { value: signal.value, used: [signal] };
+    }
+  }
+}
+
+function begin(tree: Tree, now: number): Node {
+  if ("parts" in tree) return { tree, parts: tree.parts.map((part) => begin(part, now)), due: Infinity };
+  return { tree, parts: [], due: now + (tree.ms ?? Infinity) };
+}
+
+function resultOf(node: Node): Node["result"] {
+  if (node.result || node.parts.length === 0) return node.result;
+  const results = node.parts.map(resultOf);
+  if (node.tree.kind === "race") node.result = results.find(Boolean);
+  else if (results.every(Boolean))
+    node.result = { value: results.map((one) => one!.value), used: results.flatMap((one) => one!.used) };
+  return node.result;
+}
+
+/** Returns the sleeps and waits whose values can still reach the code. */
+const awaited = (node?: Node): Node[] =>
+  !node || node.result ? [] : node.parts.length > 0 ? node.parts.flatMap(awaited) : [node];
+
+/** Returns the signals whose values are on their way to the code. */
+const held = (node: Node): Signal[] => node.result?.used ?? node.parts.flatMap(held);
