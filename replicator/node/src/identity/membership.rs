@@ -6,7 +6,7 @@
 //! at most seconds old.
 
 use std::{
-    collections::BTreeSet,
+    cmp::Reverse,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -14,8 +14,8 @@ use std::{
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use replicator_machine::Command;
 use replicator_replication::{Member, Placement};
-use replicator_storage::{Meta, StorageError};
-use replicator_types::{ClusterId, DiskId, Lineage, SessionId};
+use replicator_storage::{KnownMember, Meta, StorageError};
+use replicator_types::{ClusterId, Lineage, SessionId};
 use tokio::time::sleep;
 
 use super::{NodeIdentity, explain_removal, joining::RETRY};
@@ -24,6 +24,8 @@ use crate::{
     replica::RunningReplica,
 };
 
+/// Limit on the records of former members in `meta`.
+const FORMER_MAX: usize = 100;
 /// Base timeout of the RPC that requests a peer's membership.
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of one attempt to commit a no-op.
@@ -32,9 +34,9 @@ const NO_OP_TIMEOUT: Duration = Duration::from_secs(15);
 const LEVEL_PERIOD: Duration = Duration::from_secs(1);
 
 impl NodeIdentity {
-    /// Persists each membership change in `meta` for the next start, and drops the records of removed replicas. Also
-    /// repeats the join request while this node knows no members, awaits promotion to voter, or is listed with outdated
-    /// addresses or placement. Returns when the group or the storage has failed.
+    /// Persists each membership change in `meta` for the next start. Also repeats the join request while this node
+    /// knows no members, awaits promotion to voter, or is listed with outdated addresses or placement. Returns when the
+    /// group or the storage has failed.
     pub(crate) async fn remember_members(self: Arc<Self>, running: Arc<RunningReplica>) -> Option<()> {
         let mut view = running.strategy.view();
         loop {
@@ -43,15 +45,9 @@ impl NodeIdentity {
             let join = self.as_member();
             let was_lone_voter = self.folder.dir.meta().is_lone_voter();
             self.store_members(&members).await.ok()?;
-            let meta = self.folder.dir.meta();
-            if was_lone_voter && !meta.is_lone_voter() && join.chain {
+            if was_lone_voter && !self.folder.dir.meta().is_lone_voter() && join.chain {
                 tokio::spawn(self.clone().outdate_lone_copies());
             }
-            let has_former = !members.is_empty() && !meta.peers.keys().all(|disk| meta.has_member(*disk));
-            let committed = async {
-                sleep(RETRY).await;
-                running.strategy.group().committed_members().await
-            };
             let own = members.iter().find(|member| member.disk == self.disk);
             let is_behind = own.is_some_and(|own| !own.voter && !own.never_votes() || join.differs_from(own));
             let awaits_level = self.config.placement == Placement::Preferred && join.placement != Placement::Preferred;
@@ -59,7 +55,6 @@ impl NodeIdentity {
                 changed = view.changed() => changed.ok()?,
                 _ = self.ask_to_join(), if members.is_empty() || is_behind => {}
                 () = sleep(LEVEL_PERIOD), if awaits_level && !is_behind => {}
-                committed = committed, if has_former => self.store(move |meta| forget_others(meta, &committed)).await.ok()?,
             }
         }
     }
@@ -74,12 +69,12 @@ impl NodeIdentity {
     }
 
     /// Returns the membership to a restarting peer. `None` unless this node belongs to the cluster and lineage in
-    /// `history`, is in contact with a primary, and is caught up.
+    /// `history`, is validated, is in contact with a primary, and is caught up.
     #[must_use]
     pub fn on_members(&self, history: (ClusterId, Lineage)) -> Option<Vec<Member>> {
         let running = self.replica.running().ok().filter(|running| running.envelope.history() == history)?;
         let health = self.requests.health.get();
-        (health.confirmed && health.lag.is_none()).then(|| running.members().to_vec())
+        (health.confirmed && health.lag.is_none() && self.check_validated().is_ok()).then(|| running.members().to_vec())
     }
 
     /// Requests the current membership from all known addresses, and persists the first list received if it includes
@@ -100,7 +95,7 @@ impl NodeIdentity {
     async fn store_members(&self, members: &[Member]) -> Result<(), StorageError> {
         let members: Vec<_> = members.iter().map(known_member).collect();
         if !members.is_empty() && self.folder.dir.meta().members != members {
-            self.store(move |meta| meta.members.clone_from(&members)).await?;
+            self.store(move |meta| set_members(meta, &members)).await?;
             self.addresses.on_new_members();
         }
         Ok(())
@@ -113,29 +108,31 @@ impl NodeIdentity {
     }
 }
 
-/// Drops the peer records of replicas that are in neither `meta.members` nor the `committed` membership. The records
-/// serve to detect stale copies, which are harmless for former members: these have no vote, and receive all entries
-/// anew if they rejoin. An uncommitted removal may be rolled back, so it doesn't suffice.
-fn forget_others(meta: &mut Meta, committed: &BTreeSet<DiskId>) {
-    let Meta { peers, members, .. } = meta;
-    peers.retain(|disk, _| committed.contains(disk) || members.iter().any(|member| member.disk == *disk));
+/// Replaces the members in `meta`. Keeps the records of the [`FORMER_MAX`] former members with the longest logs, because
+/// a stale copy of a removed replica may still consider itself the leader.
+fn set_members(meta: &mut Meta, members: &[KnownMember]) {
+    meta.members = members.to_vec();
+    let mut former = Vec::from_iter(meta.peers.clone().into_iter().filter(|(disk, _)| !meta.has_member(*disk)));
+    former.sort_by_key(|(disk, known)| Reverse((*disk == meta.disk, known.durable)));
+    for (disk, _) in former.iter().skip(FORMER_MAX) {
+        meta.peers.remove(disk);
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use replicator_storage::{KnownDisk, KnownMember};
-    use replicator_types::{Incarnation, LogIndex};
+    use replicator_storage::KnownDisk;
+    use replicator_types::{DiskId, Incarnation, LogIndex};
 
     use super::*;
 
     #[test]
-    fn only_disks_that_have_left_for_good_are_forgotten() {
-        let memory = KnownDisk { incarnation: Incarnation(3), start: 1, durable: LogIndex(9) };
-        let member = KnownMember { node: "n2".into(), disk: DiskId(2), peer_address: String::new(), voter: true };
+    fn only_the_oldest_of_many_former_members_are_forgotten() {
+        let known = |disk| (DiskId(disk), KnownDisk { incarnation: Incarnation(3), start: 1, durable: LogIndex(disk) });
+        let member = KnownMember { node: "n1".into(), disk: DiskId(1), peer_address: String::new(), voter: true };
         let mut meta = Meta::default();
-        meta.peers = [2, 3, 4].map(|disk| (DiskId(disk), memory)).into();
-        meta.members = vec![member];
-        forget_others(&mut meta, &BTreeSet::from([DiskId(1), DiskId(3)]));
-        assert_eq!(meta.peers.into_keys().collect::<Vec<_>>(), [DiskId(2), DiskId(3)]);
+        meta.peers = (1..=103).map(known).collect();
+        set_members(&mut meta, &[member]);
+        assert!(meta.peers.into_keys().eq([1].into_iter().chain(4..=103).map(DiskId)));
     }
 }

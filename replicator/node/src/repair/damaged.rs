@@ -40,7 +40,10 @@ impl DamagedLogs {
     ) -> Result<(), StorageError> {
         let dir = folder.dir.clone();
         let log = blocking(move || DamagedLog::read(&dir, name)).await?;
-        self.logs.lock().unwrap_or_else(PoisonError::into_inner).insert(name, (history, Arc::new(log)));
+        // A node that has run alone may be a stale copy whose log has diverged.
+        if folder.dir.meta().lone_start().is_none() {
+            self.logs.lock().unwrap_or_else(PoisonError::into_inner).insert(name, (history, Arc::new(log)));
+        }
         self.exist.send_replace(true);
         Ok(())
     }

@@ -27,6 +27,7 @@ use crate::{
     addresses::Addresses,
     error::EnvelopeError,
     folder::{GROUP_LOG, IMAGES, LOG, NodeFolder, blocking},
+    identity::check_validated,
 };
 
 /// Delay between attempts to repair a log.
@@ -158,12 +159,13 @@ impl NodeLogs {
     }
 
     /// Returns the log `name`, or `None` if it isn't open yet. Fails if `history` isn't this node's cluster and
-    /// lineage.
+    /// lineage, or if this node may be a stale copy whose log has diverged.
     fn of_history(&self, history: (ClusterId, Lineage), name: &str) -> Result<Option<&Arc<DiskLog>>, EnvelopeError> {
         let meta = self.folder.dir.meta();
         if meta.cluster != Some(history) {
             return Err(EnvelopeError::Refused(format!("{} takes no part in that cluster's history", meta.node)));
         }
+        check_validated(&meta)?;
         Ok(if name == LOG { Some(&self.application) } else { self.group.get() })
     }
 

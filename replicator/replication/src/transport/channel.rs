@@ -246,8 +246,10 @@ impl Call {
         mut question: PeerRequest,
         more: BoxStream<'static, Frame>,
     ) -> Result<Streaming<Bytes>, Status> {
-        if let PeerRequest::Append(envelope) | PeerRequest::Messages(envelope) | PeerRequest::Strategy(envelope, _) =
-            &mut question
+        if let PeerRequest::Append(envelope)
+        | PeerRequest::Messages(envelope)
+        | PeerRequest::Strategy(envelope, _)
+        | PeerRequest::Deliver(envelope, _) = &mut question
             && (self.peer.0.is_unvalidated)()
         {
             envelope.incarnation = Incarnation(0);

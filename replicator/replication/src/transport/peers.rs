@@ -86,8 +86,8 @@ impl Peers {
         Self { network, routes, channels, addresses, is_unvalidated: Arc::new(|| false) }
     }
 
-    /// Makes replication messages carry the incarnation 0 while `is_unvalidated` returns true. Every peer that has met
-    /// this replica rejects them then, so a stale copy that has elected itself can't overwrite a real log. An empty
+    /// Makes replication messages carry the incarnation 0 while `is_unvalidated` returns true. A peer with a record
+    /// of this replica then rejects them, so a stale copy that has elected itself can't overwrite a real log. An empty
     /// node still learns its cluster from them.
     #[must_use]
     pub fn with_validation(self, is_unvalidated: impl Fn() -> bool + Send + Sync + 'static) -> Self {
