@@ -14,7 +14,10 @@ use crate::{
     faults,
     js::{Result, Thrown, Value, context},
     literals,
-    quickjs::{engine_call_alone, engine_followers, engine_mark, engine_set_cleaning_up},
+    quickjs::{
+        JS_PromiseState, JSPromiseStateEnum_JS_PROMISE_REJECTED, engine_call_alone, engine_followers, engine_mark,
+        engine_set_cleaning_up,
+    },
     runtime,
 };
 
@@ -54,6 +57,11 @@ pub(crate) fn install(native: &Value) {
             }),
             // SAFETY: the context is valid, and the call only borrows its argument, which may be of any type.
             (c"followers", |arguments| unsafe { Value::checked(engine_followers(context(), arguments.get(0).raw())) }),
+            (c"isRejected", |arguments| {
+                // SAFETY: the context is valid, and the call only borrows its argument, which may be of any type.
+                let state = unsafe { JS_PromiseState(context(), arguments.get(0).raw()) };
+                Ok((state == JSPromiseStateEnum_JS_PROMISE_REJECTED).into())
+            }),
             (c"retryFailed", |arguments| {
                 let prefix = arguments.text(0)?;
                 with_entry("cancel runs", |cx| cx.retry_failed_timers(&prefix)).map(|()| Value::UNDEFINED)

@@ -85,9 +85,12 @@ pub(super) fn withdrawn_ids(request: &[u8]) -> Option<impl Iterator<Item = u64>>
     Some(ids.lines().next()?.split_whitespace().filter_map(|id| id.parse().ok()))
 }
 
-/// Encodes a server's response as the fetch's result.
-pub(super) fn encode_response(response: &Response<Bytes>) -> Bytes {
+/// Encodes a server's response as the fetch's result. `has_earlier_copy` is true if an earlier attempt may have arrived.
+pub(super) fn encode_response(response: &Response<Bytes>, has_earlier_copy: bool) -> Bytes {
     let mut answer = format!(":status: {}\n", response.status().as_u16()).into_bytes();
+    if has_earlier_copy && response.status().is_client_error() {
+        answer.extend_from_slice(b":arrived: before\n");
+    }
     for (name, value) in response.headers() {
         let value = String::from_utf8_lossy(value.as_bytes());
         answer.extend_from_slice(format!("{name}: {value}\n").as_bytes());
@@ -151,7 +154,9 @@ mod tests {
     #[test]
     fn answer_is_written_in_the_same_format() {
         let response = Response::builder().status(201).header("x-id", "7").body(Bytes::from_static(b"{}")).unwrap();
-        assert_eq!(encode_response(&response), ":status: 201\nx-id: 7\n\n{}");
+        assert_eq!(encode_response(&response, true), ":status: 201\nx-id: 7\n\n{}");
+        let rejection = Response::builder().status(401).body(Bytes::new()).unwrap();
+        assert_eq!(encode_response(&rejection, true), ":status: 401\n:arrived: before\n\n");
         assert_eq!(encode_error("no\n:status: 200", true), ":error: no :status: 200; the request may have arrived\n\n");
         assert_eq!(encode_error("no", false), ":error: no; the request wasn't delivered\n:arrived: no\n\n");
     }

@@ -165,7 +165,7 @@ impl Sender {
             if request.is_at_most_once && !mark_sent(true).await {
                 break;
             }
-            let began = Instant::now();
+            let (began, has_earlier_copy) = (Instant::now(), attempts.may_have_arrived);
             pause = {
                 // Boxed, so that the many queued fetches don't each reserve memory for this future.
                 let attempted = Box::pin(self.attempt(id, request, &turn, left, body_bytes_max)).await;
@@ -177,7 +177,7 @@ impl Sender {
                 let is_last =
                     !is_retryable || left < ATTEMPT_MIN || request.is_at_most_once && attempts.may_have_arrived;
                 let failure = match attempted {
-                    Ok(response) if is_last => return (encode_response(&response), Some(turn)),
+                    Ok(response) if is_last => return (encode_response(&response, has_earlier_copy), Some(turn)),
                     Err(error) if is_last => return (encode_error(&error.why, attempts.may_have_arrived), Some(turn)),
                     Ok(response) => response.status().to_string(),
                     Err(error) => error.why,

@@ -2,7 +2,7 @@
 
 import { Refusal } from "../errors.js";
 import { asType, t } from "../types.js";
-import { readAnswer } from "./answers.js";
+import { isFailure, readAnswer } from "./answers.js";
 import { ANSWER, SINGLE, findBatch, renewBatch, splitBatch } from "./batches.js";
 import { createContext } from "./context.js";
 import { CANCEL, Execution, START, TOP_LEVEL_ADVICE, wakeCall } from "./execution.js";
@@ -10,14 +10,16 @@ import { Loans } from "./loans.js";
 import {
   CANCEL_MESSAGE,
   LARGE,
+  WITHHELD,
+  deleteMessage,
   deleteRows,
   forgetRows,
   hasMessages,
   inboxOf,
+  readMessage,
   readRows,
   send,
   store,
-  takeMessage,
 } from "./messages.js";
 import { native } from "./native.js";
 import { beginAnew, end, formOf, inheritCancellation, workflows } from "./runs.js";
@@ -32,7 +34,10 @@ import { change, findRun, journalOf, select } from "./tables.js";
 const MESSAGES_AT_ONCE = 50;
 /** What a result counts towards that limit. A batch that needs too much fuel is split (batches.js). */
 const RESULT_SHARE = 0.2;
-/** The arguments of the timer that wakes a run. Without `wait`, the run only looks for messages. */
+/**
+ * The arguments of the timer that wakes a run. With `wait`, it is that wait's timeout, or brings its answer or its
+ * `SINGLE` row. Without it, the run only looks for messages.
+ */
 export const WAKE = {
   run: t.string,
   since: t.int,
@@ -44,7 +49,8 @@ export const WAKE = {
 export function wake(_, { run: id, since, wait = "", isRepeated = false }) {
   const failures = native.timerFailures();
   const answer = readAnswer(isRepeated);
-  if (answer && failures === 0 && findBatch(id)) {
+  const batch = answer && failures === 0 ? findBatch(id) : undefined;
+  if (answer && batch && (batch.takesErrors || !isFailure(answer.answer))) {
     const isSameRun = select("select 1 from rsm_runs where id = ? and started_ms = ?", id, since).length > 0;
     return void (isSameRun && send(id, ANSWER + wait, JSON.stringify(answer)));
   }
@@ -57,9 +63,9 @@ export function wake(_, { run: id, since, wait = "", isRepeated = false }) {
   if (wait in run.waits) run.waits[wait].timer = null;
   const first = run.waits[START];
   const activation = new Activation(run, first ? [] : journalOf(id));
-  if (failures > 0) splitBatch(activation.execution);
+  if (failures > 0 && !wait) splitBatch(activation.execution);
   if (first) activation.advance(START, first.args);
-  else activation.deliverMessages(wait ? 0 : failures);
+  else activation.deliverMessages();
   const [result] = wait && hasMessages(id) ? readRows(id, SINGLE + wait) : [];
   if (result) deleteRows(id, SINGLE + wait);
   activation.endWait(wait, { failures, isRepeated, answer, result });
@@ -70,10 +76,8 @@ export function wake(_, { run: id, since, wait = "", isRepeated = false }) {
 export class Activation {
   /** How many messages the run has got in this call. */
   delivered = 0;
-  /** Whether a child or a request has ended in this call. */
-  #hasResult = false;
-  /** The signals that a lost wait doesn't get in this call, as its code would make a call. @type {string[]} */
-  #withheld = [];
+  /** Whether the run has had rows among the messages, a result, and a failed request in this call. */
+  #seen = { hadRows: false, hasResult: false, hasError: false };
   #loans;
 
   /**
@@ -152,77 +156,75 @@ export class Activation {
     // A timer may be from a version in which the wait had a timeout.
     if (!wait || wait.deadline === Infinity) return;
     const event = wait.take ? wait.take(trigger) : { value: trigger.result };
-    this.#hasResult ||= Boolean(trigger.result ?? trigger.answer);
-    if (event) this.advance(id, event.value);
+    if (!event) return;
+    this.#seen.hasResult ||= Boolean(trigger.result ?? trigger.answer);
+    this.#seen.hasError ||= trigger.answer !== undefined && isFailure(trigger.answer.answer);
+    this.advance(id, event.value);
   }
 
-  /**
-   * Gives the run the messages that it waits for, oldest first. A cancellation goes before them, as they may fail.
-   * `failures` says how often delivering them has failed.
-   */
-  deliverMessages(failures = 0) {
+  /** Gives the run the messages that it waits for, oldest first. A cancellation goes before them, as they may fail. */
+  deliverMessages() {
     const { run } = this.execution;
     if (!hasMessages(run.id)) return;
+    this.#seen.hadRows = true;
     for (this.#loans.settle(); !this.execution.isOver && this.delivered < MESSAGES_AT_ONCE; this.#loans.settle()) {
       const isWanted = (/** @type {Message} */ { name }) => this.execution.findReceiver(name) ?? this.#findLoser(name);
       const message = inboxOf(run.id).find((message) => message.name[0] === "$" || isWanted(message));
       if (!message) return;
       const receiver = this.execution.findReceiver(message.name);
-      const isResult = message.name[0] === "$" && message.name !== CANCEL_MESSAGE;
-      if (isResult) {
-        this.endWait(receiver ?? "", { failures, result: takeMessage(run.id, message) });
-      } else if (message.name === CANCEL_MESSAGE) {
-        takeMessage(run.id, message);
+      const [value, isSignal] = [readMessage(run.id, message), message.name[0] !== "$"];
+      if (!isSignal) deleteMessage(run.id, message);
+      if (message.name === CANCEL_MESSAGE) {
         if (this.execution.stopping.takesCancellation) this.advance(CANCEL, undefined);
-      } else if (receiver) {
-        this.#deliverSignal(message, receiver);
-      } else {
-        this.#lendToLoser(message, String(this.#findLoser(message.name)));
-      }
-      this.delivered += isResult ? RESULT_SHARE : 1;
+      } else if (!isSignal) this.endWait(receiver ?? "", { failures: 0, result: value });
+      else if (receiver) this.#deliverSignal(message, receiver, value);
+      else this.#lendToLoser(message, String(this.#findLoser(message.name)), value);
+      this.delivered += isSignal || message.name === CANCEL_MESSAGE ? 1 : RESULT_SHARE;
       if (this.delivered >= MESSAGES_AT_ONCE) native.after(0, wakeCall(run));
     }
   }
 
   /**
    * Returns a lost wait that may borrow a signal, as code would see the value, such as a `.then` that sets a flag.
-   * Lending only one signal of a name keeps a long queue out of the journal.
    * @type {(name: string) => string | undefined}
    */
   #findLoser(name) {
     const { execution } = this;
-    if (this.#withheld.includes(name) || this.#loans.isLentToLoser(name)) return undefined;
-    return execution.waitsFor(name).findLast((id) => execution.waits.get(id)?.listener?.findPaths().hasCode);
+    const loser = execution.waitsFor(name).findLast((id) => execution.waits.get(id)?.listener?.findPaths().hasCode);
+    return loser && this.#loans.mayLendToLoser(name) ? loser : undefined;
   }
 
-  /** @type {(message: Message, receiver: string) => void} */
-  #deliverSignal(message, receiver) {
+  /** @type {(message: Message, receiver: string, value: string) => void} */
+  #deliverSignal(message, receiver, value) {
     const { execution } = this;
-    const value = takeMessage(execution.run.id, message);
+    const [{ outcome }, hasTimeout] = [execution, execution.waits.get(receiver)?.deadline !== Infinity];
     let hasCalls = false;
     execution.follow(receiver, () => (hasCalls = this.advance(receiver, value).calls.length > 0));
-    if (!hasCalls && !execution.isOver && execution.deliveries.get(execution.step)?.isSeen === false)
-      this.#loans.lend(message);
+    const { isSeen = true, wasAwaited } = execution.deliveries.get(execution.step) ?? {};
+    // A handler's signal has made a difference if it has prevented the handler's timeout.
+    const isUsed =
+      hasCalls || isSeen || execution.isOver || execution.outcome !== outcome || (hasTimeout && !wasAwaited);
+    if (isUsed) deleteMessage(execution.run.id, message);
+    else this.#loans.lend(message);
   }
 
   /**
    * Lends a signal to a wait that has lost a race, unless its code would make a call: a lost branch must not pay.
-   * @type {(message: Message, loser: string) => void}
+   * @type {(message: Message, loser: string, value: string) => void}
    */
-  #lendToLoser(message, loser) {
+  #lendToLoser(message, loser, value) {
     const { execution } = this;
     const { run, workflow, form } = execution;
-    const stretch = { time: Date.now(), after: loser, value: readRows(run.id, message.name, 1)[0], calls: [] };
+    const stretch = { time: Date.now(), after: loser, value, calls: [] };
     try {
       // As a replay, the stretch can have no effect.
       execution.follow(loser, () => execution.replay(stretch, false));
     } catch {
       this.execution = this.#replay(new Execution(run, workflow, form, createContext), this.journal, false);
-      this.#withheld.push(message.name);
+      store(run.id, WITHHELD, message.name);
       const advice = "If that wait is a handler, give it { always: true }";
       return execution.warn(`keeps the signal ${message.name} from a wait that has lost a race. ${advice}`);
     }
-    takeMessage(run.id, message);
     this.#record(stretch);
     this.#loans.lend(message);
   }
@@ -247,7 +249,7 @@ export class Activation {
       throw execution.fail(
         `the run waits for a promise that no fetch, timer, signal or child will settle. ${TOP_LEVEL_ADVICE}`,
       );
-    renewBatch(execution, this.#hasResult);
+    renewBatch(execution, this.#seen);
     for (const id in run.waits) {
       run.waits[id].phase = execution.stopping.storedPhase;
       if (waits.has(id)) continue;

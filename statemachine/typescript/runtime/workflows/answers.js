@@ -12,9 +12,12 @@ import { pack } from "./values.js";
 /** Whether a request that changes something may have done so. @type {(answer: Answer) => boolean} */
 export const hadEffect = ({ status, mayHaveArrived }) => (status ? status < 400 || status >= 500 : mayHaveArrived);
 
+/** @type {(answer: Answer) => boolean} */
+export const isFailure = (answer) => (answer.status ?? 400) >= 400 && !isWithdrawn(answer);
+
 /** Whether a request has failed without any effect. @type {(answer: Answer, isRead: boolean) => boolean} */
-export const isRejection = (answer, isRead) =>
-  (answer.status ?? 400) >= 400 && (isRead || !hadEffect(answer)) && !answer.error?.startsWith("an operator");
+export const isHarmlessFailure = (answer, isRead) =>
+  isFailure(answer) && (isRead || !hadEffect(answer)) && !answer.error?.startsWith("an operator");
 
 /** Whether the cluster has dropped a request after `native.withdraw`. @type {(answer: Answer) => boolean} */
 export const isWithdrawn = ({ error, mayHaveArrived }) => !mayHaveArrived && error?.split(";", 1)[0] === "withdrawn";
@@ -56,5 +59,9 @@ export function readAnswer(isRepeated) {
     headers: headers.trimEnd(),
     body: /** @type {string} */ (pack(text.includes("\ufffd") || text.includes("\0") ? content : text)),
   };
-  return { answer, isRepeated, key: isRejection(answer, false) ? native.answerKey() : null };
+  return {
+    answer,
+    isRepeated: isRepeated || arrived === "before",
+    key: isHarmlessFailure(answer, false) ? native.answerKey() : null,
+  };
 }

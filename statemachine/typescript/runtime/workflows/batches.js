@@ -3,10 +3,11 @@
 // Each wake-up replays the whole run, so a wake-up for each result would cost the square of their number. Instead, the
 // results wait as messages until all have arrived, or for a delay that is proportional to the cost of a replay.
 //
-// The batch is step 0 of the journal. Engines up to release 0.7 would drop the collected answers. They can't replay
-// this step, so a rollback to them names the run.
+// The batch is step 0 of the journal. Engines up to release 0.7 can't replay that step, so a rollback to them names the
+// run. They would drop collected results and lent signals, so an empty batch stays while the run has such rows.
 
 import { wakeCall } from "./execution.js";
+import { LENT } from "./messages.js";
 import { native } from "./native.js";
 import { change, select } from "./tables.js";
 
@@ -23,27 +24,35 @@ export const SINGLE = "#single:";
 /** The condition for the rows with results. */
 export const IS_RESULT = `(name glob '${CHILD}*' or name glob '${ANSWER}*')`;
 
-/** @type {(id: string) => {missing: number, delayMs: number} | undefined} */
+/**
+ * @typedef {object} Batch
+ * @property {number} missing How many results haven't arrived.
+ * @property {number} delayMs
+ * @property {boolean} takesErrors Whether a step has handled a failed request. Until then such a step may well throw,
+ *   which would hold up the whole batch.
+ */
+
+/** @type {(id: string) => Batch | undefined} */
 export function findBatch(id) {
   /** @type {{stretch: string}[]} */
   const [row] = select("select stretch from rsm_steps where run = ? and number = 0", id);
-  return row && JSON.parse(row.stretch);
+  return row && JSON.parse(row.stretch).batch;
 }
 
-/** @type {(id: string, missing: number, delayMs: number) => void} */
-function storeBatch(id, missing, delayMs) {
-  const stretch = JSON.stringify({ time: 0, after: "batch", calls: [], missing, delayMs });
+/** @type {(id: string, batch: Batch | undefined) => void} */
+function storeBatch(id, batch) {
+  const stretch = JSON.stringify({ time: 0, after: "batch", calls: [], batch });
   change("insert into rsm_steps values (?1, 0, ?2) on conflict do update set stretch = ?2", id, stretch);
 }
 
 /**
- * Counts a new result for the run `id`, and returns in how many milliseconds a timer must wake the run. Undefined if
- * the timer of an earlier result serves.
+ * Adds a new result to the batch of the run `id`, and returns in how many milliseconds a timer must wake the run.
+ * Undefined if the timer of an earlier result serves.
  * @type {(id: string) => number | undefined}
  */
-export function countResult(id) {
+export function registerResult(id) {
   const batch = findBatch(id);
-  if (batch) storeBatch(id, batch.missing - 1, batch.delayMs);
+  if (batch) storeBatch(id, { ...batch, missing: batch.missing - 1 });
   if (batch?.missing === 1) return 0;
   const isFirst = select(`select 1 from rsm_messages where run = ? and ${IS_RESULT} limit 1`, id).length === 0;
   return isFirst ? (batch?.delayMs ?? 0) : undefined;
@@ -52,21 +61,29 @@ export function countResult(id) {
 /**
  * Begins, renews or ends a run's batch at the end of a wake-up, before `run.waits` loses the waits that have ended. A
  * batch begins only after a result, so that the first result, which may decide a race, isn't delayed.
- * @type {(execution: Execution, hasResult: boolean) => void}
+ * @type {(execution: Execution, call: {hadRows: boolean, hasResult: boolean, hasError: boolean}) => void}
  */
-export function renewBatch({ run, waits }, hasResult) {
-  if (Object.keys(run.waits).length < RESULTS_MIN) return;
+export function renewBatch({ run, waits }, { hadRows, hasResult, hasError }) {
+  if (!hadRows && Object.keys(run.waits).length < RESULTS_MIN) return;
   let awaited = 0;
   waits.forEach(({ kind }) => (awaited += Number(kind === "child" || kind === "read" || kind === "write")));
-  if (awaited < RESULTS_MIN || !(hasResult || findBatch(run.id)))
-    return void change("delete from rsm_steps where run = ? and number = 0", run.id);
-  const arrived = `select 1 from rsm_messages where run = ? and (${IS_RESULT} or name glob '${SINGLE}*')`;
-  storeBatch(run.id, awaited - select(arrived, run.id).length, awaited * DELAY_MS_PER_RESULT);
+  const count = (/** @type {string} */ condition) =>
+    select(`select 1 from rsm_messages where run = ? and (${condition})`, run.id).length;
+  const old = awaited >= RESULTS_MIN && findBatch(run.id);
+  if (old || (hasResult && awaited >= RESULTS_MIN)) {
+    const missing = awaited - count(`${IS_RESULT} or name glob '${SINGLE}*'`);
+    const takesErrors = hasError || Boolean(old && old.takesErrors);
+    storeBatch(run.id, { missing, delayMs: awaited * DELAY_MS_PER_RESULT, takesErrors });
+  } else if (count(`name = '${LENT}' or name glob '${ANSWER}*' or name glob '${SINGLE}*'`) > 0) {
+    storeBatch(run.id, undefined);
+  } else {
+    change("delete from rsm_steps where run = ? and number = 0", run.id);
+  }
 }
 
 /**
- * Gives each result of a batch that has failed a timer of its own. So a step that throws holds up no other result, and
- * steps that are costly don't share one call's fuel.
+ * Gives each result of a batch that has failed a timer of its own. So a step that throws no longer holds up the other
+ * results, and steps that are costly don't share one call's fuel.
  * @param {Execution} execution
  */
 export function splitBatch(execution) {
@@ -76,7 +93,8 @@ export function splitBatch(execution) {
     `select number, name from rsm_messages where run = ? and ${IS_RESULT} order by number`,
     run.id,
   );
-  for (const { number, name } of results.length > 1 ? results : []) {
+  if (results.length <= RESULTS_MIN && results.every(({ name }) => name.startsWith(CHILD))) return;
+  for (const { number, name } of results) {
     const id = execution.findReceiver(name);
     if (!id) continue;
     change("update rsm_messages set name = ? where run = ? and number = ?", SINGLE + id, run.id, number);

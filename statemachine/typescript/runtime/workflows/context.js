@@ -95,7 +95,8 @@ function startFromRun(execution, workflow, args, options) {
  */
 function readRun(workflow, id) {
   const [run, name] = [findRun(id), nameOf(workflow)];
-  if (!run) return null;
+  // No call can name a workflow that the module no longer has.
+  if (!run || (run.status !== "waiting" && !workflows.has(run.workflow))) return null;
   if (run.workflow === name) {
     native.noteLookUp(id, "");
     return { status: run.status, user: run.user, result: run.result };

@@ -65,7 +65,7 @@ export const [START, CANCEL, NOTHING] = ["start", "cancel", "nothing"];
 export const TOP_LEVEL_ADVICE =
   "A run must not depend on a top-level variable that changes, such as a cache, a limiter or the counter of a package";
 
-/** Reading a call site costs much fuel. After this many calls, a step is in a loop, and its last site serves again. */
+/** Reading a call site costs much fuel. After this many reads in one call, the code is in a loop. */
 const SITES_MAX = 40;
 const [ROWS_MAX, JOURNAL_BYTES_MAX] = [10_000, 4 << 20];
 
@@ -143,8 +143,9 @@ export class Execution {
   #calls = [];
   /** The position of the last call in its stretch. */
   #position = 0;
-  /** The last call site that was read. */
+  /** The last call site that was read, which serves again after `SITES_MAX` reads. */
   #site = "";
+  #sitesRead = 0;
 
   /**
    * @param {import("./tables.js").Run} run
@@ -295,6 +296,9 @@ export class Execution {
       this.stopping.cancel();
     } else if (after !== NOTHING) {
       if (!wait) throw this.fail("the code no longer waits for what has woken the run");
+      // The recorded timeout is from a version in which the wait had one.
+      if (wait.deadline === Infinity && value === undefined)
+        this.changes?.add(`${this.workflow.place}: the past timeout of ${wait.label}`);
       this.waits.delete(after);
       this.stopping.onWaitEnded(wait, value);
       wait.end(/** @type {never} */ (value));
@@ -363,7 +367,7 @@ export class Execution {
       const id = this.#lastId;
       this.run.waits[id] = { label: wait.label, message: wait.message, timer: setTimer(wakeCall(this.run, id)) };
       if (!wait.hadEffect) return null;
-      if (this.#position < SITES_MAX) this.#site = native.hash(0, native.callSite() ?? "").toString(36);
+      if (this.#sitesRead++ < SITES_MAX) this.#site = native.hash(0, native.callSite() ?? "").toString(36);
       return this.#site;
     });
     const id = this.#lastId;

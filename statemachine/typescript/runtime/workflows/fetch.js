@@ -10,7 +10,7 @@
 import { setReceived } from "../globals/web/headers.js";
 import { Request, Response, contentOf, signalOf } from "../globals/web/messages.js";
 import { completeRequest } from "../http.js";
-import { hadEffect, isRejection, isWithdrawn, leavesDoubt } from "./answers.js";
+import { hadEffect, isHarmlessFailure, isWithdrawn, leavesDoubt } from "./answers.js";
 import { wakeCall } from "./execution.js";
 import { native } from "./native.js";
 import { unpack } from "./values.js";
@@ -85,8 +85,7 @@ function begin(execution, request, resolve, reject) {
   const mayRepeat = key && !settings.atMostOnce && settings.timeoutMs === undefined;
   // A library's own attempts share the time of the first.
   const firstSent = (key && execution.doubts.get(key)) || Date.now();
-  const isTooLate = () => Date.now() - firstSent >= DOUBT_MAX_MS;
-  if (isTooLate()) throw Object.assign(new TypeError(TOO_LATE), { mayHaveArrived: true });
+  if (Date.now() - firstSent >= DOUBT_MAX_MS) throw Object.assign(new TypeError(TOO_LATE), { mayHaveArrived: true });
 
   /** @type {import("./execution.js").Wait} */
   const wait = {
@@ -107,18 +106,20 @@ function begin(execution, request, resolve, reject) {
       };
       answer.mayHaveArrived ||= isRepeated;
       const [stored, call] = [execution.run.waits[id], wakeCall(execution.run, id, isRepeated || undefined)];
-      if (mayRepeat && !isTooLate() && leavesDoubt(answer, isRepeated)) {
+      const isTooLate = Date.now() - (stored.resentMs ?? firstSent) >= DOUBT_MAX_MS;
+      if (mayRepeat && !isTooLate && leavesDoubt(answer, isRepeated)) {
         if (hasPaused && hasChanged) throw execution.fail(`"${wait.label}" must be sent again, but has changed`);
         stored.timer = hasPaused ? send(call) : native.after(PAUSE_MS, wakeCall(execution.run, id, true));
         return undefined;
       }
       // Each copy waits for one more failure than the last. So the pause doubles, and the run is listed as failing.
       const isDue = failures >= Math.min((stored.resent ?? 0) + 1, FAILURES_MAX);
-      const isSafe = !(settings.atMostOnce && answer.mayHaveArrived) && !(isRepeated && (hasChanged || isTooLate()));
-      if (!isDue || !isSafe || !isRejection(answer, isRead) || !execution.stopping.resendsRequests)
+      const isSafe = !(settings.atMostOnce && answer.mayHaveArrived) && !(isRepeated && (hasChanged || isTooLate));
+      if (!isDue || !isSafe || !isHarmlessFailure(answer, isRead) || !execution.stopping.resendsRequests)
         return { value: answer };
       execution.warn(`sends ${wait.label} again, as its step has failed after ${answer.status ?? answer.error}`);
       stored.resent = (stored.resent ?? 0) + 1;
+      if (!isRepeated) stored.resentMs = Date.now();
       if (!isRead && !key) stored.key ??= received?.key ?? undefined;
       stored.timer = send(call, stored.key);
       return undefined;

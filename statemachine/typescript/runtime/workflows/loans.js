@@ -4,9 +4,13 @@
 // a variable that nobody reads. The signal keeps its place in the queue, as a row named `LENT`. When another wait needs
 // it, or the run ends, the journal is replayed without that step. If the code makes the same calls, the signal returns
 // to the queue, and the run goes on as if it had arrived only now. Otherwise the signal is used up.
+//
+// A wait that has lost a race may borrow a signal too, so that its `.then` sets a flag. But the wait may also belong to
+// a helper that only keeps statistics. So it never keeps the signal from another wait, unless the code awaits it again.
+// Once a run has needed such a signal back, it lends no further signal of that name to a lost wait.
 
 import { NOTHING, wakeCall } from "./execution.js";
-import { LENT, forgetRows, hasMessages } from "./messages.js";
+import { LENT, WITHHELD, forgetRows, hasMessages, readRows, store } from "./messages.js";
 import { native } from "./native.js";
 import { change, select } from "./tables.js";
 
@@ -48,17 +52,18 @@ export class Loans {
     return this.#loans.has(step);
   }
 
-  /** Whether a wait has borrowed a signal of this name after it had lost a race. @param {string} name */
-  isLentToLoser(name) {
-    return this.#loans.values().some((loan) => loan.name === name && this.#deliveryOf(loan)?.wasLost);
+  /** Whether a wait that has lost a race may borrow a signal of this name. @param {string} name */
+  mayLendToLoser(name) {
+    const isLent = this.#loans.values().some((loan) => loan.name === name && this.#deliveryOf(loan)?.wasLost);
+    return !isLent && !readRows(this.#activation.execution.run.id, WITHHELD).includes(name);
   }
 
-  /** Lends the signal that the last step has delivered. @param {Message} message */
+  /** Lends the queued signal that the last step has delivered. @param {Message} message */
   lend({ number, name }) {
     const { run, step } = this.#activation.execution;
     const loan = { number, name, step };
     this.#loans.set(step, loan);
-    change("insert into rsm_messages values (?, ?, ?, ?)", run.id, number, LENT, JSON.stringify(loan));
+    setRow(run.id, number, LENT, JSON.stringify(loan));
   }
 
   /** Returns or uses up each lent signal that a wait needs now, and all of them at the end of a run or round. */
@@ -104,12 +109,17 @@ export class Loans {
     // The run still awaits these waits, so their signals may yet make a difference.
     if (isUnused && paths.some((found) => found?.isAwaited)) return;
 
-    loans.forEach(({ number, name, step }, at) => {
+    loans.forEach((loan, at) => {
+      const { number, name, step } = loan;
+      const { wasLost, isAwaitedAgain } = this.#deliveryOf(loan) ?? {};
+      const isShared = !isUnused && wasLost && !isAwaitedAgain && (!real.isOver || real.nextRound);
       this.#loans.delete(step);
-      change("delete from rsm_messages where run = ? and number = ?", id, number);
-      if (isUnused) change("insert into rsm_messages values (?, ?, ?, ?)", id, number, name, lent[at].value);
+      if (isUnused || isShared) setRow(id, number, name, lent[at].value);
+      else change("delete from rsm_messages where run = ? and number = ?", id, number);
+      if (wasLost && (isUnused || isShared)) store(id, WITHHELD, name);
+      if (isShared)
+        real.warn(`gives the signal ${name} to a further wait, after a wait that had lost a race has used it`);
     });
-    forgetRows();
     if (!isUnused || real.isOver) return;
 
     loans.forEach(({ name, step }, at) => {
@@ -121,15 +131,24 @@ export class Loans {
   }
 }
 
+/** @type {(id: string, number: number, name: string, value: unknown) => void} */
+function setRow(id, number, name, value) {
+  change("update rsm_messages set name = ?, value = ? where run = ? and number = ?", name, value, id, number);
+  forgetRows();
+}
+
 /**
- * Stores a wait again whose signal was taken back, with the rest of its timeout.
+ * Stores a wait again whose signal was taken back. It gets the rest of its timeout only if no code follows it, because
+ * that code might act on a timeout although the signal was in time.
  * @type {(execution: Execution, id: string) => void}
  */
 function reopenWait({ run, waits }, id) {
   const wait = waits.get(id);
-  // A wait that has ended in this call is still stored.
-  if (!wait || run.waits[id]?.timer) return;
-  const { label, message, deadline = Infinity } = wait;
-  const timer = deadline === Infinity ? null : native.after(deadline - Date.now(), wakeCall(run, id));
-  run.waits[id] = { label, message, timer };
+  if (!wait) return;
+  const { label, message, listener, deadline = Infinity } = wait;
+  // If the signal was delivered in this call, the wait's first timer is still set.
+  const { timer: first } = run.waits[id] ?? {};
+  if (first) native.cancel(first);
+  const timesOut = deadline < Infinity && !listener?.findPaths().hasCode;
+  run.waits[id] = { label, message, timer: timesOut ? native.after(deadline - Date.now(), wakeCall(run, id)) : null };
 }

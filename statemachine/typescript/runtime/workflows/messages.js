@@ -3,7 +3,7 @@
 // Such a *message* waits in a table, and sets a timer that wakes the run. So a run that fails can't undo the sender's
 // call. The table also has rows about a run that the run never gets, whose names begin with `#`.
 
-import { CHILD, countResult } from "./batches.js";
+import { CHILD, registerResult } from "./batches.js";
 import { wakeCall } from "./execution.js";
 import { native } from "./native.js";
 import { change, findRun, hasMessage, select } from "./tables.js";
@@ -16,6 +16,8 @@ const SIGNALS_MAX = 1_000;
 export const CANCEL_MESSAGE = "$cancel";
 /** The name of a signal's row while a wait has borrowed it (loans.js). */
 export const LENT = "#lent";
+/** The name of a row with the name of a signal that no lost wait of this round may borrow. */
+export const WITHHELD = "#withheld";
 /** The name of a row that says what a stopped run has left undone. It stays as long as the run's result. */
 export const NOTE = "#note";
 /** The name of the row with the run that may get this id next (successors.js), and then the signals after that row. */
@@ -53,15 +55,19 @@ export function inboxOf(id) {
   return inbox.messages;
 }
 
-/** Deletes a message of `inboxOf`, and returns its value. @type {(id: string, message: Message) => string} */
-export function takeMessage(id, message) {
+/** @type {(id: string, message: Message) => string} */
+export function readMessage(id, { number }) {
   /** @type {{value: string}[]} */
-  const [{ value }] = select("select value from rsm_messages where run = ? and number = ?", id, message.number);
+  const [{ value }] = select("select value from rsm_messages where run = ? and number = ?", id, number);
+  return value;
+}
+
+/** Deletes a message of `inboxOf`. @type {(id: string, message: Message) => void} */
+export function deleteMessage(id, message) {
   change("delete from rsm_messages where run = ? and number = ?", id, message.number);
   // Only a signal can have a successor with its name.
   if (message.name[0] === "$") inbox?.messages.splice(inbox.messages.indexOf(message), 1);
   else inbox = undefined;
-  return value;
 }
 
 /** Adds a row, and wakes nobody. @type {(id: string, name: string, value: string) => void} */
@@ -72,18 +78,10 @@ export function store(id, name, value) {
   change(`insert into rsm_messages values (?, (${number}), ?, ?)`, id, id, name, value);
 }
 
-/**
- * Returns the values of a run's rows with this name, oldest first.
- * @type {(id: string, name: string, limit?: number) => string[]}
- */
-export function readRows(id, name, limit = -1) {
+/** Returns the values of a run's rows with this name, oldest first. @type {(id: string, name: string) => string[]} */
+export function readRows(id, name) {
   /** @type {{value: string}[]} */
-  const rows = select(
-    "select value from rsm_messages where run = ? and name = ? order by number limit ?",
-    id,
-    name,
-    limit,
-  );
+  const rows = select("select value from rsm_messages where run = ? and name = ? order by number", id, name);
   return rows.map(({ value }) => value);
 }
 
@@ -106,7 +104,7 @@ export function send(id, name, json) {
   /** @type {{id: string, workflow: string, started_ms: number}[]} */
   const [run] = select("select id, workflow, started_ms from rsm_runs where id = ? and status = 'waiting'", id);
   if (!run) return false;
-  const delayMs = name === CANCEL_MESSAGE || name[0] !== "$" ? prepareFor(run, name) : countResult(id);
+  const delayMs = name === CANCEL_MESSAGE || name[0] !== "$" ? prepareFor(run, name) : registerResult(id);
   if (name !== CANCEL_MESSAGE || delayMs !== undefined) store(id, name, json);
   if (delayMs !== undefined) native.after(delayMs, wakeCall(run));
   return true;

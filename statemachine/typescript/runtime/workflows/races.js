@@ -2,7 +2,7 @@
 //
 // The value of a wait passes from promise to promise. After `await Promise.race([isApproved(), cx.sleep(DAY)])` has
 // timed out, it would pass from `cx.waitFor` to `isApproved`, and from there to the race, which is decided. If every
-// path ends like that, the wait has lost, and doesn't use up a signal.
+// path ends like that, the wait has lost, and leaves a signal to the next wait.
 //
 // A path may also end at a promise or a callback that nobody awaits. That may be a handler, or a part of a race that is
 // written by hand. Such a wait gets the signal, and loans.js takes it back if it makes no difference.
@@ -22,8 +22,10 @@ import { native } from "./native.js";
  * Where the value of a signal has gone in its step.
  * @typedef {object} Delivery
  * @property {unknown} holder The first promise on its paths that is still pending, such as a `Promise.all`.
- * @property {boolean} isSeen Whether the value has reached the code of a root.
+ * @property {boolean} isSeen Whether the value has reached the code of a root, or the code has thrown because of it.
+ * @property {boolean} wasAwaited Whether a path reached a root before.
  * @property {boolean} wasLost Whether the wait had lost before.
+ * @property {boolean} isAwaitedAgain Whether the code has since awaited a promise on the paths of a lost wait.
  * @property {() => boolean} hasLost Whether the wait had lost, or the value is no longer on its way to a root.
  */
 
@@ -86,10 +88,18 @@ export class Listener {
     /** @type {Delivery} */
     const delivery = {
       holder,
-      isSeen: roots.includes(holder),
+      isSeen: roots.includes(holder) || holders.some(native.isRejected),
+      wasAwaited: isAwaited,
       wasLost: isLost,
+      isAwaitedAgain: false,
       hasLost: () => isLost || (isAwaited && !isStillAwaited()),
     };
+    for (const promise of isLost ? holders : []) {
+      // `await`, `then` and the functions of `Promise` all read a promise's constructor.
+      const earlier = Object.getOwnPropertyDescriptor(promise, "constructor")?.get;
+      const get = () => (earlier?.(), (delivery.isAwaitedAgain = true), Promise);
+      Object.defineProperty(promise, "constructor", { get, configurable: true });
+    }
     return delivery;
   }
 }

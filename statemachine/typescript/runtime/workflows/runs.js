@@ -8,6 +8,7 @@ import {
   NEXT_RUN,
   NOTE,
   OWN_ROWS,
+  WITHHELD,
   deleteRows,
   hasMessages,
   send,
@@ -66,6 +67,7 @@ export function start(declaration, args, { id, user, parent, again }) {
     if (existing.workflow !== workflow && !isFree) throw new TypeError(`a run of ${existing.workflow} has this id`);
     if (!formOf(declaration).replaces(existing, wanted)) return id;
     deleteRows(id, NOTE);
+    native.noteLookUp(id, "");
   }
   create(id, wanted, parent ?? null);
   return id;
@@ -110,7 +112,7 @@ export function beginAnew(run, { workflow, args }, delivered) {
   const next = { ...run, workflow, waits: {}, is_cancelled: findRun(run.id)?.is_cancelled ?? 0 };
   dropJournal(run);
   // The next round uses the ids of the waits again.
-  const ofRound = `name = '${LARGE}' or name glob '${ANSWER}*' or name glob '${SINGLE}*'`;
+  const ofRound = `name in ('${LARGE}', '${WITHHELD}') or name glob '${ANSWER}*' or name glob '${SINGLE}*'`;
   change(`delete from rsm_messages where run = ? and (${ofRound})`, run.id);
   if (!next.is_cancelled) {
     deleteRows(run.id, NOTE);

@@ -110,8 +110,10 @@ export class Stopping {
     this.#execution.checkCurrent();
     if (typeof action !== "function") throw new TypeError(`${call} takes a function, such as () => refund(payment)`);
     this.#cleanUps.push({ isUndo: call === "cx.undo()", action: () => action() });
-    // After a `Promise.all`, the clean-up also follows the work that has ended meanwhile.
-    this.#withoutUndo.splice(this.#awaitedSince + 1);
+    // After a `Promise.all` that has left no work open, an undo also follows the work that has ended meanwhile.
+    const { waits, step } = this.#execution;
+    const isAfterAll = call === "cx.undo()" && this.#withoutUndo.length > 0 && !waits.values().some(isWork);
+    this.#withoutUndo.splice(isAfterAll ? this.#awaitedSince + 1 : step);
   }
 
   /** @type {(kind: Wait["kind"], label: string) => boolean} */

@@ -26,6 +26,7 @@ import { native } from "./native.js";
  * @property {string} [message] The name of the message that ends the wait.
  * @property {Phase} [phase] Only if the run has stopped.
  * @property {number} [resent] How often the request was sent again, as its step had failed.
+ * @property {number} [resentMs] When the oldest copy that may have had an effect was sent, if that isn't the first.
  * @property {string} [key] The idempotency key that the cluster gave the first copy of such a request.
  * @property {string} [args] The run's arguments, while it waits for its first step.
  */
@@ -88,7 +89,7 @@ export function findRun(id) {
 }
 
 /**
- * Returns the stretches of a run as JSON, with their sizes.
+ * Returns the stretches of a run as JSON, with their sizes. Step 0 is no stretch (batches.js).
  * @type {(id: string) => {stretch: string, bytes: number}[]}
  */
 export const journalOf = (id) =>

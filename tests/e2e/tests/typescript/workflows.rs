@@ -166,20 +166,7 @@ async fn wait_for_status(cluster: &Cluster, id: &str, status: &str) -> Result<Va
 fn version_argument_changes_the_past_and_a_dropped_timeout_is_named_and_ends_no_wait() {
     scenario(async |s| {
         let app = Folder::new(s, "version").await?;
-        let new = r#"import { request, service, signal, sql, t } from "replicator";
-            import { workflow } from "replicator/workflows";
-            const go = signal("go", t.int);
-            const welcome = async () => sql`update counter set value = value + 1`.run();
-            const subscription = workflow({ version: t.int.optional() }, async (cx, { version }) => {
-              if (version) await welcome();
-              await cx.waitFor(go);
-              sql`update counter set value = value + 100`.run();
-            });
-            const begin = request({ id: t.string }, (cx, { id }) => {
-              cx.start(subscription, { version: 2 }, { id, again: false });
-            });
-            const tell = request({ id: t.string }, (cx, { id }) => void cx.signal(id, go, 1));
-            export default service({ app: "version", methods: { begin, tell }, workflows: { subscription } });"#;
+        let new = include_str!("subscription.ts");
         let old = (new.replace("{ version: t.int.optional() }", "{}").replace("{ version: 2 }", "{}"))
             .replace("if (version) await welcome();", "")
             .replace("waitFor(go)", "waitFor(go, { timeoutMs: 15_000 })");
@@ -189,7 +176,7 @@ fn version_argument_changes_the_past_and_a_dropped_timeout_is_named_and_ends_no_
         command(&cluster, "call begin old").await?.exits(0)?;
         wait_for_status(&cluster, "old", "waiting").await?;
         let activated = command(&cluster, &format!("module activate {new}")).await?.exits(0)?;
-        activated.complains_of(&["subscription: app.ts:7: cx.waitFor go, in 1 run: old", "`version`"])?;
+        activated.complains_of(&["subscription: app.ts:11: cx.waitFor go, in 1 run: old", "`version`"])?;
         for id in ["old", "new"] {
             command(&cluster, &format!("call begin {id}")).await?.exits(0)?;
             wait_for_status(&cluster, id, "waiting").await?;

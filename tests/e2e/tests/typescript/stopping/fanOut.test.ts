@@ -25,16 +25,22 @@ for (const name of ["mailing", "mailingByChildren"]) {
   });
 }
 
-test("an answer whose step throws holds up no other answer of its batch, and is asked for again", async () => {
-  const { service, ann, requests } = await begun("mailing", "60");
-  for (const [at, request] of requests.entries()) await request.answer({ status: at === 5 ? 401 : 200 }).catch(String);
-  for (let minute = 0; minute < 4; minute++) await service.advance({ minutes: 1 }).catch(String);
-  const [again, ...others] = await service.fetches();
-  expect([(await ann.notes()).length, again.url, others]).toEqual([59, requests[5].url, []]);
-  expect(again.headers["idempotency-key"]).toBe(requests[5].headers["idempotency-key"]);
-  await again.answer();
-  expect(await ann.find()).toMatchObject({ status: "done" });
-});
+for (const isInBatch of [false, true]) {
+  test(`a step that throws holds up only its batch, and its request is sent again: ${isInBatch}`, async () => {
+    const { service, ann, requests } = await begun("mailing", "60");
+    // A step handles the status 404, so further failures are batched.
+    const statusOf = (at: number) => (at === 5 ? 401 : at === 2 && isInBatch ? 404 : 200);
+    for (const [at, request] of requests.entries()) await request.answer({ status: statusOf(at) }).catch(String);
+    await service.advance({ seconds: 2 }).catch(String);
+    expect((await ann.notes()).length).toBe(isInBatch ? 3 : 59);
+    for (let minute = 0; minute < 4; minute++) await service.advance({ minutes: 1 }).catch(String);
+    const [again, ...others] = await service.fetches();
+    expect([(await ann.notes()).length, again.url, others]).toEqual([59, requests[5].url, []]);
+    expect(again.headers["idempotency-key"]).toBe(requests[5].headers["idempotency-key"]);
+    await again.answer();
+    expect(await ann.find()).toMatchObject({ status: "done" });
+  });
+}
 
 test("a rejected request is sent again with its key, after pauses that double", async () => {
   const { service, ann, requests } = await begun("paying");

@@ -168,7 +168,43 @@ test("a wait that has lost a race makes no call, and the log says so", async () 
   await ann.tell({ value: 1 });
   await answer("charge");
   expect([await pending(), await ann.notes()]).toEqual([["charge"], []]);
-  expect((await service.logs())[0]).toContain("keeps the signal number from a wait that has lost a race");
+  const [line, ...others] = await service.logs();
+  expect([line.includes("keeps the signal number from a wait that has lost a race"), others]).toEqual([true, []]);
+});
+
+test("a lost helper that counts its signals keeps none from the next wait, and the log says so", async () => {
+  const { service, ann, answer } = await begun("counting");
+  await service.advance({ seconds: 2 });
+  await ann.tell({ value: 7 });
+  await answer("reply").then(() => answer("reply"));
+  expect(await ann.notes()).toEqual(["undefined 1", "7 2"]);
+  expect(await service.logs()).toHaveLength(1);
+});
+
+test("a signal that prevents a handler's timeout is used up", async () => {
+  const { service, ann, pending } = await begun("watching");
+  await pending();
+  await ann.tell({ value: 7 });
+  await service.advance({ ms: 0 });
+  await service.advance({ seconds: 9 });
+  expect([await ann.notes(), await service.logs()]).toEqual([["missed 2"], []]);
+});
+
+test("a signal that makes its branch throw is used up", async () => {
+  const { service, ann } = await begun("choosing");
+  await ann.tell({ value: 0 });
+  await service.advance({ seconds: 3 });
+  await ann.tell({ value: 7 });
+  await service.advance({ ms: 0 });
+  expect(await ann.find()).toMatchObject({ result: 7 });
+});
+
+test("a signal ends the function during a request", async () => {
+  const { ann, answer, pending } = await begun("interrupted");
+  await pending();
+  await ann.tell({ value: 7 });
+  await answer("mail");
+  expect(await ann.find()).toMatchObject({ result: 7 });
 });
 
 test("a signal returns from a Promise.all that has failed", async () => {

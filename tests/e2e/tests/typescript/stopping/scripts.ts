@@ -9,6 +9,8 @@ import { MINUTE_MS, SERVER, note, number, post } from "./effects";
 
 const nap = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const range = (count: string) => Array.from({ length: Number(count) }, (_, at) => at);
+const mail = (to: number) =>
+  post(`mail/${to}`).catch((error) => error.message === "status 404" || Promise.reject(error));
 const child = (cx: WorkflowContext, name: string, text = "", options = {}) => cx.run(scripted, { name, text }, options);
 
 /** Ways to wait for a signal for at most a second. Each returns a function for one attempt. */
@@ -163,6 +165,26 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     await Promise.race([left, cx.sleep(1)]);
     while (!hasLeft) await post("charge");
   },
+  async counting(cx) {
+    let count = 0;
+    const next = () => cx.waitFor(number).then((value) => (count++, value));
+    for (let value; !value; note(`${value} ${count}`)) {
+      value = await Promise.race([next(), cx.sleep(1_000)]);
+      await post("reply");
+    }
+  },
+  async watching(cx) {
+    for (const round of [1, 2]) {
+      cx.waitFor(number, { timeoutMs: 1_000 }).then((value) => value ?? note(`missed ${round}`));
+      await cx.sleep(2_000);
+    }
+  },
+  async choosing(cx) {
+    const veto = async () => void ((await cx.waitFor(number)) || refuse("no"));
+    await Promise.any([veto(), cx.sleep(1_000)]);
+    return cx.waitFor(number);
+  },
+  interrupted: (cx) => Promise.race([cx.waitFor(number), post("mail"), cx.sleep(MINUTE_MS)]),
   async voting(cx, count) {
     const votes = Promise.all(range(count).map(async () => await cx.waitFor(number)));
     return (await Promise.race([votes, cx.sleep(MINUTE_MS)])).length;
@@ -171,7 +193,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     const attempt = () => Promise.all([cx.waitFor(number), post("ask")]);
     return (await attempt().catch(attempt))[0];
   },
-  mailing: (cx, count) => Promise.all(range(count).map((at) => post(`mail/${at}`).then(() => note(at)))),
+  mailing: (cx, count) => Promise.all(range(count).map((at) => mail(at).then(() => note(at)))),
   mailingByChildren: (cx, count) => Promise.all(range(count).map((at) => child(cx, "deaf").then(() => note(at)))),
   async booking(cx) {
     await post("pay");
