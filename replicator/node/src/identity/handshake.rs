@@ -206,8 +206,8 @@ impl NodeIdentity {
         // A node with a shorter log may lack the entry that added the peer, unless it is the group's current leader.
         let silence = running.ok().and_then(|running| running.strategy.group().progress().quorum_silent_for);
         let is_informed = last_log_index >= hello.last_log_index || silence.is_some_and(|it| it < QUORUM_SILENCE);
-        // A stale copy that leads itself would report the real nodes as replaced.
-        let is_informed = is_informed && meta.lone_start().is_none();
+        // A stale copy that leads itself would report all disks as replaced that have joined since it was made.
+        let is_informed = is_informed && (meta.lone_start().is_none() || meta.peers.contains_key(&hello.disk));
         let has_namesake = meta.members.iter().any(|member| member.node == hello.node);
         HelloAnswer {
             cluster: meta.cluster,

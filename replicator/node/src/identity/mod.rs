@@ -13,8 +13,8 @@
 //!
 //! A node that restarts as the only voter, or before it knows any member, has nobody to ask. It may run on a stale copy,
 //! whose log then keeps growing. Until a member has validated it, it presents the log length at which it started alone
-//! ([`Meta::lone_start`]). It rejects replication messages, and its peers reject those that it sends
-//! ([`Peers::with_validation`](replicator_replication::transport::Peers::with_validation)).
+//! ([`Meta::lone_start`](replicator_storage::Meta::lone_start)). It rejects replication messages, and peers that know it
+//! reject those that it sends (`Peers::with_validation`).
 //!
 //! This file validates the headers of all other messages.
 
@@ -33,7 +33,6 @@ use std::{
 };
 
 use replicator_replication::transport::Envelope;
-use replicator_storage::Meta;
 use replicator_types::{ClusterId, DiskId, Incarnation, Lineage};
 use tokio::sync::mpsc;
 
@@ -118,7 +117,12 @@ impl NodeIdentity {
     /// If it has restarted alone, and no member has validated it yet. It may then be a stale copy, with
     /// committed entries and a state that the real cluster never had.
     pub fn check_validated(&self) -> Result<(), EnvelopeError> {
-        check_validated(&self.folder.dir.meta())
+        match self.folder.dir.meta().lone_start() {
+            Some(_) => {
+                Err(EnvelopeError::NotReady(format!("no member has validated {} since it started", self.config.name)))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Like [`Self::check_envelope`], but also requires the sender to be a member. Used for forwarded client requests,
@@ -149,14 +153,6 @@ impl NodeIdentity {
         );
         let remedy = ": an operator has begun a new lineage with `replicator recover`. A node of the old one takes part in the new one with --rejoin";
         Err(EnvelopeError::Refused(if ours.0 == theirs.0 { belongs + remedy } else { belongs }))
-    }
-}
-
-/// Implements [`NodeIdentity::check_validated`].
-pub(crate) fn check_validated(meta: &Meta) -> Result<(), EnvelopeError> {
-    match meta.lone_start() {
-        Some(_) => Err(EnvelopeError::NotReady(format!("no member has validated {} since it started", meta.node))),
-        None => Ok(()),
     }
 }
 

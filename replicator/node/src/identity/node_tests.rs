@@ -1,22 +1,18 @@
 //! Tests of a node that is a cluster alone.
 
-use std::time::Duration;
-
 use replicator_environment::Environment;
 use replicator_machine::Limits;
-use replicator_replication::{Placement, transport::Join};
-use replicator_storage::{KnownDisk, NodeDir};
-use replicator_types::{DiskId, Incarnation, LogIndex};
+use replicator_replication::{
+    Placement,
+    transport::{Hello, Join},
+};
+use replicator_types::{DiskId, LogIndex};
 
-use crate::{addresses::KnownPeer, founding_tests};
+use crate::{addresses::KnownPeer, folder::LOG, founding_tests};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_node_refuses_its_replacement_and_forgets_former_members() {
+async fn only_node_refuses_its_replacement() {
     let folder = tempfile::tempdir().expect("a folder");
-    let memory = KnownDisk { incarnation: Incarnation(1), start: 1, durable: LogIndex(9) };
-    let dir = NodeDir::open(folder.path(), "n1").expect("it is blank");
-    dir.update(|meta| meta.peers = [(DiskId(9), memory)].into()).expect("there is room");
-    drop(dir);
     let node = founding_tests::alone(folder.path(), Limits::default(), Environment::real()).await;
     let newcomer = Join {
         node: "n1".into(),
@@ -30,12 +26,23 @@ async fn only_node_refuses_its_replacement_and_forgets_former_members() {
     };
     let answer = node.identity.on_join(newcomer).await;
     assert!(!answer.accepted && answer.detail.contains("give the new node another name"), "{answer:?}");
-    let forgotten = async {
-        while !node.identity.folder.dir.meta().peers.is_empty() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), forgotten).await.expect("disk 9 is no member");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unvalidated_node_reports_no_replacement_and_serves_no_log() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = founding_tests::alone(folder.path(), Limits::default(), Environment::real()).await;
+    let (identity, dir) = (&node.identity, &node.identity.folder.dir);
+    let history = dir.meta().cluster.expect("the cluster is founded");
+    let namesake = Hello { disk: DiskId(7), last_log_index: LogIndex(0), ..identity.probe() };
+    while dir.meta().members.is_empty() {
+        tokio::task::yield_now().await;
+    }
+    for is_validated in [true, false] {
+        dir.update(|meta| meta.set_lone_start((!is_validated).then_some(LogIndex(1)))).expect("there is room");
+        let answer = identity.on_hello(namesake.clone()).await.expect("an answer");
+        assert_eq!((answer.replaced, node.logs.end(history, LOG).is_ok()), (is_validated, is_validated));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

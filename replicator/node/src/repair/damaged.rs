@@ -31,7 +31,7 @@ pub struct DamagedLogs {
 }
 
 impl DamagedLogs {
-    /// Scans the corrupt log `name` for intact entries, and starts serving them to peers.
+    /// Scans the corrupt log `name` for intact entries, and starts serving them to peers unless this node has run alone.
     pub(super) async fn add(
         &self,
         folder: &NodeFolder,
@@ -40,8 +40,7 @@ impl DamagedLogs {
     ) -> Result<(), StorageError> {
         let dir = folder.dir.clone();
         let log = blocking(move || DamagedLog::read(&dir, name)).await?;
-        // A node that has run alone may be a stale copy whose log has diverged.
-        if folder.dir.meta().lone_start().is_none() {
+        if super::check_has_not_run_alone(&folder.dir.meta()).is_ok() {
             self.logs.lock().unwrap_or_else(PoisonError::into_inner).insert(name, (history, Arc::new(log)));
         }
         self.exist.send_replace(true);

@@ -15,7 +15,7 @@ use std::{
 };
 
 use replicator_storage::{
-    AnchoredEntries, DiskLog, DiskLogOptions, LatencyHistogram, Log as _, NodeKind, OpenReport, RepairError,
+    AnchoredEntries, DiskLog, DiskLogOptions, LatencyHistogram, Log as _, Meta, NodeKind, OpenReport, RepairError,
     StorageError,
 };
 use replicator_types::{ClusterId, Lineage, LogIndex, Position};
@@ -27,7 +27,6 @@ use crate::{
     addresses::Addresses,
     error::EnvelopeError,
     folder::{GROUP_LOG, IMAGES, LOG, NodeFolder, blocking},
-    identity::check_validated,
 };
 
 /// Delay between attempts to repair a log.
@@ -84,6 +83,17 @@ pub(crate) async fn open_log(
             }
         }
     }
+}
+
+/// Fails if this node has run alone and no member has validated it since. It may then be a stale copy whose log has
+/// diverged. A peer can't validate it during a repair, so the error names the remedy for a real lone voter's learner.
+fn check_has_not_run_alone(meta: &Meta) -> Result<(), EnvelopeError> {
+    let node = &meta.node;
+    meta.lone_start().map_or(Ok(()), |_| {
+        Err(EnvelopeError::NotReady(format!(
+            "{node} has run alone, and may be an old copy. If it really is the only voter, start this node with --rejoin"
+        )))
+    })
 }
 
 /// Returns the names of the other voters in the Raft group that writes the log `name`. `None` if a chain writes it.
@@ -165,7 +175,7 @@ impl NodeLogs {
         if meta.cluster != Some(history) {
             return Err(EnvelopeError::Refused(format!("{} takes no part in that cluster's history", meta.node)));
         }
-        check_validated(&meta)?;
+        check_has_not_run_alone(&meta)?;
         Ok(if name == LOG { Some(&self.application) } else { self.group.get() })
     }
 
@@ -173,8 +183,8 @@ impl NodeLogs {
     /// before this node has joined its group.
     ///
     /// # Errors
-    /// If this node belongs to another cluster or lineage, or can't read the log, or the log isn't open and
-    /// [`DamagedLogs::serve`] fails.
+    /// If this node belongs to another cluster or lineage, has run alone, or can't read the log, or the log isn't open
+    /// and [`DamagedLogs::serve`] fails.
     pub async fn serve(
         &self,
         history: (ClusterId, Lineage),
@@ -191,7 +201,7 @@ impl NodeLogs {
     /// Returns the position of the last entry in the log `name`, for a peer whose own log has an unreadable tail.
     ///
     /// # Errors
-    /// If this node belongs to another cluster or lineage, or the log isn't open yet.
+    /// If this node belongs to another cluster or lineage, or has run alone, or the log isn't open yet.
     pub fn end(&self, history: (ClusterId, Lineage), name: &str) -> Result<Option<Position>, EnvelopeError> {
         let log = self.of_history(history, name)?;
         let log = log.ok_or_else(|| EnvelopeError::NotReady(format!("this node's log {name:?} isn't open yet")))?;

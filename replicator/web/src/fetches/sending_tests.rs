@@ -100,7 +100,7 @@ async fn at_most_once_is_not_sent_if_another_primary_may_have_sent_it() {
     let (sender, request) = (sender(&allow("127.0.0.1", server.port)), post(&server, ONCE));
     assert!(send(&sender, request.clone(), true).await.0.ends_with("may have arrived\n\n"));
     let request = FetchRequest::parse(&request.into()).unwrap();
-    let (answer, _) = sender.send(ID, &request, false, &|_| ready(false).boxed(), 100).await;
+    let (answer, _) = sender.send(ID, &request, false, &|_| ready(false).boxed(), &Notify::new(), 100).await;
     assert!(answer.ends_with(b"may have arrived\n\n") && server.requests().is_empty());
 }
 
@@ -127,7 +127,8 @@ async fn failure_without_a_connection_says_that_nothing_has_arrived() {
 fn waiting_request_needs_little_memory() {
     let sender = Sender::new(Vec::new(), Environment::real());
     let request = FetchRequest::parse(&Bytes::from_static(b":url: https://sms.example\n\n")).unwrap();
-    let sending = sender.send(ID, &request, false, &|_| ready(true).boxed(), 100);
+    let withdrawal = Notify::new();
+    let sending = sender.send(ID, &request, false, &|_| ready(true).boxed(), &withdrawal, 100);
     assert!(size_of_val(&sending) < 2_000, "{} bytes", size_of_val(&sending));
 }
 
@@ -183,7 +184,13 @@ async fn secret_that_the_server_repeats_is_overwritten_except_for_earlier_module
     let (answer, _) = send(&sender, request.clone(), false).await;
     assert!(!answer.contains("s3cret") && answer.ends_with("\n************ ********************"), "{answer}");
     let earlier = FetchRequest { gets_repeated_secrets: true, ..FetchRequest::parse(&request.into()).unwrap() };
-    assert!(sender.send(ID, &earlier, false, &|_| ready(true).boxed(), 100).await.0.ends_with(body.as_bytes()));
+    assert!(
+        sender
+            .send(ID, &earlier, false, &|_| ready(true).boxed(), &Notify::new(), 100)
+            .await
+            .0
+            .ends_with(body.as_bytes())
+    );
 }
 
 #[tokio::test]
