@@ -15,7 +15,8 @@ use crate::{
     js::{Result, Thrown, Value, context},
     literals,
     quickjs::{
-        JS_PromiseState, JSPromiseStateEnum_JS_PROMISE_REJECTED, engine_call_alone, engine_followers, engine_mark,
+        JS_PromiseResult, JS_PromiseState, JSPromiseStateEnum_JS_PROMISE_FULFILLED,
+        JSPromiseStateEnum_JS_PROMISE_REJECTED, engine_call_alone, engine_followers, engine_mark,
         engine_set_cleaning_up,
     },
     runtime,
@@ -57,11 +58,7 @@ pub(crate) fn install(native: &Value) {
             }),
             // SAFETY: the context is valid, and the call only borrows its argument, which may be of any type.
             (c"followers", |arguments| unsafe { Value::checked(engine_followers(context(), arguments.get(0).raw())) }),
-            (c"isRejected", |arguments| {
-                // SAFETY: the context is valid, and the call only borrows its argument, which may be of any type.
-                let state = unsafe { JS_PromiseState(context(), arguments.get(0).raw()) };
-                Ok((state == JSPromiseStateEnum_JS_PROMISE_REJECTED).into())
-            }),
+            (c"readPromise", read_promise),
             (c"retryFailed", |arguments| {
                 let prefix = arguments.text(0)?;
                 with_entry("cancel runs", |cx| cx.retry_failed_timers(&prefix)).map(|()| Value::UNDEFINED)
@@ -106,6 +103,20 @@ fn enter_stretch(arguments: &Arguments<'_>) -> Result<Value> {
     HAS_STRETCHES.set(true);
     STRETCH.set(Some(Stretch { time_us, random, drawn_bytes: 0, is_replay: arguments.get(2).is_true() }));
     Ok(Value::UNDEFINED)
+}
+
+/// Implements `readPromise(promise)`: returns `[isFulfilled, result]`, or an empty array while the promise is pending.
+fn read_promise(arguments: &Arguments<'_>) -> Result<Value> {
+    let promise = arguments.get(0).raw();
+    // SAFETY: the context is valid, and the call only borrows its argument, which may be of any type.
+    let state = unsafe { JS_PromiseState(context(), promise) };
+    let is_fulfilled = state == JSPromiseStateEnum_JS_PROMISE_FULFILLED;
+    if !is_fulfilled && state != JSPromiseStateEnum_JS_PROMISE_REJECTED {
+        return Ok(Value::array(Vec::new()));
+    }
+    // SAFETY: as above, and the result is a new reference.
+    let result = unsafe { Value::checked(JS_PromiseResult(context(), promise)) }?;
+    Ok(Value::array(vec![is_fulfilled.into(), result]))
 }
 
 /// Implements `noteLookUp(id, fault)`. An empty `fault` clears that of `id` for the rest of the call.

@@ -34,6 +34,8 @@ import { change, findRun, journalOf, select } from "./tables.js";
 const MESSAGES_AT_ONCE = 50;
 /** What a result counts towards that limit. A batch that needs too much fuel is split (batches.js). */
 const RESULT_SHARE = 0.2;
+/** What a further replay counts towards that limit. */
+const REPLAY_SHARE = 25;
 /**
  * The arguments of the timer that wakes a run. With `wait`, it is that wait's timeout, or brings its answer or its
  * `SINGLE` row. Without it, the run only looks for messages.
@@ -114,6 +116,7 @@ export class Activation {
   /** Replays another journal of the run. Undefined if the code doesn't fit it. @param {Journal} journal */
   tryJournal(journal) {
     const { run, workflow, form, isOver } = this.execution;
+    this.#count(REPLAY_SHARE);
     try {
       return this.#replay(new Execution(run, workflow, form, createContext), journal, isOver);
     } catch {
@@ -123,7 +126,14 @@ export class Activation {
 
   /** Executes and stores a new stretch. @type {(after: string, value: unknown) => Stretch} */
   advance(after, value) {
-    return this.#record(this.execution.advance(after, value));
+    return this.#record(this.#loans.watch(() => this.execution.advance(after, value)));
+  }
+
+  /** Counts work towards `MESSAGES_AT_ONCE`, and leaves the rest to another call at that limit. @param {number} share */
+  #count(share) {
+    const wasBelow = this.delivered < MESSAGES_AT_ONCE;
+    this.delivered += share;
+    if (wasBelow && this.delivered >= MESSAGES_AT_ONCE) native.after(0, wakeCall(this.execution.run));
   }
 
   /** @param {Stretch} stretch */
@@ -179,54 +189,62 @@ export class Activation {
       } else if (!isSignal) this.endWait(receiver ?? "", { failures: 0, result: value });
       else if (receiver) this.#deliverSignal(message, receiver, value);
       else this.#lendToLoser(message, String(this.#findLoser(message.name)), value);
-      this.delivered += isSignal || message.name === CANCEL_MESSAGE ? 1 : RESULT_SHARE;
-      if (this.delivered >= MESSAGES_AT_ONCE) native.after(0, wakeCall(run));
+      this.#count(isSignal || message.name === CANCEL_MESSAGE ? 1 : RESULT_SHARE);
     }
   }
 
   /**
    * Returns a lost wait that may borrow a signal, as code would see the value, such as a `.then` that sets a flag.
+   * Lending only one signal of a name keeps a long queue out of the journal.
    * @type {(name: string) => string | undefined}
    */
   #findLoser(name) {
     const { execution } = this;
-    const loser = execution.waitsFor(name).findLast((id) => execution.waits.get(id)?.listener?.findPaths().hasCode);
-    return loser && this.#loans.mayLendToLoser(name) ? loser : undefined;
+    const ids = execution.waitsFor(name);
+    if (ids.length === 0 || this.#loans.isLentToLoser(name)) return undefined;
+    const withheld = readRows(execution.run.id, WITHHELD);
+    return ids.findLast((id) => {
+      const { site, listener } = execution.waits.get(id) ?? {};
+      return !withheld.includes(`${name} ${site}`) && listener?.findPaths().hasCode;
+    });
   }
 
   /** @type {(message: Message, receiver: string, value: string) => void} */
   #deliverSignal(message, receiver, value) {
     const { execution } = this;
-    const [{ outcome }, hasTimeout] = [execution, execution.waits.get(receiver)?.deadline !== Infinity];
+    const hasTimeout = execution.waits.get(receiver)?.deadline !== Infinity;
     let hasCalls = false;
     execution.follow(receiver, () => (hasCalls = this.advance(receiver, value).calls.length > 0));
     const { isSeen = true, wasAwaited } = execution.deliveries.get(execution.step) ?? {};
     // A handler's signal has made a difference if it has prevented the handler's timeout.
-    const isUsed =
-      hasCalls || isSeen || execution.isOver || execution.outcome !== outcome || (hasTimeout && !wasAwaited);
-    if (isUsed) deleteMessage(execution.run.id, message);
+    if (hasCalls || isSeen || execution.isOver || (hasTimeout && !wasAwaited)) deleteMessage(execution.run.id, message);
     else this.#loans.lend(message);
   }
 
   /**
-   * Lends a signal to a wait that has lost a race, unless its code would make a call: a lost branch must not pay.
+   * Lends a signal to a wait that has lost a race, if its code only sets variables. A lost branch must not pay, and a
+   * value that it returns would reach nobody.
    * @type {(message: Message, loser: string, value: string) => void}
    */
   #lendToLoser(message, loser, value) {
     const { execution } = this;
-    const { run, workflow, form } = execution;
+    const [{ run, workflow, form }, site] = [execution, execution.waits.get(loser)?.site];
     const stretch = { time: Date.now(), after: loser, value, calls: [] };
     try {
       // As a replay, the stretch can have no effect.
       execution.follow(loser, () => execution.replay(stretch, false));
     } catch {
-      this.execution = this.#replay(new Execution(run, workflow, form, createContext), this.journal, false);
-      store(run.id, WITHHELD, message.name);
-      const advice = "If that wait is a handler, give it { always: true }";
-      return execution.warn(`keeps the signal ${message.name} from a wait that has lost a race. ${advice}`);
+      // The code has made a call, and there is no delivery.
     }
-    this.#record(stretch);
-    this.#loans.lend(message);
+    if (execution.deliveries.get(this.journal.length + 1)?.isHandled) {
+      this.#record(stretch);
+      return this.#loans.lend(message);
+    }
+    this.#count(REPLAY_SHARE);
+    this.execution = this.#replay(new Execution(run, workflow, form, createContext), this.journal, false);
+    store(run.id, WITHHELD, `${message.name} ${site}`);
+    const advice = "If that wait is a handler, give it { always: true }";
+    execution.warn(`keeps the signal ${message.name} from a wait that has lost a race. ${advice}`);
   }
 
   /** Ends the run, or stores what it waits for. */

@@ -47,7 +47,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {import("./races.js").Listener} [listener] Only for waits that may borrow a signal.
  * @property {number} [deadline] When a sleep or a wait for a signal times out, in milliseconds since 1970.
  * @property {number} [step] The step that has begun the wait.
- * @property {string | null} [site] A hash of where the author's code has begun a write or a child.
+ * @property {string | null} [site] A hash of where the author's code has begun a write, a child or a `listener`.
  */
 
 /**
@@ -366,7 +366,7 @@ export class Execution {
     wait.site = this.call(wait.label, hash, () => {
       const id = this.#lastId;
       this.run.waits[id] = { label: wait.label, message: wait.message, timer: setTimer(wakeCall(this.run, id)) };
-      if (!wait.hadEffect) return null;
+      if (!wait.hadEffect && !wait.listener) return null;
       if (this.#sitesRead++ < SITES_MAX) this.#site = native.hash(0, native.callSite() ?? "").toString(36);
       return this.#site;
     });

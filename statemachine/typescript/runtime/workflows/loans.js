@@ -4,13 +4,9 @@
 // a variable that nobody reads. The signal keeps its place in the queue, as a row named `LENT`. When another wait needs
 // it, or the run ends, the journal is replayed without that step. If the code makes the same calls, the signal returns
 // to the queue, and the run goes on as if it had arrived only now. Otherwise the signal is used up.
-//
-// A wait that has lost a race may borrow a signal too, so that its `.then` sets a flag. But the wait may also belong to
-// a helper that only keeps statistics. So it never keeps the signal from another wait, unless the code awaits it again.
-// Once a run has needed such a signal back, it lends no further signal of that name to a lost wait.
 
 import { NOTHING, wakeCall } from "./execution.js";
-import { LENT, WITHHELD, forgetRows, hasMessages, readRows, store } from "./messages.js";
+import { LENT, forgetRows, hasMessages } from "./messages.js";
 import { native } from "./native.js";
 import { change, select } from "./tables.js";
 
@@ -52,10 +48,9 @@ export class Loans {
     return this.#loans.has(step);
   }
 
-  /** Whether a wait that has lost a race may borrow a signal of this name. @param {string} name */
-  mayLendToLoser(name) {
-    const isLent = this.#loans.values().some((loan) => loan.name === name && this.#deliveryOf(loan)?.wasLost);
-    return !isLent && !readRows(this.#activation.execution.run.id, WITHHELD).includes(name);
+  /** Whether a wait has borrowed a signal of this name after it had lost a race. @param {string} name */
+  isLentToLoser(name) {
+    return this.#loans.values().some((loan) => loan.name === name && this.#deliveryOf(loan)?.wasLost);
   }
 
   /** Lends the queued signal that the last step has delivered. @param {Message} message */
@@ -66,11 +61,35 @@ export class Loans {
     setRow(run.id, number, LENT, JSON.stringify(loan));
   }
 
+  /**
+   * Runs `execute`, which executes a new step. Uses up the signals that it passes to the run's code, without a replay.
+   * @param {() => Stretch} execute
+   */
+  watch(execute) {
+    const watched = this.#groups().map((loans) => ({ loans, isUsed: this.#deliveryOf(loans[0])?.watchHolder() }));
+    const stretch = execute();
+    for (const { loans, isUsed } of watched)
+      if (isUsed?.(stretch.calls.length > 0)) loans.forEach((loan) => this.#end(loan));
+    return stretch;
+  }
+
+  /** The values in one promise are used together or not at all. So a `Promise.all` of many signals is one group. */
+  #groups() {
+    if (this.isEmpty) return [];
+    return [...Map.groupBy(this.#loans.values(), (loan) => this.#deliveryOf(loan)?.holder ?? loan.name).values()];
+  }
+
+  /** Uses a signal up or, with its `value`, returns it to the queue. @type {(loan: Loan, value?: unknown) => void} */
+  #end({ number, name, step }, value) {
+    const { id } = this.#activation.execution.run;
+    this.#loans.delete(step);
+    if (value !== undefined) setRow(id, number, name, value);
+    else change("delete from rsm_messages where run = ? and number = ?", id, number);
+  }
+
   /** Returns or uses up each lent signal that a wait needs now, and all of them at the end of a run or round. */
   settle() {
     if (this.isEmpty) return;
-    // The values in one promise are used together or not at all. So a `Promise.all` of many signals costs one replay.
-    const groups = Map.groupBy(this.#loans.values(), (loan) => this.#deliveryOf(loan)?.holder ?? loan.name);
     /** The step in which a signal's receiver has begun, by the signal's name. @type {Map<string, number>} */
     const receivers = new Map();
     const { execution } = this.#activation;
@@ -83,7 +102,7 @@ export class Loans {
         return since > loan.step || (since > 0 && (hasLost ??= this.#deliveryOf(loans[0])?.hasLost()));
       });
     };
-    for (const loans of [...groups.values()].filter((loans) => execution.isOver || isDue(loans))) this.#decide(loans);
+    for (const loans of this.#groups().filter((loans) => execution.isOver || isDue(loans))) this.#decide(loans);
   }
 
   /** @type {(loan: Loan) => Delivery | undefined} */
@@ -109,17 +128,7 @@ export class Loans {
     // The run still awaits these waits, so their signals may yet make a difference.
     if (isUnused && paths.some((found) => found?.isAwaited)) return;
 
-    loans.forEach((loan, at) => {
-      const { number, name, step } = loan;
-      const { wasLost, isAwaitedAgain } = this.#deliveryOf(loan) ?? {};
-      const isShared = !isUnused && wasLost && !isAwaitedAgain && (!real.isOver || real.nextRound);
-      this.#loans.delete(step);
-      if (isUnused || isShared) setRow(id, number, name, lent[at].value);
-      else change("delete from rsm_messages where run = ? and number = ?", id, number);
-      if (wasLost && (isUnused || isShared)) store(id, WITHHELD, name);
-      if (isShared)
-        real.warn(`gives the signal ${name} to a further wait, after a wait that had lost a race has used it`);
-    });
+    loans.forEach((loan, at) => this.#end(loan, isUnused ? lent[at].value : undefined));
     if (!isUnused || real.isOver) return;
 
     loans.forEach(({ name, step }, at) => {

@@ -16,7 +16,7 @@ const SIGNALS_MAX = 1_000;
 export const CANCEL_MESSAGE = "$cancel";
 /** The name of a signal's row while a wait has borrowed it (loans.js). */
 export const LENT = "#lent";
-/** The name of a row with the name of a signal that no lost wait of this round may borrow. */
+/** The name of a row with a signal's name and a call site. No lost wait from there borrows it in this round. */
 export const WITHHELD = "#withheld";
 /** The name of a row that says what a stopped run has left undone. It stays as long as the run's result. */
 export const NOTE = "#note";

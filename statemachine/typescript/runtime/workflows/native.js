@@ -9,7 +9,7 @@
  * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups.
  *   quickjs/hooks/clean-up.patch
  * @property {(promise: unknown) => Follower[]} followers quickjs/promises.c
- * @property {(promise: unknown) => boolean} isRejected
+ * @property {(promise: unknown) => [isFulfilled?: boolean, result?: unknown]} readPromise Empty for a pending promise.
  * @property {(prefix: string) => void} retryFailed Makes the failed timers due whose calls begin with `prefix`.
  * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.
  * @property {(part: () => void) => void} callAlone Keeps the callers out of the stacks of errors.

@@ -23,10 +23,12 @@ import { native } from "./native.js";
  * @typedef {object} Delivery
  * @property {unknown} holder The first promise on its paths that is still pending, such as a `Promise.all`.
  * @property {boolean} isSeen Whether the value has reached the code of a root, or the code has thrown because of it.
+ * @property {boolean} isHandled Whether code has taken the value, and has passed nothing on.
  * @property {boolean} wasAwaited Whether a path reached a root before.
  * @property {boolean} wasLost Whether the wait had lost before.
- * @property {boolean} isAwaitedAgain Whether the code has since awaited a promise on the paths of a lost wait.
  * @property {() => boolean} hasLost Whether the wait had lost, or the value is no longer on its way to a root.
+ * @property {() => (hasCalls: boolean) => boolean} watchHolder Call it before a step. Afterwards, its result says
+ *   whether the step has completed the holder, and so has led to calls or to the code of a root.
  */
 
 /** The promise of a `cx.waitFor`, in the graph of the run's promises. */
@@ -75,31 +77,42 @@ export class Listener {
     return { holders: [...holders], isAwaited, isLost: lostRaces > 0 && !isAwaited && !hasHandler, lostRaces, hasCode };
   }
 
-  /** Runs `deliver`, which gives the wait its signal, and returns where the value is. @param {() => void} deliver */
+  /**
+   * Runs `deliver`, which gives the wait its signal, and returns where the value is.
+   * @type {(deliver: () => void) => Delivery}
+   */
   follow(deliver) {
-    const [roots, { holders, isAwaited, isLost }] = [this.#roots, this.findPaths()];
+    const paths = this.findPaths();
     deliver();
-    const findHolder = () => holders.find((promise) => native.followers(promise).length > 0);
-    const holder = findHolder();
-    const isStillAwaited = () => {
-      const now = findHolder();
-      return !roots.includes(now) && new Listener(now, roots).findPaths().isAwaited;
-    };
-    /** @type {Delivery} */
-    const delivery = {
+    const [holder, results] = [
+      paths.holders.find(isPending),
+      paths.holders.map((promise) => native.readPromise(promise)),
+    ];
+    const pathsOf = (/** @type {unknown} */ promise) => new Listener(promise, this.#roots).findPaths();
+    return {
       holder,
-      isSeen: roots.includes(holder) || holders.some(native.isRejected),
-      wasAwaited: isAwaited,
-      wasLost: isLost,
-      isAwaitedAgain: false,
-      hasLost: () => isLost || (isAwaited && !isStillAwaited()),
+      isSeen: this.#hasReachedRoot(paths) || results.some(([isFulfilled]) => isFulfilled === false),
+      isHandled: results.findLast(([isFulfilled]) => isFulfilled)?.[1] === undefined,
+      wasAwaited: paths.isAwaited,
+      wasLost: paths.isLost,
+      hasLost: () =>
+        paths.isLost ||
+        (paths.isAwaited && (this.#hasReachedRoot(paths) || !pathsOf(paths.holders.find(isPending)).isAwaited)),
+      watchHolder: () => {
+        const before = pathsOf(holder);
+        const isSeen = (/** @type {boolean} */ hasCalls) =>
+          this.#hasReachedRoot(before) || (hasCalls && before.isAwaited);
+        return (hasCalls) => native.readPromise(holder)[0] === true && isSeen(hasCalls);
+      },
     };
-    for (const promise of isLost ? holders : []) {
-      // `await`, `then` and the functions of `Promise` all read a promise's constructor.
-      const earlier = Object.getOwnPropertyDescriptor(promise, "constructor")?.get;
-      const get = () => (earlier?.(), (delivery.isAwaitedAgain = true), Promise);
-      Object.defineProperty(promise, "constructor", { get, configurable: true });
-    }
-    return delivery;
+  }
+
+  /** Whether all promises on `paths` before a root have settled since. @param {Paths} paths */
+  #hasReachedRoot({ holders, isAwaited }) {
+    const holder = holders.find(isPending);
+    return isAwaited && (holder === undefined || this.#roots.includes(holder));
   }
 }
+
+/** Whether a promise is pending, and something follows it. @type {(promise: unknown) => boolean} */
+const isPending = (promise) => native.followers(promise).length > 0;

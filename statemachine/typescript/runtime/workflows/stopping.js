@@ -34,6 +34,7 @@ export class Stopping {
   #isCancelled = false;
   #hasCleanUpBegun = false;
   #hasCleanUpEnded = false;
+  #hasWithdrawn = false;
   /** Whether only work is left among the waits. A stopping run begins no new ones. */
   #hasOnlyWork = false;
   /** The step in which the wait began that has ended last. */
@@ -132,6 +133,7 @@ export class Stopping {
   }
 
   onWithdrawn() {
+    this.#hasWithdrawn = true;
     this.#note("has withdrawn requests that hadn't left yet", false);
   }
 
@@ -158,7 +160,7 @@ export class Stopping {
   endStretch() {
     const execution = this.#execution;
     if (execution.outcome) this.#stop();
-    while (this.phase === "stopping" || this.#hasCleanUpEnded) {
+    while (this.phase === "stopping" || this.#hasCleanUpEnded || this.#skipsCleanUp()) {
       this.phase = "stopping";
       this.#hasCleanUpEnded = false;
       this.#dropIdleWaits();
@@ -167,8 +169,20 @@ export class Stopping {
       if (this.#cleanUps.length === 0) return;
       this.#beginCleanUps();
     }
-    if (this.phase === "cleaning up" && execution.waits.size === 0)
-      execution.fail("a clean-up waits for the stopped code, as for its promise, lock or limiter: give it its own");
+  }
+
+  /**
+   * Returns true if the running clean-up is stuck after a withdrawal: it may await that request, and then has nothing to
+   * undo. Any other clean-up that is stuck is a fault.
+   */
+  #skipsCleanUp() {
+    if (this.phase !== "cleaning up" || this.#execution.waits.size > 0) return false;
+    if (this.#hasWithdrawn) this.#note("has skipped a clean-up that waits for the stopped code or a withdrawn request");
+    else
+      this.#execution.fail(
+        "a clean-up waits for the stopped code, as for its promise, lock or limiter: give it its own",
+      );
+    return this.#hasWithdrawn;
   }
 
   #stop() {

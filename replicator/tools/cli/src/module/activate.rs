@@ -154,7 +154,10 @@ impl SwitchArgs {
             .iter()
             .for_each(|text| output::print_remark(self.cluster.format(), text));
         let Some(text) = stranded_text(&rehearsal.stranded) else { return Ok(()) };
-        anyhow::ensure!(self.strand_runs, "{text}\nTo keep them, {VERSION_ADVICE}. --strand-runs goes on anyway");
+        anyhow::ensure!(
+            self.strand_runs,
+            "{text}\nWait until they have ended, or {VERSION_ADVICE}. --strand-runs goes on anyway"
+        );
         output::print_remark(self.cluster.format(), &text);
         Ok(())
     }

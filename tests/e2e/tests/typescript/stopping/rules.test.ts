@@ -172,13 +172,31 @@ test("a wait that has lost a race makes no call, and the log says so", async () 
   expect([line.includes("keeps the signal number from a wait that has lost a race"), others]).toEqual([true, []]);
 });
 
-test("a lost helper that counts its signals keeps none from the next wait, and the log says so", async () => {
-  const { service, ann, answer } = await begun("counting");
-  await service.advance({ seconds: 2 });
-  await ann.tell({ value: 7 });
-  await answer("reply").then(() => answer("reply"));
-  expect(await ann.notes()).toEqual(["undefined 1", "7 2"]);
-  expect(await service.logs()).toHaveLength(1);
+for (const [way, notes] of Object.entries({ returns: ["undefined 0", "7 1"], handles: ["undefined 1"] })) {
+  test(`a lost helper that counts its signals counts each once: it ${way} them`, async () => {
+    const { service, ann, answer } = await begun("counting", way);
+    await service.advance({ seconds: 2 });
+    await ann.tell({ value: 7 });
+    for (let left = notes.length; left > 0; left--) await answer("reply");
+    expect([await ann.notes(), await service.fetches()]).toEqual([notes, []]);
+  });
+}
+
+test("a loop over Promise.all needs no further replays", async () => {
+  const { service, ann } = await begun("pairing", "300");
+  for (let value = 0; value < 600; value++) await ann.tell({ value });
+  await service.advance({ seconds: 10 });
+  expect(await ann.find()).toMatchObject({ status: "done" });
+});
+
+test("a clean-up that awaits a withdrawn request holds up no other", async () => {
+  const { service, ann, answer } = await begun("undoingFirst");
+  const [request] = await service.fetches();
+  await ann.cancel();
+  await service.advance({ ms: 0 });
+  await request.fail("withdrawn", { mayHaveArrived: false });
+  await answer("unlock");
+  expect(await ann.find()).toMatchObject({ status: "cancelled" });
 });
 
 test("a signal that prevents a handler's timeout is used up", async () => {

@@ -161,17 +161,26 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
   },
   async subscribing(cx, handler) {
     let hasLeft = false;
-    const left = cx.waitFor(number).then(() => (hasLeft = handler ? !note("left") : true));
+    const left = cx.waitFor(number).then(() => void (hasLeft = handler ? !note("left") : true));
     await Promise.race([left, cx.sleep(1)]);
     while (!hasLeft) await post("charge");
   },
-  async counting(cx) {
+  async counting(cx, way) {
     let count = 0;
-    const next = () => cx.waitFor(number).then((value) => (count++, value));
+    const next = () => cx.waitFor(number).then((value) => (count++, way === "returns" ? value : undefined));
     for (let value; !value; note(`${value} ${count}`)) {
       value = await Promise.race([next(), cx.sleep(1_000)]);
       await post("reply");
     }
+  },
+  async pairing(cx, count) {
+    for (const at of range(count)) note([at, await Promise.all([cx.waitFor(number), cx.waitFor(number)])]);
+  },
+  async undoingFirst(cx) {
+    cx.atEnd(() => post("unlock"));
+    const booking = post("book");
+    cx.undo(() => booking.then(() => post("refund")));
+    await booking;
   },
   async watching(cx) {
     for (const round of [1, 2]) {

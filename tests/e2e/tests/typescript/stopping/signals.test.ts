@@ -24,6 +24,9 @@ for (let seed = 1; seed <= 3 * cases.length; seed++) {
     }
     const names = [...new Set(model.unused.map(({ name }) => name))];
     const logs = names.map((name) => `run "it" has ended without taking the signal ${name}`);
-    expect([(await service.runs())[0].status, (await service.logs()).sort()]).toEqual(["done", logs.sort()]);
+    expect([
+      (await service.runs())[0].status,
+      (await service.logs()).filter((line) => !line.includes("has lost a race")).sort(),
+    ]).toEqual(["done", logs.sort()]);
   });
 }
