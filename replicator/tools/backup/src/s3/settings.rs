@@ -22,13 +22,9 @@ const ENDPOINTS: &[Setting] = &[Setting::Endpoint, Setting::S3Endpoint];
 /// Settings by which AWS's tools get an identity without keys, or exchange the keys for another identity.
 const IDENTITY_SETTINGS: [&str; 5] =
     ["role_arn", "credential_process", "sso_session", "sso_start_url", "login_session"];
-/// Unsupported AWS settings that select another endpoint, as `(name, value, advice)`.
-const ENDPOINT_SWITCHES: [(&str, &str, &str); 4] = [
-    ("use_fips_endpoint", "true", "name the server in AWS_ENDPOINT_URL"),
-    ("use_accelerate_endpoint", "true", "name the server in AWS_ENDPOINT_URL"),
-    ("ignore_configured_endpoint_urls", "true", "name the server in AWS_ENDPOINT_URL"),
-    ("addressing_style", "virtual", "set AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true"),
-];
+/// Unsupported AWS settings that select another endpoint if they are true.
+const ENDPOINT_SWITCHES: [&str; 3] =
+    ["use_fips_endpoint", "use_accelerate_endpoint", "ignore_configured_endpoint_urls"];
 
 /// The combined settings of all sources.
 #[derive(Debug)]
@@ -79,9 +75,9 @@ pub(super) fn read(access: &Access, variables: &BTreeMap<String, String>) -> Res
     }
     for (source, settings) in sources.iter().zip(&mut settings) {
         warnings.extend(add_service_endpoint(&source.profile, settings).err());
-        for (name, value, remedy) in ENDPOINT_SWITCHES {
-            if source.profile.get(name).is_some_and(|given| given.eq_ignore_ascii_case(value)) {
-                warnings.push(format!("{}; {remedy}", source.describe_unsupported(name)));
+        for name in ENDPOINT_SWITCHES {
+            if source.profile.get(name).is_some_and(|given| given.eq_ignore_ascii_case("true")) {
+                warnings.push(format!("{}; name the server in AWS_ENDPOINT_URL", source.describe_unsupported(name)));
             }
         }
         if source.profile.get("default_profile").is_some() && source.profile.get("profile").is_none() {
@@ -222,6 +218,7 @@ mod tests {
         let services = "[services own]\ns3 =\n  endpoint_url = http://s3\nsqs =\n  endpoint_url = http://sqs\n";
         let setup = |lines: &str| read_config(&format!("{services}[default]\n{KEY_LINES}{lines}"), &[]).unwrap();
         assert_eq!(setup("services = own").builder.get_config_value(&Setting::S3Endpoint).unwrap(), "http://s3");
+        assert!(setup("s3 =\n  addressing_style = virtual").warnings.is_empty());
         for (lines, named) in [
             ("services = other", "[services other]"),
             ("services = own\nendpoint_url = http://old", "`services`"),
