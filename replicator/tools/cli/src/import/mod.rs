@@ -40,6 +40,9 @@ use crate::{
 };
 
 const RAISE_FUEL: &str = "raise the limit with `replicator limits --apply-fuel`";
+/// Selects the names of a table's insert triggers. SQLite has no pragma for a trigger's event.
+const INSERT_TRIGGERS: &str = "select name from sqlite_schema where type = 'trigger' and tbl_name = ? collate nocase \
+    and lower(sql) glob '*[^a-z0-9_]insert[^a-z0-9_]*on[^a-z0-9_]*begin*' order by 1";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -163,7 +166,12 @@ impl ImportArgs {
     ) -> Result<(String, Rows), Failure> {
         let schema: Schema = serde_json::from_value(writer.tables.query(Call::Tables {}.encode()).await?.0)?;
         let table = self.find_table(&schema, input)?;
-        let rows = self.parse_rows(writer, table, input, text).await.with_context(|| input.failed())?;
+        let mut rows = self.parse_rows(writer, table, input, text).await.with_context(|| input.failed())?;
+        let triggers = writer.tables.texts(INSERT_TRIGGERS, &[&table.name]).await?;
+        if !triggers.is_empty() && !rows.lines.is_empty() {
+            let names = output::escape(&triggers.join(", "));
+            rows.remarks.push(format!("each row fires the table's insert triggers, like a new row: {names}"));
+        }
         if self.replace {
             replacing::check_rows(writer, &table.name, &rows).await.with_context(|| input.failed())?;
             rows.check_children(writer, &table.name).await.with_context(|| input.failed())?;
