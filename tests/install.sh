@@ -15,7 +15,7 @@ declare -A packages=(
   [chromium]=chromium [firefox-esr]=firefox-esr [nginx]=nginx-light [caddy]=caddy [haproxy]=haproxy [patch]=patch
   [clang]=clang [wasm-ld]=lld [llvm-ar]=llvm [sqlite3]=sqlite3 [shellcheck]=shellcheck [ip]=iproute2 [xz]=xz-utils
   [nft]=nftables [mkfs.ext4]=e2fsprogs [mkfs.btrfs]=btrfs-progs [debootstrap]=debootstrap [systemd-nspawn]=systemd-container
-  ['g++']=g++
+  ['g++']=g++ [faketime]=faketime
 )
 missing=()
 for program in "${!packages[@]}"; do command -v "$program" >/dev/null || missing+=("${packages[$program]}"); done

@@ -478,7 +478,12 @@ impl AdminService for AdminApi {
         };
         let change = self.change(&request, format!("{verb} the backup in {name}")).await;
         let changed = self.node.images.change_backup_stores(|stores| match &record {
-            Some(record) => stores.amend(record),
+            Some(record) => {
+                stores.amend(record);
+                if request.get_ref().passed {
+                    stores.record_pass(record, self.node.environment.clock.now_us());
+                }
+            }
             None => stores.forget(Some(&name)),
         });
         change.end(changed.await.map_err(refused)).await?;

@@ -105,6 +105,7 @@ pub(super) async fn status(
         backup: (!backup_stores.is_empty())
             .then(|| pb::ContinuousBackup { age_ms: backup_stores.iter().filter_map(|store| store.age_ms).min() }),
         backup_stores,
+        saved_snapshot_time_us: Some(node.images.last_backup_us().unwrap_or_default()),
         pending_fetches: status.applied.fetches.len() as u64,
     })
 }
@@ -122,6 +123,10 @@ fn backup_stores(node: &Node) -> Vec<pb::BackupStore> {
             gaps: record.span.map_or(0, |span| span.gaps),
             age_ms: store.age(now_us).map(|age| age.as_millis() as u64),
             faults: faults.map(|(kind, message)| pb::BackupFault { kind: kind.name().to_owned(), message }).collect(),
+            verification: store.verification.as_ref().map(|verification| pb::BackupVerification {
+                age_ms: verification.passed_us.map(|passed_us| now_us.abs_diff(passed_us) / 1_000),
+                overdue: verification.due_us().is_some_and(|due_us| due_us < now_us),
+            }),
         }
     });
     messages.collect()

@@ -36,6 +36,20 @@ impl Note for BackupStores {
     const MAGIC: [u8; 8] = *b"RPLSTOR\n";
 }
 
+/// When the backup stores were last verified, encoded by the node. A note of its own, so that release 0.7 can still
+/// read [`BackupStores`].
+#[derive(Serialize, Deserialize)]
+struct BackupVerifications(Vec<u8>);
+
+impl Format for BackupVerifications {
+    const WHAT: &'static str = "note of backups' verifications";
+}
+
+impl Note for BackupVerifications {
+    const FILE: &'static str = "backup-verifications";
+    const MAGIC: [u8; 8] = *b"RPLVERI\n";
+}
+
 /// Written only by release 0.6: the time up to which the continuous backup is complete, in microseconds since 1970.
 /// `None` if the operator has ended the backup.
 #[derive(Serialize, Deserialize)]
@@ -107,6 +121,20 @@ impl NodeDir {
     /// If the note can't be written.
     pub fn set_backup_stores(&self, encoded: Vec<u8>) -> Result<(), StorageError> {
         self.set_note(&BackupStores(encoded))
+    }
+
+    /// Returns the node's encoded verification times of the backup stores.
+    #[must_use]
+    pub fn backup_verifications(&self) -> Option<Vec<u8>> {
+        self.note().map(|BackupVerifications(encoded)| encoded)
+    }
+
+    /// Durably stores the value for [`Self::backup_verifications`].
+    ///
+    /// # Errors
+    /// If the note can't be written.
+    pub fn set_backup_verifications(&self, encoded: Vec<u8>) -> Result<(), StorageError> {
+        self.set_note(&BackupVerifications(encoded))
     }
 
     /// Returns the last log entry whose execution crashed the process with a panic. If the same entry panics again, the

@@ -6,6 +6,8 @@ mod disaster;
 mod providers;
 #[path = "backups/store.rs"]
 pub(crate) mod store;
+#[path = "backups/units.rs"]
+mod units;
 
 use std::{
     fs,
@@ -15,7 +17,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
-use replicator_client::proto::{EraseRequest, RollbackModuleRequest, UpgradeEngineRequest};
+use replicator_client::proto::{BackupStore, EraseRequest, RollbackModuleRequest, UpgradeEngineRequest};
 use replicator_tests::{
     Cluster, DEFAULT_TIMEOUT, Load, Scenario, module, python, replicator, run, run_command, scenario, source,
     wait_until, wait_until_within,
@@ -298,9 +300,8 @@ fn restarted_node_remembers_a_failed_verification_and_a_store_whose_disk_is_miss
         expect_restored(&store, &mut cluster, &[], 1).await?;
         wait_for_fault(&cluster, "behind").await?;
 
-        // The restored node knows the store's name, and the loss of its new history isn't hidden by the old one.
+        // The loss of the restored node's new history isn't hidden by the old one.
         let old = fs::read_dir(&store.location)?.next().context("no history")??.path();
-        ensure!(cluster.status(0).await?.backup_stores[0].name == store.location, "the store isn't expected");
         follow = store.follow(&cluster, &[])?;
         wait_backed_up(&cluster).await?;
         follow.kill().await?;
@@ -314,7 +315,7 @@ fn restarted_node_remembers_a_failed_verification_and_a_store_whose_disk_is_miss
 
 #[test]
 #[ignore = "a further case: make test-all"]
-fn replica_learns_of_a_store_whose_follower_is_dead_and_forget_heeds_the_variable() {
+fn replica_learns_of_a_verification_that_it_has_missed_and_forget_heeds_the_variable() {
     scenario(async |s| {
         let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(3, &module("counter")).await?);
         let _follow = store.follow(&cluster, &[])?;
@@ -324,9 +325,10 @@ fn replica_learns_of_a_store_whose_follower_is_dead_and_forget_heeds_the_variabl
         cluster.wait_status(0, "two stores", |status| status.backup_stores.len() == 2).await?;
         follow.kill().await?;
         cluster[2].kill()?;
-        fs::remove_file(cluster[2].data_dir.join("backup-stores"))?;
+        store.run("verify", &["--endpoints", &endpoints]).await?.exits(0)?;
         cluster.restart(2).await?;
-        cluster.wait_status(2, "two stores", |status| status.backup_stores.len() == 2).await?;
+        let is_verified = |store: &BackupStore| store.verification.is_some_and(|it| it.age_ms.is_some());
+        cluster.wait_status(2, "the verification", |status| status.backup_stores.iter().any(is_verified)).await?;
         let forget = ["backup", "forget", "--endpoints", &endpoints];
         run(&replicator(), forget, &[("REPLICATOR_BACKUP_STORE", &second)]).await?.exits(0)?;
         let left = cluster.status(0).await?.backup_stores;
@@ -435,9 +437,9 @@ fn encrypted_store_is_exported_pruned_and_watched() {
         store.wait_for_note("pruned").await?;
         export(&["--at", &between]).await?.exits(2)?.complains_of(&["begins later"])?;
         ensure!(export(&[]).await?.exits(0)?.stdout == now, "pruning has changed the newest state");
-        for (key, code, fault) in [(&wrong_key, 2, "verify"), (&key, 0, "")] {
+        for (key, code) in [(&key, 0), (&wrong_key, 2)] {
             store.run("verify", &["--key-file", key, "--endpoints", &cluster.endpoints()[0]]).await?.exits(code)?;
-            wait_for_fault(&cluster, fault).await?;
+            wait_for_fault(&cluster, "").await?;
         }
 
         follow.kill().await?;
@@ -445,7 +447,13 @@ fn encrypted_store_is_exported_pruned_and_watched() {
         cluster[0].kill()?;
         cluster.restart(0).await?;
         ensure!(died_at.elapsed() < age(&cluster).await?, "the backup doesn't age");
-        ensure!(cluster.replicator(&["status"]).await?.stdout.contains(" s old"), "`status` doesn't show the age");
+        let status = cluster.replicator(&["status"]).await?.stdout;
+        ensure!(status.contains(" s old") && status.contains(" s ago"), "`status` doesn't show both ages: {status}");
+        cluster[0].kill()?;
+        let folder = cluster[0].data_dir.display().to_string();
+        let report = run(&replicator(), ["recover", "--data-dir", &folder], &[]).await?.exits(2)?.stdout;
+        ensure!(report.contains(&format!("backup in {} may have newer writes", store.location)), "{report}");
+        cluster.restart(0).await?;
         cluster.replicator(&["backup", "forget"]).await?.exits(0)?;
         ensure!(cluster.status(0).await?.backup.is_none(), "the node still expects a backup");
         Ok(())

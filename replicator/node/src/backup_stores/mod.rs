@@ -6,17 +6,21 @@
 //!
 //! The records aren't replicated through the log, because each upload would then append an entry, which would trigger
 //! another upload. Instead, `follow` reads the greatest [`Terms`] of any replica every second, and sends them to all
-//! replicas, so new and restarted replicas soon converge. A restored cluster learns of its stores from the
-//! [`StoreHistories`] in its backup.
+//! replicas, so new and restarted replicas soon converge.
 
 mod record;
+mod verification;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use replicator_types::{Lineage, codec::Format};
+use replicator_storage::NodeDir;
+use replicator_types::codec::{self, Format};
 use serde::{Deserialize, Serialize};
 
-pub use self::record::{Consent, FaultKind, StoreFault, StoreRecord, StoredSpan, Terms};
+pub use self::{
+    record::{Consent, FaultKind, StoreFault, StoreRecord, StoredSpan, Terms},
+    verification::{UNVERIFIED_MAX, Verification, Verifications},
+};
 
 /// A backup is reported as behind once its age reaches its upload interval plus this delay. The alert
 /// `ReplicatorBackupBehind` uses the same limit.
@@ -37,20 +41,15 @@ impl Format for BackupStores {
     const WHAT: &'static str = "list of backups' stores";
 }
 
-/// The [`Terms::history`] of each of a cluster's backup stores, by store name. Every store holds a copy of this map.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoreHistories(pub BTreeMap<String, (String, Lineage)>);
-
-impl Format for StoreHistories {
-    const WHAT: &'static str = "list of stores and their histories";
-}
-
 /// A backup store's record, and the freshness of its backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RememberedStore {
     pub record: StoreRecord,
     /// When the store last held all acknowledged writes, in microseconds since 1970 by this replica's clock.
     pub complete_us: Option<i64>,
+    /// The verification times of the store's current history. `None` if no command has reported any.
+    #[serde(skip)]
+    pub verification: Option<Verification>,
     /// True after `backup forget`. The record stays as a tombstone, so that a late report can't restore old terms.
     is_forgotten: bool,
     /// For each fault in `record`: the id of the `backup follow` process that last reported it, and when, in
@@ -65,24 +64,60 @@ pub struct RememberedStore {
 pub struct TooManyStores;
 
 impl BackupStores {
-    /// Creates records that expect a backup in a store of unknown name, last complete at `complete_us`.
+    /// Reads the records in a data directory. Unreadable records count as missing.
     #[must_use]
-    pub fn expecting(complete_us: Option<i64>) -> Self {
+    pub fn read(dir: &NodeDir) -> Self {
+        let of_release_0_6 = || Some(Self::expecting(Some(dir.continuous_backup_us()?).filter(|us| *us > 0)));
+        let noted = dir.backup_stores().and_then(|encoded| codec::decode(&encoded).ok());
+        let stores = noted.or_else(of_release_0_6).unwrap_or_default();
+        stores.with_verifications(&dir.backup_verifications().unwrap_or_default())
+    }
+
+    /// Creates records that expect a backup in a store of unknown name, last complete at `complete_us`.
+    fn expecting(complete_us: Option<i64>) -> Self {
         let unknown = RememberedStore { complete_us, ..RememberedStore::default() };
         Self { by_name: [(String::new(), unknown)].into(), source: None }
     }
 
-    /// Creates the records of a cluster restored from the backup history `source`. They expect backups in the old
-    /// cluster's `stores`, or in an unknown store if `stores` is empty.
+    /// Creates the records of a cluster restored from the backup history `source`. They expect a backup in any store.
     #[must_use]
-    pub fn restored_from(source: String, stores: StoreHistories) -> Self {
-        let mut restored = if stores.0.is_empty() { Self::expecting(None) } else { Self::default() };
-        for (name, history) in stores.0 {
-            let terms = Terms { revision: 1, history: Some(history), ..Terms::default() };
-            let store = restored.by_name.entry(name.clone()).or_default();
-            store.record = StoreRecord { name, terms, ..StoreRecord::default() };
+    pub fn restored_from(source: String) -> Self {
+        Self { source: Some(source), ..Self::expecting(None) }
+    }
+
+    /// Returns the verification times, which the encoded form of `self` lacks.
+    #[must_use]
+    pub fn verifications(&self) -> Verifications {
+        let known = self.by_name.iter().filter_map(|(name, store)| Some((name.clone(), store.verification.clone()?)));
+        Verifications(known.collect())
+    }
+
+    /// Adds the encoded [`Self::verifications`] to decoded records.
+    #[must_use]
+    pub fn with_verifications(mut self, encoded: &[u8]) -> Self {
+        let Verifications(mut known) = codec::decode(encoded).unwrap_or_default();
+        for (name, store) in &mut self.by_name {
+            store.verification = known.remove(name).filter(|it| store.record.terms.has_history(&it.history));
         }
-        Self { source: Some(source), ..restored }
+        self
+    }
+
+    /// Merges the verification times that `backup follow` relays for the store `name`. `None` means that the command is
+    /// from release 0.7, so that no verifications are expected.
+    pub fn relay_verification(&mut self, name: &str, relayed: Option<&Verifications>, now_us: i64) {
+        let Some(store) = self.by_name.get_mut(name) else { return };
+        match relayed {
+            Some(relayed) => relayed.0.get(name).into_iter().for_each(|it| store.merge_verification(it, now_us)),
+            None => store.verification.iter_mut().for_each(|known| known.expected_since_us = None),
+        }
+    }
+
+    /// Records that `backup verify` has just passed for the store and history of `verified`.
+    pub fn record_pass(&mut self, verified: &StoreRecord, now_us: i64) {
+        if let Some((store, (history, _))) = self.by_name.get_mut(&verified.name).zip(verified.terms.history.clone()) {
+            let pass = Verification { history, expected_since_us: None, passed_us: Some(now_us) };
+            store.merge_verification(&pass, now_us);
+        }
     }
 
     /// Iterates over the stores in which a backup is expected: all that aren't forgotten.
@@ -167,7 +202,14 @@ impl RememberedStore {
     fn adopt(&mut self, terms: &Terms) {
         let is_other_history = terms.history != self.record.terms.history;
         if self.record.adopt(terms) && is_other_history {
-            self.complete_us = None;
+            (self.complete_us, self.verification) = (None, None);
+        }
+    }
+
+    fn merge_verification(&mut self, reported: &Verification, now_us: i64) {
+        if self.record.terms.has_history(&reported.history) {
+            let known = self.verification.take().unwrap_or_default().without_future(now_us);
+            self.verification = Some(reported.clone().without_future(now_us).merge(&known));
         }
     }
 
@@ -192,8 +234,8 @@ impl RememberedStore {
             Some(_) => return faults,
         };
         let advice = if name.is_empty() {
-            "see whether `replicator backup follow` runs. If a newer one has replaced that of release 0.6, run \
-             `replicator backup forget ''`"
+            "see whether `replicator backup follow` runs. If this cluster needs no backup, or a newer command has \
+             replaced that of release 0.6, run `replicator backup forget ''`"
         } else {
             "see whether `replicator backup follow` runs, and what it prints. If this cluster isn't to use the store, \
              run `replicator backup forget STORE`"
@@ -247,6 +289,34 @@ mod tests {
         stores.report(2, record("", 0), None, 0).unwrap();
         stores.report(1, record("a", 3), None, 0).unwrap();
         assert_eq!(faulty(&stores, 0), [""]);
+    }
+
+    #[test]
+    fn verification_is_expected_only_for_the_current_history_of_a_new_follower() {
+        let of = |revision, history: &str| {
+            let mut record = record("a", revision);
+            record.terms.history = Some((history.to_owned(), replicator_types::Lineage(1)));
+            record
+        };
+        let due_us = |stores: &BackupStores| stores.get("a").unwrap().verification.as_ref()?.due_us();
+        let (mut stores, max_us) = (BackupStores::default(), UNVERIFIED_MAX.as_micros() as i64);
+        let expected = Verification { history: "old".into(), expected_since_us: Some(5), passed_us: None };
+        let relayed = Verifications([("a".to_owned(), expected)].into());
+        stores.report(1, of(1, "old"), None, 0).unwrap();
+        stores.relay_verification("a", Some(&relayed), 5);
+        assert_eq!(due_us(&stores), Some(5 + max_us));
+        stores.record_pass(&of(1, "old"), 10 * max_us);
+        stores.record_pass(&of(1, "old"), 7);
+        stores.relay_verification("a", Some(&relayed), 8);
+        assert_eq!(due_us(&stores), Some(7 + max_us), "the pass by a wrong clock is dropped");
+
+        let decoded: BackupStores = codec::decode(&codec::encode(&stores)).unwrap();
+        assert_eq!(due_us(&decoded.with_verifications(&codec::encode(&stores.verifications()))), Some(7 + max_us));
+        stores.relay_verification("a", None, 9);
+        assert_eq!(due_us(&stores), None);
+        stores.report(1, of(2, "new"), None, 9).unwrap();
+        stores.record_pass(&of(1, "old"), 9);
+        assert_eq!(stores.verifications(), Verifications::default());
     }
 
     #[test]

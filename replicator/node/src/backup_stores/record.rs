@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreRecord {
     /// The store's path or URL, unless the operator has named it. Empty for a store that is expected but unknown,
-    /// because its `backup follow` is from release 0.6.
+    /// after a restore, or because its `backup follow` is from release 0.6.
     pub name: String,
     pub terms: Terms,
     /// The time range that the store covers. `None` until it holds a base snapshot of the current history.
@@ -50,9 +50,15 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Records the result of a `backup verify`. Returns true if the terms changed, as they do on every failure.
-    pub fn record_verification(&mut self, failure: Option<String>) -> bool {
-        self.amend(|terms| terms.failed_verification = failure.map(|why| (terms.revision, why)))
+    /// Whether the cluster appends to the backup history called `name`.
+    #[must_use]
+    pub fn has_history(&self, name: &str) -> bool {
+        self.history.as_ref().is_some_and(|(history, _)| history == name)
+    }
+
+    /// Records the result of a `backup verify`. Every failure changes the terms.
+    pub fn record_verification(&mut self, failure: Option<String>) {
+        self.amend(|terms| terms.failed_verification = failure.map(|why| (terms.revision, why)));
     }
 
     /// Applies `change`. If it modified the terms, increments `revision` and returns true.

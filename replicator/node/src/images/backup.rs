@@ -17,7 +17,7 @@ use replicator_storage::{NodeDir, StorageError};
 use replicator_types::{DiskId, LogIndex, codec};
 
 use super::NodeImages;
-use crate::backup_stores::{BackupStores, StoreRecord, TooManyStores};
+use crate::backup_stores::{BackupStores, StoreRecord, TooManyStores, Verifications};
 
 /// Delay for persisting a backup's routine progress. Other changes of a store's record are persisted immediately.
 const NOTE_DELAY: Duration = Duration::from_secs(10);
@@ -38,9 +38,7 @@ pub(super) struct ContinuousBackup {
 
 impl ContinuousBackup {
     pub(super) fn open(dir: &NodeDir) -> Self {
-        let unknown = || Some(BackupStores::expecting(Some(dir.continuous_backup_us()?).filter(|us| *us > 0)));
-        let noted = dir.backup_stores().and_then(|encoded| codec::decode(&encoded).ok());
-        let (stores, reserved) = (noted.or_else(unknown).unwrap_or_default(), ReservedLog::default());
+        let (stores, reserved) = (BackupStores::read(dir), ReservedLog::default());
         if stores.expected().next().is_some() {
             reserved.renew(EXPECTED_READER, LogIndex(0), Instant::now());
         }
@@ -59,7 +57,7 @@ impl NodeImages {
     }
 
     /// Records a report of the backup process `reader`: it needs the log after `stored`, and its store was up to date
-    /// `age` ago.
+    /// `age` ago. `relayed` has the store's verification times, unless the process is from release 0.7.
     ///
     /// # Errors
     /// If the store is new, and the limit on recorded stores is reached.
@@ -69,6 +67,7 @@ impl NodeImages {
         stored: LogIndex,
         record: StoreRecord,
         age: Option<Duration>,
+        relayed: Option<&Verifications>,
     ) -> Result<(), TooManyStores> {
         self.backup.reserved.cancel(EXPECTED_READER);
         self.backup.reserved.renew(DiskId(reader), stored, Instant::now());
@@ -77,7 +76,9 @@ impl NodeImages {
             stores.get(&name).map(|it| (it.record.terms.revision, it.record.faults.len(), it.complete_us.is_some()))
         };
         let before = news(&stores);
-        stores.report(reader, record, age, self.environment.clock.now_us())?;
+        let now_us = self.environment.clock.now_us();
+        stores.report(reader, record, age, now_us)?;
+        stores.relay_verification(&name, relayed, now_us);
         let is_urgent = news(&stores) != before;
         if is_urgent || !self.backup.is_note_scheduled.swap(true, Ordering::Relaxed) {
             let images = Arc::downgrade(self);
@@ -107,8 +108,11 @@ impl NodeImages {
 
     async fn write_backup_note(&self) -> Result<(), StorageError> {
         let _writing = self.backup.writing.lock().await;
-        let (dir, encoded) = (self.folder.dir.clone(), codec::encode(&self.backup_stores()));
-        let written = self.runtime.spawn_blocking(move || dir.set_backup_stores(encoded));
+        let (dir, stores) = (self.folder.dir.clone(), self.backup_stores());
+        let written = self.runtime.spawn_blocking(move || {
+            dir.set_backup_stores(codec::encode(&stores))?;
+            dir.set_backup_verifications(codec::encode(&stores.verifications()))
+        });
         written.await.unwrap_or(Ok(())) // Fails only when the node ends.
     }
 }

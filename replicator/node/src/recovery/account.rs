@@ -7,6 +7,7 @@ use replicator_storage::Meta;
 use replicator_types::{ClusterId, DiskId, Epoch, Lineage, LogIndex, Position};
 
 use super::Findings;
+use crate::backup_stores::BackupStores;
 use crate::config::Mode;
 
 /// The facts about a stopped node's data directory that an operator needs before a recovery.
@@ -31,6 +32,9 @@ pub struct FolderSummary {
     pub chain: Option<KnownChain>,
     /// Describes the entries that may be lost, and those that are kept although they may never have been acknowledged.
     pub losses: Vec<String>,
+    /// The names of the backup stores that the node remembers. A name is empty if a backup is expected in an unknown
+    /// store.
+    pub backup_stores: Vec<String>,
 }
 
 /// The last chain configuration stored in a stopped node's data directory.
@@ -46,7 +50,7 @@ pub struct KnownChain {
 }
 
 impl FolderSummary {
-    pub(super) fn of(meta: &Meta, found: &Findings) -> Self {
+    pub(super) fn of(meta: &Meta, found: &Findings, stores: &BackupStores) -> Self {
         let peers_durable = meta.peers_durable();
         let record = found.chain.as_ref().and_then(|(book, _)| book.record.configuration.as_ref());
         let start = record.and_then(|now| now.start).map(|start| start.index);
@@ -69,6 +73,7 @@ impl FolderSummary {
             others: found.others.clone(),
             chain,
             losses: Vec::new(),
+            backup_stores: stores.expected().map(|store| store.record.name.clone()).collect(),
         };
         account.losses = account.describe_losses();
         account

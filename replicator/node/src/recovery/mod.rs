@@ -41,6 +41,7 @@ pub use self::{
     rejoining::set_folder_aside,
     restoring::{Restore, RestoreError},
 };
+use crate::backup_stores::BackupStores;
 use crate::{
     changes::record_offline,
     folder::{GROUP_LOG, IMAGES, LOG},
@@ -128,7 +129,8 @@ impl Recovery {
         }
         let found = Findings::of(&dir, &meta)?;
         let plan = Plan::make(&meta, &found, environment)?;
-        Ok(Self { dir, account: Some(FolderSummary::of(&meta, &found)), plan, opened_us })
+        let account = FolderSummary::of(&meta, &found, &BackupStores::read(&dir));
+        Ok(Self { dir, account: Some(account), plan, opened_us })
     }
 
     /// Returns the summary of the data directory, or `None` when resuming an interrupted recovery.

@@ -50,11 +50,13 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
     let digests = node.trusted_digests(stored, stored).map_err(refused)?;
     // Encode the stores before applying this report, so that the backup command can detect a data directory that was
     // rolled back.
-    let stores = codec::encode(&node.images.backup_stores()).into();
+    let known = node.images.backup_stores();
+    let (stores, verifications) = (codec::encode(&known).into(), codec::encode(&known.verifications()).into());
     if is_history(status.cluster, &report.cluster_id, report.lineage) {
         let record = if report.store.is_empty() { StoreRecord::default() } else { decode_store(&report.store)? };
         let age = report.age_ms.map(Duration::from_millis);
-        node.images.record_backup_report(report.reader_id, stored, record, age).map_err(refused)?;
+        let relayed = codec::decode(&report.verifications).ok();
+        node.images.record_backup_report(report.reader_id, stored, record, age, relayed.as_ref()).map_err(refused)?;
     }
     let replicas =
         status.members.into_iter().filter(|(member, _)| !member.witness && !member.client_address.is_empty());
@@ -70,6 +72,7 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
         engine: status.applied.awaited_engine.unwrap_or_else(engine_fingerprint),
         replica_addresses: replicas.map(|(member, _)| member.client_address).collect(),
         stores,
+        verifications,
         lineages: status.applied.lineages.iter().map(|lineage| lineage.0).collect(),
     })
 }

@@ -154,6 +154,14 @@ fn write_backups(page: &mut MetricsText, node: &Node) {
     by_store("backup_store_first_timestamp_seconds", help, &|store| Some(seconds(store.record.span?.first_us)));
     let help = "The time between two uploads to each `store`.";
     by_store("backup_store_interval_seconds", help, &|store| Some(store.record.interval.as_secs_f64()));
+    let help = "When each `store` last passed `backup verify`, since 1970. 0: never.";
+    by_store("backup_store_verified_timestamp_seconds", help, &|store| {
+        Some(seconds(store.verification.as_ref()?.passed_us.unwrap_or(0)))
+    });
+    let help = "When the next `backup verify` of each `store` is overdue, since 1970.";
+    by_store("backup_store_verify_due_timestamp_seconds", help, &|store| {
+        Some(seconds(store.verification.as_ref()?.due_us()?))
+    });
     page.head("backup_store_fault", "gauge", "1 for each `kind` of fault that a `store` has. `status` explains it.");
     for store in stores.expected() {
         for kind in store.faults(node.environment.clock.now_us()).into_keys() {

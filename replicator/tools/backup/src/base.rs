@@ -26,8 +26,6 @@ pub(crate) struct Base {
     /// The numbers of the parts that exist.
     pub(crate) parts: BTreeSet<u32>,
     pub(crate) bytes: u64,
-    /// The number of a part that is in cold storage, if any.
-    pub(crate) archived_part: Option<u32>,
     /// The number of a zero-length part, if any. A crash or a full disk can leave such a part.
     pub(crate) empty_part: Option<u32>,
 }
@@ -72,6 +70,21 @@ impl BaseName {
             store.get(history, ObjectName::Part(self, part)).await?;
         }
         Ok(())
+    }
+
+    /// Returns the last of `bases` that is intact, if any.
+    pub(crate) async fn find_intact(
+        bases: &[Self],
+        store: &Store,
+        history: HistoryId,
+    ) -> Result<Option<Self>, BackupError> {
+        for base in bases.iter().rev() {
+            match base.check(store, history).await {
+                Err(BackupError::Damaged(_)) => {}
+                checked => return checked.map(|()| Some(*base)),
+            }
+        }
+        Ok(None)
     }
 
     /// Downloads the base snapshot into a temporary file. Calls `received` with the size of each part.

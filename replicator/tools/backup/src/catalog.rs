@@ -1,12 +1,11 @@
 //! Derives from the object names of a backup history which states can be restored, and which objects are missing.
 //!
-//! A history starts at its oldest complete base snapshot, whether pruning, a lifecycle rule or archiving removed the
-//! older objects. Only the cluster knows whether they should still exist.
+//! A history starts at its oldest complete base snapshot, whether pruning or a lifecycle rule removed the older
+//! objects. Only the cluster knows whether they should still exist. Names don't show that an object is archived.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    ops::Range,
 };
 
 use replicator_machine::engine_fingerprint;
@@ -17,7 +16,7 @@ use crate::{
     BackupError, HistoryId, Store,
     base::Base,
     names::{BaseName, Gap, ObjectName, PieceName, engine_id},
-    store::{IS_ARCHIVED, Listed},
+    store::Listed,
 };
 
 /// A point in the log: identifies the state after the entry `log_index`.
@@ -78,20 +77,17 @@ pub struct Fault {
 }
 
 /// An index of the objects of one backup history, built from listings of the store.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Catalog {
     pub history: HistoryId,
     /// Paths of files whose names aren't valid backup object names. They are never read or deleted.
     pub strangers: BTreeSet<String>,
     pub(crate) bases: BTreeMap<BaseName, Base>,
     pub(crate) gaps: BTreeSet<Gap>,
-    /// The readable log pieces with their sizes, sorted by first log index.
+    /// The non-empty log pieces with their sizes, sorted by first log index.
     pub(crate) pieces: Vec<(PieceName, u64)>,
     /// Zero-length log pieces, which a crash or a full disk can leave.
     pub(crate) empty_pieces: BTreeSet<PieceName>,
-    archived_pieces: BTreeMap<PieceName, u64>,
-    /// The subset of `gaps` in cold storage. They still count, because a gap marker's name holds all its information.
-    archived_gaps: BTreeSet<Gap>,
 }
 
 impl Catalog {
@@ -120,15 +116,27 @@ impl Catalog {
     pub(crate) async fn refresh(&mut self, store: &Store, from: u64) -> Result<(), BackupError> {
         self.pieces.retain(|(piece, _)| piece.last < from);
         self.empty_pieces.retain(|piece| piece.last < from);
-        self.archived_pieces.retain(|piece, _| piece.last < from);
         // A writer stores a base, then its gap marker, then the next piece. Listing in reverse order never sees an
         // object without its predecessors.
         self.list_log(store, from).await?;
-        self.list_bases(store).await
+        self.list_bases(store).await?;
+        // Pieces before the oldest base are never listed again, so forget them: they are pruned, or about to be.
+        let first = self.first_index().min(from);
+        self.pieces.retain(|(piece, _)| piece.last >= first);
+        self.empty_pieces.retain(|piece| piece.last >= first);
+        Ok(())
+    }
+
+    /// Drops all objects that the states from `base` onwards don't need, including other copies of `base`.
+    pub(crate) fn begin_at(&mut self, base: BaseName) {
+        self.bases.retain(|other, _| *other == base || other.index > base.index);
+        self.gaps.retain(|gap| gap.last > base.index);
+        self.pieces.retain(|(piece, _)| piece.last > base.index);
+        self.empty_pieces.retain(|piece| piece.last > base.index);
     }
 
     async fn list_bases(&mut self, store: &Store) -> Result<(), BackupError> {
-        (self.bases, self.gaps, self.archived_gaps) = Default::default();
+        (self.bases, self.gaps) = Default::default();
         self.list(store, "gap", 0, u64::MAX).await?;
         self.list(store, "base", 0, u64::MAX).await
     }
@@ -160,39 +168,33 @@ impl Catalog {
         Ok(())
     }
 
-    fn add(&mut self, &Listed { ref name, bytes, is_archived }: &Listed, first_max: u64) {
+    fn add(&mut self, &Listed { ref name, bytes }: &Listed, first_max: u64) {
         match ObjectName::parse(name) {
             Some(ObjectName::Part(name, part)) => {
-                let unlisted = Base { name, parts: [].into(), bytes: 0, archived_part: None, empty_part: None };
+                let unlisted = Base { name, parts: [].into(), bytes: 0, empty_part: None };
                 let base = self.bases.entry(name).or_insert(unlisted);
                 base.bytes += if base.parts.insert(part) { bytes } else { 0 };
                 base.empty_part = base.empty_part.or((bytes == 0).then_some(part));
-                base.archived_part = base.archived_part.or(is_archived.then_some(part));
             }
             // Ignore the gap marker from index 0 with which release 0.6 marked a history's start. It would hide holes
             // in a mirror of the store that never deletes.
             Some(ObjectName::Gap(Gap { first: 0, .. })) => {}
-            Some(ObjectName::Gap(gap)) => {
-                self.gaps.insert(gap);
-                self.archived_gaps.extend(is_archived.then_some(gap));
-            }
+            Some(ObjectName::Gap(gap)) => drop(self.gaps.insert(gap)),
             Some(ObjectName::Piece(piece)) if piece.first > first_max => {}
             Some(ObjectName::Piece(piece)) if bytes == 0 => drop(self.empty_pieces.insert(piece)),
-            Some(ObjectName::Piece(piece)) if is_archived => drop(self.archived_pieces.insert(piece, bytes)),
             Some(ObjectName::Piece(piece)) => self.pieces.push((piece, bytes)),
             None => drop(self.strangers.insert(format!("{}/{name}", self.history))),
         }
     }
 
-    /// Returns the base snapshots whose last part exists, even if other parts are unreadable, oldest first.
+    /// Returns the base snapshots whose last part exists, even if other parts are missing, oldest first.
     pub(crate) fn finished_bases(&self) -> Vec<BaseName> {
         self.bases.values().filter(|base| base.is_finished()).map(|base| base.name).collect()
     }
 
-    /// Returns the bases whose parts can all be read, oldest first.
+    /// Returns the bases that have all their parts, oldest first.
     pub(crate) fn complete_bases(&self) -> Vec<BaseName> {
-        let is_whole = |base: &&Base| base.missing_part().is_none() && base.archived_part.is_none();
-        self.bases.values().filter(is_whole).map(|base| base.name).collect()
+        self.bases.values().filter(|base| base.missing_part().is_none()).map(|base| base.name).collect()
     }
 
     /// Returns the log pieces, with their sizes, for which `last > after && first <= until`.
@@ -222,7 +224,7 @@ impl Catalog {
     }
 
     fn all_pieces(&self) -> impl Iterator<Item = PieceName> {
-        self.pieces.iter().map(|(piece, _)| piece).chain(self.archived_pieces.keys()).copied()
+        self.pieces.iter().map(|(piece, _)| *piece)
     }
 
     /// Returns the first and the last index of each piece and gap.
@@ -237,32 +239,10 @@ impl Catalog {
         self.complete_bases().first().map_or(0, |base| base.index)
     }
 
-    /// Returns the archived pieces, and one part of each archived base.
-    fn archived(&self) -> impl Iterator<Item = ObjectName> {
-        let parts = self.bases.values().filter_map(|base| Some(ObjectName::Part(base.name, base.archived_part?)));
-        parts.chain(self.archived_pieces.keys().copied().map(ObjectName::Piece))
-    }
-
-    /// Whether an object is in cold storage. A base's part counts as archived if any of that base's parts is.
-    pub(crate) fn is_archived(&self, name: ObjectName) -> bool {
-        match name {
-            ObjectName::Part(base, _) => self.bases.get(&base).is_some_and(|base| base.archived_part.is_some()),
-            ObjectName::Piece(piece) => self.archived_pieces.contains_key(&piece),
-            ObjectName::Gap(gap) => self.archived_gaps.contains(&gap),
-        }
-    }
-
-    /// Whether some objects are in cold storage, and must be restored by the provider before they can be read.
-    #[must_use]
-    pub fn has_archived(&self) -> bool {
-        self.archived().next().is_some()
-    }
-
-    /// Returns a fault for the oldest archived object whose `needed_until` is in `indexes`.
-    pub(crate) fn find_archived(&self, indexes: Range<u64>) -> Option<Fault> {
-        let within = self.archived().filter(|name| indexes.contains(&name.needed_until()));
-        let name = within.min_by_key(|name| name.needed_until())?;
-        Some(self.fault(name.needed_until(), &format!("{name} {IS_ARCHIVED}")))
+    /// Whether the oldest base is in cold storage. A lifecycle rule archives the oldest objects first.
+    pub async fn has_archived(&self, store: &Store) -> bool {
+        let Some(oldest) = self.finished_bases().first().copied() else { return false };
+        !store.is_folder() && store.get(self.history, oldest.last_part()).await.is_err_and(|error| error.is_archived())
     }
 
     /// Returns the names of all objects.
@@ -281,7 +261,7 @@ impl Catalog {
     /// Returns the size of all bases and pieces.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        let pieces = self.pieces.iter().map(|(_, bytes)| bytes).chain(self.archived_pieces.values());
+        let pieces = self.pieces.iter().map(|(_, bytes)| bytes);
         self.bases.values().map(|base| &base.bytes).chain(pieces).sum()
     }
 
@@ -298,17 +278,13 @@ impl Catalog {
         spans
     }
 
-    /// Returns a fault for each object that is missing since the history's start, and for an archived object that
-    /// blocks restoring the newest state.
+    /// Returns a fault for each object that is missing since the history's start.
     #[must_use]
     pub fn missing(&self) -> Vec<Fault> {
         let end = self.spans().last().map(|span| span.last.log_index);
         let mut faults = if end.is_some() { self.missing_after(self.first_index()) } else { self.missing_bases() };
-        if end < self.last_moment().map(|last| last.log_index) {
-            faults.extend(self.find_archived(end.unwrap_or(0)..u64::MAX));
-            if faults.is_empty() {
-                faults.push(self.fault(0, "base/* is missing: no base is left before the log"));
-            }
+        if faults.is_empty() && end < self.last_moment().map(|last| last.log_index) {
+            faults.push(self.fault(0, "base/* is missing: no base is left before the log"));
         }
         faults
     }

@@ -91,6 +91,27 @@ pub async fn download(
     progress: Progress<'_>,
 ) -> anyhow::Result<Download> {
     let mut catalog = Catalog::without_log(store, history).await?;
+    loop {
+        let bases = catalog.complete_bases();
+        let downloaded = download_listed(store, catalog, goal, progress).await;
+        if !downloaded.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(BackupError::Damaged(_)))) {
+            return downloaded;
+        }
+        // Start over if a base was pruned during the download.
+        match Catalog::without_log(store, history).await {
+            Ok(now) if bases.iter().any(|base| !now.bases.contains_key(base)) => catalog = now,
+            _ => return downloaded,
+        }
+    }
+}
+
+/// Like [`download`], from one of the bases in `catalog`.
+async fn download_listed(
+    store: &Store,
+    mut catalog: Catalog,
+    goal: Goal,
+    progress: Progress<'_>,
+) -> anyhow::Result<Download> {
     let (bases, mut faults) = (catalog.complete_bases(), Vec::new());
     for base in bases.iter().rev().filter(|base| goal.includes(base.moment())) {
         catalog.list_log(store, base.index).await?;
@@ -108,8 +129,6 @@ pub async fn download(
         catalog.list_log(store, 0).await?;
         faults = catalog.missing();
     }
-    let wanted = catalog.bases.keys().rfind(|base| goal.includes(base.moment()));
-    faults.extend(wanted.and_then(|base| catalog.find_archived(base.index..base.index + 1)));
     let later = match bases.iter().find(|base| !goal.includes(base.moment())) {
         Some(base) => format!("the backup begins later, at {}", base.moment()),
         None => format!("{store} has no whole base, so nothing can be restored"),
@@ -305,14 +324,18 @@ impl Download {
         let explain = |why: &str| {
             format!("{wanted} can't be restored: {why}. The last time before it that can be restored is {end}")
         };
-        Err(match (damaged.min().or(missing.min()).or_else(|| catalog.find_archived(unreached.clone())), next_base) {
+        Err(match (damaged.min().or(missing.min()), next_base) {
             (Some(fault), _) => BackupError::Damaged(explain(&fault.message)),
             (None, _) if is_time_unknown => BackupError::Usage(explain("the cluster's clock was ahead then")),
             (None, _) if self.is_upgraded => {
                 BackupError::Usage(explain("the wasm engine was upgraded, and no base follows at once"))
             }
             (None, Some(next)) => BackupError::Usage(explain(&format!("the backup has a gap until {}", next.moment()))),
-            (None, None) => BackupError::Usage(explain("the backup ends earlier")),
+            (None, None) => BackupError::Usage(format!(
+                "{}. A backup ends at its last write, so if nothing was written since, that is the state you want: \
+                 give that time, or none",
+                explain("the backup ends earlier")
+            )),
         })
     }
 }

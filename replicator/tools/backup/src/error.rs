@@ -2,6 +2,9 @@
 
 use std::{error::Error, iter};
 
+/// The error text that follows the name of an archived object.
+pub(crate) const IS_ARCHIVED: &str = "is archived, and must be thawed with the provider's tools first";
+
 /// The reason why an operation on a backup store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
@@ -11,7 +14,7 @@ pub enum BackupError {
     /// The store rejected the request permanently, for example for wrong credentials or a missing bucket.
     #[error("{0}")]
     Refused(String),
-    /// An object is missing or corrupt, or its content doesn't match its name.
+    /// An object is missing, corrupt or archived, or its content doesn't match its name.
     #[error("{0}")]
     Damaged(String),
     /// An object is intact, but the encryption key is wrong, missing or unexpected.
@@ -20,6 +23,13 @@ pub enum BackupError {
     /// The settings are wrong, or the requested state was never backed up.
     #[error("{0}")]
     Usage(String),
+}
+
+impl BackupError {
+    /// Whether a read has failed because the object is in cold storage.
+    pub(crate) fn is_archived(&self) -> bool {
+        matches!(self, Self::Damaged(fault) if fault.ends_with(IS_ARCHIVED))
+    }
 }
 
 /// Moves errors that affect a single object, which a reader may work around, into the inner `Result`. Fatal errors stay

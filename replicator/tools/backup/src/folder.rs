@@ -44,7 +44,7 @@ fn read_chunk(mut entries: ReadDir, kind: &str, offset: &str) -> io::Result<(Vec
             && unfinished(&name).is_none()
             && let Some(file) = unless_missing(fs::metadata(entry.path()))?.filter(fs::Metadata::is_file)
         {
-            listed.push(Listed { name: format!("{kind}/{name}"), bytes: file.len(), is_archived: false });
+            listed.push(Listed { name: format!("{kind}/{name}"), bytes: file.len() });
         }
     }
     Ok((listed, Some(entries)))

@@ -1,13 +1,12 @@
 //! A *label* is a backup history's metadata object: its origin, and when its cluster was last seen running.
 //!
 //! These fields are encoded in the object's name, so they are readable without the key, even in cold storage. The
-//! content lists the cluster's stores. `follow` writes a new label at least daily, so a lifecycle rule never deletes
+//! content only serves to check the key. `follow` writes a new label at least daily, so a lifecycle rule never deletes
 //! the last label.
 
 use std::{fmt, time::Duration};
 
-use replicator_node::backup_stores::StoreHistories;
-use replicator_types::{Lineage, codec};
+use replicator_types::Lineage;
 
 use crate::{BackupError, HistoryId, Store};
 
@@ -60,19 +59,6 @@ impl Label {
     /// Returns the label with its retention period set to `keep`.
     pub(crate) fn keeping(self, keep: Option<Duration>) -> Self {
         Self { keep_ms: keep.and_then(|keep| keep.as_millis().try_into().ok()), ..self }
-    }
-}
-
-/// Returns the backup stores of `history`'s cluster, as listed in its newest label. Empty if that label is missing or
-/// corrupt.
-///
-/// # Errors
-/// If the store fails.
-pub async fn read_stores(store: &Store, history: HistoryId) -> Result<StoreHistories, BackupError> {
-    let Some(label) = Label::read(store, history).await? else { return Ok(StoreHistories::default()) };
-    match store.get(history, label).await {
-        Err(BackupError::Damaged(_)) => Ok(StoreHistories::default()),
-        content => Ok(codec::decode(&content?).unwrap_or_default()),
     }
 }
 

@@ -40,7 +40,6 @@ pub use self::{
     error::BackupError,
     follow::{Keep, Notes, Settings, follow},
     histories::{Outline, check_key},
-    label::read_stores,
     names::HistoryId,
     store::{Access, Store},
     transfers::{download_module, download_snapshot},

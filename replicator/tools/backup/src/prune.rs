@@ -3,7 +3,11 @@
 //! A history starts at its oldest complete base snapshot, so bases are deleted first. Readers then see no missing
 //! objects while the rest is deleted, or if pruning is interrupted.
 
-use crate::{BackupError, Catalog, HistoryId, Moment, Store, label::Label, names::ObjectName};
+use crate::{
+    BackupError, Catalog, HistoryId, Moment, Store,
+    label::Label,
+    names::{BaseName, ObjectName},
+};
 
 /// Prunes a history, keeping all states since `since_us` restorable. Returns the new oldest state, if it has changed.
 ///
@@ -15,13 +19,19 @@ pub(crate) async fn prune(
     sweeps_log: bool,
 ) -> Result<Option<Moment>, BackupError> {
     let catalog = Catalog::without_log(store, history).await?;
-    let Some(base) = catalog.complete_bases().into_iter().rfind(|base| base.time_us <= since_us) else {
-        return Ok(None);
-    };
+    let mut copies = catalog.complete_bases();
+    let Some(mut base) = copies.iter().copied().rfind(|base| base.time_us <= since_us) else { return Ok(None) };
+    // An idle cluster has several bases of one state. Keep one copy.
+    copies.retain(|copy| copy.index == base.index);
     let has_older = catalog.bases.keys().any(|older| older.index < base.index);
-    if has_older {
+    if has_older || copies.len() > 1 {
         // Verify the base first: if it is corrupt, the retained states depend on the older objects.
-        base.check(store, history).await?;
+        match BaseName::find_intact(&copies, store, history).await? {
+            Some(intact) => base = intact,
+            None => base.check(store, history).await?,
+        }
+        let is_spare = move |name| matches!(name, ObjectName::Part(copy, _) if copy != base && copies.contains(&copy));
+        store.delete(history, "base", move |name| ObjectName::parse(name).is_some_and(&is_spare)).await?;
     }
     if has_older || sweeps_log {
         delete_before(store, history, base.index).await?;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     BackupError, HistoryId, Notes,
     envelope::{self, Key},
-    error::{describe, has_cause},
+    error::{IS_ARCHIVED, describe, has_cause},
     folder,
     location::{Location, unusable},
     s3,
@@ -32,8 +32,6 @@ const FIRST_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 /// Upper bound on an object's size, compressed or not. It exceeds a full log piece plus one entry and a wasm module.
 pub(crate) const OBJECT_BYTES_MAX: usize = 64 << 20;
-/// The error text that follows the name of an archived object.
-pub(crate) const IS_ARCHIVED: &str = "is archived, and must be thawed with the provider's tools first";
 
 /// The secrets for a store.
 #[derive(Debug, Clone, Default)]
@@ -63,8 +61,6 @@ pub(crate) struct Listed {
     /// The path below the history's folder.
     pub(crate) name: String,
     pub(crate) bytes: u64,
-    /// Whether the object is in cold storage, and must be restored by the provider before it can be read.
-    pub(crate) is_archived: bool,
 }
 
 impl Store {
@@ -169,8 +165,7 @@ impl Store {
             match object {
                 Ok(object) => {
                     let name = object.location.as_ref().split_once('/').map_or("", |(_, name)| name).to_owned();
-                    let is_archived = object.e_tag.as_deref() == Some(s3::ARCHIVED_TAG);
-                    each(Listed { name, bytes: object.size, is_archived });
+                    each(Listed { name, bytes: object.size });
                     is_sorted &= last.as_ref() < Some(&object.location);
                     last = Some(object.location);
                 }

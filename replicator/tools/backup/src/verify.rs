@@ -1,6 +1,6 @@
 //! Verifies that a backup reproduces the cluster's states.
 //!
-//! Reads every object since the history's start, except archived objects. The log is replayed from each base snapshot
+//! Reads every object that the times within `--keep` need. The log is replayed from each base snapshot
 //! to the next. The replay must reproduce each stored digest, and end with exactly the next base's state.
 
 use std::collections::BTreeSet;
@@ -26,11 +26,24 @@ pub struct Verdict {
     pub compared_digests: usize,
 }
 
-/// Verifies the objects in `catalog`. Blocks its thread while it replays.
+/// Verifies the objects in `catalog` that the states since `since_us` need. Blocks its thread while it replays.
 ///
 /// # Errors
 /// If the store or the local computer fails. Corruption is reported in the [`Verdict`] instead.
-pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) -> anyhow::Result<Verdict> {
+pub async fn verify(
+    store: &Store,
+    catalog: &Catalog,
+    since_us: i64,
+    progress: Progress<'_>,
+) -> anyhow::Result<Verdict> {
+    // Begin where a restore of `since_us` would: at the newest intact base that is old enough. If none is intact, begin
+    // at the newest, whose fault is then reported.
+    let (mut kept, mut old) = (catalog.clone(), catalog.complete_bases());
+    old.truncate(old.iter().rposition(|base| base.time_us <= since_us).map_or(0, |last| last + 1));
+    if let Some(first) = BaseName::find_intact(&old, store, catalog.history).await?.or(old.last().copied()) {
+        kept.begin_at(first);
+    }
+    let catalog = &kept;
     let (history, bases, total) = (catalog.history, catalog.complete_bases(), catalog.bytes());
     let mut verdict = Verdict { faults: catalog.missing().into_iter().collect(), ..Verdict::default() };
     let (mut read, mut ends, mut done) = (Vec::new(), Vec::new(), 0);
@@ -70,9 +83,7 @@ pub async fn verify(store: &Store, catalog: &Catalog, progress: Progress<'_>) ->
     }
     read.sort_unstable();
     let first_index = catalog.first_index();
-    let is_due = |name: &ObjectName| {
-        name.needed_until() >= first_index && !catalog.is_in_gap(name.needed_until()) && !catalog.is_archived(*name)
-    };
+    let is_due = |name: &ObjectName| name.needed_until() >= first_index && !catalog.is_in_gap(name.needed_until());
     let unread = catalog.names().filter(|name| is_due(name) && read.binary_search(name).is_err());
     let mut checked = stream::iter(unread)
         .map(|name| store.get(history, name).map(move |content| (name, content.map(drop))))

@@ -53,6 +53,8 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
         Some(account) => {
             if format == Format::Table {
                 print(account)?;
+            } else {
+                backup_advice(account).for_each(|advice| output::print_remark(format, &advice));
             }
             confirm_lost_members(account, &args).inspect_err(|_| {
                 if format == Format::Json {
@@ -158,7 +160,19 @@ fn print(account: &FolderSummary) -> io::Result<()> {
         writeln!(out, "chain       epoch {}: {}, begun {start}", chain.epoch, chain.members.join(" → "))?;
     }
     writeln!(out, "\nWhat a recovery of this folder means:")?;
-    account.losses.iter().try_for_each(|loss| writeln!(out, "- {loss}"))
+    account.losses.iter().cloned().chain(backup_advice(account)).try_for_each(|line| writeln!(out, "- {line}"))
+}
+
+/// Returns a warning for each backup store that the folder remembers.
+fn backup_advice(account: &FolderSummary) -> impl Iterator<Item = String> {
+    account.backup_stores.iter().map(|name| {
+        let place = if name.is_empty() { "its store".to_owned() } else { output::escape(name) };
+        format!(
+            "the cluster's backup in {place} may have newer writes than this folder. Compare first: if `replicator \
+             backup list` shows an entry after {}, restore that backup instead",
+            account.last.index
+        )
+    })
 }
 
 fn member_words(member: &Member) -> String {
@@ -209,6 +223,7 @@ fn summary_json(account: &FolderSummary) -> Value {
             "holds_this_disk": chain.holds,
         })),
         "losses": account.losses,
+        "backup_stores": account.backup_stores,
     })
 }
 
@@ -235,6 +250,7 @@ mod tests {
             others: Vec::new(),
             chain: None,
             losses: Vec::new(),
+            backup_stores: Vec::new(),
         };
         let said = |typed: &str| is_confirmed(&mut typed.as_bytes(), &account).unwrap();
         assert!(said("n1\n") && said(&format!("  {cluster}  \n")) && said("n1"));

@@ -245,7 +245,7 @@ fn text(nodes: &[NodeSurvey]) -> String {
         .chain(chain::lines(nodes))
         .chain(placement_lines(answers(nodes).map(|(_, status)| status)))
         .chain(answers(nodes).flat_map(|(_, status)| work_lines(status)))
-        .chain(backup::health::lines(&backup::health::stores(answers(nodes).map(|(_, status)| status))))
+        .chain(backup::health::lines(answers(nodes).map(|(_, status)| status)))
         .chain(describe_fetches(nodes))
         .chain(describe_held_upgrade(nodes))
         .chain(describe_blocked_upgrade(nodes))

@@ -210,7 +210,7 @@ impl Sample {
                 }
             }
         }
-        let backups = health::lines(&health::stores(self.answers()));
+        let backups = health::lines(self.answers());
         let work: String = self.answers().flat_map(status::work_lines).chain(backups).map(|line| line + "\n").collect();
         let work = work + &self.notes.text();
         let placement: String = status::placement_lines(self.answers()).into_iter().map(|line| line + "\n").collect();

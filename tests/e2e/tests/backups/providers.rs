@@ -2,13 +2,12 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::ensure;
 use replicator_tests::{DEFAULT_TIMEOUT, run_command, scenario, wait_until};
-use serde_json::Value;
 
 use super::{
-    add, expect_restored,
-    store::{Kind, TestStore},
+    add, expect_restored, listed,
+    store::Kind,
     store_and_counter, wait_backed_up,
 };
 
@@ -43,14 +42,9 @@ fn locked_bucket_is_followed_with_rotated_keys_and_restored() {
     });
 }
 
-/// Returns the restorable spans that `backup list` or `backup verify` prints.
-async fn restorable(store: &TestStore, verb: &str) -> Result<Value> {
-    Ok(store.run(verb, &[]).await?.exits(0)?.json()?["histories"][0]["restorable"].take())
-}
-
 #[test]
 #[ignore = "needs moto"]
-fn archived_base_is_not_offered_until_it_is_thawed() {
+fn archived_base_counts_only_within_keep_and_is_restored_once_thawed() {
     scenario(async |s| {
         let (mut store, mut cluster) = store_and_counter(s, Kind::Moto).await?;
         let mut follow = store.follow(&cluster, &[])?;
@@ -68,19 +62,20 @@ fn archived_base_is_not_offered_until_it_is_thawed() {
         follow.kill().await?;
         cluster[0].kill()?;
         cluster.wipe(0)?;
-        let whole = restorable(&store, "list").await?;
 
         store.tell_moto("archive").await?;
-        let (listed, verified) = (restorable(&store, "list").await?, restorable(&store, "verify").await?);
-        ensure!(listed == verified, "{listed}, {verified}");
-        ensure!(listed[0]["first"]["log_index"].as_u64() > Some(before_second_base), "{listed}");
+        ensure!(listed(&store).await?["has_archived_objects"] == true, "`list` misses the archive");
+        store.run("verify", &[]).await?.exits(3)?.complains_of(&["archived"])?;
+        let kept =
+            store.run("verify", &["--keep", "1ms"]).await?.exits(0)?.json()?["histories"][0]["restorable"].take();
+        ensure!(kept[0]["first"]["log_index"].as_u64() > Some(before_second_base), "{kept}");
         let config = cluster[0].config.display().to_string();
         let refused = store.run("restore", &["--config", &config, "--until", &early]).await?;
         ensure!(refused.complains_of(&["archived"])?.exits(0).is_err(), "an archived base was restored");
 
         store.tell_moto("thaw").await?;
-        let thawed = restorable(&store, "list").await?;
-        ensure!(thawed == whole, "{thawed}, {whole}");
+        ensure!(listed(&store).await?["has_archived_objects"] == false, "`list` misses the thaw");
+        store.run("verify", &[]).await?.exits(0)?;
         store.restore(&mut cluster, &["--until", &early]).await?;
         cluster.expect_counter("a", 1).await
     });

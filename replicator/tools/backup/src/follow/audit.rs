@@ -5,8 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use replicator_node::backup_stores::{Consent, FaultKind, StoreHistories, Terms};
-use replicator_types::codec;
+use replicator_node::backup_stores::{Consent, FaultKind, Terms};
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use super::{
@@ -21,7 +20,6 @@ use crate::{
     BackupError, Catalog, HistoryId,
     label::Label,
     names::{BaseName, Gap, ObjectName, PieceName},
-    read_stores,
 };
 
 /// Interval between audit rounds. A bucket without new uploads is listed only every [`IDLE_PERIOD`].
@@ -63,7 +61,6 @@ impl Audit {
             progress: progress.clone(),
             catalog: Catalog::empty(tail.history),
             label,
-            labelled_stores: None,
             compared_until: tail.end.log_index,
             compared_bases: bases,
             others: BTreeSet::new(),
@@ -93,8 +90,6 @@ struct Auditor {
     catalog: Catalog,
     /// The history's newest label.
     label: Label,
-    /// The list of stores in the newest label object. `None` until it has been read.
-    labelled_stores: Option<StoreHistories>,
     /// Log pieces that end at or before this index have been checked against the cluster's log.
     compared_until: u64,
     compared_bases: Vec<BaseName>,
@@ -234,17 +229,11 @@ impl Auditor {
 
     /// Writes `label` if `is_due`, or if the stored label differs or is old.
     async fn relabel(&mut self, label: Label, offers: &Offers, is_due: bool) -> Result<(), BackupError> {
-        let (store, history) = (&self.job.store, self.catalog.history);
-        if self.labelled_stores.is_none() {
-            self.labelled_stores = Some(read_stores(store, history).await?);
-        }
-        let stores = self.job.store_histories(offers, history);
-        let is_changed = label != self.label || self.labelled_stores.as_ref() != Some(&stores);
         let period = (label.keep() / 4).clamp(IDLE_PERIOD, Duration::from_hours(24));
-        if is_due || is_changed || label.written_us < before(offers.now_us(), period) {
+        if is_due || label != self.label || label.written_us < before(offers.now_us(), period) {
             let label = Label { written_us: offers.now_us().max(label.written_us.saturating_add(1)), ..label };
-            store.put(history, label, &codec::encode(&stores)).await?;
-            (self.label, self.labelled_stores) = (label, Some(stores));
+            self.job.store.put(self.catalog.history, label, &[]).await?;
+            self.label = label;
         }
         Ok(())
     }

@@ -1,10 +1,14 @@
 //! Uploads base snapshots, concurrently with the upload of the log.
 //!
-//! A new base bounds the duration of a restore, and lets older objects expire. It is first copied to a temporary file
-//! and verified, so a slow store doesn't tie up a node. Its last part is uploaded only once the stored log has reached
-//! the base; otherwise losing the whole cluster in between would leave a gap before the base.
+//! A new base bounds the duration of a restore, and lets older objects expire. An idle cluster gets a daily base
+//! too, so that a lifecycle rule never takes the only base of a retained time. A base is first copied to a temporary
+//! file and verified, so a slow store doesn't tie up a node. Its last part is uploaded only once the stored log has
+//! reached the base; otherwise losing the whole cluster in between would leave a gap before the base.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use anyhow::{bail, ensure};
 use replicator_client::proto as pb;
@@ -94,29 +98,38 @@ impl Bases {
             tail.wanted_base = Some(offers.applied());
         }
         self.failed_verification = failed;
+        let is_outdated = self.is_outdated(tail, offers.now_us());
         if !self.uploading.is_empty() {
             if self.began_at.elapsed() > HOUR && !self.job.ledger.has_fault(FaultKind::Base) {
                 self.job.ledger.raise(FaultKind::Base, "the upload of a new base takes over an hour", None);
             }
         } else if Instant::now() >= self.upload_not_before
-            && let Some(index_min) = self.due_base(tail, offers.best())
+            && let Some(index_min) = Self::due_base(tail, offers.best(), is_outdated)
         {
             let (job, awaited_log) = (self.job.clone(), Some(self.awaited_log.clone()));
             self.began_at = Instant::now();
-            self.uploading.spawn(ensure_base(job, tail.history, offers.clone(), index_min, awaited_log));
+            // Without new entries, the stored bases have the right state, but are too old as objects.
+            let may_reuse = !is_outdated || index_min > tail.base.index;
+            self.uploading.spawn(ensure_base(job, tail.history, offers.clone(), index_min, may_reuse, awaited_log));
         }
     }
 
+    /// Whether the newest base was stored a day ago, or `--keep` ago if that is shorter. Its name only has the time of
+    /// the last write, which counts unless this process has uploaded a base since.
+    fn is_outdated(&self, tail: &Tail, now_us: i64) -> bool {
+        let age_us = now_us.abs_diff(tail.base.time_us).min(now_us.abs_diff(self.job.base_uploaded_us.load(Relaxed)));
+        Duration::from_micros(age_us) >= self.job.ledger.terms().keep.unwrap_or(DAY).clamp(HOUR, DAY)
+    }
+
     /// Returns the minimum log index of the next base snapshot, or `None` if no base is due.
-    fn due_base(&self, tail: &Tail, replica: &pb::ReportBackupResponse) -> Option<u64> {
+    fn due_base(tail: &Tail, replica: &pb::ReportBackupResponse, is_outdated: bool) -> Option<u64> {
         if tail.base.engine != engine_id(&replica.engine) {
             return Some(tail.base.index + 1); // A higher index would exclude the snapshot taken at the upgrade.
         }
-        let age = Duration::from_micros(tail.end.time_us.abs_diff(tail.base.time_us));
-        let is_outdated = age >= self.job.ledger.terms().keep.unwrap_or(DAY).clamp(HOUR, DAY)
-            || tail.end.time_us < tail.base.time_us
-            || tail.log_bytes > tail.base_bytes.max(LOG_BYTES_MIN);
-        let after_base = (is_outdated && tail.end.log_index > tail.base.index).then_some(tail.base.index + 1);
+        let has_entries = tail.end.log_index > tail.base.index;
+        let is_log_unfit = tail.end.time_us < tail.base.time_us || tail.log_bytes > tail.base_bytes.max(LOG_BYTES_MIN);
+        let after_base =
+            (is_outdated || has_entries && is_log_unfit).then_some(tail.base.index + u64::from(has_entries));
         let after_erasure = Some(replica.erasure_log_index).filter(|index| *index > tail.base.index);
         after_base.max(after_erasure).max(tail.wanted_base)
     }
@@ -129,7 +142,7 @@ impl Bases {
         index_min: u64,
     ) -> anyhow::Result<()> {
         sleep_until(self.upload_not_before).await;
-        let uploaded = ensure_base(self.job.clone(), history, offers.clone(), index_min, None).await;
+        let uploaded = ensure_base(self.job.clone(), history, offers.clone(), index_min, true, None).await;
         self.back_off(uploaded).map(drop)
     }
 
@@ -143,18 +156,20 @@ impl Bases {
     }
 }
 
-/// Returns an intact base snapshot at `index_min` or later, and its size. Uploads a new base if the store has none.
+/// Returns an intact base snapshot at `index_min` or later, and its size. Uploads a new base if the store has none,
+/// or unless `may_reuse`.
 async fn ensure_base(
     job: Arc<Job>,
     history: HistoryId,
     offers: Offers,
     index_min: u64,
+    may_reuse: bool,
     awaited_log: Option<AwaitedLog>,
 ) -> anyhow::Result<(BaseName, u64)> {
     let catalog = Catalog::without_log(&job.store, history).await?;
     let (mut bases, engine) = (catalog.complete_bases(), engine_id(&offers.best().engine));
     let is_upgraded = bases.last().is_some_and(|base| base.engine != engine);
-    while let Some(base) = bases.pop_if(|base| base.index >= index_min) {
+    while let Some(base) = bases.pop_if(|base| may_reuse && base.index >= index_min) {
         match base.check(&job.store, history).await {
             Err(BackupError::Damaged(fault)) => job.ledger.note(&fault),
             checked => return Ok(checked.map(|()| (base, catalog.bases[&base].bytes))?),
@@ -182,6 +197,7 @@ async fn ensure_base(
                     }
                     put_part(&job, history, ObjectName::Part(base, part), &read_part(&saved, part)?).await?;
                 }
+                job.base_uploaded_us.store(offers.now_us(), Relaxed);
                 job.ledger.note(&format!("stored a base of {} at {}", bytes(saved.bytes()), base.moment()));
                 return Ok((base, saved.bytes()));
             }

@@ -6,7 +6,7 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use replicator_node::backup_stores::{Consent, FaultKind, Terms};
-use replicator_types::{Lineage, codec};
+use replicator_types::Lineage;
 
 use super::{
     Job, Offers, check_keys,
@@ -70,7 +70,7 @@ pub(super) async fn choose_history(
     };
     if is_empty(store, history).await? {
         store.create_folder(history).await?;
-        store.put(history, label, &codec::encode(&job.store_histories(offers, history))).await?;
+        store.put(history, label, &[]).await?;
     }
     if let Some((parent, _)) = forked.filter(|_| !begins_anew) {
         let why = if rivals.is_empty() { "can't tell whether it has" } else { "doesn't have" };

@@ -127,7 +127,7 @@ async fn compare_base(offers: &Offers, base: BaseName) -> anyhow::Result<Likenes
 pub(super) async fn list_bases(store: &Store, history: HistoryId, offers: &Offers) -> Result<Catalog, BackupError> {
     let mut catalog = Catalog::without_log(store, history).await?;
     for base in catalog.finished_bases().into_iter().rev().take_while(|base| base.index > offers.applied()) {
-        if catalog.is_archived(base.last_part()) || find_junk(store, history, base).await?.is_none() {
+        if find_junk(store, history, base).await?.is_none() {
             break;
         }
         catalog.bases.remove(&base);
@@ -138,6 +138,7 @@ pub(super) async fn list_bases(store: &Store, history: HistoryId, offers: &Offer
 /// Returns a description of the problem if the last part of `base` isn't a valid backup object.
 async fn find_junk(store: &Store, history: HistoryId, base: BaseName) -> Result<Option<String>, BackupError> {
     match store.get(history, base.last_part()).await {
+        Err(error) if error.is_archived() => Ok(None),
         Err(BackupError::Damaged(fault)) => Ok(Some(fault)),
         read => read.map(|_| None),
     }

@@ -23,7 +23,8 @@ pub(super) async fn join_early_bases(
 ) -> anyhow::Result<()> {
     for pair in catalog.complete_bases().windows(2).rev() {
         let (early, next) = (pair[0], pair[1]);
-        if next.index > beginning || catalog.ranges().any(|(first, last)| first <= next.index && next.index <= last) {
+        let is_joined = || catalog.ranges().any(|(first, last)| first <= next.index && next.index <= last);
+        if next.index > beginning || next.index == early.index || is_joined() {
             continue;
         }
         let mut tail = Tail::at_base(catalog.history, early);

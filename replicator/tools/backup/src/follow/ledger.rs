@@ -120,7 +120,7 @@ impl Ledger {
     /// Raises the first log index that `history` must be able to restore to at least `index`.
     pub(super) fn begin_at(&self, history: HistoryId, index: u64) {
         self.amend(|terms| {
-            if terms.history.as_ref().is_some_and(|(name, _)| *name == history.to_string()) {
+            if terms.has_history(&history.to_string()) {
                 terms.first_index = terms.first_index.max(Some(index));
             }
         });
@@ -155,7 +155,10 @@ impl Ledger {
         let mut noted_at = self.noted_at.lock().unwrap_or_else(PoisonError::into_inner);
         if noted_at.get(&kind).is_none_or(|at| at.elapsed() >= REMINDER_PERIOD) {
             noted_at.insert(kind, Instant::now());
-            self.note(message);
+            // A full disk fails the uploads of both the log and a base, with the same message.
+            if !self.record.borrow().faults.iter().any(|(other, fault)| *other != kind && fault.message == message) {
+                self.note(message);
+            }
         }
         let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
         self.record.send_modify(|own| drop(own.faults.insert(kind, StoreFault { message, consent })));

@@ -24,12 +24,15 @@ mod replicas;
 mod resuming;
 mod tail;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicI64},
+    time::Duration,
+};
 
 use anyhow::ensure;
 use replicator_client::Client;
 use replicator_environment::Environment;
-use replicator_node::backup_stores::{FaultKind, StoreHistories};
+use replicator_node::backup_stores::FaultKind;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until, timeout},
@@ -96,16 +99,8 @@ struct Job {
     settings: Settings,
     ledger: Ledger,
     environment: Environment,
-}
-
-impl Job {
-    /// Returns the current history of each of the cluster's stores, to be saved in a label of `history`.
-    fn store_histories(&self, offers: &Offers, history: HistoryId) -> StoreHistories {
-        let names = offers.all.iter().flat_map(|offer| offer.stores.expected()).map(|store| &store.record.name);
-        let remembered = names.filter_map(|name| Some((name.clone(), offers.record_of(name)?.terms.history.clone()?)));
-        let own = (self.settings.name.clone(), (history.to_string(), offers.history.lineage));
-        StoreHistories(remembered.chain([own]).collect())
-    }
+    /// When this process last uploaded a base, in microseconds since 1970 by a node's clock. 0 if it hasn't yet.
+    base_uploaded_us: AtomicI64,
 }
 
 /// When the next step is due.
@@ -148,7 +143,13 @@ impl Follower {
         notes: Notes,
         environment: Environment,
     ) -> Self {
-        let job = Arc::new(Job { store, ledger: Ledger::new(&settings, notes), settings, environment });
+        let job = Arc::new(Job {
+            store,
+            ledger: Ledger::new(&settings, notes),
+            settings,
+            environment,
+            base_uploaded_us: 0.into(),
+        });
         Self {
             replicas: Replicas::new(cluster, job.clone()),
             bases: Bases::new(job.clone()),

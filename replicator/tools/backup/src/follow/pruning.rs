@@ -51,6 +51,12 @@ impl Keep {
             Self::Ambiguous(_) => None,
         }
     }
+
+    /// Returns the oldest time that must be restorable at `now_us`. An ambiguous period keeps everything.
+    #[must_use]
+    pub fn since_us(&self, now_us: i64) -> i64 {
+        before(now_us, self.time().unwrap_or(Duration::MAX))
+    }
 }
 
 /// Returns `time_us - age` in microseconds, saturating.
@@ -105,7 +111,7 @@ struct Pruner<'a> {
 
 impl Pruner<'_> {
     async fn round(&mut self, terms: &Terms) -> Result<(), BackupError> {
-        let Job { store, ledger, settings, environment } = self.job;
+        let Job { store, ledger, settings, environment, .. } = self.job;
         // Take the earlier of this computer's and a node's time, so that one wrong clock deletes nothing early.
         let now_us = environment.clock.now_us().min(self.offers.now_us());
         let (since_us, relatives) = (before(now_us, self.keep), self.list_relatives(terms).await?);

@@ -8,7 +8,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 use anyhow::bail;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use replicator_client::proto as pb;
-use replicator_node::backup_stores::{BackupStores, StoreRecord};
+use replicator_node::backup_stores::{BackupStores, StoreRecord, Verification, Verifications};
 use replicator_types::{Lineage, codec};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -176,12 +176,24 @@ pub(super) struct Replicas {
     straggler_timeout: Duration,
     /// The highest applied index in the last poll.
     applied: u64,
+    /// The store's verification times in the last poll, which the next poll relays to all replicas.
+    verifications: Verifications,
 }
 
 impl Replicas {
     pub(super) fn new(cluster: Arc<dyn Cluster>, job: Arc<Job>) -> Self {
         let (reader_id, configured) = (u64::from_le_bytes(job.environment.random()), cluster.endpoints());
-        Self { cluster, job, configured, members: Vec::new(), reader_id, straggler_timeout: super::PERIOD, applied: 0 }
+        let (members, verifications) = Default::default();
+        Self {
+            cluster,
+            job,
+            configured,
+            members,
+            reader_id,
+            straggler_timeout: super::PERIOD,
+            applied: 0,
+            verifications,
+        }
     }
 
     /// If the store has been failing for `RESERVATION_MAX`, reports the applied index as stored, so that replicas can
@@ -201,6 +213,7 @@ impl Replicas {
             stored_log_index: report.stored,
             age_ms: report.complete_at.map(|at| at.elapsed().as_millis() as u64),
             store: codec::encode(&self.job.ledger.record()).into(),
+            verifications: codec::encode(&self.verifications).into(),
         };
         let endpoints = BTreeSet::from_iter(self.configured.iter().chain(&self.members).cloned());
         let straggler_timeout = |offer: &Offer| match offer.history == report.history && offer.log.ready {
@@ -208,8 +221,7 @@ impl Replicas {
             true => STRAGGLER_TIMEOUT,
             false => self.straggler_timeout,
         };
-        let (offers, failures) =
-            Offers::collect(self.cluster.clone(), endpoints, request.clone(), straggler_timeout).await;
+        let (offers, failures) = Offers::collect(self.cluster.clone(), endpoints, request, straggler_timeout).await;
         let history = self.choose_history(report.history, &offers.all)?;
         let is_ready = offers.all.iter().any(|offer| offer.history == history && offer.log.ready);
         self.straggler_timeout =
@@ -224,26 +236,18 @@ impl Replicas {
             self.job.ledger.clear();
         }
         self.job.ledger.hear(&offers);
-        self.pass_on_other_stores(&offers, &request);
+        self.verifications = self.merge_verifications(&offers).unwrap_or_default();
         Ok(offers)
     }
 
-    /// Forwards the records of the cluster's other stores to new replicas, so that they can report a store whose backup
-    /// process is down.
-    fn pass_on_other_stores(&self, offers: &Offers, report: &pb::ReportBackupRequest) {
-        for known in offers.all.iter().flat_map(|offer| offer.stores.expected()) {
-            let (record, name) = (&known.record, &known.record.name);
-            if name.is_empty() || *name == self.job.settings.name || offers.record_of(name) != Some(record) {
-                continue;
-            }
-            // Skip nodes of release 0.6, which send no list of stores and would attribute `age_ms` to this process's
-            // store.
-            for new in offers.all.iter().filter(|it| !it.log.stores.is_empty() && it.stores.get(name).is_none()) {
-                let age_ms = known.age(offers.now_us()).map(|age| age.as_millis() as u64);
-                let report = pb::ReportBackupRequest { store: codec::encode(record).into(), age_ms, ..report.clone() };
-                tokio::spawn(ask(self.cluster.clone(), new.endpoint.clone(), report));
-            }
-        }
+    /// Merges the replicas' verification times of the current history. If they expect no verifications yet, they are
+    /// to do so from now on.
+    fn merge_verifications(&self, offers: &Offers) -> Option<Verifications> {
+        let (name, history) = (&self.job.settings.name, self.job.ledger.history()?.to_string());
+        let own = Verification { history: history.clone(), expected_since_us: Some(offers.now_us()), passed_us: None };
+        let heard = offers.all.iter().filter_map(|offer| offer.stores.get(name)?.verification.as_ref());
+        let merged = heard.filter(|heard| heard.history == history).fold(own, Verification::merge);
+        Some(Verifications([(name.clone(), merged)].into()))
     }
 
     /// Returns the cluster id and lineage of the ready nodes among the configured endpoints, or else `current`.
@@ -263,7 +267,8 @@ impl Replicas {
 async fn ask(cluster: Arc<dyn Cluster>, endpoint: String, request: pb::ReportBackupRequest) -> Result<Offer, String> {
     let asking = async {
         let log = cluster.report(&endpoint, request).await?;
-        let stores = codec::decode(&log.stores).unwrap_or_default(); // Release 0.6 sends no stores.
+        let stores: BackupStores = codec::decode(&log.stores).unwrap_or_default(); // Release 0.6 sends no stores.
+        let stores = stores.with_verifications(&log.verifications);
         let history = HistoryId { cluster: log.cluster_id[..].try_into()?, lineage: Lineage(log.lineage) };
         anyhow::Ok(Offer { endpoint: endpoint.clone(), log, stores, history })
     };

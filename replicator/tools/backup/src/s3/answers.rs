@@ -91,7 +91,11 @@ fn to_error(text: String, is_transient: bool) -> HttpError {
 }
 
 /// Returns the error that `response` reports. A missing object and a failed precondition are left to `object_store`.
-pub(super) fn check(operation: Operation, response: Response<Bytes>) -> Result<Response<Bytes>, HttpError> {
+pub(super) fn check(
+    operation: Operation,
+    own_region: &str,
+    response: Response<Bytes>,
+) -> Result<Response<Bytes>, HttpError> {
     let status = response.status();
     if status.is_success() {
         return if operation == Operation::BatchDelete { check_deleted(response) } else { Ok(response) };
@@ -111,7 +115,7 @@ pub(super) fn check(operation: Operation, response: Response<Bytes>) -> Result<R
         (404, ..) if operation == Operation::List => {
             " (the endpoint, such as AWS_ENDPOINT_URL, must name only the S3 server, without the bucket)".to_owned()
         }
-        (301 | 400, _, Some(region)) => format!(" AWS_REGION must be {region}"),
+        (301 | 400, _, Some(region)) if region != own_region => format!(" AWS_REGION must be {region}"),
         _ => String::new(),
     };
     // 501 Not Implemented is the only permanent 5xx status.

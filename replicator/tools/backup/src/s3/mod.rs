@@ -1,12 +1,12 @@
 //! Connects to S3-compatible storage. `object_store` implements the protocol, over the same HTTP client that nodes use.
 //!
-//! A request passes through `object_store`, then [`bucket`], which adds missing features, and then [`transport`]. This
-//! layer retries only a few times. Callers may retry any error that isn't caused by [`Refusal`] or [`Archived`].
+//! A request passes through `object_store`, then [`bucket`], which adds the checksum of uploads, and then
+//! [`transport`]. This layer retries only a few times. Callers may retry any error that isn't caused by [`Refusal`] or
+//! [`Archived`].
 
 mod answers;
 mod bucket;
 mod credentials;
-mod listing;
 mod profile;
 mod settings;
 #[cfg(test)]
@@ -30,9 +30,6 @@ use self::{
     transport::Transport,
 };
 use crate::{Access, BackupError, error::describe};
-
-/// The `e_tag` by which a listing marks an object that is archived, and can't be read now.
-pub(crate) const ARCHIVED_TAG: &str = "archived";
 
 const RETRIES_MAX: usize = 3;
 /// A request isn't retried in this layer after this long, so that the caller sees the first timeout.
@@ -71,10 +68,9 @@ fn connect_with(bucket: &str, access: &Access, variables: &BTreeMap<String, Stri
     let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX, ..RetryConfig::default() };
     let region = builder.get_config_value(&Setting::Region).unwrap_or_else(|| "us-east-1".to_owned());
     let builder = builder.with_bucket_name(bucket).with_region(&region).with_allow_http(true).with_retry(retry);
-    let transport = Transport::new(trust.unwrap_or_default());
-    let direct = build(builder.clone(), HttpClient::new(transport.clone()))?;
-    let builder = builder.with_credentials(direct.credentials().clone());
-    build(builder, HttpClient::new(BucketService { transport, direct, region }))
+    let transport = Transport::new(trust.unwrap_or_default(), region);
+    let credentials = build(builder.clone(), HttpClient::new(transport.clone()))?.credentials().clone();
+    build(builder.with_credentials(credentials.clone()), HttpClient::new(BucketService { transport, credentials }))
 }
 
 fn build(builder: AmazonS3Builder, client: HttpClient) -> Result<AmazonS3, BackupError> {

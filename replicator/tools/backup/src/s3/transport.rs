@@ -32,16 +32,18 @@ const LARGE_UPLOAD_BYTES: u64 = 1 << 20;
 pub(super) struct Transport {
     client: Arc<WebClient>,
     idle_timeout: Arc<IdleTimeout>,
+    /// The region for which requests are signed.
+    pub(super) region: String,
 }
 
 impl Transport {
-    pub(super) fn new(trust: WebTrust) -> Self {
+    pub(super) fn new(trust: WebTrust, region: String) -> Self {
         let client = WebClient::with_trust(Environment::real().network, Proxy::FromEnvironment, trust, |_| true);
-        Self { client: Arc::new(client), idle_timeout: Arc::default() }
+        Self { client: Arc::new(client), idle_timeout: Arc::default(), region }
     }
 
     /// Sends `request`, and returns the buffered response, or the S3 error that it contains.
-    pub(super) async fn send(&self, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
+    async fn send(&self, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
         let operation = Operation::of(&request);
         let (mut head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
@@ -50,7 +52,7 @@ impl Transport {
         let timeout = Duration::from_secs(self.idle_timeout.seconds_for(bytes));
         let response = self.client.transfer(Request::from_parts(head, body), timeout, OBJECT_BYTES_MAX).await;
         self.idle_timeout.adapt(bytes, began.elapsed().as_secs(), response.is_ok());
-        answers::check(operation, response.map_err(transient)?)
+        answers::check(operation, &self.region, response.map_err(transient)?)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Takes a store through random clones, restores, prunes, lost and archived objects, and missing disks.
+//! Takes a store through random clones, restores, prunes, lost objects, and missing disks.
 //!
 //! After each step, all that `list` offers must restore, and a cluster without a fault must have lost nothing. In the
 //! end, an operator must get back to a sound backup. `SEEDS=1..1000` runs other seeds.
@@ -31,8 +31,8 @@ struct Trial {
     unmounted: Option<Contents>,
     /// The times that each history has offered while its cluster had no fault, since the last `accept`.
     promised: BTreeMap<HistoryId, BTreeSet<i64>>,
-    /// The objects of each history when it was last restored, and which of them were archived.
-    checked: BTreeMap<HistoryId, Vec<(Path, bool)>>,
+    /// The objects of each history when it was last restored.
+    checked: BTreeMap<HistoryId, Vec<Path>>,
 }
 
 #[test]
@@ -89,8 +89,8 @@ impl Trial {
         self.disks.push(server.disk().clone());
         let copy = self.disks[self.disks.len() - 1 - world.below(self.disks.len().min(4))].clone();
         let accidents = [
-            "erase", "erase", "erase", "clone", "clone", "set back", "restore", "lose", "lose", "archive", "thaw",
-            "expire", "mount", "stop", "follow", "purge", "accept", "accept",
+            "erase", "erase", "erase", "clone", "clone", "set back", "restore", "lose", "lose", "expire", "mount",
+            "stop", "follow", "purge", "accept", "accept",
         ];
         let is_back = self.unmounted.is_some() && world.below(2) == 0;
         let accident = if is_back { "mount" } else { accidents[world.below(accidents.len())] };
@@ -107,8 +107,6 @@ impl Trial {
                 self.add(restored);
             }
             ("lose", Some(path)) => world.bucket.delete(path).await.unwrap(),
-            ("archive", Some(path)) => drop(world.bucket.0.lock().unwrap().archived.insert(path.clone())),
-            ("thaw", _) => world.bucket.0.lock().unwrap().archived.clear(),
             ("expire", Some(path)) => {
                 for old in paths.iter().filter(|old| old.filename() < path.filename()) {
                     world.bucket.delete(old).await.unwrap();
@@ -175,12 +173,12 @@ impl Trial {
     async fn check_history(&mut self, history: HistoryId) -> BTreeSet<i64> {
         let (store, paths) = (&self.world.store, self.world.bucket.paths().await);
         let catalog = Catalog::read(store, history).await.unwrap();
-        let (spans, archived) = (catalog.spans(), self.world.bucket.0.lock().unwrap().archived.clone());
+        let spans = catalog.spans();
         let (log, is_offered) = (self.find_writer(&spans).log, |index| spans.iter().any(|span| span.includes(index)));
         let is_data = |path: &Path| path.as_ref().starts_with(&history.to_string()) && !path.as_ref().contains("label");
-        let objects = Vec::from_iter(paths.into_iter().filter(is_data).map(|it| (it.clone(), archived.contains(&it))));
+        let objects = Vec::from_iter(paths.into_iter().filter(is_data));
         if self.checked.insert(history, objects.clone()) != Some(objects) {
-            let verdict = verify(store, &catalog, &|_, _| {}).await.unwrap();
+            let verdict = verify(store, &catalog, i64::MIN, &|_, _| {}).await.unwrap();
             assert_eq!((&verdict.spans, verdict.faults), (&spans, catalog.missing().into_iter().collect()));
             for (index, logged) in (0..).zip(&log) {
                 let restored = restore(store, history, Goal::Time(logged.entry.time_us)).await;

@@ -87,14 +87,10 @@ impl ObjectStore for Bucket {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (archived, fails) = (self.0.lock().unwrap().archived.clone(), self.clone());
-        let listed = self.objects().list(prefix).enumerate().map(move |(number, object)| match object? {
-            _ if number == 1 && fails.fails() => Err(error("503")),
-            object if archived.contains(&object.location) => {
-                Ok(ObjectMeta { e_tag: Some(s3::ARCHIVED_TAG.to_owned()), ..object })
-            }
-            object => Ok(object),
-        });
+        let fails = self.clone();
+        let listed = self.objects().list(prefix).enumerate();
+        let listed =
+            listed.map(move |(number, object)| if number == 1 && fails.fails() { Err(error("503")) } else { object });
         listed.boxed()
     }
 

@@ -188,25 +188,23 @@ async fn restored_copy_with_a_shorter_keep_does_not_delete_its_parent_unasked() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn restored_cluster_misses_each_store_of_the_old_one_and_writes_to_no_mount_point() {
-    let ((world, mut server), second) = (backed_up("").await, World::new(2));
-    let second_settings = Settings { name: "second".to_owned(), ..settings("") };
-    server.store = second.store.clone();
-    server.follow(second_settings.clone());
-    world.settle().await;
-    let (old, disk) = (server.history().unwrap(), server.disk().clone());
-    drop(server);
-    let mut restored = world.restore(&disk, 3, old).await;
-    refollow(&world, &mut restored, settings("")).await;
-    assert_eq!(restored.faults(), [Behind]);
-    let unmounted = std::mem::take(&mut *second.bucket.0.lock().unwrap());
-    restored.store = second.store.clone();
-    restored.follow(second_settings);
-    world.settle().await;
-    assert_eq!((restored.faults(), second.bucket.paths().await), (vec![Loss, Behind], vec![]));
-    *second.bucket.0.lock().unwrap() = unmounted;
-    world.settle().await;
-    assert_eq!(restored.faults(), []);
+async fn verification_is_expected_from_the_first_report_on() {
+    let (world, mut server) = backed_up("").await;
+    let due_us = |server: &Server| server.disk().stores.expected().next()?.verification.as_ref()?.due_us();
+    let first = due_us(&server);
+    refollow(&world, &mut server, settings("")).await;
+    assert!(first.is_some() && due_us(&server) == first, "a restart has put the verification off");
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_cluster_gets_a_new_base_by_the_clock() {
+    let (world, mut server) = backed_up("1h").await;
+    refollow(&world, &mut server, Settings { prunes: false, ..settings("1h") }).await;
+    let old = world.bucket.paths().await.into_iter().filter(|path| path.as_ref().contains("/base/"));
+    world.bucket.0.lock().unwrap().archived.extend(old);
+    assert!(!server.is_restorable().await);
+    sleep(Duration::from_hours(1)).await;
+    assert_eq!((server.faults(), server.is_restorable().await), (vec![], true));
 }
 
 #[tokio::test(start_paused = true)]
@@ -226,7 +224,7 @@ async fn accepted_hole_passes_verify_and_earlier_times_are_still_watched() {
         server.accept();
         world.settle().await;
     }
-    let verdict = verify(&world.store, &catalog(&world, &server).await, &|_, _| {}).await.unwrap();
+    let verdict = verify(&world.store, &catalog(&world, &server).await, i64::MIN, &|_, _| {}).await.unwrap();
     assert_eq!((server.faults(), verdict.faults.len(), verdict.spans.len()), (vec![], 0, 3));
     world.bucket.delete(&world.bucket.paths().await[0]).await.unwrap();
     world.settle().await;
@@ -249,7 +247,7 @@ async fn cluster_that_is_set_back_beneath_its_follower_begins_a_history_although
 }
 
 #[tokio::test(start_paused = true)]
-async fn second_restore_and_an_archived_base_do_not_delay_the_deletion_of_the_first_history() {
+async fn second_restore_does_not_delay_the_deletion_of_the_first_history() {
     let (world, mut server) = backed_up("6min").await;
     let first = server.history().unwrap();
     for _ in 0..2 {
@@ -259,8 +257,6 @@ async fn second_restore_and_an_archived_base_do_not_delay_the_deletion_of_the_fi
         server.erase().await;
         world.settle().await;
     }
-    let newest = catalog(&world, &server).await.complete_bases().pop().unwrap().last_part();
-    world.bucket.0.lock().unwrap().archived.insert(format!("{}/{newest}", server.history().unwrap()).into());
     sleep(Duration::from_mins(2)).await;
     let histories = world.store.histories().await.unwrap();
     assert_eq!((server.faults(), histories.len(), histories.contains(&first)), (vec![], 2, false));
@@ -318,7 +314,7 @@ async fn first_base_of_a_slower_follower_leaves_no_hole() {
             server.disk().purge();
         }
         world.settle().await;
-        let verdict = verify(&world.store, &catalog(&world, &server).await, &|_, _| {}).await.unwrap();
+        let verdict = verify(&world.store, &catalog(&world, &server).await, i64::MIN, &|_, _| {}).await.unwrap();
         let found = (server.faults(), verdict.faults.len(), verdict.spans[0].first.log_index, verdict.spans.len());
         assert_eq!(found, (vec![], 0, 0, 1 + usize::from(is_purged)), "killed: {is_killed}, purged: {is_purged}");
     }

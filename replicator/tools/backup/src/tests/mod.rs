@@ -142,7 +142,7 @@ impl Backup {
 
     /// Verifies the store, and checks that exactly the times of the verdict can be restored.
     async fn verify(&self, case: &str) -> (Verdict, Vec<(u64, u64)>) {
-        let verdict = verify(&self.store, &self.catalog().await, &|_, _| {}).await.unwrap();
+        let verdict = verify(&self.store, &self.catalog().await, i64::MIN, &|_, _| {}).await.unwrap();
         let spans = Vec::from_iter(verdict.spans.iter().map(|span| (span.first.log_index, span.last.log_index)));
         for index in 0..=LAST + 1 {
             let is_promised = spans.iter().any(|(first, last)| (*first..=*last).contains(&index));
@@ -316,6 +316,50 @@ async fn pruning_keeps_exactly_what_the_kept_times_need() {
         assert_eq!((verdict.faults.len(), &spans[..], backup.catalog().await.object_count()), (0, kept, objects));
     }
     assert!(!fs::exists(unfinished).unwrap());
+}
+
+#[tokio::test]
+async fn verify_judges_only_what_the_kept_times_need() {
+    let backup = Backup::new(|_| {}).await;
+    for name in Vec::from_iter(backup.catalog().await.names()) {
+        let object = fs::read(backup.path(name)).unwrap();
+        fs::write(backup.path(name), "cut").unwrap();
+        let verdict = verify(&backup.store, &backup.catalog().await, time_of(8), &|_, _| {}).await.unwrap();
+        let is_needed = name.needed_until() >= 5;
+        assert_eq!(!verdict.faults.is_empty(), is_needed, "{name}: {verdict:?}");
+        fs::write(backup.path(name), object).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn one_intact_copy_of_an_old_base_is_enough_and_survives_pruning() {
+    let backup = Backup::new(|_| {}).await;
+    let base = backup.catalog().await.complete_bases()[2];
+    for (seal, part) in [(6, 1), (6, 2), (8, 1), (8, 2)] {
+        fs::write(backup.path(ObjectName::Part(BaseName { seal, ..base }, part)), "cut").unwrap();
+    }
+    let verdict = verify(&backup.store, &backup.catalog().await, time_of(99), &|_, _| {}).await.unwrap();
+    assert!(verdict.faults.is_empty(), "{verdict:?}");
+    prune(&backup.store, HISTORY, time_of(99), false).await.unwrap();
+    assert_eq!(backup.catalog().await.complete_bases(), [base]);
+}
+
+#[tokio::test]
+async fn refreshed_catalog_forgets_pruned_pieces() {
+    let backup = Backup::new(|_| {}).await;
+    let mut catalog = backup.catalog().await;
+    prune(&backup.store, HISTORY, time_of(14), false).await.unwrap();
+    catalog.refresh(&backup.store, LAST).await.unwrap();
+    assert_eq!(catalog.pieces, backup.catalog().await.pieces);
+}
+
+#[tokio::test]
+async fn download_starts_over_if_its_base_is_pruned() {
+    let backup = Backup::new(|_| {}).await;
+    let names = Vec::from_iter(backup.catalog().await.names().filter(|name| name.needed_until() < 14));
+    let prune_now = |_, _| names.iter().for_each(|name| drop(fs::remove_file(backup.path(*name))));
+    let error = download(&backup.store, HISTORY, Goal::Index(8), &prune_now).await.err().unwrap().to_string();
+    assert!(error.starts_with("the backup begins later"), "{error}");
 }
 
 #[tokio::test]

@@ -29,7 +29,6 @@ use super::{bucket::Bucket, genesis, new_machine, restore, saved_snapshot};
 use crate::{
     Goal, HistoryId, Keep, Outline, Settings, Store,
     follow::{Cluster, Follower, LogBatches},
-    read_stores,
     transfers::open_nameless,
 };
 
@@ -105,7 +104,7 @@ impl World {
     /// Starts a new cluster with the state that `old` had after the entry `index`, as if restored from `source`.
     pub(super) async fn restore(&self, old: &Disk, index: u64, source: HistoryId) -> Server {
         let (history, log) = (self.new_history(), old.log[..=index as usize].to_vec());
-        let stores = BackupStores::restored_from(source.to_string(), read_stores(&self.store, source).await.unwrap());
+        let stores = BackupStores::restored_from(source.to_string());
         let lineages = [&old.lineages[..], &[history.lineage.0]].concat();
         let mut server = self.boot(Disk { history, lineages, log, first_kept: index + 1, erased_at: 0, stores });
         server.apply(Command::Recover { replaces: old.history.lineage, lineage: history.lineage }).await;
@@ -174,7 +173,8 @@ impl Cluster for Node {
 
     async fn report(&self, _: &str, report: pb::ReportBackupRequest) -> anyhow::Result<pb::ReportBackupResponse> {
         let (mut disk, time_us) = (self.disk.lock().unwrap(), self.environment.clock.now_us());
-        let stores = codec::encode(&disk.stores).into();
+        let (stores, verifications) =
+            (codec::encode(&disk.stores).into(), codec::encode(&disk.stores.verifications()).into());
         if report.lineage == disk.history.lineage.0 {
             disk.stores.report(
                 report.reader_id,
@@ -182,6 +182,7 @@ impl Cluster for Node {
                 report.age_ms.map(Duration::from_millis),
                 time_us,
             )?;
+            disk.stores.relay_verification(NAME, codec::decode(&report.verifications).ok().as_ref(), time_us);
         }
         let stored = disk.log.get(report.stored_log_index as usize);
         Ok(pb::ReportBackupResponse {
@@ -196,6 +197,7 @@ impl Cluster for Node {
             replica_addresses: self.endpoints(),
             time_us,
             stores,
+            verifications,
             lineages: disk.lineages.clone(),
         })
     }

@@ -6,12 +6,10 @@ use std::path::PathBuf;
 use anyhow::anyhow;
 use clap::Args;
 use replicator_backup::{Catalog, HistoryId, Outline, Span, Store, Verdict};
+use replicator_environment::Environment;
 use serde_json::{Value, json};
 
-use super::{
-    store::{NameArgs, ReadStoreArgs},
-    terms::report_verification,
-};
+use super::{SettingsArgs, store::ReadStoreArgs, terms::report_verification};
 use crate::{ClusterArgs, Failure, Output, output};
 
 #[derive(Debug, Args)]
@@ -29,14 +27,14 @@ pub struct ContentsArgs {
 pub struct VerifyArgs {
     #[command(flatten)]
     contents: ContentsArgs,
-    /// Client addresses of nodes that get the result, so that `status` and the alerts show a failure
+    /// Client addresses of nodes that get the result, so that `status` and the alerts show it
     #[arg(long, env = "REPLICATOR_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',')]
     endpoints: Vec<String>,
     /// Your certificate, if these nodes require one
     #[arg(long, env = "REPLICATOR_TLS", value_name = "PATH")]
     tls: Option<PathBuf>,
     #[command(flatten)]
-    name: NameArgs,
+    settings: SettingsArgs,
 }
 
 pub(super) async fn list(args: &ContentsArgs) -> Result<(), Failure> {
@@ -46,40 +44,54 @@ pub(super) async fn list(args: &ContentsArgs) -> Result<(), Failure> {
         let parent = outline.parent();
         let (spans, faults) =
             (catalog.spans(), Vec::from_iter(catalog.missing().into_iter().map(|fault| fault.message)));
-        json.push(history_json(&catalog, parent, &spans, &faults));
+        let has_archived = catalog.has_archived(&store).await;
+        json.push(history_json(&catalog, parent, has_archived, &spans, &faults));
         text += &history_text(&catalog, parent, &spans, &faults);
+        if has_archived {
+            text += "  archived    the oldest of these times need objects that the provider must thaw first\n";
+        }
     }
     output::print(args.output.output, json!({ "histories": json }), || text)
 }
 
-pub(super) async fn verify(VerifyArgs { contents, endpoints, tls, name }: VerifyArgs) -> Result<(), Failure> {
-    let verified = verify_histories(&contents).await;
+pub(super) async fn verify(VerifyArgs { contents, endpoints, tls, settings }: VerifyArgs) -> Result<(), Failure> {
+    let since_us = settings.keep.unwrap_or_default().since_us(Environment::real().clock.now_us());
+    let verified = verify_histories(&contents, since_us).await;
     let passed = match &verified {
-        // Don't report these results for `--lineage`: a mistyped id doesn't mean that the store is corrupt, and one
-        // intact history doesn't mean that all are.
-        Err(Failure::Usage(why)) => (!contents.reading.is_partial()).then(|| Err(why.clone())),
+        // With `--lineage`, one intact history doesn't mean that all are.
         Ok(histories) => (!contents.reading.is_partial()).then_some(Ok(&histories[..])),
-        Err(Failure::Damage(error) | Failure::Failed(error)) => Some(Err(format!("{error:#}"))),
+        Err(Failure::Damage(error)) => Some(Err(format!("{error:#}"))),
+        // Other errors, such as a missing key, say nothing about the store. If they last, the last pass grows old.
+        Err(_) => None,
     };
     let cluster = ClusterArgs { endpoints, tls, output: contents.output };
     if let Some(passed) = passed.filter(|_| cluster.endpoints().next().is_some())
-        && let Err(error) = report_verification(&cluster, &name.of(&contents.store)?, passed).await
+        && let Err(error) = report_verification(&cluster, &settings.name.of(&contents.store)?, passed).await
     {
         output::print_remark(cluster.format(), &format!("the cluster isn't told of the result: {error:#}"));
     }
     verified.map(drop)
 }
 
-/// Verifies the selected histories, and returns them if they pass.
-async fn verify_histories(args: &ContentsArgs) -> Result<Vec<HistoryId>, Failure> {
+/// Verifies the states since `since_us` in the selected histories, and returns the histories if they pass.
+async fn verify_histories(args: &ContentsArgs, since_us: i64) -> Result<Vec<HistoryId>, Failure> {
     let (store, histories) = args.reading.open(&args.store, true, args.output.output).await?;
     let (mut json, mut text, mut damage, mut newest) = (Vec::new(), String::new(), None, None);
-    for (outline, catalog) in read_oldest_first(&store, &histories).await? {
+    let all = read_oldest_first(&store, &histories).await?;
+    let last_begun = all.last().map(|(outline, _)| *outline);
+    for (outline, catalog) in all {
+        if last_begun.is_some_and(|last| outline.is_expired(&last, since_us)) {
+            output::print_remark(
+                args.output.output,
+                &format!("{} is older than --keep, and is skipped", outline.history),
+            );
+            continue;
+        }
         let parent = outline.parent();
         let Verdict { spans, faults, replayed_entries, compared_digests } =
-            replicator_backup::verify(&store, &catalog, &output::byte_bar("verifying")).await?;
+            replicator_backup::verify(&store, &catalog, since_us, &output::byte_bar("verifying")).await?;
         let faults = Vec::from_iter(faults.into_iter().map(|fault| fault.message));
-        let mut described = history_json(&catalog, parent, &spans, &faults);
+        let mut described = history_json(&catalog, parent, catalog.has_archived(&store).await, &spans, &faults);
         (described["replayed_entries"], described["compared_digests"]) =
             (replayed_entries.into(), compared_digests.into());
         json.push(described);
@@ -118,12 +130,18 @@ async fn read_oldest_first(store: &Store, histories: &[HistoryId]) -> Result<Vec
     Ok(all)
 }
 
-fn history_json(catalog: &Catalog, parent: Option<HistoryId>, spans: &[Span], faults: &[String]) -> Value {
+fn history_json(
+    catalog: &Catalog,
+    parent: Option<HistoryId>,
+    has_archived: bool,
+    spans: &[Span],
+    faults: &[String],
+) -> Value {
     json!({
         "cluster_id": catalog.history.cluster.to_string(),
         "lineage": catalog.history.lineage.to_string(),
         "parent": parent.map(|parent| parent.to_string()),
-        "has_archived_objects": catalog.has_archived(),
+        "has_archived_objects": has_archived,
         "objects": catalog.object_count(),
         "bytes": catalog.bytes(),
         "restorable": spans,
@@ -136,9 +154,6 @@ fn history_text(catalog: &Catalog, parent: Option<HistoryId>, spans: &[Span], fa
     let (objects, bytes) = (output::count(catalog.object_count(), "object"), output::bytes(catalog.bytes()));
     let mut text = format!("{}: {objects}, {bytes}\n", catalog.history);
     text.extend(parent.map(|parent| format!("  parent      {parent}\n")));
-    if catalog.has_archived() {
-        text += "  archived    further times need objects that the provider must thaw first\n";
-    }
     for (number, Span { first, last, needs_other_engine }) in spans.iter().enumerate() {
         let is_gap = |before: &&Span| {
             before.last.log_index + u64::from(before.needs_other_engine != *needs_other_engine) < first.log_index

@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use replicator_node::backup_stores::UNVERIFIED_MAX;
 use replicator_proto::replicator::v1::{BackupStore, StatusResponse};
 
 use crate::output::{count, escape, utc};
@@ -16,35 +17,114 @@ pub(crate) fn stores<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> 
         all.extend(ages.map(|age_ms| BackupStore { age_ms, ..BackupStore::default() }));
     }
     all.sort_by_key(|store| (store.revision, store.age_ms.map(Reverse), store.faults.len()));
-    BTreeMap::from_iter(all.into_iter().map(|store| (store.name.clone(), store))).into_values().collect()
+    let mut newest = BTreeMap::from_iter(all.iter().map(|store| (&store.name, store.clone())));
+    for store in newest.values_mut() {
+        // Replicas of release 0.7 know no verifications, and a replica that was down may have missed the last pass.
+        let same = all.iter().filter(|other| other.name == store.name && other.history == store.history);
+        store.verification = same.filter_map(|other| other.verification).max_by_key(|it| it.age_ms.map(Reverse));
+    }
+    newest.into_values().collect()
 }
 
-/// Returns the lines for `status`: the age of the stalest backup, each store's restorable time range, and each fault.
-pub(crate) fn lines(stores: &[BackupStore]) -> Vec<String> {
-    let Some(oldest) = stores.iter().min_by_key(|store| store.age_ms.map(Reverse)) else { return Vec::new() };
-    let faults = Vec::from_iter(faults(stores).map(|fault| format!("  fault: {}", escape(&fault))));
-    let warning = if faults.is_empty() { String::new() } else { format!(", with {}", count(faults.len(), "fault")) };
+/// Returns the lines for `status`: the age of the stalest backup, each store's restorable time range and last
+/// verification, and each problem.
+pub(crate) fn lines<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> Vec<String> {
+    let statuses = Vec::from_iter(statuses);
+    let stores = stores(statuses.iter().copied());
+    let Some(oldest) = stores.iter().min_by_key(|store| store.age_ms.map(Reverse)) else {
+        return vec![format!("backup: {}", describe_snapshots(&statuses))];
+    };
+    let faults = Vec::from_iter(faults(&stores).map(|fault| format!("  fault: {}", escape(&fault))));
+    let overdue = Vec::from_iter(overdue(&stores).map(|text| format!("  overdue: {}", escape(&text))));
+    let mut head = format!("backup: {}", describe_age(oldest));
+    head.extend((!faults.is_empty()).then(|| format!(", with {}", count(faults.len(), "fault"))));
+    head.extend((!overdue.is_empty()).then_some(", verification overdue"));
     let spans = stores.iter().filter_map(|store| {
-        let (first, last) = (utc(store.first_time_us?), utc(store.last_time_us?));
-        let gaps = if store.gaps == 0 { String::new() } else { format!(", {}", count(store.gaps as usize, "gap")) };
-        let age = if stores.len() == 1 { String::new() } else { format!(", {}", describe_age(store)) };
-        Some(format!("  {}: {first} to {last}{gaps}{age}", escape(&store.name)))
+        let mut line =
+            format!("  {}: {} to {}", escape(&store.name), utc(store.first_time_us?), utc(store.last_time_us?));
+        line.extend((store.gaps > 0).then(|| format!(", {}", count(store.gaps as usize, "gap"))));
+        line.extend((stores.len() > 1).then(|| format!(", {}", describe_age(store))));
+        line.extend(store.verification.map(|verification| match verification.age_ms {
+            Some(age_ms) => format!(", verified {} ago", describe_duration(age_ms)),
+            None => ", never verified".to_owned(),
+        }));
+        Some(line)
     });
-    [format!("backup: {}{warning}", describe_age(oldest))].into_iter().chain(spans).chain(faults).collect()
+    [head].into_iter().chain(spans).chain(faults).chain(overdue).collect()
 }
 
-/// Returns the messages of all faults, each with the name of its store.
+/// Describes the backups of a cluster that has no continuous backup.
+fn describe_snapshots(statuses: &[&StatusResponse]) -> String {
+    let saved_us = statuses.iter().filter_map(|status| status.saved_snapshot_time_us).max().unwrap_or(0);
+    match saved_us {
+        _ if statuses.is_empty() => "unknown".to_owned(),
+        1.. => format!("only a snapshot, saved at {}", utc(saved_us)),
+        // Nodes of release 0.7 don't report their saved snapshots.
+        _ if statuses.iter().any(|status| status.saved_snapshot_time_us.is_none()) => {
+            "none that is continuous".to_owned()
+        }
+        _ => "none".to_owned(),
+    }
+}
+
+/// Returns the distinct messages of all faults, each with the name of its store.
 pub(crate) fn faults(stores: &[BackupStore]) -> impl Iterator<Item = String> {
     stores.iter().flat_map(|store| {
         let place = if store.name.is_empty() { String::new() } else { format!("backup in {}: ", store.name) };
-        store.faults.iter().map(move |fault| format!("{place}{}", fault.message))
+        let mut messages = Vec::from_iter(store.faults.iter().map(|fault| format!("{place}{}", fault.message)));
+        messages.dedup();
+        messages
+    })
+}
+
+/// Returns a message for each store whose verification is overdue.
+pub(crate) fn overdue(stores: &[BackupStore]) -> impl Iterator<Item = String> {
+    stores.iter().filter(|store| store.verification.is_some_and(|it| it.overdue)).map(|store| {
+        let (name, limit) = (&store.name, describe_duration(UNVERIFIED_MAX.as_millis() as u64));
+        format!("backup in {name}: no `replicator backup verify` with --endpoints has passed for over {limit}")
     })
 }
 
 fn describe_age(store: &BackupStore) -> String {
-    match store.age_ms.map(|ms| ms / 1_000) {
-        None => "not complete yet".to_owned(),
-        Some(seconds @ ..300) => format!("{seconds} s old"),
-        Some(seconds) => format!("{} min old", seconds / 60),
+    store.age_ms.map_or("not complete yet".to_owned(), |age_ms| format!("{} old", describe_duration(age_ms)))
+}
+
+fn describe_duration(ms: u64) -> String {
+    match ms / 1_000 {
+        seconds @ ..300 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds @ ..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator_proto::replicator::v1::{BackupFault, BackupVerification};
+
+    use super::*;
+
+    #[test]
+    fn cluster_without_a_store_has_a_line_too() {
+        let saved = |saved_snapshot_time_us| StatusResponse { saved_snapshot_time_us, ..Default::default() };
+        assert_eq!(lines([saved(Some(0))].iter()), ["backup: none"]);
+        assert_eq!(lines([saved(Some(0)), saved(None)].iter()), ["backup: none that is continuous"]);
+        assert_eq!(lines([saved(Some(1))].iter()), ["backup: only a snapshot, saved at 1970-01-01 00:00:00 UTC"]);
+    }
+
+    #[test]
+    fn newest_pass_of_any_replica_counts_and_equal_faults_are_shown_once() {
+        let status = |verification| {
+            let faults =
+                ["upload", "base"].map(|kind| BackupFault { kind: kind.into(), message: "full".into() }).into();
+            let (first_time_us, last_time_us) = (Some(0), Some(0));
+            let store = BackupStore { first_time_us, last_time_us, faults, verification, ..Default::default() };
+            StatusResponse { backup_stores: vec![store], ..Default::default() }
+        };
+        let passed = status(Some(BackupVerification { age_ms: Some(9_000), overdue: false }));
+        let missed = status(Some(BackupVerification { age_ms: None, overdue: true }));
+        let shown = lines([passed, missed.clone(), status(None)].iter());
+        assert!(shown.len() == 3 && shown[1].ends_with("verified 9 s ago"), "{shown:?}");
+        assert_eq!(lines([missed].iter())[0], "backup: not complete yet, with 1 fault, verification overdue");
     }
 }

@@ -22,7 +22,8 @@ pub enum BackupCommand {
     Follow(FollowArgs),
     /// Show which times can be restored from a store, and any gap
     List(contents::ContentsArgs),
-    /// Read and replay a whole store, and compare it with the digests that the cluster had; exit code 3 for damage
+    /// Replay the times of a store that --keep covers, and compare them with the digests that the cluster had; exit
+    /// code 3 for damage
     Verify(contents::VerifyArgs),
     /// Create the first node of a new cluster from a store
     Restore(Box<restore::RestoreArgs>),
@@ -40,21 +41,29 @@ pub struct FollowArgs {
     /// s3://BUCKET/PATH, or a folder
     #[arg(value_name = "STORE", env = "REPLICATOR_BACKUP_STORE")]
     store: PathBuf,
-    /// Delete what is only needed to restore older times than this, such as 14d. Default: delete nothing
-    #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_KEEP")]
-    keep: Option<Keep>,
-    /// Delete nothing, and expect the times before --keep to go in another way, such as by a lifecycle rule
-    #[arg(long, env = "REPLICATOR_BACKUP_NO_PRUNE", value_parser = BoolishValueParser::new(), requires = "keep")]
-    no_prune: bool,
-    /// The time between two uploads, from 1s to 1h. If all nodes are lost, so are the writes of this time
-    #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_INTERVAL", value_parser = interval, default_value = "1s")]
-    interval: Duration,
     #[command(flatten)]
-    name: NameArgs,
+    settings: SettingsArgs,
     #[command(flatten)]
     access: AccessArgs,
     #[command(flatten)]
     cluster: ClusterArgs,
+}
+
+/// The settings of a backup. `verify` takes them like `follow`, so that both can share one configuration.
+#[derive(Debug, Args)]
+struct SettingsArgs {
+    /// How far back times must be restorable, such as 14d. `follow` deletes what only older times need, and `verify`
+    /// ignores it. Default: all times
+    #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_KEEP")]
+    keep: Option<Keep>,
+    /// Let `follow` delete nothing, as when a lifecycle rule removes the times before --keep
+    #[arg(long, env = "REPLICATOR_BACKUP_NO_PRUNE", value_parser = BoolishValueParser::new(), requires = "keep")]
+    no_prune: bool,
+    /// The time between two uploads of `follow`, from 1s to 1h. If all nodes are lost, so are the writes of this time
+    #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_INTERVAL", value_parser = interval, default_value = "1s")]
+    interval: Duration,
+    #[command(flatten)]
+    name: NameArgs,
 }
 
 pub(super) async fn run(command: BackupCommand) -> Result<(), Failure> {
@@ -70,7 +79,7 @@ pub(super) async fn run(command: BackupCommand) -> Result<(), Failure> {
 }
 
 async fn follow(args: FollowArgs) -> Result<(), Failure> {
-    let FollowArgs { store, keep, no_prune, interval, name, access, cluster } = args;
+    let FollowArgs { store, settings: SettingsArgs { keep, no_prune, interval, name }, access, cluster } = args;
     let (client, format) = (cluster.client()?, cluster.format());
     let settings = Settings { name: name.of(&store)?, keep: keep.unwrap_or_default(), prunes: !no_prune, interval };
     let store = Store::open(&store, &access.secrets(), true)?;

@@ -4,13 +4,13 @@ use std::{fs::File, os::fd::AsRawFd as _, path::PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
-use replicator_backup::{Goal, read_stores};
+use replicator_backup::Goal;
 use replicator_node::backup_stores::BackupStores;
 use replicator_offline::OfflineError;
 use replicator_storage::NodeDir;
 use replicator_types::{LogIndex, codec};
 
-use super::store::{ReadStoreArgs, download};
+use super::store::ReadStoreArgs;
 use crate::{
     Failure, output, run_until_signal,
     snapshot::{
@@ -39,9 +39,8 @@ pub struct RestoreArgs {
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let (config, format) = (args.node.config_of_blank_node()?, args.node.output.output);
-    let (store, histories) = args.reading.open(&args.store, true, format).await?;
-    let download = download(&store, &histories, args.until.map_or(Goal::Newest, Goal::Time), format).await?;
-    let (source, stores) = (download.source, read_stores(&store, download.source).await?);
+    let download = args.reading.download(&args.store, args.until.map_or(Goal::Newest, Goal::Time), format).await?;
+    let source = download.source;
     output::print_remark(format, &format!("replaying {source} until {}", download.end));
     // Dropping the temporary directory deletes the unencrypted state, also on an early return.
     let scratch = tempfile::tempdir().map_err(OfflineError::Scratch)?;
@@ -67,7 +66,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         args.node.restore(&config, &file, true).await
     };
     run_until_signal(restoring).await??;
-    let expected = codec::encode(&BackupStores::restored_from(source.to_string(), stores));
+    let expected = codec::encode(&BackupStores::restored_from(source.to_string()));
     NodeDir::open(&config.data_dir, config.name.as_str())?.set_backup_stores(expected)?;
     output::print_remark(
         format,

@@ -110,12 +110,7 @@ impl ReadStoreArgs {
 }
 
 /// Chooses one of `histories`, and downloads the snapshot and the log needed to rebuild the state at `goal`.
-pub(super) async fn download(
-    store: &Store,
-    histories: &[HistoryId],
-    goal: Goal,
-    format: Format,
-) -> Result<Download, Failure> {
+async fn download(store: &Store, histories: &[HistoryId], goal: Goal, format: Format) -> Result<Download, Failure> {
     let history = match histories {
         [only] => *only,
         _ => choose_history(store, histories, goal, format).await?,

@@ -72,9 +72,10 @@ impl ClusterRecords {
     }
 
     /// Sends `change` to each reachable replica that tracks a backup store. `backup follow` updates the others later.
-    async fn send(&self, change: Change) -> anyhow::Result<()> {
+    /// `passed` marks the change as a passed verification.
+    async fn send(&self, change: Change, passed: bool) -> anyhow::Result<()> {
         for (endpoint, _) in answers(&self.nodes).filter(|(_, status)| !status.backup_stores.is_empty()) {
-            let request = pb::ChangeBackupStoreRequest { change: Some(change.clone()) };
+            let request = pb::ChangeBackupStoreRequest { change: Some(change.clone()), passed };
             self.client.admin(endpoint).await?.change_backup_store(request).await?;
         }
         Ok(())
@@ -91,7 +92,7 @@ pub(super) async fn accept(TermsArgs { store, cluster }: &TermsArgs) -> Result<(
     for mut record in records {
         let consents = record.accept();
         if !consents.is_empty() {
-            known.send(Change::Accepted(codec::encode(&record).into())).await?;
+            known.send(Change::Accepted(codec::encode(&record).into()), false).await?;
         }
         for what in consents.into_iter().map(describe) {
             text += &format!("{}: {what}\n", escape(&record.name));
@@ -118,7 +119,7 @@ pub(super) async fn forget(TermsArgs { store, cluster }: &TermsArgs) -> Result<(
     let known = ClusterRecords::ask(cluster).await?;
     let ClusterRecords { client, nodes, .. } = &known;
     let place = if let Some(StoreRecord { name, .. }) = known.select(store.as_ref())? {
-        known.send(Change::Forgotten(name.clone())).await?;
+        known.send(Change::Forgotten(name.clone()), false).await?;
         format!(" in {}", if name.is_empty() { "an unnamed store".to_owned() } else { escape(name) })
     } else {
         for (endpoint, _) in answers(nodes).filter(|(_, status)| status.backup.is_some()) {
@@ -145,9 +146,8 @@ pub(super) async fn report_verification(
     if let (Ok(verified), Some((own, _))) = (&passed, &record.terms.history) {
         ensure!(verified.iter().any(|history| history.to_string() == *own), "its history {own} wasn't verified");
     }
-    let reason = passed.err().map(|why| why.chars().take(REASON_CHARS_MAX).collect());
-    if record.terms.record_verification(reason) {
-        known.send(Change::Verified(codec::encode(&record).into())).await?;
-    }
-    Ok(())
+    let reason: Option<String> = passed.err().map(|why| why.chars().take(REASON_CHARS_MAX).collect());
+    let has_passed = reason.is_none();
+    record.terms.record_verification(reason);
+    known.send(Change::Verified(codec::encode(&record).into()), has_passed).await
 }
