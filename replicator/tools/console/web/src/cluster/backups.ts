@@ -4,15 +4,22 @@ import { span, when } from "../view/units";
 import type { Advice } from "./advice";
 import type { BackupStore } from "./status";
 
-/** Says how old the backup in a store is, and which times it holds. */
-export function describeBackup({ age_ms: ageMs, first_time_us: firstUs, last_time_us: lastUs, gaps }: BackupStore): string {
-  const age = ageMs === null ? "not complete yet" : `${span(ageMs)} old`;
+/** Says how old the backup in a store is, when it was verified, and which times it holds. */
+export function describeBackup({ age_ms: ageMs, first_time_us: firstUs, last_time_us: lastUs, gaps, verification }: BackupStore): string {
+  const verified = !verification ? "" : verification.age_ms === null ? ", never verified" : `, verified ${span(verification.age_ms)} ago`;
+  const age = (ageMs === null ? "not complete yet" : `${span(ageMs)} old`) + verified;
   if (firstUs === null || lastUs === null) return age;
   return `${age}, from ${when(firstUs / 1_000)} to ${when(lastUs / 1_000)}${gaps === 0 ? "" : gaps === 1 ? ", with a gap" : `, with ${gaps} gaps`}`;
 }
 
-/** Returns an alarm for each store that has faults. */
+/** Returns the distinct messages of a store's faults, and one for an overdue verification. */
+export const problemsOf = ({ faults, verification }: BackupStore): string[] => [
+  ...new Set(faults.map(({ message }) => message)),
+  ...(verification?.overdue ? ["the verification is overdue; see whether `replicator backup verify` runs weekly, with --endpoints"] : []),
+];
+
+/** Returns an alarm for each store that has problems. */
 export const adviseOnBackups = (stores: BackupStore[]): Advice[] =>
   stores
-    .filter(({ faults }) => faults.length > 0)
-    .map(({ name, faults }) => ({ title: name ? `Backup: ${name}` : "Backup", text: "", reports: faults.map(({ message }) => message), isAlarm: true }));
+    .map((store) => ({ title: store.name ? `Backup: ${store.name}` : "Backup", text: "", reports: problemsOf(store), isAlarm: true }))
+    .filter(({ reports }) => reports.length > 0);

@@ -92,6 +92,8 @@ export interface BackupStore {
   /** How long ago the store had all acknowledged writes. Null if it has never had them. */
   age_ms: number | null;
   faults: { kind: string; message: string }[];
+  /** How long ago `backup verify` last passed, if ever. Null if the nodes or the backup's commands are too old to tell. */
+  verification: { age_ms: number | null; overdue: boolean } | null;
 }
 
 export interface Sample {

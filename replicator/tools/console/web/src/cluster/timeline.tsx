@@ -1,6 +1,6 @@
 // The writes of the last two minutes, with marks where something has happened.
 
-import { clock, count, rounded } from "../view/units";
+import { count, rounded, when } from "../view/units";
 import { events, rates, SHOWN_MS } from "./live";
 import { scaleOf } from "./rates";
 
@@ -32,7 +32,7 @@ export function Timeline({ note }: { note: string }) {
         {line && <path class="curve" d={`M${line}`} />}
         {marks.map(({ time, text, isBad }) => (
           <path key={`${time}${text}`} class={isBad ? "mark bad" : "mark"} d={`M${x(time)} 0V${HEIGHT}`}>
-            <title>{`${clock(time)} ${text}`}</title>
+            <title>{`${when(time)} ${text}`}</title>
           </path>
         ))}
       </svg>
@@ -48,7 +48,7 @@ export function Events() {
       <ol aria-live="polite">
         {events.value.slice(0, EVENTS_SHOWN).map(({ time, text, isBad }) => (
           <li key={`${time}${text}`} class={isBad ? "bad" : ""}>
-            <time>{clock(time)}</time> {text}
+            <time>{when(time)}</time> {text}
           </li>
         ))}
       </ol>

@@ -2,7 +2,7 @@ import { useState } from "preact/hooks";
 
 import { eventText, type PushedEvent } from "../requests/request";
 import { useStream } from "../view/answer";
-import { clock, cut } from "../view/units";
+import { cut, when } from "../view/units";
 
 const SHOWN_MAX = 50;
 const TEXT_MAX = 500;
@@ -41,7 +41,7 @@ export function EventList() {
         <ol class="json" aria-live="polite">
           {events.map(({ number, time, event }) => (
             <li key={number}>
-              <time>{clock(time)}</time> <span class="key">{event.topic}</span> {cut(eventText(event), TEXT_MAX)}
+              <time>{when(time)}</time> <span class="key">{event.topic}</span> {cut(eventText(event), TEXT_MAX)}
             </li>
           ))}
         </ol>

@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 
-import { clock } from "../view/units";
+import { when } from "../view/units";
 import { latest, type Values } from "./metrics";
 
 export interface ChartProps {
@@ -25,7 +25,7 @@ export function Chart({ title, times, lines, format, atLeast = 0 }: ChartProps) 
     <figure class="chart">
       <figcaption>
         {title}
-        {at !== undefined && times[at] !== undefined && <time>{clock(times[at])}</time>}
+        {at !== undefined && times[at] !== undefined && <time>{when(times[at])}</time>}
       </figcaption>
       <svg
         viewBox={`0 0 ${WIDTH} ${HEIGHT}`}

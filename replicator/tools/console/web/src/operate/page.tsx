@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 
 import { fileUrl } from "../api";
-import { describeBackup } from "../cluster/backups";
+import { describeBackup, problemsOf } from "../cluster/backups";
 import { backups, cluster } from "../cluster/live";
 import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
@@ -35,13 +35,14 @@ function Snapshots() {
   return (
     <section aria-label="Backups">
       <h2>Backups</h2>
+      {backups.value.length === 0 && <p>This cluster has no continuous backup. <code>replicator backup follow</code> makes one.</p>}
       {backups.value.length > 0 && (
         <ul class="list">
           {backups.value.map((store) => (
             <li key={store.name}>
               <div class="grows">
                 {store.name || "Continuous backup"} <small>{describeBackup(store)}</small>
-                {store.faults.map(({ kind, message }) => <p key={kind} class="error">{message}</p>)}
+                {problemsOf(store).map((message) => <p key={message} class="error">{message}</p>)}
               </div>
             </li>
           ))}

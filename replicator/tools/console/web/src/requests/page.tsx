@@ -11,8 +11,8 @@ const SHOWN_MAX = "200";
 /** How many characters of a text a row shows. */
 const CELL_MAX = 140;
 
-/** Converts the value of a field for the local date and time. */
-const inUtc = (local: string, laterMs = 0) => new Date(new Date(local).getTime() + laterMs).toISOString();
+/** Converts the value of a field for a date and time, which is in UTC like the listed times. */
+const inUtc = (field: string, laterMs = 0) => new Date(new Date(`${field}Z`).getTime() + laterMs).toISOString();
 
 /** The latest requests of the log, and the way of one of them through the nodes. */
 export function RequestsPage() {
@@ -46,6 +46,7 @@ export function RequestsPage() {
             <label key={end} class="check period">
               {end === "since" ? "From" : "To"}
               <input type="datetime-local" max="9999-12-31T23:59" value={filter[end]} onChange={({ currentTarget }) => set({ [end]: currentTarget.value })} />
+              UTC
             </label>
           ))}
           <label class="check">

@@ -34,14 +34,8 @@ export function span(ms: number) {
   return `${rounded} ${unit}${rounded === 1 ? "" : "s"}`;
 }
 
-const time = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
-const dateTime = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit" });
-const yearTime = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "medium" });
-
-export const clock = (ms: number) => time.format(ms);
-
-/** The time alone for today, with the date for other days. */
+/** A time as the commands print it, and as `--at` and `--until` read it: "2027-01-02 05:02:52 UTC". */
 export function when(ms: number) {
-  const [date, today] = [new Date(ms), new Date()];
-  return (date.toDateString() === today.toDateString() ? time : date.getFullYear() === today.getFullYear() ? dateTime : yearTime).format(ms);
+  const date = new Date(ms);
+  return Number.isNaN(date.getTime()) ? String(ms) : date.toISOString().replace("T", " ").replace(/\.\d+Z$/, " UTC");
 }
