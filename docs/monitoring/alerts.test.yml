@@ -300,6 +300,36 @@ tests:
         exp_samples:
           - { labels: '{alertname="ReplicatorBackupBehind", job="replicator-a"}', value: 1 }
           - { labels: '{alertname="ReplicatorBackupFault", job="replicator-a"}', value: 1 }
+    alert_rule_test:
+      - alertname: ReplicatorBackupBehind
+        eval_time: 32m
+        exp_alerts:
+          - exp_labels: { job: replicator-a, store: dead, severity: warning }
+            exp_annotations:
+              summary: "the continuous backup of replicator-a in dead has stopped, can't keep up, or hasn't begun"
+  - name: one store isn't verified any more, and one node has missed the verification of the other
+    interval: 1m
+    input_series:
+      - { series: 'replicator_backup_store_verify_due_timestamp_seconds{job="replicator-a", instance="n1", store="a"}', values: 600+0x20 }
+      - { series: 'replicator_backup_store_verify_due_timestamp_seconds{job="replicator-b", instance="n2", store="b"}', values: 600+0x20 }
+      - { series: 'replicator_backup_store_verify_due_timestamp_seconds{job="replicator-b", instance="n3", store="b"}', values: 691200+0x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 10m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 17m
+        exp_samples: [{ labels: '{alertname="ReplicatorBackupUnverified", job="replicator-a"}', value: 1 }]
+  - name: one cluster never gets a backup, and another has a continuous one
+    interval: 5m
+    input_series:
+      - { series: 'replicator_saved_snapshot_timestamp_seconds{job="replicator-a"}', values: 0+0x600 }
+      - { series: 'replicator_backup_timestamp_seconds{job="replicator-a"}', values: -1+0x600 }
+      - { series: 'replicator_saved_snapshot_timestamp_seconds{job="replicator-b"}', values: 0+0x600 }
+      - { series: 'replicator_backup_timestamp_seconds{job="replicator-b"}', values: 0+300x600 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 47h, exp_samples: [] }
+      - expr: *firing
+        eval_time: 49h
+        exp_samples: [{ labels: '{alertname="ReplicatorBackupMissing", job="replicator-a"}', value: 1 }]
   - name: the continuous backup reaches only one node, and dies after twenty minutes
     interval: 1m
     input_series:

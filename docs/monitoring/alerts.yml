@@ -75,8 +75,15 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.host }} answers no requests of {{ $labels.job }}" }
+      - alert: ReplicatorBackupMissing
+        expr: >-
+          max by (job) (replicator_saved_snapshot_timestamp_seconds) == 0
+          unless on (job) replicator_backup_timestamp_seconds >= 0
+        for: 2d
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.job }} has no backup" }
       - alert: ReplicatorBackupOld
-        # The bases of a continuous backup count as saved snapshots, and an idle cluster needs no new one.
+        # The bases of a continuous backup count as saved snapshots, and that backup has alerts of its own.
         expr: >-
           time() - max by (job) (replicator_saved_snapshot_timestamp_seconds > 0) > 2 * 86400
           unless on (job) replicator_backup_timestamp_seconds >= 0
@@ -90,7 +97,12 @@ groups:
           unless on (job) replicator_backup_store_timestamp_seconds)
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "the continuous backup of {{ $labels.job }} has stopped, can't keep up, or hasn't begun" }
+        annotations: { summary: "the continuous backup of {{ $labels.job }}{{ with $labels.store }} in {{ . }}{{ end }} has stopped, can't keep up, or hasn't begun" }
+      - alert: ReplicatorBackupUnverified
+        expr: time() > max by (job, store) (replicator_backup_store_verify_due_timestamp_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "the backup of {{ $labels.job }} in {{ $labels.store }} hasn't passed `replicator backup verify` for over a week" }
       - alert: ReplicatorBackupFault
         # Two commands for one store report in turn, so a fault of one of them is in only some samples.
         expr: max by (job, store, kind) (max_over_time(replicator_backup_store_fault{kind!="behind"}[2m])) > 0
