@@ -1,11 +1,9 @@
 //! Connects to S3-compatible storage. `object_store` implements the protocol, over the same HTTP client that nodes use.
 //!
-//! A request passes through `object_store`, then [`bucket`], which adds the checksum of uploads, and then
-//! [`transport`]. This layer retries only a few times. Callers may retry any error that isn't caused by [`Refusal`] or
-//! [`Archived`].
+//! A request passes through `object_store`, and then [`transport`]. This layer retries only a few times. Callers may
+//! retry any error that isn't caused by [`Refusal`] or [`Archived`].
 
 mod answers;
-mod bucket;
 mod credentials;
 mod profile;
 mod settings;
@@ -24,7 +22,6 @@ use replicator_terminal::print_stderr;
 use replicator_tls::WebTrust;
 
 use self::{
-    bucket::BucketService,
     credentials::{RotatingKeys, collect_keys},
     settings::Setup,
     transport::Transport,
@@ -69,21 +66,18 @@ fn connect_with(bucket: &str, access: &Access, variables: &BTreeMap<String, Stri
     let region = builder.get_config_value(&Setting::Region).unwrap_or_else(|| "us-east-1".to_owned());
     let builder = builder.with_bucket_name(bucket).with_region(&region).with_allow_http(true).with_retry(retry);
     let transport = Transport::new(trust.unwrap_or_default(), region);
-    let credentials = build(builder.clone(), HttpClient::new(transport.clone()))?.credentials().clone();
-    build(builder.with_credentials(credentials.clone()), HttpClient::new(BucketService { transport, credentials }))
+    let credentials = build(builder.clone(), transport.clone())?.credentials().clone();
+    build(builder.with_credentials(credentials.clone()), transport.signing_with(credentials))
 }
 
-fn build(builder: AmazonS3Builder, client: HttpClient) -> Result<AmazonS3, BackupError> {
-    let built = builder.with_http_connector(Connector(client)).build();
+fn build(builder: AmazonS3Builder, transport: Transport) -> Result<AmazonS3, BackupError> {
+    let built = builder.with_http_connector(transport).build();
     built.map_err(|error| BackupError::Usage(format!("the settings for S3 are wrong: {}", describe(&error))))
 }
 
 /// Gives `object_store` the same client for all purposes.
-#[derive(Debug)]
-struct Connector(HttpClient);
-
-impl HttpConnector for Connector {
+impl HttpConnector for Transport {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(self.0.clone())
+        Ok(HttpClient::new(self.clone()))
     }
 }
