@@ -73,13 +73,9 @@ impl BaseName {
     }
 
     /// Returns the last of `bases` that is intact, if any.
-    pub(crate) async fn find_intact(
-        bases: &[Self],
-        store: &Store,
-        history: HistoryId,
-    ) -> Result<Option<Self>, BackupError> {
+    pub(crate) async fn find_intact(bases: &[Self], store: &Store, id: HistoryId) -> Result<Option<Self>, BackupError> {
         for base in bases.iter().rev() {
-            match base.check(store, history).await {
+            match base.check(store, id).await {
                 Err(BackupError::Damaged(_)) => {}
                 checked => return checked.map(|()| Some(*base)),
             }

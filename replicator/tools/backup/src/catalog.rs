@@ -219,19 +219,14 @@ impl Catalog {
 
     /// Returns the newest state of any piece or finished base.
     pub(crate) fn last_moment(&self) -> Option<Moment> {
-        let pieces = self.all_pieces().chain(self.empty_pieces.iter().copied()).map(PieceName::moment);
+        let pieces = self.pieces.iter().map(|(piece, _)| piece).chain(&self.empty_pieces).map(|piece| piece.moment());
         pieces.chain(self.finished_bases().into_iter().map(BaseName::moment)).max_by_key(|moment| moment.log_index)
-    }
-
-    fn all_pieces(&self) -> impl Iterator<Item = PieceName> {
-        self.pieces.iter().map(|(piece, _)| *piece)
     }
 
     /// Returns the first and the last index of each piece and gap.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.all_pieces()
-            .map(|piece| (piece.first, piece.last))
-            .chain(self.gaps.iter().map(|gap| (gap.first, gap.last)))
+        let pieces = self.pieces.iter().map(|(piece, _)| (piece.first, piece.last));
+        pieces.chain(self.gaps.iter().map(|gap| (gap.first, gap.last)))
     }
 
     /// Returns the log index of the oldest complete base snapshot, where the history starts, or 0 if there is none.
@@ -249,7 +244,7 @@ impl Catalog {
     pub(crate) fn names(&self) -> impl Iterator<Item = ObjectName> {
         let parts =
             self.bases.values().flat_map(|base| base.parts.iter().map(|part| ObjectName::Part(base.name, *part)));
-        let pieces = self.all_pieces().map(ObjectName::Piece);
+        let pieces = self.pieces.iter().map(|(piece, _)| ObjectName::Piece(*piece));
         parts.chain(pieces).chain(self.gaps.iter().copied().map(ObjectName::Gap))
     }
 

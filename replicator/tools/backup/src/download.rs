@@ -91,31 +91,16 @@ pub async fn download(
     progress: Progress<'_>,
 ) -> anyhow::Result<Download> {
     let mut catalog = Catalog::without_log(store, history).await?;
-    loop {
-        let bases = catalog.complete_bases();
-        let downloaded = download_listed(store, catalog, goal, progress).await;
-        if !downloaded.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(BackupError::Damaged(_)))) {
-            return downloaded;
-        }
-        // Start over if a base was pruned during the download.
-        match Catalog::without_log(store, history).await {
-            Ok(now) if bases.iter().any(|base| !now.bases.contains_key(base)) => catalog = now,
-            _ => return downloaded,
-        }
-    }
-}
-
-/// Like [`download`], from one of the bases in `catalog`.
-async fn download_listed(
-    store: &Store,
-    mut catalog: Catalog,
-    goal: Goal,
-    progress: Progress<'_>,
-) -> anyhow::Result<Download> {
     let (bases, mut faults) = (catalog.complete_bases(), Vec::new());
     for base in bases.iter().rev().filter(|base| goal.includes(base.moment())) {
         catalog.list_log(store, base.index).await?;
-        match fault_of(Download::from_base(store, &catalog, *base, goal, progress).await)? {
+        let downloaded = fault_of(Download::from_base(store, &catalog, *base, goal, progress).await)?;
+        let has_faults = !downloaded.as_ref().is_ok_and(|download| download.faults.is_empty());
+        if has_faults && !Catalog::without_log(store, history).await?.bases.contains_key(base) {
+            // The base was pruned during the download, so start over with the bases that are left.
+            return Box::pin(download(store, history, goal, progress)).await;
+        }
+        match downloaded {
             Ok(mut download) => {
                 download.faults.append(&mut faults);
                 download.check_goal(&catalog, *base, goal)?;

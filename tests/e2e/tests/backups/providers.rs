@@ -5,11 +5,7 @@ use std::fs;
 use anyhow::ensure;
 use replicator_tests::{DEFAULT_TIMEOUT, run_command, scenario, wait_until};
 
-use super::{
-    add, expect_restored, listed,
-    store::Kind,
-    store_and_counter, wait_backed_up,
-};
+use super::{add, expect_restored, listed, store::Kind, store_and_counter, wait_backed_up};
 
 #[test]
 #[ignore = "needs moto"]

@@ -173,7 +173,8 @@ impl Office {
         let ((time, index), config) = (self.states[day as usize], drill[0].config.display().to_string());
         let restored = self.store.run("restore", &["--config", &config, "--until", &time.to_string()]).await?;
         let found = restored.exits(0).with_context(|| format!("day {day}"))?.json()?["saved"]["log_index"].take();
-        ensure!(found == index, "day {day} is restored to entry {found}, not {index}");
+        // The next primary's first entry has no time, and changes no state.
+        ensure!(found == index || found == index + 1, "day {day} is restored to entry {found}, not {index}");
         Ok(fs::remove_dir_all(&drill[0].data_dir)?)
     }
 

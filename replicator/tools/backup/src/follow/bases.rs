@@ -117,7 +117,8 @@ impl Bases {
     /// Whether the newest base was stored a day ago, or `--keep` ago if that is shorter. Its name only has the time of
     /// the last write, which counts unless this process has uploaded a base since.
     fn is_outdated(&self, tail: &Tail, now_us: i64) -> bool {
-        let age_us = now_us.abs_diff(tail.base.time_us).min(now_us.abs_diff(self.job.base_uploaded_us.load(Relaxed)));
+        let uploaded_us = self.job.ledger.base_uploaded_us.load(Relaxed);
+        let age_us = now_us.abs_diff(tail.base.time_us).min(now_us.abs_diff(uploaded_us));
         Duration::from_micros(age_us) >= self.job.ledger.terms().keep.unwrap_or(DAY).clamp(HOUR, DAY)
     }
 
@@ -197,7 +198,7 @@ async fn ensure_base(
                     }
                     put_part(&job, history, ObjectName::Part(base, part), &read_part(&saved, part)?).await?;
                 }
-                job.base_uploaded_us.store(offers.now_us(), Relaxed);
+                job.ledger.base_uploaded_us.store(offers.now_us(), Relaxed);
                 job.ledger.note(&format!("stored a base of {} at {}", bytes(saved.bytes()), base.moment()));
                 return Ok((base, saved.bytes()));
             }

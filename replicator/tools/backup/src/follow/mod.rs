@@ -24,10 +24,7 @@ mod replicas;
 mod resuming;
 mod tail;
 
-use std::{
-    sync::{Arc, atomic::AtomicI64},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::ensure;
 use replicator_client::Client;
@@ -99,8 +96,6 @@ struct Job {
     settings: Settings,
     ledger: Ledger,
     environment: Environment,
-    /// When this process last uploaded a base, in microseconds since 1970 by a node's clock. 0 if it hasn't yet.
-    base_uploaded_us: AtomicI64,
 }
 
 /// When the next step is due.
@@ -143,13 +138,7 @@ impl Follower {
         notes: Notes,
         environment: Environment,
     ) -> Self {
-        let job = Arc::new(Job {
-            store,
-            ledger: Ledger::new(&settings, notes),
-            settings,
-            environment,
-            base_uploaded_us: 0.into(),
-        });
+        let job = Arc::new(Job { store, ledger: Ledger::new(&settings, notes), settings, environment });
         Self {
             replicas: Replicas::new(cluster, job.clone()),
             bases: Bases::new(job.clone()),

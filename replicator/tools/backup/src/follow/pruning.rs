@@ -111,7 +111,7 @@ struct Pruner<'a> {
 
 impl Pruner<'_> {
     async fn round(&mut self, terms: &Terms) -> Result<(), BackupError> {
-        let Job { store, ledger, settings, environment, .. } = self.job;
+        let Job { store, ledger, settings, environment } = self.job;
         // Take the earlier of this computer's and a node's time, so that one wrong clock deletes nothing early.
         let now_us = environment.clock.now_us().min(self.offers.now_us());
         let (since_us, relatives) = (before(now_us, self.keep), self.list_relatives(terms).await?);

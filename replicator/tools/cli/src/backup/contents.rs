@@ -41,15 +41,9 @@ pub(super) async fn list(args: &ContentsArgs) -> Result<(), Failure> {
     let (store, histories) = args.reading.open(&args.store, false, args.output.output).await?;
     let (mut json, mut text) = (Vec::new(), String::new());
     for (outline, catalog) in read_oldest_first(&store, &histories).await? {
-        let parent = outline.parent();
-        let (spans, faults) =
-            (catalog.spans(), Vec::from_iter(catalog.missing().into_iter().map(|fault| fault.message)));
-        let has_archived = catalog.has_archived(&store).await;
-        json.push(history_json(&catalog, parent, has_archived, &spans, &faults));
-        text += &history_text(&catalog, parent, &spans, &faults);
-        if has_archived {
-            text += "  archived    the oldest of these times need objects that the provider must thaw first\n";
-        }
+        let listed =
+            Verdict { spans: catalog.spans(), faults: catalog.missing().into_iter().collect(), ..Verdict::default() };
+        json.push(describe(&store, &outline, &catalog, &listed, &mut text).await);
     }
     output::print(args.output.output, json!({ "histories": json }), || text)
 }
@@ -81,26 +75,22 @@ async fn verify_histories(args: &ContentsArgs, since_us: i64) -> Result<Vec<Hist
     let last_begun = all.last().map(|(outline, _)| *outline);
     for (outline, catalog) in all {
         if last_begun.is_some_and(|last| outline.is_expired(&last, since_us)) {
-            output::print_remark(
-                args.output.output,
-                &format!("{} is older than --keep, and is skipped", outline.history),
-            );
+            let note = format!("{} is older than --keep, and is skipped", outline.history);
+            output::print_remark(args.output.output, &note);
             continue;
         }
-        let parent = outline.parent();
-        let Verdict { spans, faults, replayed_entries, compared_digests } =
-            replicator_backup::verify(&store, &catalog, since_us, &output::byte_bar("verifying")).await?;
-        let faults = Vec::from_iter(faults.into_iter().map(|fault| fault.message));
-        let mut described = history_json(&catalog, parent, catalog.has_archived(&store).await, &spans, &faults);
+        let verdict = replicator_backup::verify(&store, &catalog, since_us, &output::byte_bar("verifying")).await?;
+        let mut described = describe(&store, &outline, &catalog, &verdict, &mut text).await;
+        let Verdict { spans, faults, replayed_entries, compared_digests } = verdict;
         (described["replayed_entries"], described["compared_digests"]) =
             (replayed_entries.into(), compared_digests.into());
         json.push(described);
-        text += &history_text(&catalog, parent, &spans, &faults);
         text += &format!("  replayed {replayed_entries} entries; {compared_digests} digests equal the cluster's\n");
         newest = Some((outline, spans.last().copied()));
         if let Some(fault) = faults.first() {
             let last = spans.last().map(|span| format!("The last time that can be restored is {}", span.last));
-            damage = Some((outline.history, fault.clone(), last.unwrap_or("Nothing can be restored".to_owned())));
+            damage =
+                Some((outline.history, fault.message.clone(), last.unwrap_or("Nothing can be restored".to_owned())));
         }
     }
     output::print(args.output.output, json!({ "histories": json }), || text)?;
@@ -130,21 +120,22 @@ async fn read_oldest_first(store: &Store, histories: &[HistoryId]) -> Result<Vec
     Ok(all)
 }
 
-fn history_json(
-    catalog: &Catalog,
-    parent: Option<HistoryId>,
-    has_archived: bool,
-    spans: &[Span],
-    faults: &[String],
-) -> Value {
+/// Returns the JSON of a history, and appends its lines to `text`.
+async fn describe(store: &Store, outline: &Outline, catalog: &Catalog, verdict: &Verdict, text: &mut String) -> Value {
+    let faults = Vec::from_iter(verdict.faults.iter().map(|fault| fault.message.clone()));
+    let has_archived = catalog.has_archived(store).await;
+    *text += &history_text(catalog, outline.parent(), &verdict.spans, &faults);
+    text.extend(
+        has_archived.then_some("  archived    the oldest times need objects that the provider must thaw first\n"),
+    );
     json!({
         "cluster_id": catalog.history.cluster.to_string(),
         "lineage": catalog.history.lineage.to_string(),
-        "parent": parent.map(|parent| parent.to_string()),
+        "parent": outline.parent().map(|parent| parent.to_string()),
         "has_archived_objects": has_archived,
         "objects": catalog.object_count(),
         "bytes": catalog.bytes(),
-        "restorable": spans,
+        "restorable": verdict.spans,
         "faults": faults,
         "other_files": catalog.strangers,
     })

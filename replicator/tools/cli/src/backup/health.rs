@@ -55,14 +55,12 @@ pub(crate) fn lines<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> V
 
 /// Describes the backups of a cluster that has no continuous backup.
 fn describe_snapshots(statuses: &[&StatusResponse]) -> String {
-    let saved_us = statuses.iter().filter_map(|status| status.saved_snapshot_time_us).max().unwrap_or(0);
-    match saved_us {
-        _ if statuses.is_empty() => "unknown".to_owned(),
-        1.. => format!("only a snapshot, saved at {}", utc(saved_us)),
+    let saved_us = statuses.iter().map(|status| status.saved_snapshot_time_us);
+    match (saved_us.clone().min(), saved_us.flatten().max()) {
+        (None, _) => "unknown".to_owned(),
+        (_, Some(newest_us @ 1..)) => format!("only a snapshot, saved at {}", utc(newest_us)),
         // Nodes of release 0.7 don't report their saved snapshots.
-        _ if statuses.iter().any(|status| status.saved_snapshot_time_us.is_none()) => {
-            "none that is continuous".to_owned()
-        }
+        (Some(None), _) => "none that is continuous".to_owned(),
         _ => "none".to_owned(),
     }
 }

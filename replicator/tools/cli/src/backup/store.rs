@@ -105,33 +105,28 @@ impl ReadStoreArgs {
     /// `goal`.
     pub(crate) async fn download(&self, location: &Path, goal: Goal, format: Format) -> Result<Download, Failure> {
         let (store, histories) = self.open(location, true, format).await?;
-        download(&store, &histories, goal, format).await
+        let history = match histories[..] {
+            [only] => only,
+            _ => choose_history(&store, &histories, goal, format).await?,
+        };
+        let download = replicator_backup::download(&store, history, goal, &output::byte_bar("downloading")).await?;
+        for fault in &download.faults {
+            output::print_remark(format, &format!("{}; this state doesn't need it", fault.message));
+        }
+        if download.next_digest().is_none() {
+            output::print_remark(
+                format,
+                "the store has no digest for its last entries, so only their checksums are verified",
+            );
+        }
+        if download.omits_unstamped {
+            output::print_remark(
+                format,
+                "the next entries are left out: their time is unknown, as the nodes' clocks hadn't agreed on one",
+            );
+        }
+        Ok(download)
     }
-}
-
-/// Chooses one of `histories`, and downloads the snapshot and the log needed to rebuild the state at `goal`.
-async fn download(store: &Store, histories: &[HistoryId], goal: Goal, format: Format) -> Result<Download, Failure> {
-    let history = match histories {
-        [only] => *only,
-        _ => choose_history(store, histories, goal, format).await?,
-    };
-    let download = replicator_backup::download(store, history, goal, &output::byte_bar("downloading")).await?;
-    for fault in &download.faults {
-        output::print_remark(format, &format!("{}; this state doesn't need it", fault.message));
-    }
-    if download.next_digest().is_none() {
-        output::print_remark(
-            format,
-            "the store has no digest for its last entries, so only their checksums are verified",
-        );
-    }
-    if download.omits_unstamped {
-        output::print_remark(
-            format,
-            "the next entries are left out: their time is unknown, as the nodes' clocks hadn't agreed on one",
-        );
-    }
-    Ok(download)
 }
 
 /// Chooses the history to read for `goal`, and prints the choice. If that is ambiguous, the error lists the candidates.
