@@ -214,6 +214,12 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     // With so little fuel, the import needs steps, and the update either steps or a long request.
     cluster.replicator(&["limits", "--apply-fuel", "20000000"]).await?.exits(0)?;
     import("People.csv", good.as_bytes(), &[]).await?.exits(0)?;
+    let audit = "create table notes (text); create table audit (text);
+        create trigger noted after INSERT on notes begin insert into audit values (new.text); end;
+        create trigger on_insert_undone after delete on notes begin insert into audit values (old.text); end";
+    sql(cluster, &["--write", audit]).await?.exits(0)?;
+    import("notes.csv", b"text\nback\n", &[]).await?.exits(0)?.complains_of(&["like a new row: noted\n"])?;
+    sql(cluster, &["--write", "drop table notes; drop table audit", "--yes"]).await?.exits(0)?;
     let update = async |factor, flags: &[&str]| {
         let text = "update people set debt = debt * ? where length(printf('%.*c', 2000 + id % 2, 'x'))";
         sql(cluster, &[&["--write", text, "--param", factor], flags].concat()).await
