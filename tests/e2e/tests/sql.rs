@@ -121,7 +121,11 @@ fn csv_is_imported_completely_or_not_at_all_and_exported_again() {
         refused.exits(1)?.complains_of(&["nothing was imported", "line 4: UNIQUE"])?;
         ensure!(rows(&cluster, &["select count(*) from people"]).await? == json!([[0]]), "a part was imported");
 
-        import(good).await?.exits(0)?;
+        let audit = "create table audit (name);
+            create trigger noted after INSERT on people begin insert into audit values (new.name); end;
+            create trigger on_insert_undone after delete on people begin insert into audit values (old.name); end";
+        sql(&cluster, &["--write", audit]).await?.exits(0)?;
+        import(good).await?.exits(0)?.complains_of(&["like a new row: noted\n"])?;
         let found = rows(&cluster, &["select name, zip, owes from people order by id"]).await?;
         ensure!(found == json!([["Zoë", "007", 1], ["Ann", "8001", 0]]), "{found}");
         let exported = cluster.replicator(&["export", "people"]).await?.exits(0)?.stdout;
@@ -214,12 +218,6 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     // With so little fuel, the import needs steps, and the update either steps or a long request.
     cluster.replicator(&["limits", "--apply-fuel", "20000000"]).await?.exits(0)?;
     import("People.csv", good.as_bytes(), &[]).await?.exits(0)?;
-    let audit = "create table notes (text); create table audit (text);
-        create trigger noted after INSERT on notes begin insert into audit values (new.text); end;
-        create trigger on_insert_undone after delete on notes begin insert into audit values (old.text); end";
-    sql(cluster, &["--write", audit]).await?.exits(0)?;
-    import("notes.csv", b"text\nback\n", &[]).await?.exits(0)?.complains_of(&["like a new row: noted\n"])?;
-    sql(cluster, &["--write", "drop table notes; drop table audit", "--yes"]).await?.exits(0)?;
     let update = async |factor, flags: &[&str]| {
         let text = "update people set debt = debt * ? where length(printf('%.*c', 2000 + id % 2, 'x'))";
         sql(cluster, &[&["--write", text, "--param", factor], flags].concat()).await

@@ -1,4 +1,4 @@
-import { deepEqual, equal, match, throws } from "node:assert/strict";
+import { deepEqual, equal, throws } from "node:assert/strict";
 import { test } from "node:test";
 
 import { answerOf, fieldOf, type Method, requestOf } from "../src/data/methods";
@@ -72,7 +72,7 @@ test("described requests, events and times are shown in words", () => {
   equal(answerText({ outcome: "ok", answer: { id: 1 }, answer_hex: "0801" } as LoggedRequest), "id: 1");
   equal(eventText({ payload: '{"message":{"id":9}}' }), "message: {id: 9}");
   equal(eventText({ payload: "no JSON" }), "no JSON");
-  match(inWords(1_600_000_000_000_000, "sent_us"), /^1[34] Sept? 2020/);
+  equal(inWords(1_600_000_000_000_000, "sent_us"), "2020-09-13 12:26:40 UTC");
   deepEqual([inWords(1_500, "took_ms"), inWords(1_600_000_000_000, "id"), inWords(null), inWords([])], ["1500", "1600000000000", "", "[]"]);
 });
 
