@@ -7,7 +7,7 @@ use replicator_storage::Meta;
 use replicator_types::{ClusterId, DiskId, Epoch, Lineage, LogIndex, Position};
 
 use super::Findings;
-use crate::backup_stores::BackupStores;
+use crate::backup_stores::{BackupStores, StoreRecord};
 use crate::config::Mode;
 
 /// The facts about a stopped node's data directory that an operator needs before a recovery.
@@ -32,9 +32,9 @@ pub struct FolderSummary {
     pub chain: Option<KnownChain>,
     /// Describes the entries that may be lost, and those that are kept although they may never have been acknowledged.
     pub losses: Vec<String>,
-    /// The names of the backup stores that the node remembers. A name is empty if a backup is expected in an unknown
-    /// store.
-    pub backup_stores: Vec<String>,
+    /// The name of each backup store that the node remembers, and the history there that has this directory's log. A
+    /// name is empty if a backup is expected in an unknown store.
+    pub backup_stores: Vec<(String, String)>,
 }
 
 /// The last chain configuration stored in a stopped node's data directory.
@@ -73,8 +73,14 @@ impl FolderSummary {
             others: found.others.clone(),
             chain,
             losses: Vec::new(),
-            backup_stores: stores.expected().map(|store| store.record.name.clone()).collect(),
+            backup_stores: Vec::new(),
         };
+        for StoreRecord { name, terms, .. } in stores.expected().map(|store| &store.record) {
+            // `backup follow` names a new history after the lineage, unless that name is taken.
+            let known = terms.history.clone().filter(|(_, lineage)| *lineage == account.lineage);
+            let history = known.map_or(account.lineage.to_string(), |(history, _)| history);
+            account.backup_stores.push((name.clone(), history));
+        }
         account.losses = account.describe_losses();
         account
     }

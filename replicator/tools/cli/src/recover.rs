@@ -165,11 +165,11 @@ fn print(account: &FolderSummary) -> io::Result<()> {
 
 /// Returns a warning for each backup store that the folder remembers.
 fn backup_advice(account: &FolderSummary) -> impl Iterator<Item = String> {
-    account.backup_stores.iter().map(|name| {
+    account.backup_stores.iter().map(|(name, history)| {
         let place = if name.is_empty() { "its store".to_owned() } else { output::escape(name) };
         format!(
             "the cluster's backup in {place} may have newer writes than this folder. Compare first: if `replicator \
-             backup list` shows an entry after {}, restore that backup instead",
+             backup list STORE --lineage {history}` shows an entry after {}, restore that history instead",
             account.last.index
         )
     })
@@ -223,7 +223,7 @@ fn summary_json(account: &FolderSummary) -> Value {
             "holds_this_disk": chain.holds,
         })),
         "losses": account.losses,
-        "backup_stores": account.backup_stores,
+        "backup_stores": Vec::from_iter(account.backup_stores.iter().map(|(name, history)| json!({ "name": name, "history": history }))),
     })
 }
 
