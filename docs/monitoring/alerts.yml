@@ -105,7 +105,7 @@ groups:
         annotations: { summary: "the backup of {{ $labels.job }} in {{ $labels.store }} hasn't passed `replicator backup verify` for over a week" }
       - alert: ReplicatorBackupFault
         # Two commands for one store report in turn, so a fault of one of them is in only some samples.
-        expr: max by (job, store, kind) (max_over_time(replicator_backup_store_fault{kind!="behind"}[2m])) > 0
+        expr: max by (job, store, kind) (max_over_time(replicator_backup_store_fault{kind!~"behind|unverified"}[2m])) > 0
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "the backup of {{ $labels.job }} in {{ $labels.store }} has a fault, which `replicator status` explains" }

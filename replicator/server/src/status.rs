@@ -125,7 +125,6 @@ fn backup_stores(node: &Node) -> Vec<pb::BackupStore> {
             faults: faults.map(|(kind, message)| pb::BackupFault { kind: kind.name().to_owned(), message }).collect(),
             verification: store.verification.as_ref().map(|verification| pb::BackupVerification {
                 age_ms: verification.passed_us.map(|passed_us| now_us.abs_diff(passed_us) / 1_000),
-                overdue: verification.due_us().is_some_and(|due_us| due_us < now_us),
             }),
         }
     });

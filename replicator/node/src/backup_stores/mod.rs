@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     record::{Consent, FaultKind, StoreFault, StoreRecord, StoredSpan, Terms},
-    verification::{UNVERIFIED_MAX, Verification, Verifications},
+    verification::{Verification, Verifications},
 };
 
 /// A backup is reported as behind once its age reaches its upload interval plus this delay. The alert
@@ -228,6 +228,10 @@ impl RememberedStore {
         if let Some((_, why)) = &terms.failed_verification {
             faults.insert(FaultKind::Verify, format!("the last `replicator backup verify` has failed: {why}"));
         }
+        if self.verification.as_ref().and_then(Verification::due_us).is_some_and(|due_us| due_us < now_us) {
+            let message = "no `replicator backup verify` with --endpoints has passed for over a week";
+            faults.insert(FaultKind::Unverified, message.to_owned());
+        }
         let behind = match self.age(now_us) {
             None => "this cluster has no backup yet",
             Some(age) if age >= interval.saturating_add(DELAY_MAX) => "the backup has stopped, or can't keep up",
@@ -247,7 +251,7 @@ impl RememberedStore {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{verification::UNVERIFIED_MAX, *};
 
     fn record(name: &str, revision: u64) -> StoreRecord {
         StoreRecord { name: name.into(), terms: Terms { revision, ..Terms::default() }, ..StoreRecord::default() }
@@ -305,6 +309,8 @@ mod tests {
         stores.report(1, of(1, "old"), None, 0).unwrap();
         stores.relay_verification("a", Some(&relayed), 5);
         assert_eq!(due_us(&stores), Some(5 + max_us));
+        let is_overdue = |now_us| stores.get("a").unwrap().faults(now_us).contains_key(&FaultKind::Unverified);
+        assert_eq!((is_overdue(5 + max_us), is_overdue(6 + max_us)), (false, true));
         stores.record_pass(&of(1, "old"), 10 * max_us);
         stores.record_pass(&of(1, "old"), 7);
         stores.relay_verification("a", Some(&relayed), 8);

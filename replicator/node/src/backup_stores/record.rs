@@ -105,6 +105,8 @@ pub enum FaultKind {
     Prune,
     /// The store has lagged behind the acknowledged writes for minutes, or has never caught up.
     Behind,
+    /// No `backup verify` has passed for over a week.
+    Unverified,
 }
 
 impl FaultKind {
@@ -121,6 +123,7 @@ impl FaultKind {
             Self::Keep => "keep",
             Self::Prune => "prune",
             Self::Behind => "behind",
+            Self::Unverified => "unverified",
         }
     }
 }
@@ -174,7 +177,11 @@ impl StoreRecord {
             for consent in consents.iter().cloned() {
                 match consent {
                     Consent::BeginAnew => (terms.history, terms.first_index) = (None, None),
-                    Consent::BeginAt(index) => terms.first_index = Some(index),
+                    Consent::BeginAt(index) => {
+                        terms.first_index = Some(index);
+                        // The gap marker tells `backup verify` that the loss is accepted, also after a restore.
+                        terms.accepted_holes.push((1, index));
+                    }
                     Consent::Holes(holes) => terms.accepted_holes = holes,
                     Consent::Histories(histories) => terms.other_histories.extend(histories),
                     Consent::Keep(keep) => terms.keep = Some(keep),

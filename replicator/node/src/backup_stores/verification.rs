@@ -9,7 +9,7 @@ use replicator_types::codec::Format;
 use serde::{Deserialize, Serialize};
 
 /// How long a backup may go without a passed verification: the packaged timer's week, plus a day for the run itself.
-pub const UNVERIFIED_MAX: Duration = Duration::from_hours(8 * 24);
+pub(super) const UNVERIFIED_MAX: Duration = Duration::from_hours(8 * 24);
 
 /// The verification times of one backup history, in microseconds since 1970 by a node's clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -26,11 +26,17 @@ pub(crate) struct Base {
     /// The numbers of the parts that exist.
     pub(crate) parts: BTreeSet<u32>,
     pub(crate) bytes: u64,
+    /// When the oldest part was written, in microseconds since 1970. A lifecycle rule counts from then.
+    pub(crate) uploaded_us: i64,
     /// The number of a zero-length part, if any. A crash or a full disk can leave such a part.
     pub(crate) empty_part: Option<u32>,
 }
 
 impl Base {
+    pub(crate) fn new(name: BaseName, bytes: u64, uploaded_us: i64) -> Self {
+        Self { name, parts: [].into(), bytes, uploaded_us, empty_part: None }
+    }
+
     pub(crate) fn is_finished(&self) -> bool {
         self.parts.contains(&self.name.parts)
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use replicator_machine::engine_fingerprint;
-use replicator_terminal::date_time;
+use replicator_terminal::exact_utc;
 use serde::Serialize;
 
 use crate::{
@@ -27,17 +27,9 @@ pub struct Moment {
     pub time_us: i64,
 }
 
-impl Moment {
-    /// Formats the time in RFC 3339 with microseconds, so that passing it to `--until` selects this state.
-    #[must_use]
-    pub fn time(self) -> String {
-        format!("{}.{:06}Z", date_time(self.time_us).replace(' ', "T"), self.time_us.rem_euclid(1_000_000))
-    }
-}
-
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (entry {})", self.time(), self.log_index)
+        write!(f, "{} (entry {})", exact_utc(self.time_us), self.log_index)
     }
 }
 
@@ -168,11 +160,11 @@ impl Catalog {
         Ok(())
     }
 
-    fn add(&mut self, &Listed { ref name, bytes }: &Listed, first_max: u64) {
+    fn add(&mut self, &Listed { ref name, bytes, uploaded_us }: &Listed, first_max: u64) {
         match ObjectName::parse(name) {
             Some(ObjectName::Part(name, part)) => {
-                let unlisted = Base { name, parts: [].into(), bytes: 0, empty_part: None };
-                let base = self.bases.entry(name).or_insert(unlisted);
+                let base = self.bases.entry(name).or_insert_with(|| Base::new(name, 0, uploaded_us));
+                base.uploaded_us = base.uploaded_us.min(uploaded_us);
                 base.bytes += if base.parts.insert(part) { bytes } else { 0 };
                 base.empty_part = base.empty_part.or((bytes == 0).then_some(part));
             }
@@ -192,9 +184,12 @@ impl Catalog {
         self.bases.values().filter(|base| base.is_finished()).map(|base| base.name).collect()
     }
 
-    /// Returns the bases that have all their parts, oldest first.
+    /// Returns the bases that have all their parts, oldest first. An idle cluster's copies of one state are in the order
+    /// of their uploads, so readers and pruning prefer the copy that a lifecycle rule takes last.
     pub(crate) fn complete_bases(&self) -> Vec<BaseName> {
-        self.bases.values().filter(|base| base.missing_part().is_none()).map(|base| base.name).collect()
+        let mut bases = Vec::from_iter(self.bases.values().filter(|base| base.missing_part().is_none()));
+        bases.sort_by_key(|base| (base.name.index, base.uploaded_us));
+        bases.into_iter().map(|base| base.name).collect()
     }
 
     /// Returns the log pieces, with their sizes, for which `last > after && first <= until`.
@@ -282,6 +277,16 @@ impl Catalog {
             faults.push(self.fault(0, "base/* is missing: no base is left before the log"));
         }
         faults
+    }
+
+    /// Returns a fault if the history begins after `since_us`, although log pieces show that it once began earlier. A
+    /// gap marker over these pieces means that the loss was accepted.
+    #[must_use]
+    pub fn missing_beginning(&self, since_us: i64) -> Option<Fault> {
+        let first = self.complete_bases().first().filter(|base| base.time_us > since_us)?.moment();
+        let is_accepted = |index| self.gaps.iter().any(|gap| (gap.first..=gap.last).contains(&index));
+        let is_lost = self.pieces.iter().any(|(piece, _)| piece.last <= first.log_index && !is_accepted(piece.last));
+        is_lost.then(|| self.fault(0, &format!("base/* is missing: no base is left for the times before {first}")))
     }
 
     /// Returns a fault for each missing object that is needed from the base snapshot at `base_index` onwards.

@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File, ReadDir},
     io::{self, ErrorKind},
+    os::unix::fs::MetadataExt as _,
     path::Path,
 };
 
@@ -44,7 +45,8 @@ fn read_chunk(mut entries: ReadDir, kind: &str, offset: &str) -> io::Result<(Vec
             && unfinished(&name).is_none()
             && let Some(file) = unless_missing(fs::metadata(entry.path()))?.filter(fs::Metadata::is_file)
         {
-            listed.push(Listed { name: format!("{kind}/{name}"), bytes: file.len() });
+            let uploaded_us = file.mtime().saturating_mul(1_000_000);
+            listed.push(Listed { name: format!("{kind}/{name}"), bytes: file.len(), uploaded_us });
         }
     }
     Ok((listed, Some(entries)))

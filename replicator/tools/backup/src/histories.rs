@@ -58,13 +58,11 @@ impl Outline {
         self.last.map(|last| last.time_us).max(self.label.map(|label| label.written_us)).unwrap_or(0)
     }
 
-    /// Whether the history has no state since `since_us`, so that `--keep` promises nothing about it. `newest` is the
-    /// history that began last.
+    /// Whether the history's cluster hasn't run since `since_us`, so that `--keep` promises nothing about it. Its last
+    /// write doesn't tell, because the cluster may have been idle.
     #[must_use]
-    pub fn is_expired(&self, newest: &Self, since_us: i64) -> bool {
-        // A history that has run beside the newest may belong to an idle cluster, whose last write is long ago.
-        let end_us = self.last.filter(|_| self.seen_us() <= newest.began_us()).map_or(self.seen_us(), |it| it.time_us);
-        self.history != newest.history && end_us < since_us
+    pub fn is_expired(&self, since_us: i64) -> bool {
+        self.seen_us() <= since_us
     }
 
     /// Returns the history to restore `goal` from. `None` if that is ambiguous, so that the operator must choose.

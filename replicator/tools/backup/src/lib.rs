@@ -38,7 +38,7 @@ pub use self::{
     catalog::{Catalog, Fault, Moment, Span},
     download::{Download, Goal, Progress, download},
     error::BackupError,
-    follow::{Keep, Notes, Settings, follow},
+    follow::{Keep, Notes, Settings, before, follow},
     histories::{Outline, check_key},
     names::HistoryId,
     store::{Access, Store},

@@ -21,7 +21,7 @@ pub(crate) async fn prune(
     let catalog = Catalog::without_log(store, history).await?;
     let mut copies = catalog.complete_bases();
     let Some(mut base) = copies.iter().copied().rfind(|base| base.time_us <= since_us) else { return Ok(None) };
-    // An idle cluster has several bases of one state. Keep one copy.
+    // An idle cluster has several bases of one state. Keep the intact copy that was uploaded last.
     copies.retain(|copy| copy.index == base.index);
     let has_older = catalog.bases.keys().any(|older| older.index < base.index);
     if has_older || copies.len() > 1 {

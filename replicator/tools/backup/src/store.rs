@@ -61,6 +61,8 @@ pub(crate) struct Listed {
     /// The path below the history's folder.
     pub(crate) name: String,
     pub(crate) bytes: u64,
+    /// When the object was written, in microseconds since 1970 by the store's clock.
+    pub(crate) uploaded_us: i64,
 }
 
 impl Store {
@@ -165,7 +167,7 @@ impl Store {
             match object {
                 Ok(object) => {
                     let name = object.location.as_ref().split_once('/').map_or("", |(_, name)| name).to_owned();
-                    each(Listed { name, bytes: object.size });
+                    each(Listed { name, bytes: object.size, uploaded_us: object.last_modified.timestamp_micros() });
                     is_sorted &= last.as_ref() < Some(&object.location);
                     last = Some(object.location);
                 }

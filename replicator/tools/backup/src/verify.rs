@@ -94,7 +94,13 @@ pub async fn verify(
             .extend(fault_of(result)?.err().map(|message| Fault { needed_until: name.needed_until(), message }));
     }
     // Objects may have been pruned meanwhile.
-    let first_index = Catalog::without_log(store, history).await?.first_index();
+    let left = Catalog::without_log(store, history).await?;
+    let first_index = left.first_index();
+    let is_replaced = |base: &BaseName| base.index == first_index && !left.bases.contains_key(base);
+    if !verdict.faults.is_empty() && !left.complete_bases().is_empty() && catalog.bases.keys().any(is_replaced) {
+        // Pruning has kept another copy of an idle cluster's base, which must be verified instead.
+        return Box::pin(verify(store, &Catalog::read(store, history).await?, since_us, progress)).await;
+    }
     verdict.faults.retain(|fault| fault.needed_until >= first_index);
     ends.retain(|(base, _)| base.index >= first_index);
     ends.into_iter().rev().for_each(|(base, end)| Span::add(&mut verdict.spans, base, end));

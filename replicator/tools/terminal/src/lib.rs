@@ -19,7 +19,7 @@ pub use self::{
     arguments::{Format, wants_json},
     error::{is_reader_gone, status},
     escape::{escape, escape_lines, escape_output, is_unsafe},
-    text::{bytes, count, date_time, hex, paint, print_stderr, print_text, table, table_text, utc},
+    text::{bytes, count, date_time, exact_utc, hex, paint, print_stderr, print_text, table, table_text, utc},
     variables::with_plain_variables,
     vote::{Ballot, ReplicaResponse, vote_text},
 };

@@ -81,6 +81,11 @@ pub fn utc(us: i64) -> String {
     date_time(us) + " UTC"
 }
 
+/// Formats a time in RFC 3339 with microseconds, so that `--at` and `--until` select exactly the state of that time.
+pub fn exact_utc(us: i64) -> String {
+    format!("{}.{:06}Z", date_time(us).replace(' ', "T"), us.rem_euclid(1_000_000))
+}
+
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

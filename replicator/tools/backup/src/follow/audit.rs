@@ -183,14 +183,14 @@ impl Auditor {
     async fn list(&mut self, tail: &Tail) -> Result<(), BackupError> {
         let mut from = self.compared_until;
         if self.since_base_at.elapsed() >= SINCE_BASE_PERIOD {
-            from = from.min(tail.base.index);
+            from = from.min(tail.base.name.index);
         }
         // If the listing fails, the catalog is incomplete, so the next round lists everything.
         let rounds_left = std::mem::take(&mut self.rounds_until_whole).checked_sub(1);
         let from = if rounds_left.is_some() { from } else { from.min(self.catalog.first_index()) };
         self.catalog.refresh(&self.job.store, from).await?;
         self.rounds_until_whole = rounds_left.unwrap_or(self.catalog.object_count() / PAGE);
-        if from <= tail.base.index {
+        if from <= tail.base.name.index {
             self.since_base_at = Instant::now();
         }
         Ok(())

@@ -5,10 +5,7 @@
 //! file and verified, so a slow store doesn't tie up a node. Its last part is uploaded only once the stored log has
 //! reached the base; otherwise losing the whole cluster in between would leave a gap before the base.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{bail, ensure};
 use replicator_client::proto as pb;
@@ -24,7 +21,7 @@ use tokio::{
 use super::{Job, Offers, PERIOD, Tail};
 use crate::{
     BackupError, Catalog, HistoryId,
-    base::read_part,
+    base::{Base, read_part},
     error::describe,
     names::{BaseName, ObjectName, engine_id},
 };
@@ -45,8 +42,8 @@ type AwaitedLog = watch::Sender<Option<u64>>;
 
 pub(super) struct Bases {
     job: Arc<Job>,
-    /// At most one task, which returns a new base and its size.
-    uploading: JoinSet<anyhow::Result<(BaseName, u64)>>,
+    /// At most one task, which returns a new base.
+    uploading: JoinSet<anyhow::Result<Base>>,
     awaited_log: AwaitedLog,
     /// When the running upload began.
     began_at: Instant,
@@ -88,7 +85,7 @@ impl Bases {
     pub(super) fn advance(&mut self, tail: &mut Tail, offers: &Offers) {
         if let Some(Ok(uploaded)) = self.uploading.try_join_next() {
             match self.back_off(uploaded) {
-                Ok((base, bytes)) => tail.set_base(base, bytes),
+                Ok(base) => tail.set_base(base),
                 Err(error) => self.job.ledger.raise(FaultKind::Base, &format!("{error:#}; trying again"), None),
             }
         }
@@ -109,29 +106,29 @@ impl Bases {
             let (job, awaited_log) = (self.job.clone(), Some(self.awaited_log.clone()));
             self.began_at = Instant::now();
             // Without new entries, the stored bases have the right state, but are too old as objects.
-            let may_reuse = !is_outdated || index_min > tail.base.index;
+            let may_reuse = !is_outdated || index_min > tail.base.name.index;
             self.uploading.spawn(ensure_base(job, tail.history, offers.clone(), index_min, may_reuse, awaited_log));
         }
     }
 
-    /// Whether the newest base was stored a day ago, or `--keep` ago if that is shorter. Its name only has the time of
-    /// the last write, which counts unless this process has uploaded a base since.
+    /// Whether the newest base was stored a day ago, or `--keep` ago if that is shorter. Its name has the time of the
+    /// last write, which counts too in case the store's clock is wrong.
     fn is_outdated(&self, tail: &Tail, now_us: i64) -> bool {
-        let uploaded_us = self.job.ledger.base_uploaded_us.load(Relaxed);
-        let age_us = now_us.abs_diff(tail.base.time_us).min(now_us.abs_diff(uploaded_us));
+        let age_us = now_us.abs_diff(tail.base.name.time_us).min(now_us.abs_diff(tail.base.uploaded_us));
         Duration::from_micros(age_us) >= self.job.ledger.terms().keep.unwrap_or(DAY).clamp(HOUR, DAY)
     }
 
     /// Returns the minimum log index of the next base snapshot, or `None` if no base is due.
     fn due_base(tail: &Tail, replica: &pb::ReportBackupResponse, is_outdated: bool) -> Option<u64> {
-        if tail.base.engine != engine_id(&replica.engine) {
-            return Some(tail.base.index + 1); // A higher index would exclude the snapshot taken at the upgrade.
+        if tail.base.name.engine != engine_id(&replica.engine) {
+            return Some(tail.base.name.index + 1); // A higher index would exclude the snapshot taken at the upgrade.
         }
-        let has_entries = tail.end.log_index > tail.base.index;
-        let is_log_unfit = tail.end.time_us < tail.base.time_us || tail.log_bytes > tail.base_bytes.max(LOG_BYTES_MIN);
+        let has_entries = tail.end.log_index > tail.base.name.index;
+        let is_log_unfit =
+            tail.end.time_us < tail.base.name.time_us || tail.log_bytes > tail.base.bytes.max(LOG_BYTES_MIN);
         let after_base =
-            (is_outdated || has_entries && is_log_unfit).then_some(tail.base.index + u64::from(has_entries));
-        let after_erasure = Some(replica.erasure_log_index).filter(|index| *index > tail.base.index);
+            (is_outdated || has_entries && is_log_unfit).then_some(tail.base.name.index + u64::from(has_entries));
+        let after_erasure = Some(replica.erasure_log_index).filter(|index| *index > tail.base.name.index);
         after_base.max(after_erasure).max(tail.wanted_base)
     }
 
@@ -157,7 +154,7 @@ impl Bases {
     }
 }
 
-/// Returns an intact base snapshot at `index_min` or later, and its size. Uploads a new base if the store has none,
+/// Returns an intact base snapshot at `index_min` or later. Uploads a new base if the store has none,
 /// or unless `may_reuse`.
 async fn ensure_base(
     job: Arc<Job>,
@@ -166,14 +163,14 @@ async fn ensure_base(
     index_min: u64,
     may_reuse: bool,
     awaited_log: Option<AwaitedLog>,
-) -> anyhow::Result<(BaseName, u64)> {
+) -> anyhow::Result<Base> {
     let catalog = Catalog::without_log(&job.store, history).await?;
     let (mut bases, engine) = (catalog.complete_bases(), engine_id(&offers.best().engine));
     let is_upgraded = bases.last().is_some_and(|base| base.engine != engine);
     while let Some(base) = bases.pop_if(|base| may_reuse && base.index >= index_min) {
         match base.check(&job.store, history).await {
             Err(BackupError::Damaged(fault)) => job.ledger.note(&fault),
-            checked => return Ok(checked.map(|()| (base, catalog.bases[&base].bytes))?),
+            checked => return Ok(checked.map(|()| catalog.bases[&base].clone())?),
         }
     }
     // Prefer the ready replica that lags most, because it is rarely the primary.
@@ -198,9 +195,8 @@ async fn ensure_base(
                     }
                     put_part(&job, history, ObjectName::Part(base, part), &read_part(&saved, part)?).await?;
                 }
-                job.ledger.base_uploaded_us.store(offers.now_us(), Relaxed);
                 job.ledger.note(&format!("stored a base of {} at {}", bytes(saved.bytes()), base.moment()));
-                return Ok((base, saved.bytes()));
+                return Ok(Base::new(base, saved.bytes(), offers.now_us()));
             }
             Err(error) => failures.push(format!("{}: {}", offer.endpoint, describe(&*error))),
         }

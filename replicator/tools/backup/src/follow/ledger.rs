@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -35,8 +35,6 @@ pub(super) struct Ledger {
     heard_end: Mutex<Option<(String, u64)>>,
     /// Whether the replicas' last stored index has regressed since the last upload, as after a rollback of their disks.
     was_forgotten: AtomicBool,
-    /// When this process last uploaded a base, in microseconds since 1970 by a node's clock. 0 if it hasn't yet.
-    pub(super) base_uploaded_us: AtomicI64,
 }
 
 impl Ledger {
@@ -48,7 +46,6 @@ impl Ledger {
             noted_at: Mutex::default(),
             heard_end: Mutex::default(),
             was_forgotten: false.into(),
-            base_uploaded_us: 0.into(),
         }
     }
 

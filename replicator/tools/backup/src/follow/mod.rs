@@ -38,12 +38,11 @@ use tokio::{
 pub(crate) use self::cluster::Cluster;
 #[cfg(test)]
 pub(crate) use self::cluster::LogBatches;
-pub use self::pruning::Keep;
+pub use self::pruning::{Keep, before};
 use self::{
     audit::{Audit, Doubt},
     bases::Bases,
     ledger::Ledger,
-    pruning::before,
     reading::{NewEntries, Reading, read_from_any},
     replicas::{Offers, Replicas, Report},
     tail::Tail,
@@ -268,7 +267,7 @@ impl Follower {
         self.bases.record_stored(tail.end.log_index);
         // Nodes of release 0.6 don't display faults. So let the reported lag grow while a required base snapshot is
         // missing.
-        if self.job.ledger.has_fault(FaultKind::Base) || tail.base.engine != engine_id(&offers.best().engine) {
+        if self.job.ledger.has_fault(FaultKind::Base) || tail.base.name.engine != engine_id(&offers.best().engine) {
             return;
         }
         for (at, index) in

@@ -44,23 +44,19 @@ impl FromStr for Keep {
 
 impl Keep {
     /// Returns the retention period as stored in [`Terms::keep`]. `None` if it is ambiguous.
-    pub(super) const fn time(&self) -> Option<Duration> {
+    #[must_use]
+    pub const fn time(&self) -> Option<Duration> {
         match self {
             Self::Everything => Some(Duration::MAX),
             Self::For(time) => Some(*time),
             Self::Ambiguous(_) => None,
         }
     }
-
-    /// Returns the oldest time that must be restorable at `now_us`. An ambiguous period keeps everything.
-    #[must_use]
-    pub fn since_us(&self, now_us: i64) -> i64 {
-        before(now_us, self.time().unwrap_or(Duration::MAX))
-    }
 }
 
 /// Returns `time_us - age` in microseconds, saturating.
-pub(super) fn before(time_us: i64, age: Duration) -> i64 {
+#[must_use]
+pub fn before(time_us: i64, age: Duration) -> i64 {
     time_us.saturating_sub(age.as_micros().try_into().unwrap_or(i64::MAX))
 }
 
@@ -182,17 +178,17 @@ impl Pruner<'_> {
         Ok(relatives)
     }
 
-    /// Whether the history `other` has been inactive for long enough to be deleted.
+    /// Whether the history `other` may be deleted: it has [expired](Outline::is_expired), and a grace period is over.
     fn is_over(&self, other: &Outline, relatives: &[Outline], now_us: i64) -> bool {
-        if other.seen_us() <= self.label.began_us {
-            // Count retention from the last restore of `other`, which may have happened late or picked the wrong point
-            // in time.
-            let labels = relatives.iter().filter_map(|relative| relative.label).chain([self.label]);
-            let heirs = labels.filter(|label| label.parent == Some(other.history) && label.began_us >= other.seen_us());
-            return heirs.map(|heir| heir.began_us).max().unwrap_or(self.label.began_us) <= before(now_us, self.keep);
+        if other.seen_us() > self.label.began_us {
+            // `other` ran concurrently, and this cluster may be the clone. So honour the `--keep` of `other` too.
+            let its_keep = other.label.map_or(Duration::MAX, Label::keep);
+            return other.is_expired(before(now_us, self.keep.max(its_keep).max(RIVAL_INACTIVITY_MIN)));
         }
-        // `other` ran concurrently, and this cluster may be the clone. So honour the `--keep` of `other` too.
-        let its_keep = other.label.map_or(Duration::MAX, Label::keep);
-        other.seen_us() <= before(now_us, self.keep.max(its_keep).max(RIVAL_INACTIVITY_MIN))
+        // Wait for `--keep` after the last restore of `other`, which may have happened late or picked the wrong point
+        // in time. `other` has expired by then, because it ended before that restore.
+        let labels = relatives.iter().filter_map(|relative| relative.label).chain([self.label]);
+        let heirs = labels.filter(|label| label.parent == Some(other.history) && label.began_us >= other.seen_us());
+        heirs.map(|heir| heir.began_us).max().unwrap_or(self.label.began_us) <= before(now_us, self.keep)
     }
 }

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     BackupError, Catalog, HistoryId, Moment, Store,
+    base::Base,
     names::{BaseName, ObjectName, PieceName},
     piece::Piece,
 };
@@ -21,8 +22,7 @@ pub(super) struct Tail {
     /// The last entries up to `end`, used to detect divergence from the cluster's log. May be incomplete.
     pub(super) anchor: Anchor,
     /// The newest base snapshot. It may be ahead of `end`.
-    pub(super) base: BaseName,
-    pub(super) base_bytes: u64,
+    pub(super) base: Base,
     /// Size of the pieces since `base`.
     pub(super) log_bytes: u64,
     /// If set, an intact base snapshot at this index or later must be verified or uploaded.
@@ -33,7 +33,7 @@ impl Tail {
     /// Returns the position directly after `base`, ignoring any later log pieces.
     pub(super) fn at_base(history: HistoryId, base: BaseName) -> Self {
         let (end, digest, anchor) = (base.moment(), Some(base.digest), Anchor::default());
-        Self { history, end, digest, anchor, base, base_bytes: 0, log_bytes: 0, wanted_base: None }
+        Self { history, end, digest, anchor, base: Base::new(base, 0, 0), log_bytes: 0, wanted_base: None }
     }
 
     /// Finds the end of the contiguous log, starting from the newest base that the log has reached, or else the oldest
@@ -68,8 +68,7 @@ impl Tail {
             end,
             digest: digest.or((end.log_index == base.index).then_some(base.digest)),
             anchor,
-            base: newest,
-            base_bytes: catalog.bases[&newest].bytes,
+            base: catalog.bases[&newest].clone(),
             log_bytes: catalog.pieces_within(newest.index, u64::MAX).map(|(_, bytes)| bytes).sum(),
             wanted_base: Some(newest.index),
         }))
@@ -86,11 +85,12 @@ impl Tail {
         Ok(())
     }
 
-    pub(super) fn set_base(&mut self, base: BaseName, bytes: u64) {
-        self.wanted_base.take_if(|index| *index <= base.index);
-        if base != self.base {
-            (self.base, self.base_bytes, self.log_bytes) = (base, bytes, 0);
+    pub(super) fn set_base(&mut self, base: Base) {
+        self.wanted_base.take_if(|index| *index <= base.name.index);
+        if base.name != self.base.name {
+            self.log_bytes = 0;
         }
+        self.base = base;
     }
 
     /// Whether a clone of the cluster has appended different entries after `end`.

@@ -1,10 +1,10 @@
 //! A bucket in memory, whose objects can be lost, archived, or away as a whole.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
@@ -22,6 +22,9 @@ pub(super) struct Bucket(pub(super) Arc<Mutex<Contents>>);
 pub(super) struct Contents {
     pub(super) objects: Arc<InMemory>,
     pub(super) archived: BTreeSet<Path>,
+    /// The virtual time at which the bucket was created. It dates the uploads.
+    pub(super) created: Option<(tokio::time::Instant, i64)>,
+    uploaded_us: BTreeMap<Path, i64>,
     pub(super) refuses_deletes: bool,
     /// How many of the next reads and listings fail. A listing does so after its first object.
     pub(super) failures: u32,
@@ -36,6 +39,11 @@ impl Bucket {
 
     pub(super) async fn paths(&self) -> Vec<Path> {
         self.objects().list(None).map_ok(|object| object.location).try_collect().await.unwrap()
+    }
+
+    fn dated(&self, object: ObjectMeta) -> ObjectMeta {
+        let us = self.0.lock().unwrap().uploaded_us.get(&object.location).copied().unwrap_or(0);
+        ObjectMeta { last_modified: (SystemTime::UNIX_EPOCH + Duration::from_micros(us as u64)).into(), ..object }
     }
 
     fn fails(&self) -> bool {
@@ -58,6 +66,8 @@ impl fmt::Display for Bucket {
 impl ObjectStore for Bucket {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         self.0.lock().unwrap().archived.remove(path);
+        let now_us = self.0.lock().unwrap().created.map_or(0, |(at, us)| us + at.elapsed().as_micros() as i64);
+        self.0.lock().unwrap().uploaded_us.insert(path.clone(), now_us);
         let delay = self.0.lock().unwrap().next_base_takes.take_if(|_| path.as_ref().contains("/base/"));
         if let Some(delay) = delay {
             let (objects, path) = (self.objects(), path.clone());
@@ -87,8 +97,8 @@ impl ObjectStore for Bucket {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let fails = self.clone();
-        let listed = self.objects().list(prefix).enumerate();
+        let (fails, bucket) = (self.clone(), self.clone());
+        let listed = self.objects().list(prefix).map_ok(move |object| bucket.dated(object)).enumerate();
         let listed =
             listed.map(move |(number, object)| if number == 1 && fails.fails() { Err(error("503")) } else { object });
         listed.boxed()

@@ -10,7 +10,7 @@ use super::{
     restore,
     world::{Server, World, settings},
 };
-use crate::{Catalog, Goal, Settings, names::ObjectName, verify};
+use crate::{Catalog, Goal, Outline, Settings, names::ObjectName, verify};
 
 /// Backs up a server for about five minutes, with a base after each of the entries 0 to 3.
 async fn backed_up(keep: &str) -> (World, Server) {
@@ -205,6 +205,32 @@ async fn idle_cluster_gets_a_new_base_by_the_clock() {
     assert!(!server.is_restorable().await);
     sleep(Duration::from_hours(1)).await;
     assert_eq!((server.faults(), server.is_restorable().await), (vec![], true));
+
+    let bases = catalog(&world, &server).await.complete_bases();
+    let uploaded_us = catalog(&world, &server).await.bases[&bases[bases.len() - 1]].uploaded_us;
+    refollow(&world, &mut server, Settings { prunes: false, ..settings("1h") }).await;
+    let restarted = catalog(&world, &server).await;
+    assert!(restarted.bases.values().all(|base| base.uploaded_us <= uploaded_us), "a restart has stored a base");
+
+    let outline = Outline::of(&world.store, &restarted).await.unwrap();
+    let written_us = restarted.last_moment().unwrap().time_us;
+    assert!(!outline.is_expired(written_us + 1_800_000_000), "the idle history has expired with its last write");
+    assert!(outline.is_expired(written_us + 7_200_000_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_shows_a_lost_first_base_within_keep_until_that_is_accepted() {
+    let (world, server) = backed_up("14d").await;
+    assert_eq!(catalog(&world, &server).await.missing_beginning(0), None);
+    world.bucket.delete(&world.bucket.paths().await[0]).await.unwrap();
+    world.settle().await;
+    let damaged = catalog(&world, &server).await;
+    assert!(damaged.missing_beginning(0).is_some());
+    assert_eq!(damaged.missing_beginning(damaged.complete_bases()[0].time_us), None);
+    server.accept();
+    world.settle().await;
+    let accepted = catalog(&world, &server).await;
+    assert_eq!((server.faults(), accepted.missing_beginning(0), accepted.missing()), (vec![], None, vec![]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,6 +9,7 @@ use std::{
     fs,
     path::PathBuf,
     sync::{Arc, LazyLock},
+    time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
@@ -123,6 +124,18 @@ impl Backup {
             store.put(HISTORY, ObjectName::Gap(gap), &[]).await.unwrap();
         }
         Self { folder, store, states }
+    }
+
+    /// Stores `base` again under `seal`, as uploaded on `day`.
+    async fn copy_base(&self, base: BaseName, seal: u64, day: u64) -> BaseName {
+        let copy = BaseName { seal, ..base };
+        for part in 1..=base.parts {
+            let content = self.store.get(HISTORY, ObjectName::Part(base, part)).await.unwrap();
+            self.store.put(HISTORY, ObjectName::Part(copy, part), &content).await.unwrap();
+            let file = fs::File::open(self.path(ObjectName::Part(copy, part))).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_hours(24 * day)).unwrap();
+        }
+        copy
     }
 
     fn path(&self, name: ObjectName) -> PathBuf {
@@ -342,6 +355,20 @@ async fn one_intact_copy_of_an_old_base_is_enough_and_survives_pruning() {
     assert!(verdict.faults.is_empty(), "{verdict:?}");
     prune(&backup.store, HISTORY, time_of(99), false).await.unwrap();
     assert_eq!(backup.catalog().await.complete_bases(), [base]);
+}
+
+#[tokio::test]
+async fn pruning_keeps_the_freshest_copy_of_a_base_and_a_running_verify_goes_on_with_it() {
+    let backup = Backup::new(|_| {}).await;
+    let base = backup.catalog().await.complete_bases()[2];
+    backup.copy_base(base, base.seal, 1).await;
+    backup.copy_base(base, 9, 2).await;
+    let listed_before = backup.catalog().await;
+    let freshest = backup.copy_base(base, 8, 3).await;
+    prune(&backup.store, HISTORY, time_of(99), false).await.unwrap();
+    assert_eq!(backup.catalog().await.complete_bases(), [freshest]);
+    let verdict = verify(&backup.store, &listed_before, time_of(99), &|_, _| {}).await.unwrap();
+    assert_eq!((verdict.faults.len(), verdict.replayed_entries), (0, LAST - base.index), "{verdict:?}");
 }
 
 #[tokio::test]

@@ -71,6 +71,7 @@ impl World {
         let entropy = Arc::new(SeededEntropy(ChaCha8Rng::seed_from_u64(seed).into()));
         let environment = Environment { clock: Arc::new(VirtualClock(Instant::now())), entropy, ..Environment::real() };
         let bucket = Bucket::default();
+        bucket.0.lock().unwrap().created = Some((Instant::now(), environment.clock.now_us()));
         Self { store: Store::with_objects(bucket.clone(), NAME.to_owned()), bucket, environment }
     }
 

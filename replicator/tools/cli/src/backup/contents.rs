@@ -1,15 +1,19 @@
 //! `replicator backup list` and `verify`: show which times a backup store can restore. `list` goes by the object names,
 //! and `verify` replays the log.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::anyhow;
 use clap::Args;
-use replicator_backup::{Catalog, HistoryId, Outline, Span, Store, Verdict};
+use replicator_backup::{Catalog, HistoryId, Outline, Span, Store, Verdict, before};
 use replicator_environment::Environment;
 use serde_json::{Value, json};
 
-use super::{SettingsArgs, store::ReadStoreArgs, terms::report_verification};
+use super::{
+    SettingsArgs,
+    store::ReadStoreArgs,
+    terms::{promised_keep, report_verification},
+};
 use crate::{ClusterArgs, Failure, Output, output};
 
 #[derive(Debug, Args)]
@@ -49,8 +53,13 @@ pub(super) async fn list(args: &ContentsArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn verify(VerifyArgs { contents, endpoints, tls, settings }: VerifyArgs) -> Result<(), Failure> {
-    let since_us = settings.keep.unwrap_or_default().since_us(Environment::real().clock.now_us());
-    let verified = verify_histories(&contents, since_us).await;
+    let (cluster, name) = (ClusterArgs { endpoints, tls, output: contents.output }, settings.name.of(&contents.store)?);
+    let has_cluster = cluster.endpoints().next().is_some();
+    let keep = match settings.keep.and_then(|keep| keep.time()) {
+        None if has_cluster => promised_keep(&cluster, &name).await.unwrap_or(Duration::MAX),
+        given => given.unwrap_or(Duration::MAX),
+    };
+    let verified = verify_histories(&contents, keep).await;
     let passed = match &verified {
         // With `--lineage`, one intact history doesn't mean that all are.
         Ok(histories) => (!contents.reading.is_partial()).then_some(Ok(&histories[..])),
@@ -58,28 +67,31 @@ pub(super) async fn verify(VerifyArgs { contents, endpoints, tls, settings }: Ve
         // Other errors, such as a missing key, say nothing about the store. If they last, the last pass grows old.
         Err(_) => None,
     };
-    let cluster = ClusterArgs { endpoints, tls, output: contents.output };
-    if let Some(passed) = passed.filter(|_| cluster.endpoints().next().is_some())
-        && let Err(error) = report_verification(&cluster, &settings.name.of(&contents.store)?, passed).await
+    if let Some(passed) = passed.filter(|_| has_cluster)
+        && let Err(error) = report_verification(&cluster, &name, keep, passed).await
     {
         output::print_remark(cluster.format(), &format!("the cluster isn't told of the result: {error:#}"));
     }
     verified.map(drop)
 }
 
-/// Verifies the states since `since_us` in the selected histories, and returns the histories if they pass.
-async fn verify_histories(args: &ContentsArgs, since_us: i64) -> Result<Vec<HistoryId>, Failure> {
+/// Verifies the states of the last `keep` in the selected histories, and returns the histories if they pass.
+async fn verify_histories(args: &ContentsArgs, keep: Duration) -> Result<Vec<HistoryId>, Failure> {
+    let since_us = before(Environment::real().clock.now_us(), keep);
     let (store, histories) = args.reading.open(&args.store, true, args.output.output).await?;
     let (mut json, mut text, mut damage, mut newest) = (Vec::new(), String::new(), None, None);
     let all = read_oldest_first(&store, &histories).await?;
-    let last_begun = all.last().map(|(outline, _)| *outline);
+    let last_begun = all.last().map(|(outline, _)| outline.history);
     for (outline, catalog) in all {
-        if last_begun.is_some_and(|last| outline.is_expired(&last, since_us)) {
+        let is_earlier = Some(outline.history) != last_begun;
+        if is_earlier && outline.is_expired(since_us) {
             let note = format!("{} is older than --keep, and is skipped", outline.history);
             output::print_remark(args.output.output, &note);
             continue;
         }
-        let verdict = replicator_backup::verify(&store, &catalog, since_us, &output::byte_bar("verifying")).await?;
+        let mut verdict = replicator_backup::verify(&store, &catalog, since_us, &output::byte_bar("verifying")).await?;
+        // `follow` watches only the beginning of its own history. Without --keep, a lifecycle rule may take any base.
+        verdict.faults.extend(catalog.missing_beginning(since_us).filter(|_| is_earlier && keep < Duration::MAX));
         let mut described = describe(&store, &outline, &catalog, &verdict, &mut text).await;
         let Verdict { spans, faults, replayed_entries, compared_digests } = verdict;
         (described["replayed_entries"], described["compared_digests"]) =

@@ -2,8 +2,8 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use replicator_node::backup_stores::UNVERIFIED_MAX;
 use replicator_proto::replicator::v1::{BackupStore, StatusResponse};
+use replicator_terminal::exact_utc;
 
 use crate::output::{count, escape, utc};
 
@@ -27,7 +27,7 @@ pub(crate) fn stores<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> 
 }
 
 /// Returns the lines for `status`: the age of the stalest backup, each store's restorable time range and last
-/// verification, and each problem.
+/// verification, and each fault.
 pub(crate) fn lines<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> Vec<String> {
     let statuses = Vec::from_iter(statuses);
     let stores = stores(statuses.iter().copied());
@@ -35,13 +35,11 @@ pub(crate) fn lines<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> V
         return vec![format!("backup: {}", describe_snapshots(&statuses))];
     };
     let faults = Vec::from_iter(faults(&stores).map(|fault| format!("  fault: {}", escape(&fault))));
-    let overdue = Vec::from_iter(overdue(&stores).map(|text| format!("  overdue: {}", escape(&text))));
     let mut head = format!("backup: {}", describe_age(oldest));
     head.extend((!faults.is_empty()).then(|| format!(", with {}", count(faults.len(), "fault"))));
-    head.extend((!overdue.is_empty()).then_some(", verification overdue"));
     let spans = stores.iter().filter_map(|store| {
-        let mut line =
-            format!("  {}: {} to {}", escape(&store.name), utc(store.first_time_us?), utc(store.last_time_us?));
+        let (first, last) = (exact_utc(store.first_time_us?), exact_utc(store.last_time_us?));
+        let mut line = format!("  {}: {first} to {last}", escape(&store.name));
         line.extend((store.gaps > 0).then(|| format!(", {}", count(store.gaps as usize, "gap"))));
         line.extend((stores.len() > 1).then(|| format!(", {}", describe_age(store))));
         line.extend(store.verification.map(|verification| match verification.age_ms {
@@ -50,7 +48,7 @@ pub(crate) fn lines<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> V
         }));
         Some(line)
     });
-    [head].into_iter().chain(spans).chain(faults).chain(overdue).collect()
+    [head].into_iter().chain(spans).chain(faults).collect()
 }
 
 /// Describes the backups of a cluster that has no continuous backup.
@@ -58,7 +56,8 @@ fn describe_snapshots(statuses: &[&StatusResponse]) -> String {
     let saved_us = statuses.iter().map(|status| status.saved_snapshot_time_us);
     match (saved_us.clone().min(), saved_us.flatten().max()) {
         (None, _) => "unknown".to_owned(),
-        (_, Some(newest_us @ 1..)) => format!("only a snapshot, saved at {}", utc(newest_us)),
+        // The nodes can't tell a saved snapshot from the base of a forgotten store.
+        (_, Some(us @ 1..)) => format!("none that is continuous; the state was last saved at {}", utc(us)),
         // Nodes of release 0.7 don't report their saved snapshots.
         (Some(None), _) => "none that is continuous".to_owned(),
         _ => "none".to_owned(),
@@ -72,14 +71,6 @@ pub(crate) fn faults(stores: &[BackupStore]) -> impl Iterator<Item = String> {
         let mut messages = Vec::from_iter(store.faults.iter().map(|fault| format!("{place}{}", fault.message)));
         messages.dedup();
         messages
-    })
-}
-
-/// Returns a message for each store whose verification is overdue.
-pub(crate) fn overdue(stores: &[BackupStore]) -> impl Iterator<Item = String> {
-    stores.iter().filter(|store| store.verification.is_some_and(|it| it.overdue)).map(|store| {
-        let (name, limit) = (&store.name, describe_duration(UNVERIFIED_MAX.as_millis() as u64));
-        format!("backup in {name}: no `replicator backup verify` with --endpoints has passed for over {limit}")
     })
 }
 
@@ -107,7 +98,8 @@ mod tests {
         let saved = |saved_snapshot_time_us| StatusResponse { saved_snapshot_time_us, ..Default::default() };
         assert_eq!(lines([saved(Some(0))].iter()), ["backup: none"]);
         assert_eq!(lines([saved(Some(0)), saved(None)].iter()), ["backup: none that is continuous"]);
-        assert_eq!(lines([saved(Some(1))].iter()), ["backup: only a snapshot, saved at 1970-01-01 00:00:00 UTC"]);
+        let expected = "backup: none that is continuous; the state was last saved at 1970-01-01 00:00:00 UTC";
+        assert_eq!(lines([saved(Some(1))].iter()), [expected]);
     }
 
     #[test]
@@ -115,14 +107,15 @@ mod tests {
         let status = |verification| {
             let faults =
                 ["upload", "base"].map(|kind| BackupFault { kind: kind.into(), message: "full".into() }).into();
-            let (first_time_us, last_time_us) = (Some(0), Some(0));
+            let (first_time_us, last_time_us) = (Some(1), Some(1_500_000));
             let store = BackupStore { first_time_us, last_time_us, faults, verification, ..Default::default() };
             StatusResponse { backup_stores: vec![store], ..Default::default() }
         };
-        let passed = status(Some(BackupVerification { age_ms: Some(9_000), overdue: false }));
-        let missed = status(Some(BackupVerification { age_ms: None, overdue: true }));
+        let passed = status(Some(BackupVerification { age_ms: Some(9_000) }));
+        let missed = status(Some(BackupVerification { age_ms: None }));
         let shown = lines([passed, missed.clone(), status(None)].iter());
         assert!(shown.len() == 3 && shown[1].ends_with("verified 9 s ago"), "{shown:?}");
-        assert_eq!(lines([missed].iter())[0], "backup: not complete yet, with 1 fault, verification overdue");
+        assert!(shown[1].contains("1970-01-01T00:00:00.000001Z to 1970-01-01T00:00:01.500000Z"), "{shown:?}");
+        assert_eq!(lines([missed].iter())[0], "backup: not complete yet, with 1 fault");
     }
 }

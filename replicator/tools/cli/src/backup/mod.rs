@@ -53,7 +53,7 @@ pub struct FollowArgs {
 #[derive(Debug, Args)]
 struct SettingsArgs {
     /// How far back times must be restorable, such as 14d. `follow` deletes what only older times need, and `verify`
-    /// ignores it. Default: all times
+    /// ignores it. Default: all times, but `verify` with --endpoints takes the --keep of `follow`
     #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_KEEP")]
     keep: Option<Keep>,
     /// Let `follow` delete nothing, as when a lifecycle rule removes the times before --keep

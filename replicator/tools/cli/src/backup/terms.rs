@@ -1,7 +1,7 @@
 //! Updates the cluster's records of its backup stores: `replicator backup accept` and `forget`, and the result of
 //! `verify`.
 
-use std::{collections::BTreeMap, env, path::Path};
+use std::{collections::BTreeMap, env, path::Path, time::Duration};
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
@@ -135,14 +135,24 @@ pub(super) async fn forget(TermsArgs { store, cluster }: &TermsArgs) -> Result<(
     cluster.print(json, || format!("no node expects a continuous backup{place} now"))
 }
 
-/// Reports a verification of the backup store `name` to the cluster. `passed` is the verified histories, or the error.
+/// Returns the `--keep` that is in force for the backup store `name`, if the cluster answers and knows it.
+pub(super) async fn promised_keep(cluster: &ClusterArgs, name: &str) -> Option<Duration> {
+    ClusterRecords::ask(cluster).await.ok()?.find(name).ok()?.terms.keep
+}
+
+/// Reports a verification of the last `keep` of the backup store `name` to the cluster. `passed` is the verified
+/// histories, or the error. Refuses a result that says nothing about the `--keep` in force.
 pub(super) async fn report_verification(
     cluster: &ClusterArgs,
     name: &str,
+    keep: Duration,
     passed: Result<&[HistoryId], String>,
 ) -> anyhow::Result<()> {
     let known = ClusterRecords::ask(cluster).await?;
     let mut record = known.find(name).map_err(anyhow::Error::msg)?.clone();
+    let (promised, advice) = (record.terms.keep.unwrap_or(keep), "Run `verify` without --keep");
+    ensure!(passed.is_err() || keep >= promised, "`follow` keeps more times than were verified. {advice}");
+    ensure!(passed.is_ok() || keep <= promised, "the damage may be older than the --keep of `follow`. {advice}");
     if let (Ok(verified), Some((own, _))) = (&passed, &record.terms.history) {
         ensure!(verified.iter().any(|history| history.to_string() == *own), "its history {own} wasn't verified");
     }

@@ -1,6 +1,6 @@
 // Puts the stores of continuous backups into words.
 
-import { span, when } from "../view/units";
+import { exactTime, span } from "../view/units";
 import type { Advice } from "./advice";
 import type { BackupStore } from "./status";
 
@@ -9,14 +9,11 @@ export function describeBackup({ age_ms: ageMs, first_time_us: firstUs, last_tim
   const verified = !verification ? "" : verification.age_ms === null ? ", never verified" : `, verified ${span(verification.age_ms)} ago`;
   const age = (ageMs === null ? "not complete yet" : `${span(ageMs)} old`) + verified;
   if (firstUs === null || lastUs === null) return age;
-  return `${age}, from ${when(firstUs / 1_000)} to ${when(lastUs / 1_000)}${gaps === 0 ? "" : gaps === 1 ? ", with a gap" : `, with ${gaps} gaps`}`;
+  return `${age}, from ${exactTime(firstUs)} to ${exactTime(lastUs)}${gaps === 0 ? "" : gaps === 1 ? ", with a gap" : `, with ${gaps} gaps`}`;
 }
 
-/** Returns the distinct messages of a store's faults, and one for an overdue verification. */
-export const problemsOf = ({ faults, verification }: BackupStore): string[] => [
-  ...new Set(faults.map(({ message }) => message)),
-  ...(verification?.overdue ? ["the verification is overdue; see whether `replicator backup verify` runs weekly, with --endpoints"] : []),
-];
+/** Returns the distinct messages of a store's faults. */
+export const problemsOf = ({ faults }: BackupStore): string[] => [...new Set(faults.map(({ message }) => message))];
 
 /** Returns an alarm for each store that has problems. */
 export const adviseOnBackups = (stores: BackupStore[]): Advice[] =>

@@ -93,7 +93,7 @@ export interface BackupStore {
   age_ms: number | null;
   faults: { kind: string; message: string }[];
   /** How long ago `backup verify` last passed, if ever. Null if the nodes or the backup's commands are too old to tell. */
-  verification: { age_ms: number | null; overdue: boolean } | null;
+  verification: { age_ms: number | null } | null;
 }
 
 export interface Sample {

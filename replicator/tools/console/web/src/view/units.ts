@@ -39,3 +39,6 @@ export function when(ms: number) {
   const date = new Date(ms);
   return Number.isNaN(date.getTime()) ? String(ms) : date.toISOString().replace("T", " ").replace(/\.\d+Z$/, " UTC");
 }
+
+/** A time with microseconds, from which `--at` and `--until` select exactly one state: "2027-01-02T05:02:52.648835Z". */
+export const exactTime = (us: number) => when(Math.floor(us / 1_000)).replace(" ", "T").replace(" UTC", `.${String(us % 1_000_000).padStart(6, "0")}Z`);
