@@ -2,7 +2,8 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use replicator_proto::replicator::v1::{BackupStore, StatusResponse};
+use replicator_node::backup_stores::FaultKind;
+use replicator_proto::replicator::v1::{BackupFault, BackupStore, StatusResponse};
 use replicator_terminal::exact_utc;
 
 use crate::output::{count, escape, utc};
@@ -34,9 +35,11 @@ pub(crate) fn lines<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> V
     let Some(oldest) = stores.iter().min_by_key(|store| store.age_ms.map(Reverse)) else {
         return vec![format!("backup: {}", describe_snapshots(&statuses))];
     };
-    let faults = Vec::from_iter(faults(&stores).map(|fault| format!("  fault: {}", escape(&fault))));
+    // An overdue verification is no evidence of damage, so it isn't called a fault.
+    let (overdue, faults): (Vec<_>, Vec<_>) = faults(&stores).partition(|it| it.kind == FaultKind::Unverified.name());
     let mut head = format!("backup: {}", describe_age(oldest));
     head.extend((!faults.is_empty()).then(|| format!(", with {}", count(faults.len(), "fault"))));
+    head.extend((!overdue.is_empty()).then_some(", verification overdue"));
     let spans = stores.iter().filter_map(|store| {
         let (first, last) = (exact_utc(store.first_time_us?), exact_utc(store.last_time_us?));
         let mut line = format!("  {}: {first} to {last}", escape(&store.name));
@@ -48,7 +51,9 @@ pub(crate) fn lines<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> V
         }));
         Some(line)
     });
-    [head].into_iter().chain(spans).chain(faults).collect()
+    let faults = faults.iter().map(|fault| format!("  fault: {}", escape(&fault.message)));
+    let overdue = overdue.iter().map(|fault| format!("  overdue: {}", escape(&fault.message)));
+    [head].into_iter().chain(spans).chain(faults).chain(overdue).collect()
 }
 
 /// Describes the backups of a cluster that has no continuous backup.
@@ -64,13 +69,13 @@ fn describe_snapshots(statuses: &[&StatusResponse]) -> String {
     }
 }
 
-/// Returns the distinct messages of all faults, each with the name of its store.
-pub(crate) fn faults(stores: &[BackupStore]) -> impl Iterator<Item = String> {
+/// Returns the faults that have distinct messages, and adds the store's name to each message.
+pub(crate) fn faults(stores: &[BackupStore]) -> impl Iterator<Item = BackupFault> {
     stores.iter().flat_map(|store| {
         let place = if store.name.is_empty() { String::new() } else { format!("backup in {}: ", store.name) };
-        let mut messages = Vec::from_iter(store.faults.iter().map(|fault| format!("{place}{}", fault.message)));
-        messages.dedup();
-        messages
+        let mut faults = store.faults.clone();
+        faults.dedup_by(|one, other| one.message == other.message);
+        faults.into_iter().map(move |fault| BackupFault { message: format!("{place}{}", fault.message), ..fault })
     })
 }
 
@@ -89,7 +94,7 @@ fn describe_duration(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use replicator_proto::replicator::v1::{BackupFault, BackupVerification};
+    use replicator_proto::replicator::v1::BackupVerification;
 
     use super::*;
 
@@ -112,10 +117,11 @@ mod tests {
             StatusResponse { backup_stores: vec![store], ..Default::default() }
         };
         let passed = status(Some(BackupVerification { age_ms: Some(9_000) }));
-        let missed = status(Some(BackupVerification { age_ms: None }));
+        let mut missed = status(Some(BackupVerification { age_ms: None }));
         let shown = lines([passed, missed.clone(), status(None)].iter());
         assert!(shown.len() == 3 && shown[1].ends_with("verified 9 s ago"), "{shown:?}");
         assert!(shown[1].contains("1970-01-01T00:00:00.000001Z to 1970-01-01T00:00:01.500000Z"), "{shown:?}");
-        assert_eq!(lines([missed].iter())[0], "backup: not complete yet, with 1 fault");
+        missed.backup_stores[0].faults.push(BackupFault { kind: "unverified".into(), message: "late".into() });
+        assert_eq!(lines([missed].iter())[0], "backup: not complete yet, with 1 fault, verification overdue");
     }
 }

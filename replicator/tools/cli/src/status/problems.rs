@@ -36,7 +36,7 @@ pub(super) fn problems_json(nodes: &[NodeSurvey]) -> Value {
         }
     }
     let stores = health::stores(answers(nodes).map(|(_, status)| status));
-    found.extend(health::faults(&stores).map(|fault| problem(None, &fault)));
+    found.extend(health::faults(&stores).map(|fault| problem(None, &fault.message)));
     json!({ "faults": found, "advice": advice_json(answers(nodes).map(|(_, status)| status)) })
 }
 
