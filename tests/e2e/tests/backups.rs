@@ -315,6 +315,39 @@ fn restarted_node_remembers_a_failed_verification_and_a_store_whose_disk_is_miss
 
 #[test]
 #[ignore = "a further case: make test-all"]
+fn cluster_hears_only_of_verifications_that_judge_its_keep() {
+    scenario(async |s| {
+        let (store, cluster) = store_and_counter(s, Kind::Folder).await?;
+        let endpoint = cluster.endpoints().remove(0);
+        let verify = async |keep: &[&str]| store.run("verify", &[keep, &["--endpoints", &endpoint]].concat()).await;
+        let mut follow = store.follow(&cluster, &["--keep", "30d", "--no-prune"])?;
+        wait_backed_up(&cluster).await?;
+        let history = fs::read_dir(&store.location)?.next().context("no history")??.path();
+        let first_base = fs::read_dir(history.join("base"))?.next().context("no base")??.path();
+        cluster.replicator(&["erase"]).await?.exits(0)?;
+        wait_until("a second base is stored", async || {
+            ensure!(store.notes()?.matches("stored a base").count() > 1, "there is one");
+            Ok(())
+        })
+        .await?;
+        fs::write(first_base, "cut")?;
+        verify(&["--keep", "60d"]).await?.exits(3)?.complains_of(&["may be older"])?;
+        wait_for_fault(&cluster, "").await?;
+        verify(&[]).await?.exits(3)?;
+        verify(&["--keep", "1ms"]).await?.exits(0)?.complains_of(&["keeps more times"])?;
+        wait_for_fault(&cluster, "verify").await?;
+
+        follow.kill().await?;
+        let _follow = store.follow(&cluster, &["--keep", "1ms", "--no-prune"])?;
+        wait_for_fault(&cluster, "keep").await?;
+        cluster.replicator(&["backup", "accept"]).await?.exits(0)?;
+        verify(&[]).await?.exits(0)?;
+        wait_for_fault(&cluster, "").await
+    });
+}
+
+#[test]
+#[ignore = "a further case: make test-all"]
 fn replica_learns_of_a_verification_that_it_has_missed_and_forget_heeds_the_variable() {
     scenario(async |s| {
         let (store, mut cluster) = (TestStore::new(s, Kind::Folder).await?, s.cluster(3, &module("counter")).await?);
@@ -453,6 +486,8 @@ fn encrypted_store_is_exported_pruned_and_watched() {
         let folder = cluster[0].data_dir.display().to_string();
         let report = run(&replicator(), ["recover", "--data-dir", &folder], &[]).await?.exits(2)?.stdout;
         ensure!(report.contains(&format!("backup in {} may have newer writes", store.location)), "{report}");
+        let history = fs::read_dir(&store.location)?.next().context("no history")??.file_name();
+        ensure!(report.contains(&format!("--lineage {}`", history.display())), "{report}");
         cluster.restart(0).await?;
         cluster.replicator(&["backup", "forget"]).await?.exits(0)?;
         ensure!(cluster.status(0).await?.backup.is_none(), "the node still expects a backup");

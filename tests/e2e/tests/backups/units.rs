@@ -17,12 +17,11 @@ use super::{Kind, TestStore, add, wait_backed_up};
 const DAY_S: i64 = 86_400 + 60;
 const DAYS: i64 = 60;
 const RESTORE_DAY: i64 = 18;
-/// The lifecycle rule, and the manual's settings for it.
+/// The bucket's lifecycle rule.
 const RULE_DAYS: i64 = 30;
-const KEEP_DAYS: i64 = 28;
-const STORE_FLAGS: &str = "--keep 28d --no-prune";
 
 struct Office {
+    store_flags: &'static str,
     store: TestStore,
     cluster: Cluster,
     clock: PathBuf,
@@ -38,64 +37,73 @@ struct Office {
 #[test]
 #[ignore = "takes minutes, and needs libfaketime: make test-all"]
 fn sixty_days_raise_no_alarm_but_a_stopped_job_or_a_damaged_object_does() {
-    scenario(async |s| {
-        s.may_take(10);
-        let (mut office, drill) = (Office::open(s).await?, s.prepare(1).await?);
-        for day in 0..DAYS {
-            office.pass_day(day).await.with_context(|| format!("on day {day}"))?;
-            if day % 7 == 6 {
-                office.verify(0).await?;
-                office.expect_restorable(&drill, (day - KEEP_DAYS).max(0)).await?;
-            }
-            office.expect_alarms(&[]).await.with_context(|| format!("on day {day}"))?;
-        }
-        add(&office.cluster).await?;
-        wait_backed_up(&office.cluster).await?;
-        for day in DAYS - 1 - KEEP_DAYS..DAYS {
-            office.expect_restorable(&drill, day).await?;
-        }
-        let notes = fs::read_to_string(&office.follow_log)?;
-        ensure!(!notes.contains("no longer") && !notes.contains("has lost"), "{notes}");
+    // The manual's settings for the lifecycle rule.
+    scenario(async |s| pass_sixty_days(s, "--keep 28d --no-prune", 28).await);
+}
 
-        // The last verification was on day 55.
-        for day in DAYS..=63 {
-            office.pass_day(day).await?;
+#[test]
+#[ignore = "takes minutes, and needs libfaketime: make test-all"]
+fn sixty_days_with_the_default_pruning_do_the_same() {
+    scenario(async |s| pass_sixty_days(s, "", 14).await);
+}
+
+async fn pass_sixty_days(s: &Scenario, store_flags: &'static str, keep_days: i64) -> Result<()> {
+    s.may_take(10);
+    let (mut office, drill) = (Office::open(s, store_flags).await?, s.prepare(1).await?);
+    for day in 0..DAYS {
+        office.pass_day(day).await.with_context(|| format!("on day {day}"))?;
+        if day % 7 == 6 {
+            office.verify(0).await?;
+            office.expect_restorable(&drill, (day - keep_days).max(0)).await?;
         }
-        office.expect_alarms(&["`replicator backup verify` with --endpoints has passed"]).await?;
-        office.verify(0).await?;
-        office.expect_alarms(&[]).await?;
+        office.expect_alarms(&[]).await.with_context(|| format!("on day {day}"))?;
+    }
+    add(&office.cluster).await?;
+    wait_backed_up(&office.cluster).await?;
+    for day in DAYS - 1 - keep_days..DAYS {
+        office.expect_restorable(&drill, day).await?;
+    }
+    let notes = fs::read_to_string(&office.follow_log)?;
+    ensure!(!notes.contains("no longer") && !notes.contains("has lost"), "{notes}");
 
-        office.stop_follow().await?;
-        office.set_day(64)?;
-        office.expect_alarms(&["the backup has stopped"]).await?;
-        office.pass_day(64).await?;
-        office.expect_alarms(&[]).await?;
+    // The last verification was on day 55.
+    for day in DAYS..=63 {
+        office.pass_day(day).await?;
+    }
+    office.expect_alarms(&[("unverified", "`replicator backup verify` with --endpoints has passed")]).await?;
+    office.verify(0).await?;
+    office.expect_alarms(&[]).await?;
 
-        let is_piece = |path: &PathBuf| path.parent().is_some_and(|kind| kind.ends_with("log"));
-        let piece = office.uploaded.iter().find(|((path, _), day)| **day == 57 && is_piece(path));
-        fs::write(&piece.context("no piece")?.0.0, "damage")?;
-        office.verify(3).await?;
-        office.expect_alarms(&["the last `replicator backup verify` has failed"]).await
-    });
+    office.stop_follow().await?;
+    office.set_day(64)?;
+    office.expect_alarms(&[("behind", "the backup has stopped")]).await?;
+    office.pass_day(64).await?;
+    office.expect_alarms(&[]).await?;
+
+    let is_piece = |path: &PathBuf| path.parent().is_some_and(|kind| kind.ends_with("log"));
+    let piece = office.uploaded.iter().find(|((path, _), day)| **day == 57 && is_piece(path));
+    fs::write(&piece.context("no piece")?.0.0, "damage")?;
+    office.verify(3).await?;
+    office.expect_alarms(&[("verify", "the last `replicator backup verify` has failed")]).await
 }
 
 impl Office {
-    async fn open(s: &Scenario) -> Result<Self> {
+    async fn open(s: &Scenario, store_flags: &'static str) -> Result<Self> {
         let (store, clock) = (TestStore::new(s, Kind::Folder).await?, s.file("clock", "+0")?);
         let mut cluster = s.prepare(1).await?;
         cluster[0].environment.push(("REPLICATOR_CLOCK_AHEAD".to_owned(), clock.display().to_string()));
         cluster.start_all().await?;
         cluster.init(&module("counter"), &[]).await?;
         let (follow_log, (uploaded, states)) = (s.file("follow.log", "")?, Default::default());
-        Ok(Self { store, cluster, clock, follow_log, follow: None, day: 0, uploaded, states })
+        Ok(Self { store_flags, store, cluster, clock, follow_log, follow: None, day: 0, uploaded, states })
     }
 
     /// Returns the command of a packaged unit, with the unit's variables and those of a `backup.env`.
     fn unit(&self, name: &str) -> Result<Command> {
         let unit = fs::read_to_string(source().join(format!("replicator/package/replicator-backup-{name}.service")))?;
         let value = |key| unit.lines().find_map(|line| line.strip_prefix(key)).context("the unit lacks a line");
-        let line = value("ExecStart=/usr/bin/replicator ")?.replace("$STORE_FLAGS", STORE_FLAGS);
-        let mut command = self.store.command(&Vec::from_iter(line.split(' ')));
+        let line = value("ExecStart=/usr/bin/replicator ")?.replace("$STORE_FLAGS", self.store_flags);
+        let mut command = self.store.command(&Vec::from_iter(line.split_whitespace()));
         command.envs(value("Environment=")?.split(' ').filter_map(|pair| pair.split_once('=')));
         command.env("REPLICATOR_BACKUP_STORE", &self.store.location);
         command.env("REPLICATOR_ENDPOINTS", &self.cluster.endpoints()[0]);
@@ -178,14 +186,23 @@ impl Office {
         Ok(fs::remove_dir_all(&drill[0].data_dir)?)
     }
 
-    /// Waits until `status` has exactly one problem with the backup for each of the `expected` texts.
-    async fn expect_alarms(&self, expected: &[&str]) -> Result<()> {
+    /// Waits until `status` and the metrics have exactly the `expected` faults of the backup, each a kind and a text.
+    async fn expect_alarms(&self, expected: &[(&str, &str)]) -> Result<()> {
         wait_until("the alarms of the backup", async || {
             let status = self.cluster.replicator(&["status", "-o", "json"]).await?.json()?;
             let faults = status["faults"].as_array().context("no faults")?.iter();
             let messages = faults.filter_map(|fault| fault["message"].as_str());
             let found = Vec::from_iter(messages.filter(|message| message.contains("backup")));
-            let is_expected = found.iter().zip(expected).all(|(found, expected)| found.contains(expected));
+            let is_expected = found.iter().zip(expected).all(|(found, (_, text))| found.contains(text));
+            ensure!(found.len() == expected.len() && is_expected, "{found:?}, not {expected:?}");
+            if self.day < DAYS - 1 {
+                return Ok(()); // `metrics` takes seconds, so it is read only from the last ordinary day on.
+            }
+            let metrics = self.cluster.replicator(&["metrics"]).await?.stdout;
+            let is_raised = |line: &&str| line.starts_with("replicator_backup_store_fault") && line.ends_with(" 1");
+            let found = Vec::from_iter(metrics.lines().filter(is_raised));
+            let is_expected =
+                found.iter().zip(expected).all(|(found, (kind, _))| found.contains(&format!("\"{kind}\"")));
             ensure!(found.len() == expected.len() && is_expected, "{found:?}, not {expected:?}");
             Ok(())
         })
