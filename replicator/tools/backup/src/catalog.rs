@@ -119,7 +119,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Drops all objects that the states from `base` onwards don't need, including other copies of `base`.
+    /// Forgets all objects that the states from `base` onwards don't need, including other copies of `base`.
     pub(crate) fn begin_at(&mut self, base: BaseName) {
         self.bases.retain(|other, _| *other == base || other.index > base.index);
         self.gaps.retain(|gap| gap.last > base.index);

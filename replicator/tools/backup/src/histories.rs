@@ -58,8 +58,8 @@ impl Outline {
         self.last.map(|last| last.time_us).max(self.label.map(|label| label.written_us)).unwrap_or(0)
     }
 
-    /// Whether the history's cluster hasn't run since `since_us`, so that `--keep` promises nothing about it. Its last
-    /// write doesn't tell, because the cluster may have been idle.
+    /// Whether the history's cluster was last seen running at or before `since_us`. The time of its last write doesn't
+    /// tell, because the cluster may have been idle.
     #[must_use]
     pub fn is_expired(&self, since_us: i64) -> bool {
         self.seen_us() <= since_us

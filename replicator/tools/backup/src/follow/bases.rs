@@ -111,8 +111,8 @@ impl Bases {
         }
     }
 
-    /// Whether the newest base was stored a day ago, or `--keep` ago if that is shorter. Its name has the time of the
-    /// last write, which counts too in case the store's clock is wrong.
+    /// Whether the newest base is a day old, or `--keep` if that is shorter, but at least an hour. The younger of its
+    /// upload and its last write counts, in case the store's clock is wrong.
     fn is_outdated(&self, tail: &Tail, now_us: i64) -> bool {
         let age_us = now_us.abs_diff(tail.base.name.time_us).min(now_us.abs_diff(tail.base.uploaded_us));
         Duration::from_micros(age_us) >= self.job.ledger.terms().keep.unwrap_or(DAY).clamp(HOUR, DAY)
@@ -154,8 +154,8 @@ impl Bases {
     }
 }
 
-/// Returns an intact base snapshot at `index_min` or later. Uploads a new base if the store has none,
-/// or unless `may_reuse`.
+/// Returns an intact base snapshot at `index_min` or later. Reuses a stored base only if `may_reuse`, and
+/// otherwise uploads one.
 async fn ensure_base(
     job: Arc<Job>,
     history: HistoryId,

@@ -83,15 +83,17 @@ async fn verify_histories(args: &ContentsArgs, keep: Duration) -> Result<Vec<His
     let all = read_oldest_first(&store, &histories).await?;
     let last_begun = all.last().map(|(outline, _)| outline.history);
     for (outline, catalog) in all {
-        let is_earlier = Some(outline.history) != last_begun;
-        if is_earlier && outline.is_expired(since_us) {
+        // An idle cluster may have run for up to a day after its last label.
+        if Some(outline.history) != last_begun
+            && outline.is_expired(before(since_us, (keep / 4).min(Duration::from_hours(24))))
+        {
             let note = format!("{} is older than --keep, and is skipped", outline.history);
             output::print_remark(args.output.output, &note);
             continue;
         }
         let mut verdict = replicator_backup::verify(&store, &catalog, since_us, &output::byte_bar("verifying")).await?;
-        // `follow` watches only the beginning of its own history. Without --keep, a lifecycle rule may take any base.
-        verdict.faults.extend(catalog.missing_beginning(since_us).filter(|_| is_earlier && keep < Duration::MAX));
+        // Without --keep, a lifecycle rule may take any base.
+        verdict.faults.extend(catalog.missing_beginning(since_us).filter(|_| keep < Duration::MAX));
         let mut described = describe(&store, &outline, &catalog, &verdict, &mut text).await;
         let Verdict { spans, faults, replayed_entries, compared_digests } = verdict;
         (described["replayed_entries"], described["compared_digests"]) =

@@ -34,7 +34,7 @@ pub enum BackupCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(mut_arg("no_prune", |arg| arg.requires("keep")), after_help = "\
 For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and for other providers AWS_ENDPOINT_URL. The bucket must \
 exist. Each new base passes through TMPDIR.")]
 pub struct FollowArgs {
@@ -57,7 +57,7 @@ struct SettingsArgs {
     #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_KEEP")]
     keep: Option<Keep>,
     /// Let `follow` delete nothing, as when a lifecycle rule removes the times before --keep
-    #[arg(long, env = "REPLICATOR_BACKUP_NO_PRUNE", value_parser = BoolishValueParser::new(), requires = "keep")]
+    #[arg(long, env = "REPLICATOR_BACKUP_NO_PRUNE", value_parser = BoolishValueParser::new())]
     no_prune: bool,
     /// The time between two uploads of `follow`, from 1s to 1h. If all nodes are lost, so are the writes of this time
     #[arg(long, value_name = "TIME", env = "REPLICATOR_BACKUP_INTERVAL", value_parser = interval, default_value = "1s")]
