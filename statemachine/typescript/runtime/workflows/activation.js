@@ -76,7 +76,7 @@ export function wake(_, { run: id, since, wait = "", isRepeated = false }) {
 
 /** A run during one call: from the replay of its journal until it waits again. */
 export class Activation {
-  /** How many messages the run has got in this call. */
+  /** The work of this call, in the unit of `MESSAGES_AT_ONCE`. */
   delivered = 0;
   /** Whether the run has had rows among the messages, a result, and a failed request in this call. */
   #seen = { hadRows: false, hasResult: false, hasError: false };
@@ -116,7 +116,6 @@ export class Activation {
   /** Replays another journal of the run. Undefined if the code doesn't fit it. @param {Journal} journal */
   tryJournal(journal) {
     const { run, workflow, form, isOver } = this.execution;
-    this.#count(REPLAY_SHARE);
     try {
       return this.#replay(new Execution(run, workflow, form, createContext), journal, isOver);
     } catch {
@@ -127,6 +126,11 @@ export class Activation {
   /** Executes and stores a new stretch. @type {(after: string, value: unknown) => Stretch} */
   advance(after, value) {
     return this.#record(this.#loans.watch(() => this.execution.advance(after, value)));
+  }
+
+  /** Counts a further replay that has decided something. Any other would make the run wake itself for ever. */
+  countReplay() {
+    this.#count(REPLAY_SHARE);
   }
 
   /** Counts work towards `MESSAGES_AT_ONCE`, and leaves the rest to another call at that limit. @param {number} share */
@@ -240,7 +244,7 @@ export class Activation {
       this.#record(stretch);
       return this.#loans.lend(message);
     }
-    this.#count(REPLAY_SHARE);
+    this.countReplay();
     this.execution = this.#replay(new Execution(run, workflow, form, createContext), this.journal, false);
     store(run.id, WITHHELD, `${message.name} ${site}`);
     const advice = "If that wait is a handler, give it { always: true }";

@@ -3,7 +3,8 @@
 // A signal whose step makes no call is only *lent*: its value may lie in a `Promise.all` that later loses a race, or in
 // a variable that nobody reads. The signal keeps its place in the queue, as a row named `LENT`. When another wait needs
 // it, or the run ends, the journal is replayed without that step. If the code makes the same calls, the signal returns
-// to the queue, and the run goes on as if it had arrived only now. Otherwise the signal is used up.
+// to the queue, and the run goes on as if it had arrived only now. Otherwise the signal is used up. No
+// replay is needed if its `Promise.all` completes while the code awaits it.
 
 import { NOTHING, wakeCall } from "./execution.js";
 import { LENT, forgetRows, hasMessages } from "./messages.js";
@@ -62,7 +63,7 @@ export class Loans {
   }
 
   /**
-   * Runs `execute`, which executes a new step. Uses up the signals that it passes to the run's code, without a replay.
+   * Runs `execute`, which executes a new step. Uses up the signals whose awaited holder it completes.
    * @param {() => Stretch} execute
    */
   watch(execute) {
@@ -94,6 +95,7 @@ export class Loans {
     const receivers = new Map();
     const { execution } = this.#activation;
     const isDue = (/** @type {Loan[]} */ loans) => {
+      if (this.#deliveryOf(loans[0])?.isHolderAwaited()) return false;
       /** @type {boolean | undefined} */
       let hasLost;
       return loans.some((loan) => {
@@ -128,6 +130,10 @@ export class Loans {
     // The run still awaits these waits, so their signals may yet make a difference.
     if (isUnused && paths.some((found) => found?.isAwaited)) return;
 
+    this.#activation.countReplay();
+    for (const loan of isUnused || real.isOver ? [] : loans)
+      if (this.#deliveryOf(loan)?.wasLost)
+        real.warn(`has used up the signal ${loan.name} in a wait that has lost a race`);
     loans.forEach((loan, at) => this.#end(loan, isUnused ? lent[at].value : undefined));
     if (!isUnused || real.isOver) return;
 

@@ -2,7 +2,7 @@
 //
 // The value of a wait passes from promise to promise. After `await Promise.race([isApproved(), cx.sleep(DAY)])` has
 // timed out, it would pass from `cx.waitFor` to `isApproved`, and from there to the race, which is decided. If every
-// path ends like that, the wait has lost, and leaves a signal to the next wait.
+// path ends like that, the wait has lost. It then gets a signal only as a loan (loans.js).
 //
 // A path may also end at a promise or a callback that nobody awaits. That may be a handler, or a part of a race that is
 // written by hand. Such a wait gets the signal, and loans.js takes it back if it makes no difference.
@@ -23,9 +23,10 @@ import { native } from "./native.js";
  * @typedef {object} Delivery
  * @property {unknown} holder The first promise on its paths that is still pending, such as a `Promise.all`.
  * @property {boolean} isSeen Whether the value has reached the code of a root, or the code has thrown because of it.
- * @property {boolean} isHandled Whether code has taken the value, and has passed nothing on.
+ * @property {boolean} isHandled Whether the last promise that has been fulfilled on the paths holds `undefined`.
  * @property {boolean} wasAwaited Whether a path reached a root before.
  * @property {boolean} wasLost Whether the wait had lost before.
+ * @property {() => boolean} isHolderAwaited Whether the holder is still pending, and a path from it reaches a root.
  * @property {() => boolean} hasLost Whether the wait had lost, or the value is no longer on its way to a root.
  * @property {() => (hasCalls: boolean) => boolean} watchHolder Call it before a step. Afterwards, its result says
  *   whether the step has completed the holder, and so has led to calls or to the code of a root.
@@ -95,6 +96,7 @@ export class Listener {
       isHandled: results.findLast(([isFulfilled]) => isFulfilled)?.[1] === undefined,
       wasAwaited: paths.isAwaited,
       wasLost: paths.isLost,
+      isHolderAwaited: () => pathsOf(holder).isAwaited,
       hasLost: () =>
         paths.isLost ||
         (paths.isAwaited && (this.#hasReachedRoot(paths) || !pathsOf(paths.holders.find(isPending)).isAwaited)),

@@ -160,7 +160,7 @@ export class Stopping {
   endStretch() {
     const execution = this.#execution;
     if (execution.outcome) this.#stop();
-    while (this.phase === "stopping" || this.#hasCleanUpEnded || this.#skipsCleanUp()) {
+    while (this.phase === "stopping" || this.#hasCleanUpEnded) {
       this.phase = "stopping";
       this.#hasCleanUpEnded = false;
       this.#dropIdleWaits();
@@ -169,20 +169,11 @@ export class Stopping {
       if (this.#cleanUps.length === 0) return;
       this.#beginCleanUps();
     }
-  }
-
-  /**
-   * Returns true if the running clean-up is stuck after a withdrawal: it may await that request, and then has nothing to
-   * undo. Any other clean-up that is stuck is a fault.
-   */
-  #skipsCleanUp() {
-    if (this.phase !== "cleaning up" || this.#execution.waits.size > 0) return false;
-    if (this.#hasWithdrawn) this.#note("has skipped a clean-up that waits for the stopped code or a withdrawn request");
-    else
-      this.#execution.fail(
-        "a clean-up waits for the stopped code, as for its promise, lock or limiter: give it its own",
-      );
-    return this.#hasWithdrawn;
+    if (this.phase !== "cleaning up" || execution.waits.size > 0) return;
+    const cause = this.#hasWithdrawn ? ". A withdrawn request never settles" : "";
+    execution.fail(
+      `a clean-up waits for the stopped code, as for its promise, lock or limiter: give it its own${cause}`,
+    );
   }
 
   #stop() {

@@ -189,14 +189,23 @@ test("a loop over Promise.all needs no further replays", async () => {
   expect(await ann.find()).toMatchObject({ status: "done" });
 });
 
-test("a clean-up that awaits a withdrawn request holds up no other", async () => {
-  const { service, ann, answer } = await begun("undoingFirst");
+test("a clean-up that awaits a withdrawn request is a fault that names the withdrawal", async () => {
+  const { service, ann } = await begun("undoingFirst");
   const [request] = await service.fetches();
   await ann.cancel();
   await service.advance({ ms: 0 });
-  await request.fail("withdrawn", { mayHaveArrived: false });
-  await answer("unlock");
-  expect(await ann.find()).toMatchObject({ status: "cancelled" });
+  await expect(request.fail("withdrawn", { mayHaveArrived: false })).rejects.toThrow(
+    "A withdrawn request never settles",
+  );
+});
+
+test("signals for staggered waits of one Promise.all cost no further replays", async () => {
+  const { service, ann } = await begun("staggered", "150");
+  await ann.tell({ value: 0 });
+  await service.advance({ minutes: 1 });
+  for (let value = 1; value < 150; value++) await ann.tell({ value });
+  await service.advance({ seconds: 10 });
+  expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 150 }, []]);
 });
 
 test("a signal that prevents a handler's timeout is used up", async () => {

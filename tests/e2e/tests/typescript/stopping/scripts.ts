@@ -177,10 +177,12 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     for (const at of range(count)) note([at, await Promise.all([cx.waitFor(number), cx.waitFor(number)])]);
   },
   async undoingFirst(cx) {
-    cx.atEnd(() => post("unlock"));
     const booking = post("book");
     cx.undo(() => booking.then(() => post("refund")));
     await booking;
+  },
+  async staggered(cx, count) {
+    return (await Promise.all(range(count).map((at) => cx.sleep(10 * at).then(() => cx.waitFor(number))))).length;
   },
   async watching(cx) {
     for (const round of [1, 2]) {
