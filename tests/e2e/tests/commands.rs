@@ -247,7 +247,8 @@ fn metrics_include_everything_that_alert_rules_need() {
         let store = s.dir().join("store").display().to_string();
         let follow = ["backup", "follow", &store, "--keep", "1m"];
         let has_fault = async || {
-            ensure!(get(&address, "/metrics").await?.contains("kind=\"keep\"} 1"), "it has none");
+            let page = get(&address, "/metrics").await?;
+            ensure!(page.contains("kind=\"keep\"} 1") && page.contains("verify_due_timestamp_seconds{"), "it has none");
             Ok(())
         };
         tokio::select! {
