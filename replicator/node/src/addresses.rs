@@ -52,7 +52,7 @@ pub(crate) type KnownPeers = BTreeMap<String, KnownPeer>;
 /// The address book of this node's peers, with one channel per address.
 #[derive(Clone)]
 pub(crate) struct Addresses {
-    dir: NodeDir,
+    dir: Arc<NodeDir>,
     configured: Arc<[ConfiguredPeer]>,
     channels: Peers,
     /// The addresses that callers have reported for themselves, or the primary for the members, by node name. An
@@ -63,9 +63,11 @@ pub(crate) struct Addresses {
 
 impl Addresses {
     pub(crate) fn new(dir: NodeDir, configured: &[ConfiguredPeer], channels: Peers) -> Self {
-        let own = dir.clone();
-        let channels =
-            channels.with_validation(move || own.meta().lone_start().is_some() && !is_planted("leading-copy"));
+        // A channel may outlive the node, and must not keep its data directory locked.
+        let dir = Arc::new(dir);
+        let own = Arc::downgrade(&dir);
+        let is_alone = move || own.upgrade().is_some_and(|dir| dir.meta().lone_start().is_some());
+        let channels = channels.with_validation(move || is_alone() && !is_planted("leading-copy"));
         Self { dir, configured: configured.into(), channels, reported: Arc::default(), news: Arc::default() }
     }
 
