@@ -21,8 +21,9 @@ use crate::{
 };
 
 /// How many heartbeat intervals a restarted lone voter waits for callers. If its data directory is a stale copy, the
-/// real leader retries its heartbeat in each interval, and greets this node within a [`ROUND`] of a rejection.
-const LONE_HEARTBEATS: u64 = 6;
+/// real leader retries its heartbeat in each interval, and greets this node within a [`ROUND`] of a rejection. Both
+/// need new connections, so the wait also covers several round trips.
+const LONE_HEARTBEATS: u64 = 8;
 /// How long a starting node waits for all peers to respond before a majority of the voters suffices. Checked only
 /// between rounds of `Hello` RPCs.
 const GRACE: Duration = Duration::from_secs(1);
