@@ -158,6 +158,8 @@ pub(super) async fn report_verification(
     }
     let reason: Option<String> = passed.err().map(|why| why.chars().take(REASON_CHARS_MAX).collect());
     let has_passed = reason.is_none();
+    // The greatest revision wins, and `follow` may be making a few changes meanwhile. They must not hide a failure.
+    record.terms.revision += if has_passed { 0 } else { 100 };
     record.terms.record_verification(reason);
     known.send(Change::Verified(codec::encode(&record).into()), has_passed).await
 }
