@@ -73,8 +73,9 @@ impl NodeIdentity {
     #[must_use]
     pub fn on_members(&self, history: (ClusterId, Lineage)) -> Option<Vec<Member>> {
         let running = self.replica.running().ok().filter(|running| running.envelope.history() == history)?;
-        let health = self.requests.health.get();
-        (health.confirmed && health.lag.is_none() && self.check_validated().is_ok()).then(|| running.members().to_vec())
+        let health = &self.requests.health;
+        (health.has_primary() && health.get().lag.is_none() && self.check_validated().is_ok())
+            .then(|| running.members().to_vec())
     }
 
     /// Requests the current membership from all known addresses, and persists the first list received if it includes

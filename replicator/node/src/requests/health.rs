@@ -224,6 +224,13 @@ impl HealthMonitor {
         self.contact().confirm(index, replacements, ends_at, Instant::now());
     }
 
+    /// Returns true if a primary has confirmed this node's last health check. Unlike [`Health::confirmed`], this also
+    /// holds on a witness.
+    pub(crate) fn has_primary(&self) -> bool {
+        let replacements = self.applier.state.borrow().replacements;
+        self.get().confirmed || self.is_witness && self.contact().lasts(replacements, Instant::now())
+    }
+
     /// Lock order: borrow the applied state first, and never while holding the returned guard.
     pub(super) fn contact(&self) -> MutexGuard<'_, Contact> {
         self.contact.lock().unwrap_or_else(PoisonError::into_inner)

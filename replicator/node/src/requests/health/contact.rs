@@ -47,7 +47,7 @@ impl Contact {
         self.ends_at = self.ends_at.max(Some(ends_at));
     }
 
-    fn lasts(&self, replacements: u64, now: Instant) -> bool {
+    pub(super) fn lasts(&self, replacements: u64, now: Instant) -> bool {
         Some(now) < self.ends_at && replacements == self.replacements
     }
 
