@@ -208,6 +208,8 @@ export class Stopping {
     execution.outcome ??= { error: new Cancelled() };
     if (!this.#hasReturned) this.#noteMissingUndos();
     this.#hasCleanUpBegun = true;
+    // Nothing awaits the stopped function any more, so a clean-up can get the signals that it holds.
+    this.roots.length = 0;
   }
 
   /** Notes each place in the code once for this run, and logs it once for all runs. */

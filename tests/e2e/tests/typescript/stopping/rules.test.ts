@@ -208,6 +208,15 @@ test("signals for staggered waits of one Promise.all cost no further replays", a
   expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 150 }, []]);
 });
 
+test("a clean-up gets the signal that lay in the stopped function's Promise.all", async () => {
+  const { service, ann } = await begun("holding");
+  await ann.tell({ value: 7 });
+  await service.advance({ seconds: 2 });
+  await ann.cancel();
+  await service.advance({ seconds: 5 });
+  expect(await ann.notes()).toEqual(["7"]);
+});
+
 test("a signal that prevents a handler's timeout is used up", async () => {
   const { service, ann, pending } = await begun("watching");
   await pending();

@@ -184,6 +184,10 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
   async staggered(cx, count) {
     return (await Promise.all(range(count).map((at) => cx.sleep(10 * at).then(() => cx.waitFor(number))))).length;
   },
+  async holding(cx) {
+    cx.undo(async () => note(await cx.waitFor(number, { timeoutMs: 1_000 })));
+    await Promise.all([cx.waitFor(number), cx.sleep(MINUTE_MS)]);
+  },
   async watching(cx) {
     for (const round of [1, 2]) {
       cx.waitFor(number, { timeoutMs: 1_000 }).then((value) => value ?? note(`missed ${round}`));
