@@ -119,7 +119,8 @@ fn read_promise(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Value::array(vec![is_fulfilled.into(), result]))
 }
 
-/// Implements `noteLookUp(id, fault)`. An empty `fault` clears that of `id` for the rest of the call.
+/// Implements `noteLookUp(id, fault)`. An empty `fault` means that the call has found the run `id`, which
+/// excuses all its failed look-ups of `id`.
 fn note_look_up(arguments: &Arguments<'_>) -> Result<Value> {
     let (id, fault) = (arguments.text(0)?.into_owned(), arguments.text(1)?.into_owned());
     LOOK_UPS.with_borrow_mut(|faults| {

@@ -201,7 +201,7 @@ export class Execution {
     return ids.find((id) => parseInt(id) === newest && takes(id));
   }
 
-  /** Returns a text that is equal for two executions which have made the same calls, and ended alike. */
+  /** Returns a text that is equal for two executions which have had the same calls, clean-ups and end. */
   describeEffects() {
     const { outcome, workflow, nextRound } = this;
     const { value, error } = Object(outcome);
@@ -209,7 +209,7 @@ export class Execution {
     const result = hasResult
       ? workflow.returns.stringify(value)
       : error instanceof Refusal && t.json.stringify(error.error);
-    return JSON.stringify([this.#hashes, this.isOver, Object.keys(outcome ?? {}), result, nextRound]);
+    return JSON.stringify([this.#hashes, this.stopping.cleanUpCount, this.isOver, Object.keys(outcome ?? {}), result, nextRound]);
   }
 
   /**

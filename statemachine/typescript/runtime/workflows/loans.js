@@ -2,9 +2,9 @@
 //
 // A signal whose step makes no call is only *lent*: its value may lie in a `Promise.all` that later loses a race, or in
 // a variable that nobody reads. The signal keeps its place in the queue, as a row named `LENT`. When another wait needs
-// it, or the run ends, the journal is replayed without that step. If the code makes the same calls, the signal returns
-// to the queue, and the run goes on as if it had arrived only now. Otherwise the signal is used up. No
-// replay is needed if its `Promise.all` completes while the code awaits it.
+// it, or the run ends, the journal is replayed without that step. If the code makes the same calls and registers
+// as many clean-ups, the signal returns to the queue, and the run goes on as if it had arrived only now. Otherwise the
+// signal is used up. No replay is needed if its `Promise.all` completes while the code awaits it.
 
 import { NOTHING, wakeCall } from "./execution.js";
 import { LENT, forgetRows, hasMessages } from "./messages.js";
@@ -74,10 +74,11 @@ export class Loans {
     return stretch;
   }
 
-  /** The values in one promise are used together or not at all. So a `Promise.all` of many signals is one group. */
+  /** Signals with one name and one holder are decided together, so a `Promise.all` of many costs one replay. */
   #groups() {
     if (this.isEmpty) return [];
-    return [...Map.groupBy(this.#loans.values(), (loan) => this.#deliveryOf(loan)?.holder ?? loan.name).values()];
+    const byHolder = Map.groupBy(this.#loans.values(), (loan) => this.#deliveryOf(loan)?.holder);
+    return [...byHolder.values()].flatMap((loans) => [...Map.groupBy(loans, ({ name }) => name).values()]);
   }
 
   /** Uses a signal up or, with its `value`, returns it to the queue. @type {(loan: Loan, value?: unknown) => void} */
@@ -96,13 +97,10 @@ export class Loans {
     const { execution } = this.#activation;
     const isDue = (/** @type {Loan[]} */ loans) => {
       if (this.#deliveryOf(loans[0])?.isHolderAwaited()) return false;
-      /** @type {boolean | undefined} */
-      let hasLost;
-      return loans.some((loan) => {
-        if (!receivers.has(loan.name)) receivers.set(loan.name, parseInt(execution.findReceiver(loan.name) ?? "0"));
-        const since = Number(receivers.get(loan.name));
-        return since > loan.step || (since > 0 && (hasLost ??= this.#deliveryOf(loans[0])?.hasLost()));
-      });
+      const { name } = loans[0];
+      if (!receivers.has(name)) receivers.set(name, parseInt(execution.findReceiver(name) ?? "0"));
+      const since = Number(receivers.get(name));
+      return loans.some(({ step }) => since > step) || (since > 0 && this.#deliveryOf(loans[0])?.hasLost());
     };
     for (const loans of this.#groups().filter((loans) => execution.isOver || isDue(loans))) this.#decide(loans);
   }
@@ -123,26 +121,29 @@ export class Loans {
       journal[step - 1] = { stretch, bytes: stretch.length };
     });
     const without = this.#activation.tryJournal(journal);
-    const isUnused =
-      without?.describeEffects() === real.describeEffects() &&
-      (real.isOver || loans.some(({ name }) => without.findReceiver(name)));
+    const [{ name }, delivery] = [loans[0], this.#deliveryOf(loans[0])];
+    const isUnused = without?.describeEffects() === real.describeEffects() && (real.isOver || without.findReceiver(name));
     const paths = lent.map(({ after }) => without?.waits.get(after)?.listener?.findPaths());
     // The run still awaits these waits, so their signals may yet make a difference.
     if (isUnused && paths.some((found) => found?.isAwaited)) return;
 
     this.#activation.countReplay();
-    for (const loan of isUnused || real.isOver ? [] : loans)
-      if (this.#deliveryOf(loan)?.wasLost)
-        real.warn(`has used up the signal ${loan.name} in a wait that has lost a race`);
+    if (!isUnused && !real.isOver && delivery?.wasLost)
+      real.warn(`has used up the signal ${name} in a wait that has lost a race`);
+    else if (!isUnused && loans.length > 1 && delivery?.holder && native.readPromise(delivery.holder).length === 0)
+      real.warn(`has used up ${loans.length} signals ${name} together, as at least one of them has made a difference`);
     loans.forEach((loan, at) => this.#end(loan, isUnused ? lent[at].value : undefined));
-    if (!isUnused || real.isOver) return;
+    if (!isUnused) return;
+    // If either of two signals would have been enough, the second must count as used.
+    this.#activation.journal = journal;
+    if (real.isOver) return;
 
-    loans.forEach(({ name, step }, at) => {
+    loans.forEach(({ step }, at) => {
       change("update rsm_steps set stretch = ? where run = ? and number = ?", journal[step - 1].stretch, id, step);
       reopenWait(without, lent[at].after);
       if (paths[at]?.isLost === false) real.warn(`takes the signal ${name} back from a wait that nothing awaits`);
     });
-    Object.assign(this.#activation, { execution: without, journal });
+    this.#activation.execution = without;
   }
 }
 

@@ -30,6 +30,8 @@ export class Stopping {
   phase = "running";
   /** The promises of the function and of the clean-ups, which the run itself awaits. @type {Promise<unknown>[]} */
   roots = [];
+  /** How many clean-ups the code has registered. */
+  cleanUpCount = 0;
   #execution;
   #isCancelled = false;
   #hasCleanUpBegun = false;
@@ -110,6 +112,7 @@ export class Stopping {
   addCleanUp(call, action) {
     this.#execution.checkCurrent();
     if (typeof action !== "function") throw new TypeError(`${call} takes a function, such as () => refund(payment)`);
+    this.cleanUpCount++;
     this.#cleanUps.push({ isUndo: call === "cx.undo()", action: () => action() });
     // After a `Promise.all` that has left no work open, an undo also follows the work that has ended meanwhile.
     const { waits, step } = this.#execution;

@@ -217,6 +217,27 @@ test("a clean-up gets the signal that lay in the stopped function's Promise.all"
   expect(await ann.notes()).toEqual(["7"]);
 });
 
+for (const [reaction, notes] of Object.entries({ undo: ["refund 5", "7 and undefined"], variable: ["7 and 5"] })) {
+  test(`a clean-up takes only its own signal from a Promise.all, and the other's ${reaction} stays`, async () => {
+    const { service, ann } = await begun("holdingTwo", reaction);
+    await ann.send({ name: "a", value: 5 });
+    await ann.tell({ value: 7 });
+    await service.advance({ seconds: 2 });
+    await ann.cancel();
+    await service.advance({ seconds: 5 });
+    expect(await ann.notes()).toEqual(notes);
+  });
+}
+
+test("a signal that has registered a clean-up is used up", async () => {
+  const { service, ann } = await begun("refunding");
+  await ann.tell({ value: 7 });
+  await service.advance({ seconds: 2 });
+  await ann.cancel();
+  await service.advance({ seconds: 5 });
+  expect(await ann.notes()).toEqual(["undefined", "refund 7"]);
+});
+
 test("a signal that prevents a handler's timeout is used up", async () => {
   const { service, ann, pending } = await begun("watching");
   await pending();

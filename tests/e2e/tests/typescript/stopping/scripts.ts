@@ -6,6 +6,7 @@ import { refuse, t } from "replicator";
 import { type WorkflowContext, workflow } from "replicator/workflows";
 
 import { MINUTE_MS, SERVER, note, number, post } from "./effects";
+import { signals } from "./signals";
 
 const nap = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const range = (count: string) => Array.from({ length: Number(count) }, (_, at) => at);
@@ -187,6 +188,19 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
   async holding(cx) {
     cx.undo(async () => note(await cx.waitFor(number, { timeoutMs: 1_000 })));
     await Promise.all([cx.waitFor(number), cx.sleep(MINUTE_MS)]);
+  },
+  async holdingTwo(cx, reaction) {
+    let payment: number | undefined;
+    cx.undo(async () => note(`${await cx.waitFor(number, { timeoutMs: 1_000 })} and ${payment}`));
+    const refund = (paid: number) => cx.undo(() => note(`refund ${paid}`));
+    const reacted = cx.waitFor(signals.a).then((paid) => (reaction === "undo" ? refund(paid) : void (payment = paid)));
+    await Promise.all([reacted, cx.waitFor(number), cx.sleep(MINUTE_MS)]);
+  },
+  async refunding(cx) {
+    const reacted = cx.waitFor(number).then((paid) => cx.undo(() => note(`refund ${paid}`)));
+    await cx.sleep(1_000);
+    cx.undo(async () => note(`${await cx.waitFor(number, { timeoutMs: 1_000 })}`));
+    await Promise.all([reacted, cx.sleep(MINUTE_MS)]);
   },
   async watching(cx) {
     for (const round of [1, 2]) {
