@@ -34,7 +34,7 @@ pub enum BackupCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(mut_arg("no_prune", |arg| arg.requires("keep")), after_help = "\
+#[command(after_help = "\
 For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, and for other providers AWS_ENDPOINT_URL. The bucket must \
 exist. Each new base passes through TMPDIR.")]
 pub struct FollowArgs {
@@ -80,6 +80,9 @@ pub(super) async fn run(command: BackupCommand) -> Result<(), Failure> {
 
 async fn follow(args: FollowArgs) -> Result<(), Failure> {
     let FollowArgs { store, settings: SettingsArgs { keep, no_prune, interval, name }, access, cluster } = args;
+    if no_prune && keep.is_none() {
+        return Err(Failure::Usage("--no-prune needs --keep, which says how far back times must be restorable".into()));
+    }
     let (client, format) = (cluster.client()?, cluster.format());
     let settings = Settings { name: name.of(&store)?, keep: keep.unwrap_or_default(), prunes: !no_prune, interval };
     let store = Store::open(&store, &access.secrets(), true)?;
