@@ -154,6 +154,6 @@ impl Users {
             return Ok(());
         }
         let max = self.0.config.public_calls_per_sec;
-        Err(Status::resource_exhausted(format!("{address} makes more than {max} calls a second: wait, or log in")))
+        Err(Status::resource_exhausted(format!("{address} makes more than {max} calls a second: wait")))
     }
 }
