@@ -415,8 +415,11 @@ declare module "replicator" {
     webhooks?: Record<string, Webhook>;
     /** The named types that `cx.emit` sends. */
     events?: Type<unknown>[];
-    /** Gives the application accounts of its own. */
-    accounts?: boolean;
+    /**
+     * Gives the application accounts of its own, in the tables `rsm_accounts` and `rsm_logins`. Their users are like
+     * `account:#17` with "numbered", and like `account:Ann` with true.
+     */
+    accounts?: "numbered" | boolean;
     /** The folder with the web page, relative to the service's main file. */
     web?: string;
     /** Runs after the migrations. Its rows count only in a new cluster. An exception refuses the configuration. */

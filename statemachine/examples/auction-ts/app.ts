@@ -20,6 +20,7 @@ const Lot = t
 
 const set_address = request({ address: t.string }, (cx, { address }) => {
   sql`replace into address values (${caller(cx)}, ${address})`.run();
+  sql`update rsm_accounts set codes = null where user = ${caller(cx)}`.run(); // They went to the old address.
 }).doc("Sets the caller's e-mail address.");
 
 const forgot_password = request({ name: t.string }, (cx, { name }) => {

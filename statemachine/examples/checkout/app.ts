@@ -74,7 +74,7 @@ const progress = query({ order: t.int }, Progress, (cx, { order }) => {
 
 export default service({
   app: "checkout",
-  accounts: true,
+  accounts: "numbered",
   methods: { buy, cancel, progress },
   workflows: { checkout },
 });

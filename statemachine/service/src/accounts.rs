@@ -6,85 +6,51 @@
 //! A browser first gets a login secret from its node, and so becomes the user `login:HASH`. The browser then signs this
 //! user name with the account's key, which binds the login to the account. The log, images and backups contain only
 //! hashes, public keys and such signatures, none of which lets anybody else log in.
+//!
+//! This file has the protocol. The accounts are in a [`Store`]: SQL tables if the service has any, or else [`Maps`].
 
 mod codes;
-mod names;
+pub(crate) mod maps;
+pub(crate) mod names;
+mod signatures;
+pub(crate) mod store;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use ed25519_dalek::{Signature, VerifyingKey};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
-use statemachine::parts::{also_depends_on, changed};
 
 use self::{
-    codes::Code,
+    maps::Maps,
     names::{checked_name, folded},
+    signatures::Password,
+    store::{Account, Login, Store},
 };
+#[cfg(feature = "sql")]
+use crate::sql::accounts::{self as tables, AccountTables};
 use crate::{Context, Source, User};
 
-/// Maximum number of accounts, including deleted ones.
-const ACCOUNTS_MAX: usize = 500_000;
 /// Maximum number of concurrent logins per account. A further login evicts the oldest.
 const LOGINS_MAX: usize = 20;
 /// Maximum length in bytes of an account name, a salt, or a device description.
 const TEXT_BYTES_MAX: usize = 64;
-/// The dependency key (see `statemachine::parts`) of live queries that read which accounts exist. Each login has a key
-/// too: its user name.
-const ACCOUNTS_PART: &str = "$accounts";
+/// The reserved user of `replicator logout`.
+const OPERATOR: &str = "operator:accounts";
+
+const LOG_IN_FIRST: &str = "log in first";
+const NO_LOGIN: &str = "this browser has no login secret: POST /v1/login makes one";
+/// `accounts.js` compares refusals with this text.
+const WOULD_SUCCEED: &str = "the request would succeed";
 
 /// The application's own accounts, as a part of its state. `#[service(accounts = FIELD)]` names the field. Then
 /// [`Context::user`] is the [account](User::account) to which the caller has logged in.
 ///
+/// In a service with tables, the accounts are the rows of `rsm_accounts` and `rsm_logins`, which SQL can change too.
+///
 /// Names are compared ignoring case and Unicode normalisation form. The name of a deleted account stays taken until
-/// [`free_name`](Self::free_name).
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Accounts {
-    /// The accounts by case-folded name. A deleted account leaves `None`, which reserves its name.
-    accounts: BTreeMap<String, Option<Account>>,
-    /// Maps each login to its account's case-folded name. *Invariant:* the keys are exactly the logins in `accounts`.
-    logins: BTreeMap<User, String>,
-    /// For each case-folded name that `free_name` has released, the number of deleted accounts that had this name.
-    #[serde(default)]
-    freed: BTreeMap<String, u32>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Account {
-    /// The name in its owner's spelling, not case-folded.
-    name: String,
-    password: Password,
-    /// The logins, oldest first.
-    logins: Vec<Login>,
-    /// Number of logins that have ended. Part of the signed challenge, so that an old signature can't be replayed after
-    /// a logout.
-    ended: u64,
-    /// Number of deleted accounts that had the same name. Distinguishes this account's [`User`] from theirs.
-    #[serde(default)]
-    namesakes: u32,
-    /// The one-time codes with which the owner can set a new password.
-    #[serde(default)]
-    codes: Vec<Code>,
-}
-
-/// A password verifier: the public key that the browser has derived from the password, and the salt.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Password {
-    /// The salt that the browser uses to derive the key pair.
-    salt: String,
-    /// The Ed25519 public key, in hexadecimal digits.
-    key: String,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Login {
-    /// The `login:HASH` user that the node derives from the browser's login secret.
-    user: User,
-    /// A description of the browser, such as `Firefox on Linux`.
-    device: String,
-    since_ms: i64,
-}
+/// [`free_name`](Self::free_name), unless the service has `numbered_users`.
+#[derive(Debug, Default)]
+pub struct Accounts(Maps);
 
 /// A request of `accounts.js`. The signatures are made with the key that is derived from the account's password.
 #[doc(hidden)]
@@ -121,6 +87,14 @@ pub enum AccountRequest {
     Delete {
         signature: String,
     },
+    /// Tries a request, and always refuses: with its error, or with `WOULD_SUCCEED`. A browser does so before it gives up
+    /// its current login for a new one.
+    Try(Box<Self>),
+    /// Ends all logins of an account, and returns their number. Only for `replicator logout`.
+    EndLogins {
+        /// The account's user, or `account:` and its name.
+        user: User,
+    },
 }
 
 /// A query of `accounts.js`, or of `replicator log requests`.
@@ -142,32 +116,23 @@ impl Accounts {
     /// Returns the user of the account with this name, whatever the name's case and Unicode form.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<User> {
-        also_depends_on(ACCOUNTS_PART);
-        self.accounts.get(&folded(name))?.as_ref().map(Account::user)
+        or_panic(self.store().named(&folded(name))).map(|account| account.user)
     }
 
     /// Deletes an account, and ends its logins. Returns false if `user` has no account. Owners can also delete their
     /// own accounts through `accounts.js`.
+    ///
+    /// # Panics
+    /// If a foreign key or a trigger rejects the deletion. To handle that, delete the row of `rsm_accounts` with SQL.
     pub fn delete(&mut self, user: &User) -> bool {
-        let deleted = self.entry(user).and_then(Option::take);
-        for login in deleted.iter().flat_map(|account| &account.logins) {
-            self.logins.remove(&login.user);
-            changed(login.user.as_str());
-        }
-        changed(ACCOUNTS_PART);
-        deleted.is_some()
+        let store = self.store_mut();
+        or_panic(store.resolve(user)).is_some_and(|account| or_panic(store.delete(&account).map(|()| true)))
     }
 
     /// Releases the name of a deleted account for reuse. The new account is another [`User`], such as `account:Ann#2`.
     /// Returns false if there is no deleted account with this name.
     pub fn free_name(&mut self, name: &str) -> bool {
-        let folded = folded(name);
-        let is_deleted = matches!(self.accounts.get(&folded), Some(None));
-        if is_deleted {
-            self.accounts.remove(&folded);
-            *self.freed.entry(folded).or_default() += 1;
-        }
-        is_deleted
+        or_panic(self.store_mut().free_name(&folded(name)))
     }
 
     /// Creates a one-time code with which the owner of an account can set a new password, by `setPassword` of
@@ -181,37 +146,37 @@ impl Accounts {
     /// If the user has no account here, or already has 3 valid codes. Valid codes aren't evicted, so that an attacker
     /// can't invalidate them by requesting more.
     pub fn password_code(&mut self, cx: &mut Context<'_>, user: &User, valid: Duration) -> Result<String, String> {
-        let account =
-            self.entry(user).and_then(Option::as_mut).ok_or_else(|| format!("there is no account of {user}"))?;
-        codes::add(&mut account.codes, cx, valid)
+        let mut account = self.store().resolve(user)?.ok_or_else(|| no_account(user))?;
+        let code = codes::add(&mut account.codes, cx, valid)?;
+        self.store_mut().set_credentials(&account).map(|()| code)
     }
 
-    /// Returns the entry in `accounts` for the user's account, or None if the account doesn't exist or was deleted.
-    fn entry(&mut self, user: &User) -> Option<&mut Option<Account>> {
-        let name = Some(user).filter(|user| user.source() == Source::Account)?.subject();
-        let (name, number) = name.split_once('#').unwrap_or((name, "1"));
-        let entry = self.accounts.get_mut(&folded(name))?;
-        Some(entry).filter(|entry| entry.as_ref().is_some_and(|account| account.number().to_string() == number))
+    /// Invalidates the one-time codes of the user's account, if any. Call this when the user's address changes.
+    pub fn revoke_codes(&mut self, user: &User) {
+        if let Some(account) = or_panic(self.store().resolve(user)) {
+            or_panic(self.store_mut().set_credentials(&Account { codes: Vec::new(), ..account }));
+        }
     }
 
-    /// Returns the account to which `caller` is logged in. Otherwise returns `caller` itself, or None if `caller` is
-    /// only a `login:HASH` user.
+    /// Returns the account to which `caller` is logged in, if `caller` is a `login:HASH` user. Otherwise returns
+    /// `caller` itself.
     #[doc(hidden)]
     #[must_use]
     pub fn user_of(&self, caller: User) -> Option<User> {
-        match self.account_of(&caller) {
-            Some(account) => Some(account.user()),
-            None => Some(caller).filter(|caller| caller.source() != Source::Login),
-        }
+        if caller.source() == Source::Login { or_panic(self.store().owner(&caller)) } else { Some(caller) }
     }
 
     #[doc(hidden)]
     pub fn answer(&self, cx: &Context<'_>, query: AccountQuery) -> Result<Value, String> {
+        #[cfg(feature = "sql")]
+        if tables::are_selected() {
+            crate::sql::follow_tables();
+        }
         let caller = cx.login();
-        let own = caller.as_ref().and_then(|caller| self.account_of(caller));
+        let own = caller.as_ref().map(|caller| self.account_of(caller)).transpose()?.flatten();
         match query {
-            AccountQuery::Name {} => Ok(json!(own.map(|account| &account.name))),
-            AccountQuery::User {} => Ok(json!(own.map(Account::user))),
+            AccountQuery::Name {} => Ok(json!(own.map(|account| account.name))),
+            AccountQuery::User {} => Ok(json!(own.map(|account| account.user))),
             AccountQuery::Challenge { name } => {
                 let account = match name {
                     Some(name) => self.named(&name)?,
@@ -221,7 +186,8 @@ impl Accounts {
                 Ok(json!({ "challenge": challenge, "salt": account.password.salt }))
             }
             AccountQuery::Logins {} => {
-                let logins = own.ok_or(LOG_IN_FIRST)?.logins.iter().map(|Login { user, device, since_ms }| {
+                let logins = self.store().logins(&own.ok_or(LOG_IN_FIRST)?.user)?;
+                let logins = logins.iter().map(|Login { user, device, since_ms }| {
                     json!({ "login": user, "device": device, "since": since_ms, "isThis": Some(user) == caller.as_ref() })
                 });
                 Ok(logins.collect())
@@ -229,177 +195,140 @@ impl Accounts {
         }
     }
 
+    /// Executes a request. After an error, the call must be rolled back.
     #[doc(hidden)]
-    pub fn execute(&mut self, cx: &Context<'_>, request: AccountRequest) -> Result<(), String> {
-        let caller = cx.login().filter(|caller| caller.source() == Source::Login).ok_or(NO_LOGIN)?;
+    pub fn execute(&mut self, cx: &Context<'_>, request: AccountRequest) -> Result<Value, String> {
+        let caller = cx.login().ok_or(NO_LOGIN)?;
         let login = |device: String| Login { user: caller.clone(), device, since_ms: cx.now_ms() };
         match request {
+            AccountRequest::EndLogins { user } if caller.as_str() == OPERATOR => {
+                let account = self.store().resolve(&user)?.or(self.store().named(&folded(user.subject()))?);
+                return self.end_logins(&account.ok_or_else(|| no_account(&user))?.user, None).map(Value::from);
+            }
+            AccountRequest::EndLogins { .. } => return Err("only `replicator logout` can do that".to_owned()),
+            _ if caller.source() != Source::Login => return Err(NO_LOGIN.to_owned()),
+            AccountRequest::Try(request) => return self.execute(cx, *request).and(Err(WOULD_SUCCEED.to_owned())),
             AccountRequest::SignUp { name, password, device } => {
                 password.check()?;
-                let name = checked_name(&name)?;
-                let folded = folded(&name);
-                if self.accounts.contains_key(&folded) {
-                    return Err(format!("the name {name} is taken"));
-                }
-                if self.accounts.len() + self.freed.len() >= ACCOUNTS_MAX {
-                    return Err(format!("there are {ACCOUNTS_MAX} accounts already, and there can't be more"));
-                }
-                let namesakes = self.freed.get(&folded).copied().unwrap_or_default();
-                let account = Account { name, password, logins: Vec::new(), ended: 0, namesakes, codes: Vec::new() };
-                self.accounts.insert(folded.clone(), Some(account));
-                changed(ACCOUNTS_PART);
-                self.log_in(folded, login(checked_text(device)?));
+                let user = self.store_mut().create(checked_name(&name)?, password)?;
+                self.log_in(&user, login(device))?;
             }
             AccountRequest::LogIn { name, signature, device } => {
-                self.named(&name)?.verify("log in", &caller, &signature)?;
-                self.log_in(folded(&name), login(checked_text(device)?));
+                let account = self.named(&name)?;
+                account.verify("log in", &caller, &signature)?;
+                self.log_in(&account.user, login(device))?;
             }
             AccountRequest::LogOut { login } => {
-                let own = self.account_of(&caller).ok_or(LOG_IN_FIRST)?;
+                let own = self.store().owner(&caller)?.ok_or(LOG_IN_FIRST)?;
                 let login = login.unwrap_or_else(|| caller.clone());
-                if !own.logins.iter().any(|other| other.user == login) {
+                if self.store().owner(&login)? != Some(own) {
                     return Err("your account has no such login: it has ended already".to_owned());
                 }
-                self.log_out(&login);
+                self.store_mut().end_login(&login)?;
             }
             AccountRequest::ChangePassword { password, signature } => {
                 password.check()?;
-                let account = self.account_of(&caller).ok_or(LOG_IN_FIRST)?;
+                let account = self.account_of(&caller)?.ok_or(LOG_IN_FIRST)?;
                 account.verify(&format!("change password to {}", password.key), &caller, &signature)?;
-                let name = folded(&account.name);
-                self.replace_password(&name, password, Some(&caller));
+                self.replace_password(account, password, Some(&caller))?;
             }
             AccountRequest::SetPassword { name, password, signature, device } => {
                 password.check()?;
-                let (device, account) = (checked_text(device)?, self.named(&name)?);
+                let account = self.named(&name)?;
                 let signed = account.signed(&format!("set password to {}", password.key), &caller);
                 codes::check(&account.codes, &signed, &signature, cx.now_ms())?;
-                let name = folded(&name);
-                self.replace_password(&name, password, None);
-                self.log_in(name, login(device));
+                let user = account.user.clone();
+                self.replace_password(account, password, None)?;
+                self.log_in(&user, login(device))?;
             }
             AccountRequest::Delete { signature } => {
-                let account = self.account_of(&caller).ok_or(LOG_IN_FIRST)?;
+                let account = self.account_of(&caller)?.ok_or(LOG_IN_FIRST)?;
                 account.verify("delete", &caller, &signature)?;
-                let user = account.user();
-                self.delete(&user);
+                self.store_mut().delete(&account)?;
             }
         }
-        Ok(())
+        Ok(Value::Null)
     }
 
-    fn account_of(&self, login: &User) -> Option<&Account> {
-        also_depends_on(login.as_str());
-        self.accounts.get(self.logins.get(login)?)?.as_ref()
-    }
-
-    fn named(&self, name: &str) -> Result<&Account, String> {
-        let account = self.accounts.get(&folded(name)).and_then(Option::as_ref);
-        account.ok_or_else(|| format!("there is no account {name:?}"))
-    }
-
-    /// Adds `login` to the account `name`, ending any previous login of that browser. Evicts the account's oldest login
-    /// if it has `LOGINS_MAX` already.
-    fn log_in(&mut self, name: String, login: Login) {
-        self.log_out(&login.user);
-        let account = self.accounts.get_mut(&name).and_then(Option::as_mut).expect("the account was found");
-        let oldest = account.logins.first().filter(|_| account.logins.len() >= LOGINS_MAX);
-        if let Some(oldest) = oldest.map(|oldest| oldest.user.clone()) {
-            self.log_out(&oldest);
+    fn store(&self) -> &dyn Store {
+        #[cfg(feature = "sql")]
+        if tables::are_selected() {
+            return &AccountTables;
         }
-        self.logins.insert(login.user.clone(), name.clone());
-        let account = self.accounts.get_mut(&name).and_then(Option::as_mut).expect("the account was found");
-        account.logins.push(login);
+        &self.0
+    }
+
+    fn store_mut(&mut self) -> &mut dyn Store {
+        #[cfg(feature = "sql")]
+        if tables::are_selected() {
+            return Box::leak(Box::new(AccountTables)); // The type has no size, so nothing is allocated.
+        }
+        &mut self.0
+    }
+
+    fn account_of(&self, login: &User) -> Result<Option<Account>, String> {
+        self.store().owner(login)?.map_or(Ok(None), |user| self.store().get(&user))
+    }
+
+    fn named(&self, name: &str) -> Result<Account, String> {
+        self.store().named(&folded(name))?.ok_or_else(|| format!("there is no account {name:?}"))
+    }
+
+    /// Adds `login` to the account of `user`, ending any previous login of that browser. Evicts the account's oldest
+    /// login if it has `LOGINS_MAX` already.
+    fn log_in(&mut self, user: &User, mut login: Login) -> Result<(), String> {
+        if login.device.len() > TEXT_BYTES_MAX {
+            return Err(format!("a text of {} bytes, where at most {TEXT_BYTES_MAX} fit", login.device.len()));
+        }
+        let store = self.store_mut();
+        store.end_login(&login.user)?;
+        let logins = store.logins(user)?;
+        logins.iter().rev().skip(LOGINS_MAX - 1).try_for_each(|evicted| store.end_login(&evicted.user))?;
+        // The tables order an account's logins by `since_ms`, so it must be unique.
+        login.since_ms =
+            logins.last().map_or(login.since_ms, |last| login.since_ms.max(last.since_ms.saturating_add(1)));
+        store.add_login(user, login)
     }
 
     /// Sets a new password, revokes the one-time codes, and ends all logins of the account except `kept`.
-    fn replace_password(&mut self, name: &str, password: Password, kept: Option<&User>) {
-        let account = self.accounts.get_mut(name).and_then(Option::as_mut).expect("the account was found");
-        account.password = password;
-        account.codes.clear();
-        let logins: Vec<User> = account.logins.iter().map(|login| login.user.clone()).collect();
-        logins.iter().filter(|login| Some(*login) != kept).for_each(|login| self.log_out(login));
+    fn replace_password(&mut self, account: Account, password: Password, kept: Option<&User>) -> Result<(), String> {
+        self.end_logins(&account.user, kept)?;
+        self.store_mut().set_credentials(&Account { password, codes: Vec::new(), ..account })
     }
 
-    fn log_out(&mut self, login: &User) {
-        changed(login.as_str()); // Each login begins with this call too.
-        let name = self.logins.remove(login);
-        if let Some(account) = name.and_then(|name| self.accounts.get_mut(&name)?.as_mut()) {
-            account.logins.retain(|other| other.user != *login);
-            account.ended += 1;
+    /// Ends all logins of the account of `user` except `kept`, and returns their number.
+    fn end_logins(&mut self, user: &User, kept: Option<&User>) -> Result<usize, String> {
+        let mut logins = self.store().logins(user)?;
+        logins.retain(|login| Some(&login.user) != kept);
+        logins.iter().try_for_each(|login| self.store_mut().end_login(&login.user)).map(|()| logins.len())
+    }
+}
+
+fn no_account(user: &User) -> String {
+    format!("there is no account of {user}")
+}
+
+/// Turns a failed SQL statement into a fault of the call, for functions whose signatures have no error.
+fn or_panic<T>(result: Result<T, String>) -> T {
+    result.unwrap_or_else(|error| panic!("a statement on the accounts failed: {error}"))
+}
+
+impl Serialize for Accounts {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[cfg(feature = "sql")]
+        if tables::are_selected() {
+            return tables::field::write_copy(serializer);
         }
+        self.0.serialize(serializer)
     }
 }
 
-const LOG_IN_FIRST: &str = "log in first";
-const NO_LOGIN: &str = "this browser has no login secret: POST /v1/login makes one";
-
-impl Account {
-    fn user(&self) -> User {
-        match self.namesakes {
-            0 => User::account(&self.name),
-            // Account names can't contain `#`, so this is unambiguous.
-            _ => User::account(&format!("{}#{}", self.name, self.number())),
+impl<'de> Deserialize<'de> for Accounts {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[cfg(feature = "sql")]
+        if tables::field::is_intercepted() {
+            return tables::field::read(deserializer).map(|()| Self::default());
         }
+        Maps::deserialize(deserializer).map(Self)
     }
-
-    /// Returns this account's 1-based ordinal among all accounts that have had its name.
-    fn number(&self) -> u32 {
-        self.namesakes + 1
-    }
-
-    /// Returns the challenge that the browser signs. It binds the signature to this account, `login` and the `ended`
-    /// counter.
-    fn challenge(&self, login: &User) -> String {
-        format!("{}\n{}\n{login}", self.name, self.ended)
-    }
-
-    /// Checks that the caller knows the password.
-    fn verify(&self, action: &str, login: &User, signature: &str) -> Result<(), String> {
-        let signed = self.signed(action, login);
-        if is_signed(&self.password.key, &signed, signature) { Ok(()) } else { Err("the password is wrong".to_owned()) }
-    }
-
-    /// Returns the text that a browser signs to authorise `action`: the action, a newline, and the challenge.
-    fn signed(&self, action: &str, login: &User) -> String {
-        format!("{action}\n{}", self.challenge(login))
-    }
-}
-
-impl Password {
-    fn check(&self) -> Result<(), String> {
-        // With a weak key, some signatures are valid for every text.
-        if self.salt.len() > TEXT_BYTES_MAX || public_key(&self.key).is_none_or(|key| key.is_weak()) {
-            return Err("the password's public key can't be used".to_owned());
-        }
-        Ok(())
-    }
-}
-
-fn public_key(digits: &str) -> Option<VerifyingKey> {
-    VerifyingKey::from_bytes(&bytes_of(digits)?).ok()
-}
-
-/// Whether `signature` is a valid Ed25519 signature of `text` under the public `key`. Key and signature are in hex.
-fn is_signed(key: &str, text: &str, signature: &str) -> bool {
-    let signature = bytes_of(signature).map(|bytes| Signature::from_bytes(&bytes));
-    let parts = public_key(key).zip(signature);
-    parts.is_some_and(|(key, signature)| key.verify_strict(text.as_bytes(), &signature).is_ok())
-}
-
-fn checked_text(text: String) -> Result<String, String> {
-    if text.len() <= TEXT_BYTES_MAX {
-        Ok(text)
-    } else {
-        Err(format!("a text of {} bytes, where at most {TEXT_BYTES_MAX} fit", text.len()))
-    }
-}
-
-/// Decodes exactly `N` bytes from hex. None if `digits` has another length or invalid characters.
-fn bytes_of<const N: usize>(digits: &str) -> Option<[u8; N]> {
-    let (pairs, []) = digits.as_bytes().as_chunks::<2>() else { return None };
-    let value = |digit: u8| char::from(digit).to_digit(16);
-    let bytes: Option<Vec<u8>> =
-        pairs.iter().map(|[high, low]| Some(((value(*high)? << 4) | value(*low)?) as u8)).collect();
-    bytes?.try_into().ok()
 }

@@ -31,6 +31,8 @@ impl<S> Hosted<S> {
     /// Returns the service's own state.
     #[must_use]
     pub fn state(&self) -> &S {
+        #[cfg(all(feature = "sql", not(target_arch = "wasm32")))]
+        self.tables.expose_accounts();
         &self.state
     }
 
@@ -77,6 +79,7 @@ impl<S: Service> Hosted<S> {
 
     /// Serialises the whole state except the SQL tables.
     fn write_fields(&self, write: &mut dyn FnMut(&[u8])) {
+        let _scope = self.tables.enter_query_at(self.framework.timers.last_call_us); // `Accounts` copies its tables.
         let mut writer = StateWriter::begin(write);
         self.framework.write(&mut writer);
         writer.write(&self.state);
@@ -88,7 +91,7 @@ impl<S: Service> Hosted<S> {
         if let (true, Some(methods)) = (S::TIMERS, S::timer_methods()) {
             self.framework.timers.find_outdated(methods, S::convert_timer);
         }
-        self.state = self.tables.take_over(|| S::restored(schema, saved))?;
+        self.state = self.tables.take_over(schema, saved)?;
         Ok(())
     }
 

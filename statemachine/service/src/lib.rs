@@ -75,7 +75,8 @@
 //! | `#[init]` | creates the state from the cluster's configuration, which is JSON; without it, `Default` creates the state |
 //!
 //! `#[service(accounts = FIELD)]` gives the application accounts of its own. The field has the type `Accounts`, which
-//! needs the feature `accounts`.
+//! needs the feature `accounts`. If the service has tables, add `numbered_users`: users are then like `account:#17`, and
+//! don't show the account's name.
 //!
 //! `#[service(tables = "FOLDER")]` gives it SQL tables, beside its fields or instead of them. That needs the feature
 //! `sql`, and the module `sql` explains it.
@@ -228,6 +229,13 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     /// If the state can't be read, with the reason.
     fn restored(schema: u32, state: Saved) -> Result<Self, String>;
 
+    /// The part of [`restored`](Self::restored) that runs before the SQL migrations. Returns the part that runs after
+    /// them. A service with accounts must deserialise its state here.
+    #[doc(hidden)]
+    fn decode_saved(schema: u32, state: Saved) -> Result<__private::Conversion<Self>, String> {
+        Ok(Box::new(move || Self::restored(schema, state)))
+    }
+
     /// Adds the service's methods and events to its description for clients.
     fn describe(interface: &mut Interface);
 }
@@ -242,4 +250,17 @@ pub mod __private {
         requests::{configuration, convert_timer, no_method, no_query, without_configuration},
         returned::{Plain, Returned},
     };
+
+    /// Creates a service's state from that of the previous module version. It may run SQL.
+    pub type Conversion<S> = Box<dyn FnOnce() -> Result<S, String>>;
+
+    /// Deserialises `state` as `T` now, and converts it to `S` later.
+    pub fn decode_as<T, S>(state: crate::Saved) -> Result<Conversion<S>, String>
+    where
+        T: serde::de::DeserializeOwned + 'static,
+        S: From<T>,
+    {
+        let decoded: T = state.read()?;
+        Ok(Box::new(move || Ok(decoded.into())))
+    }
 }

@@ -2,7 +2,7 @@
 
 use statemachine::{Context as Entry, Output, RecordReader};
 
-use crate::Saved;
+use crate::{Saved, Service};
 
 #[derive(Debug)]
 pub(crate) struct Tables;
@@ -20,6 +20,10 @@ impl Tables {
     }
 
     pub(crate) fn enter_query(&self, _: &Entry) -> Scope {
+        Scope
+    }
+
+    pub(crate) fn enter_query_at(&self, _: i64) -> Scope {
         Scope
     }
 
@@ -51,7 +55,7 @@ impl Tables {
         Ok(Saved::piped(records))
     }
 
-    pub(crate) fn take_over<S>(&mut self, convert: impl FnOnce() -> Result<S, String>) -> Result<S, String> {
-        convert()
+    pub(crate) fn take_over<S: Service>(&mut self, schema: u32, saved: Saved) -> Result<S, String> {
+        S::restored(schema, saved)
     }
 }

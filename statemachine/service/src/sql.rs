@@ -43,6 +43,8 @@
 //! has no fields. Other queries are evaluated after every log entry, unless they declare their dependencies on fields
 //! with [`depends_on`](crate::depends_on).
 
+#[cfg_attr(not(feature = "accounts"), path = "sql/no_accounts.rs")]
+pub(crate) mod accounts;
 mod backfill_timer;
 mod backfills;
 mod bookkeeping;
@@ -166,6 +168,19 @@ pub struct Definition {
     /// Whether all `statements` belong to this service. False in native tests, where several services share one
     /// registry.
     pub owns_statements: bool,
+    /// `Some` if the service has accounts, which the database then stores.
+    pub accounts: Option<UserIds>,
+}
+
+/// The form of the user that a new account gets at its sign-up.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UserIds {
+    /// `account:Ann`
+    Named,
+    /// `account:#17`
+    Numbered,
 }
 
 /// A file with statements that change the schema.
@@ -189,7 +204,7 @@ pub struct StatementText {
 impl Definition {
     /// Builds a definition from `(number, name, sql)` migrations and all registered uses of [`sql!`](crate::sql!).
     #[must_use]
-    pub fn embedded(migrations: &[(u64, &str, &'static str)]) -> Self {
+    pub fn embedded(migrations: &[(u64, &str, &'static str)], accounts: Option<UserIds>) -> Self {
         #[cfg(target_arch = "wasm32")]
         {
             unsafe extern "C" {
@@ -211,6 +226,7 @@ impl Definition {
             migrations: migrations.collect(),
             statements: statements.collect(),
             owns_statements: cfg!(target_arch = "wasm32"),
+            accounts,
         }
     }
 

@@ -58,6 +58,10 @@ export function service(definition) {
   if (typeof version !== "string" || !/^[!-~]{1,64}$/.test(version)) {
     throw new TypeError("`version` must be a string of 1 to 64 ASCII characters, without spaces");
   }
+  if (typeof definition.accounts === "string" && definition.accounts !== "numbered") {
+    throw new TypeError('`accounts` must be "numbered", true or false');
+  }
+  const accounts = definition.accounts === "numbered" ? "numbered" : definition.accounts ? "named" : null;
   const called = calledFunctions(definition);
   const timers = namedFunctions("timers", definition.timers, ["timer", "answer"]);
   const events = eventTypes(definition.events ?? []);
@@ -66,7 +70,7 @@ export function service(definition) {
   const workflows = namedFunctions("workflows", definition.workflows, ["workflow"]);
   const { functions = [], cx = plain } = engine.declareWorkflows?.(workflows, plain) ?? {};
   engine.declare(
-    JSON.stringify({ app, version, web, has_accounts: Boolean(definition.accounts), interface: description }),
+    JSON.stringify({ app, version, web, accounts, interface: description }),
     [...called, ...timers, ...functions].map(([name, declaration]) => ({ ...declaration, name })),
     cx,
     Refusal,

@@ -88,7 +88,7 @@ pub(crate) fn with_entry<T>(action: &str, run: impl FnOnce(&mut Context<'_>) -> 
 pub(crate) fn with_accounts<T>(run: impl FnOnce(&RefCell<Accounts>) -> Result<T>) -> Result<T> {
     // SAFETY: `lend` holds the borrow.
     let accounts = unsafe { ACCOUNTS.get().as_ref() };
-    run(accounts.ok_or_else(|| Thrown::type_error("cx.accounts needs `accounts: true` in service()"))?)
+    run(accounts.ok_or_else(|| Thrown::type_error("cx.accounts needs the option `accounts` of service()"))?)
 }
 
 /// Takes the pending error, if the author's top-level code has read the clock or a random number.

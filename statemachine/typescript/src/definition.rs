@@ -7,6 +7,7 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
+use service::sql::UserIds;
 
 use crate::{
     binding::{Arguments, add_functions},
@@ -30,7 +31,7 @@ struct Settings {
     app: String,
     version: String,
     web: Option<String>,
-    has_accounts: bool,
+    accounts: Option<UserIds>,
     /// The service's interface description, which `rsm_interface` returns after the tables are added.
     interface: Json,
 }
@@ -42,7 +43,7 @@ pub(crate) struct Definition {
     pub(crate) context: Value,
     /// The class `Refusal`.
     pub(crate) refusal: Value,
-    pub(crate) has_accounts: bool,
+    pub(crate) accounts: Option<UserIds>,
     pub(crate) timers: TimerMethods,
     pub(crate) tables: Tables,
     description: String,
@@ -113,7 +114,7 @@ fn declare(arguments: &Arguments<'_>) -> Result<Value> {
 pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let declared = DECLARED.take().ok_or("the script declares no service: call service({ app, methods })")?;
     let Declared { settings, functions, context, refusal } = declared;
-    let Settings { app, version, web, has_accounts, mut interface } = settings;
+    let Settings { app, version, web, accounts, mut interface } = settings;
     let tables = tables.without_fragments();
     interface["tables"] = json!({ "migrations": tables.migration_names() });
     let timers = timer_methods(&functions);
@@ -125,7 +126,7 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
         "app={app} version={version} schema=1 accepts_from=1{timer_words} users=1 sessionless=1{workflows} {built_with}"
     );
     let interface = interface.to_string();
-    let definition = Definition { functions, context, refusal, has_accounts, timers, tables, description, interface };
+    let definition = Definition { functions, context, refusal, accounts, timers, tables, description, interface };
     DEFINITION.set(Some(Box::leak(Box::new(definition))));
     Ok(json!({ "app": app, "version": version, "web": web }))
 }

@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap};
 use serde::{Deserialize, Serialize, Serializer, de::MapAccess};
 use serde_json::value::RawValue;
 use service::{
-    __private::{no_method, no_query},
+    __private::{Conversion, no_method, no_query},
     Accounts, Context, Interface, Profile, Saved, Service, User, Webhook, sql,
 };
 use statemachine::abi;
@@ -32,6 +32,7 @@ const TIMERS: &[Role] = &[Role::Timer, Role::Answer];
 /// The service's persistent state, apart from its tables. The script's variables aren't included.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Script {
+    /// The accounts are in the tables. This field exchanges them with modules that were built with 0.7 or earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     accounts: Option<RefCell<Accounts>>,
 }
@@ -144,7 +145,8 @@ impl Service for Script {
     const SCHEMA: u32 = 1;
     const MIGRATES_FROM: &'static [u32] = &[];
     const TIMERS: bool = true;
-    const TABLES: Option<fn() -> sql::Definition> = Some(|| definition::get().tables.definition());
+    const TABLES: Option<fn() -> sql::Definition> =
+        Some(|| definition::get().tables.definition(definition::get().accounts));
 
     fn describe(_: &mut Interface) {}
 
@@ -153,7 +155,7 @@ impl Service for Script {
     }
 
     fn begin(config: &[u8]) -> Result<Self, String> {
-        let accounts = definition::get().has_accounts.then(RefCell::default);
+        let accounts = definition::get().accounts.map(|_| RefCell::default());
         let config = str::from_utf8(config).map_err(|_| "the configuration isn't UTF-8")?;
         call::begin(Phase::Init, 0);
         let begun = run_to_end(|| runtime::call_hook("begin", &[config.into()]));
@@ -165,7 +167,12 @@ impl Service for Script {
 
     fn restored(_: u32, state: Saved) -> Result<Self, String> {
         let Self { accounts } = state.read()?;
-        Ok(Self { accounts: definition::get().has_accounts.then(|| accounts.unwrap_or_default()) })
+        Ok(Self { accounts: definition::get().accounts.map(|_| accounts.unwrap_or_default()) })
+    }
+
+    fn decode_saved(schema: u32, state: Saved) -> Result<Conversion<Self>, String> {
+        let script = Self::restored(schema, state)?;
+        Ok(Box::new(|| Ok(script)))
     }
 
     fn request<'de, A: MapAccess<'de>>(
@@ -181,7 +188,7 @@ impl Service for Script {
                 return self.query(cx, method, arguments).map(|()| runtime::collect());
             };
             match accounts.get_mut().execute(cx, arguments.next_value()?) {
-                Ok(()) => cx.reply(&()),
+                Ok(value) => cx.reply(&value),
                 Err(error) => cx.refuse(&error),
             }
             return Ok(());

@@ -1,7 +1,7 @@
 //! The migrations and the statements that the build has found.
 
 use serde::Deserialize;
-use service::sql::{Definition, Migration, RowUse, StatementText};
+use service::sql::{Definition, Migration, RowUse, StatementText, UserIds};
 
 /// SQL keywords that can be followed by a value.
 const BEFORE_VALUES: [&str; 15] = [
@@ -57,7 +57,7 @@ impl Tables {
         self.migrations.iter().map(|file| file.name.as_str()).collect()
     }
 
-    pub(crate) fn definition(&'static self) -> Definition {
+    pub(crate) fn definition(&'static self, accounts: Option<UserIds>) -> Definition {
         let migration = |file: &'static File| Migration {
             number: file.number,
             name: file.name.clone(),
@@ -72,6 +72,7 @@ impl Tables {
             migrations: self.migrations.iter().map(migration).collect(),
             statements: self.statements.iter().map(statement).collect(),
             owns_statements: true,
+            accounts,
         }
     }
 }

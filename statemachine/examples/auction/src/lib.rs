@@ -55,7 +55,9 @@ impl Auction {
 
     /// Sets the caller's e-mail address.
     fn set_address(&mut self, cx: &mut Context, address: String) -> Result<(), String> {
-        self.addresses.insert(cx.user().ok_or("log in first")?, address);
+        let user = cx.user().ok_or("log in first")?;
+        self.accounts.revoke_codes(&user); // They went to the old address.
+        self.addresses.insert(user, address);
         Ok(())
     }
 

@@ -17,6 +17,8 @@ pub(crate) struct Arguments {
     pub(crate) web: Option<LitStr>,
     /// The state's field of type `Accounts`, if the application manages its own accounts.
     pub(crate) accounts: Option<Ident>,
+    /// Whether new accounts get users such as `account:#17`.
+    pub(crate) has_numbered_users: bool,
     /// The folder with the service's SQL migration files.
     pub(crate) tables: Option<LitStr>,
 }
@@ -24,7 +26,7 @@ pub(crate) struct Arguments {
 impl Parse for Arguments {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
         let (mut app, mut schema, mut migrations, mut events) = (None, 1, Vec::new(), Vec::new());
-        let (mut web, mut accounts, mut tables) = (None, None, None);
+        let (mut web, mut accounts, mut has_numbered_users, mut tables) = (None, None, false, None);
         let span = input.span();
         while !input.is_empty() {
             let key: Ident = input.parse()?;
@@ -60,14 +62,14 @@ impl Parse for Arguments {
                     input.parse::<Token![=]>()?;
                     accounts = Some(input.parse()?);
                 }
+                "numbered_users" => has_numbered_users = true,
                 "tables" => {
                     input.parse::<Token![=]>()?;
                     tables = Some(input.parse()?);
                 }
                 other => {
-                    let message =
-                        format!("`{other}` is none of app, schema, migrate_from, events, web, accounts and tables");
-                    return Err(Error::new(key.span(), message));
+                    let known = "app, schema, migrate_from, events, web, accounts, numbered_users and tables";
+                    return Err(Error::new(key.span(), format!("`{other}` is none of {known}")));
                 }
             }
             if !input.is_empty() {
@@ -79,6 +81,9 @@ impl Parse for Arguments {
         if schemas.len() <= migrations.len() {
             return Err(Error::new(span, "migrate_from names each other schema once, and not the service's own"));
         }
-        Ok(Self { app, schema, migrations, events, web, accounts, tables })
+        if has_numbered_users && (accounts.is_none() || tables.is_none()) {
+            return Err(Error::new(span, "numbered_users needs accounts and tables"));
+        }
+        Ok(Self { app, schema, migrations, events, web, accounts, has_numbered_users, tables })
     }
 }

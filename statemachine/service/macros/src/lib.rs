@@ -38,9 +38,11 @@ pub fn service(arguments: TokenStream, item: TokenStream) -> TokenStream {
 
 fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     let (methods, state) = (methods(item)?, &*item.self_ty);
-    let Arguments { app, schema, migrations, events, web, accounts, tables } = arguments;
+    let Arguments { app, schema, migrations, events, web, accounts, has_numbered_users, tables } = arguments;
     let web = web.as_ref().map(web::section).transpose()?;
-    let (tables, has_steps) = tables.as_ref().map(tables::definition).transpose()?.unzip();
+    let user_ids = accounts.as_ref().map(|_| if *has_numbered_users { quote!(Numbered) } else { quote!(Named) });
+    let definition = tables.as_ref().map(|folder| tables::definition(folder, user_ids.as_ref()));
+    let (tables, has_steps) = definition.transpose()?.unzip();
     let table_exports = tables.is_some().then(|| tables::exports(state));
     let arm = |method| arm(method, tables.is_some());
     let mut accepted: Vec<u32> = migrations.iter().map(|(schema, _)| *schema).collect();
@@ -75,8 +77,18 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     let topics = names(Kind::Topics).into_iter().map(|name| quote!(interface.topics(#name);));
     let [change_account, query_account] = [(quote!(execute), quote!(refuse)), (quote!(answer), quote!(fail))]
         .map(|(call, refuse)| accounts.as_ref().map(|field| account_arm(field, &call, &refuse)));
-    let user_of = accounts.as_ref().map(|field| {
+    let account_functions = accounts.as_ref().map(|field| {
+        let (schemas, types): (Vec<u32>, Vec<&Type>) = migrations.iter().map(|(schema, from)| (*schema, from)).unzip();
         quote! {
+            fn decode_saved(
+                schema: u32, state: ::service::Saved,
+            ) -> ::core::result::Result<::service::__private::Conversion<Self>, ::std::string::String> {
+                match schema {
+                    #(#schemas => ::service::__private::decode_as::<#types, Self>(state),)*
+                    _ => ::service::__private::decode_as::<Self, Self>(state),
+                }
+            }
+
             fn user_of(&self, caller: ::service::User) -> ::core::option::Option<::service::User> {
                 self.#field.user_of(caller)
             }
@@ -145,7 +157,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
                 }
             }
 
-            #user_of
+            #account_functions
 
             fn connected(&mut self, cx: &mut ::service::Context) { #(#connected)* }
 

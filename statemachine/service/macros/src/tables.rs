@@ -12,8 +12,9 @@ use crate::{
 };
 
 /// Generates the constant `TABLES`, and returns whether a migration may contain `-- replicator: in steps`. Editing a
-/// migration triggers a rebuild through `include_bytes!`, but detecting new files takes a build script.
-pub(crate) fn definition(folder: &LitStr) -> Result<(Tokens, bool)> {
+/// migration triggers a rebuild through `include_bytes!`, but detecting new files takes a build script. `user_ids` is a variant
+/// of `UserIds` if the service has accounts.
+pub(crate) fn definition(folder: &LitStr, user_ids: Option<&Tokens>) -> Result<(Tokens, bool)> {
     let path = Path::new(&env::var("CARGO_MANIFEST_DIR").unwrap_or_default()).join(folder.value());
     let migrations = list(&path).map_err(|why| Error::new(folder.span(), why))?;
     let mut has_steps = false;
@@ -27,9 +28,13 @@ pub(crate) fn definition(folder: &LitStr) -> Result<(Tokens, bool)> {
         }))
     });
     let migrations = migrations.collect::<Result<Vec<_>>>()?;
+    let accounts = match user_ids {
+        Some(variant) => quote!(::core::option::Option::Some(::service::sql::UserIds::#variant)),
+        None => quote!(::core::option::Option::None),
+    };
     let constant = quote! {
         const TABLES: ::core::option::Option<fn() -> ::service::sql::Definition> =
-            ::core::option::Option::Some(|| ::service::sql::Definition::embedded(&[#(#migrations),*]));
+            ::core::option::Option::Some(|| ::service::sql::Definition::embedded(&[#(#migrations),*], #accounts));
     };
     Ok((constant, has_steps))
 }
@@ -77,7 +82,7 @@ mod tests {
 
     #[test]
     fn migration_in_utf16_is_decoded() {
-        let code = definition(&syn::parse_quote!("../tests/migrations/utf16")).unwrap().0.to_string();
+        let code = definition(&syn::parse_quote!("../tests/migrations/utf16"), None).unwrap().0.to_string();
         assert!(code.contains(r#""create table städte (name text);\r\n""#), "{code}");
     }
 

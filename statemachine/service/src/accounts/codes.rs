@@ -9,7 +9,7 @@ use ed25519_dalek::{Digest as _, Sha512, SigningKey};
 use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
-use super::is_signed;
+use super::signatures::is_signed;
 use crate::{Context, context::hex};
 
 /// Maximum number of valid codes of an account.
@@ -20,8 +20,8 @@ const SYMBOLS: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const SYMBOLS_COUNT: usize = 16;
 
 /// A stored password-reset code: only its derived public key and its expiry.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Code {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Code {
     /// The Ed25519 public key, in hexadecimal digits.
     key: String,
     /// When the code becomes invalid, in milliseconds since 1970.

@@ -154,6 +154,12 @@ pub(super) fn database() -> Rc<Database> {
         .expect("SQL runs only in a service with #[service(tables = \"…\")], or in `Harness::with_tables`")
 }
 
+/// Returns how accounts get their users, if the current call has a database that stores accounts.
+#[cfg(feature = "accounts")]
+pub(super) fn user_ids() -> Option<super::UserIds> {
+    CALL.with(|call| call.database.borrow().as_ref()?.user_ids.get())
+}
+
 /// Returns the connection of the current call, if it has one. Works after a trap too.
 pub(super) fn raw_connection() -> Option<*mut ffi::sqlite3> {
     CALL.with(|call| Some(call.database.try_borrow().ok()?.as_ref()?.handle))

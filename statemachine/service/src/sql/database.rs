@@ -47,6 +47,9 @@ pub(super) struct Database {
     wants_vacuum: Cell<bool>,
     /// The context pointer of the connection's update hook, kept alive here.
     pub(super) changed_rows: OnceCell<Rc<ChangedRows>>,
+    /// `Some` if the connection stores the service's accounts.
+    #[cfg(feature = "accounts")]
+    pub(super) user_ids: Cell<Option<super::UserIds>>,
 }
 
 impl Database {
@@ -82,6 +85,8 @@ impl Database {
             earlier_changes,
             wants_vacuum,
             changed_rows,
+            #[cfg(feature = "accounts")]
+            user_ids: Cell::new(None),
         });
         call::select(Some(database.clone()));
         Ok(database)

@@ -1,4 +1,4 @@
-//! Removes deleted data from SQLite's internal tables: full-text indexes, R*Trees and statistics.
+//! Removes deleted data from internal tables: full-text indexes, R*Trees, statistics, and the names of accounts.
 //!
 //! This runs before the snapshot of a data erasure, in a copy of the module that the host then discards. So the data
 //! never reaches the new instance's memory. [`traces`](super::traces) then clears the bytes outside of all rows.
@@ -35,6 +35,10 @@ pub(super) fn clean(file: &File) -> Result<()> {
             _ => Ok(()),
         };
         cleaned.map_err(|error| error.at(&table.name))?;
+    }
+    // Only hashes remain of the names of deleted accounts (`accounts/schema.rs`).
+    if schema::is_ordinary(connection, "rsm_names")? {
+        connection.execute("update rsm_names set folded = null where status != 'held'", [])?;
     }
     // An imported file may have samples of its indexes' keys. A module's SQLite neither reads nor updates them.
     empty(connection, "sqlite_stat", &["2", "3", "4"])

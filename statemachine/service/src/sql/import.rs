@@ -9,7 +9,7 @@ use std::{
 use serde::Deserialize;
 
 use super::{
-    Error, Result, call,
+    Error, Result, accounts, call,
     database::Database,
     dependencies,
     file_history::{self, MigrationName},
@@ -126,7 +126,8 @@ pub(super) fn once(
     Ok(store.staging.keep_answer(id, answer))
 }
 
-/// Replaces the database by the uploaded file, and runs the migrations that the file lacks.
+/// Replaces the database by the uploaded file, and runs the migrations that the file lacks. The accounts stay if the
+/// file has no table for them.
 pub(super) fn file(
     store: &mut Store,
     FileImport { id, bytes, applied, replace, refuse_losses }: FileImport,
@@ -135,20 +136,26 @@ pub(super) fn file(
         stream::check_format(&file)?;
         check_no_run_waits(store)?;
         let (own, fresh) = (store.definition.written_migrations(), Database::open(File::default())?);
+        accounts::install(&fresh, store.definition.accounts, None)?;
         let (mut reader, mut schemas) = (FactReader::default(), vec![SchemaFacts::new()]);
         let mut read = || reader.read(&fresh.connection).map(|schema| schemas.push(schema));
         migrations::migrate(&fresh, own, MigrateOptions { after_each: Some(&mut read), ..MigrateOptions::default() })?;
+        let file = File::new(file.into());
+        let imported = Database::open(file.clone())?;
+        let kept_accounts = accounts::keep_if_missing(store.database(), &imported.connection)?;
         if !replace {
-            check_unused(store, &fresh)?;
+            check_unused(store, &fresh, kept_accounts.is_some())?;
         }
-        let (file, chosen) = (File::new(file.into()), applied.map(|name| name.point(&store.definition.migrations)));
+        let chosen = applied.map(|name| name.point(&store.definition.migrations));
         let chosen = chosen.transpose()?.map(|point| point.min(own.len()));
-        let history = file_history::find(&Database::open(file.clone())?.connection, own, &schemas, chosen)?;
+        let history = file_history::find(&imported.connection, own, &schemas, chosen)?;
         let needed = &schema::names(&store.database().connection)? & &schema::names(&fresh.connection)?;
-        call::select(None); // This closes the connection to the file.
+        call::select(None);
+        drop(imported); // This closes the connection to the file.
         let (assumed, refuses_losses) = (history.assumed, refuse_losses.unwrap_or(true));
         let refuses_risks = refuse_losses == Some(true);
-        store.replace(file.take(), MigrateOptions { assumed, refuses_losses, refuses_risks, after_each: None })?;
+        let options = MigrateOptions { assumed, refuses_losses, refuses_risks, after_each: None };
+        store.replace(file.take(), kept_accounts, options)?;
         if let Some(table) = needed.difference(&schema::names(&store.database().connection)?).next() {
             return Err(Error::new(format!("the file lacks {table}, which the module's migrations create")));
         }
@@ -173,14 +180,16 @@ fn check_no_run_waits(store: &Store) -> Result<()> {
     Ok(())
 }
 
-/// Checks that no table has more rows than in the `fresh` database of a new cluster.
-fn check_unused(store: &Store, fresh: &Database) -> Result<()> {
+/// Checks that no table has more rows than in the `fresh` database of a new cluster. With `keeps_accounts`,
+/// the tables of accounts may have more.
+fn check_unused(store: &Store, fresh: &Database, keeps_accounts: bool) -> Result<()> {
     let (mut seeded, connection) = (BTreeMap::new(), &store.database().connection);
     for table in schema::tables(&fresh.connection)?.into_iter().filter(|table| table.kind != "view") {
         let count = format!("select count(*) from {}", quoted(&table.name));
         seeded.insert(table.name, fresh.connection.query_row(&count, [], |row| row.get::<_, i64>(0)).unwrap_or(0));
     }
-    for table in schema::tables(connection)?.iter().filter(|table| table.kind != "view") {
+    let is_kept = |name: &str| keeps_accounts && matches!(name, "rsm_accounts" | "rsm_logins" | "rsm_names");
+    for table in schema::tables(connection)?.iter().filter(|table| table.kind != "view" && !is_kept(&table.name)) {
         let surplus = format!("select 1 from {} limit 1 offset ?", quoted(&table.name));
         let seeded = seeded.get(&table.name).copied().unwrap_or(0);
         // Some virtual tables can't be read as a whole.

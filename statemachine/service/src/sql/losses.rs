@@ -59,7 +59,8 @@ impl Losses {
                 connection.prepare(key)?.exists([table, column])?.then(|| (table.clone(), Some(column.clone()))),
             );
         }
-        places.retain(|(table, _)| Some(table) != seen.target.as_ref());
+        // An ended login is no lost data, as its owner can log in again.
+        places.retain(|(table, _)| Some(table) != seen.target.as_ref() && table != "rsm_logins");
         let before = places.iter().map(|place| count(connection, place)).collect::<Result<Vec<_>>>()?;
         let result = run()?;
         for (place, before) in places.into_iter().zip(before) {

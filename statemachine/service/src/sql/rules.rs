@@ -93,7 +93,9 @@ impl Seen {
             }
             _ => {}
         }
+        // The triggers of accounts are idempotent, so an import may also fill the tables that they write.
         if let Some(table) = written_table(action).map(lower).filter(|table| !table.starts_with("sqlite_"))
+            && !accessor.is_some_and(|trigger| trigger.starts_with("rsm_"))
             && (*self.target.get_or_insert_with(|| table.clone()) != table || accessor.is_some())
         {
             self.written_indirectly.insert(table);

@@ -37,7 +37,8 @@ pub(super) struct FactReader(SchemaFacts);
 impl FactReader {
     pub(super) fn read(&mut self, connection: &Connection) -> Result<SchemaFacts> {
         let objects = "select type, lower(name), sql, type = 'table' and rootpage > 0 from sqlite_schema";
-        let mut objects = connection.prepare(&format!("{objects} where {}", schema::IS_OWN))?;
+        let mut objects =
+            connection.prepare(&format!("{objects} where {} and name not glob 'rsm_*'", schema::IS_OWN))?;
         let objects = objects.query_and_then([], |row| {
             let (kind, name, sql, is_table): (String, String, String, bool) = row.try_into()?;
             let facts = match self.0.get(&sql) {

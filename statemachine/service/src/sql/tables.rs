@@ -7,6 +7,7 @@ use statemachine::{Context as Entry, Output, RecordReader};
 
 use super::{
     Definition, Result,
+    accounts::{self, AccountSource},
     backfill_timer::BackfillTimer,
     call::{self, CALL, Scope},
     database::{self, Database, trap_without_memory},
@@ -54,7 +55,7 @@ pub fn plan_setup(is_swap: i32, migrations: usize) -> i32 {
 #[cold]
 pub(super) fn create_scratch_database() -> Option<Rc<Database>> {
     let mut store = Store::new(SCRATCH.take()?());
-    store.replace(Pages::default(), MigrateOptions::default()).unwrap_or_else(|error| panic!("{error}"));
+    store.replace(Pages::default(), None, MigrateOptions::default()).unwrap_or_else(|error| panic!("{error}"));
     store.database
 }
 
@@ -71,7 +72,7 @@ impl Tables {
             SCRATCH.set(None);
             return Ok((Self(Some(store)), state?));
         }
-        store.replace(Pages::default(), MigrateOptions::default())?;
+        store.replace(Pages::default(), None, MigrateOptions::default())?;
         // The build runs `init` without a configuration, so `begin` may fail. Report invalid statements in that error
         // too. Missing tables are excused, as `begin` may create them.
         let fit = store.check_fit(|fault| fault.error.starts_with("no such table"));
@@ -177,17 +178,27 @@ impl Tables {
         Ok(Saved::piped(records).beginning_with(record))
     }
 
-    /// Migrates the restored database, or an empty database if the snapshot had none. Then calls `convert` to create
-    /// the service's state.
-    pub(crate) fn take_over<S>(&mut self, convert: impl FnOnce() -> Result<S, String>) -> Result<S, String> {
-        let Some(store) = &mut self.0 else { return convert() };
+    /// Migrates the restored database, or an empty database if the snapshot had none, and creates the service's state.
+    /// The accounts in that state move into the database first, as migrations may refer to them.
+    pub(crate) fn take_over<S: Service>(&mut self, schema: u32, saved: Saved) -> Result<S, String> {
+        let Some(store) = &mut self.0 else { return S::restored(schema, saved) };
         let _scope = Scope::of_setup();
         let file = mem::take(&mut store.incoming).finish()?;
-        store.replace(file, MigrateOptions::default())?;
+        let (convert, source) = accounts::intercept(store.definition.accounts, || S::decode_saved(schema, saved));
+        let convert = convert?;
+        store.replace(file, source, MigrateOptions::default())?;
         let state = convert()?;
         store.commit()?;
         store.check_fit(|_| false)?;
         Ok(state)
+    }
+
+    /// Lets a native test read the accounts in the database without a call.
+    #[cfg(not(target_arch = "wasm32"))]
+    pub(crate) fn expose_accounts(&self) {
+        call::select(
+            self.0.as_ref().filter(|store| store.definition.accounts.is_some()).map(|it| it.database().clone()),
+        );
     }
 }
 
@@ -210,11 +221,18 @@ impl Store {
         scope
     }
 
-    /// Replaces the database by `file`, and runs the pending migrations. After an error, the call must be rolled back.
-    pub(super) fn replace(&mut self, file: Pages, options: MigrateOptions<'_>) -> Result<()> {
+    /// Replaces the database by `file`, and runs the pending migrations. The accounts come from `source`, or else
+    /// from `file`. After an error, the call must be rolled back.
+    pub(super) fn replace(
+        &mut self,
+        file: Pages,
+        source: Option<AccountSource>,
+        options: MigrateOptions<'_>,
+    ) -> Result<()> {
         self.disconnect();
         let database = Database::open(File::new(file.into()))?;
         database.execute_own(hidden_table::DROP)?;
+        accounts::install(&database, self.definition.accounts, source)?;
         self.notes = migrations::migrate(&database, self.definition.written_migrations(), options)?;
         let file = database.file_for_next_connection()?;
         drop(database);
@@ -241,6 +259,7 @@ impl Store {
     fn connect(&mut self, file: File) -> Result<()> {
         self.disconnect();
         let database = Database::open(file)?;
+        accounts::attach(&database, self.definition.accounts)?;
         database.begin()?;
         full_text::delete_words_securely(&database.connection)?;
         database.commit()?;

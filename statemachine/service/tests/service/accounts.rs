@@ -1,37 +1,56 @@
-//! Tests accounts with passwords, with the same calls as `accounts.js`.
+//! Tests accounts with passwords, with the same calls as `accounts.js`. This file's tests run with and without tables.
 #![cfg(feature = "accounts")]
 #![expect(clippy::unwrap_used, reason = "a test's helpers fail by panicking, as its tests do")]
+
+mod tables;
 
 use std::time::Duration;
 
 use ed25519_dalek::{Digest as _, Sha512, Signer as _, SigningKey};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use service::{Accounts, Context, SessionId, User, service, testing::Harness};
+use service::{Accounts, Context, Service, SessionId, User, service, testing::Harness};
 
-#[derive(Default, Serialize, Deserialize)]
-struct Club {
-    members: Accounts,
+/// Defines a service with accounts, and further arguments for `#[service]`.
+macro_rules! club {
+    ($name:ident $(, $($arguments:tt)*)?) => {
+        #[derive(Default, Serialize, Deserialize)]
+        struct $name {
+            members: Accounts,
+        }
+
+        #[service(app = "club", schema = 1, accounts = members $(, $($arguments)*)?)]
+        impl $name {
+            fn greet(&self, cx: &Context) -> Option<User> {
+                cx.user()
+            }
+
+            fn find(&self, name: String) -> Option<User> {
+                self.members.find(&name)
+            }
+
+            fn expel(&mut self, name: String) -> bool {
+                self.members.find(&name).is_some_and(|user| self.members.delete(&user))
+            }
+
+            fn free_name(&mut self, name: String) -> bool {
+                self.members.free_name(&name)
+            }
+
+            fn forgot(&mut self, cx: &mut Context, user: User) -> Result<String, String> {
+                self.members.password_code(cx, &user, Duration::from_hours(1))
+            }
+
+            fn revoke(&mut self, user: User) {
+                self.members.revoke_codes(&user);
+            }
+        }
+    };
 }
 
-#[service(app = "club", schema = 1, accounts = members)]
-impl Club {
-    fn greet(&self, cx: &Context) -> Option<User> {
-        cx.user()
-    }
-
-    fn expel(&mut self, name: String) -> bool {
-        self.members.find(&name).is_some_and(|user| self.members.delete(&user))
-    }
-
-    fn free_name(&mut self, name: String) -> bool {
-        self.members.free_name(&name)
-    }
-
-    fn forgot(&mut self, cx: &mut Context, user: User) -> Result<String, String> {
-        self.members.password_code(cx, &user, Duration::from_hours(1))
-    }
-}
+club!(Club);
+club!(TableClub, tables = "tests/migrations/club");
+club!(NumberedClub, numbered_users, tables = "tests/migrations/club");
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -49,11 +68,11 @@ fn keys(password: &str) -> SigningKey {
 }
 
 /// A service with accounts, and browsers whose login secrets identify them.
-struct Browsers {
-    club: Harness<Club>,
+struct Browsers<S: Service> {
+    club: Harness<S>,
 }
 
-impl Browsers {
+impl<S: Service> Browsers<S> {
     fn new() -> Self {
         Self { club: Harness::new() }
     }
@@ -99,14 +118,34 @@ impl Browsers {
         self.account(browser, json!({ "set_password": request }))
     }
 
+    fn call_as(&mut self, user: &str, request: &Value) -> Result<Value, String> {
+        let session = self.club.connect_as(&User::from(user));
+        self.club
+            .call(session, &request.to_string())
+            .map_err(|error| error.as_str().map_or(error.to_string(), Into::into))
+    }
+
+    /// Calls `expel` or `free_name`.
+    fn manage(&mut self, method: &str, name: &str) -> bool {
+        self.call_as("account:admin", &json!({ method: { "name": name } })).unwrap() == true
+    }
+
+    fn forgot(&mut self, user: &User) -> Result<String, String> {
+        let code = self.call_as("account:admin", &json!({ "forgot": { "user": user } }))?;
+        Ok(code.as_str().unwrap().to_owned())
+    }
+
+    fn swap<N: Service>(self) -> Browsers<N> {
+        Browsers { club: self.club.swap("").unwrap() }
+    }
+
     fn user(&mut self, browser: SessionId) -> Option<User> {
         self.club.query_in(browser, r#""greet""#).unwrap()
     }
 }
 
-#[test]
-fn login_stands_for_its_account() {
-    let mut browsers = Browsers::new();
+fn login_stands_for_its_account<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let [ann, phone, stranger] = ["1", "2", "3"].map(|hash| browsers.open(hash));
     assert_eq!(browsers.user(ann), None);
     browsers.sign_up(ann, "Ann").unwrap();
@@ -128,9 +167,8 @@ fn login_stands_for_its_account() {
     assert!(browsers.sign_up(anonymous, "eve").unwrap_err().contains("no login secret"));
 }
 
-#[test]
-fn recorded_signature_logs_nobody_in() {
-    let mut browsers = Browsers::new();
+fn recorded_signature_logs_nobody_in<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let [ann, thief] = ["1", "2"].map(|hash| browsers.open(hash));
     browsers.sign_up(ann, "ann").unwrap();
     let signature = browsers.signature(ann, Some("ann"), "log in", "1234");
@@ -145,9 +183,8 @@ fn recorded_signature_logs_nobody_in() {
     assert!(browsers.account(ann, json!({ "delete": { "signature": for_login } })).is_err());
 }
 
-#[test]
-fn changed_password_ends_all_other_logins() {
-    let mut browsers = Browsers::new();
+fn changed_password_ends_all_other_logins<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let [ann, phone] = ["1", "2"].map(|hash| browsers.open(hash));
     browsers.sign_up(ann, "ann").unwrap();
     browsers.log_in(phone, "ann", "1234").unwrap();
@@ -164,9 +201,8 @@ fn changed_password_ends_all_other_logins() {
     browsers.log_in(phone, "ann", "5678").unwrap();
 }
 
-#[test]
-fn owner_lists_and_ends_logins() {
-    let mut browsers = Browsers::new();
+fn owner_lists_and_ends_logins<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let [ann, phone, bob] = ["1", "2", "3"].map(|hash| browsers.open(hash));
     browsers.sign_up(ann, "ann").unwrap();
     browsers.sign_up(bob, "bob").unwrap();
@@ -188,9 +224,8 @@ fn owner_lists_and_ends_logins() {
     assert_eq!(browsers.ask(newest, json!({ "logins": {} })).unwrap().as_array().unwrap().len(), 20);
 }
 
-#[test]
-fn names_that_look_alike_are_one() {
-    let mut browsers = Browsers::new();
+fn names_that_look_alike_are_one<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let browser = browsers.open("1");
     for (name, same) in [
         ("Zoë", &["zoë", "ZOE\u{308}", " Ｚｏë "][..]),
@@ -212,9 +247,8 @@ fn names_that_look_alike_are_one() {
     }
 }
 
-#[test]
-fn name_of_a_deleted_account_stays_taken() {
-    let mut browsers = Browsers::new();
+fn name_of_a_deleted_account_stays_taken<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let [ann, bob] = ["1", "2"].map(|hash| browsers.open(hash));
     browsers.sign_up(ann, "ann").unwrap();
     browsers.sign_up(bob, "bob").unwrap();
@@ -227,33 +261,31 @@ fn name_of_a_deleted_account_stays_taken() {
     assert_eq!(browsers.user(bob), None);
 }
 
-#[test]
-fn freed_name_belongs_to_another_user() {
-    let mut browsers = Browsers::new();
+fn freed_name_belongs_to_another_user<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let ann = browsers.open("1");
     browsers.sign_up(ann, "ann").unwrap();
-    assert!(!browsers.club.free_name(None, "ann"), "the account is in use");
-    browsers.club.expel(None, "ann");
-    assert!(browsers.club.free_name(None, "Ann"));
+    assert!(!browsers.manage("free_name", "ann"), "the account is in use");
+    browsers.manage("expel", "ann");
+    assert!(browsers.manage("free_name", "Ann"));
     browsers.sign_up(ann, "Ann").unwrap();
     let second = User::account("Ann#2");
     assert_eq!(browsers.user(ann), Some(second.clone()));
     assert_eq!(browsers.ask(ann, json!({ "user": {} })), Ok(json!(second)));
-    assert!(browsers.club.forgot(None, User::account("ann")).is_err(), "the first one is gone");
-    assert!(browsers.club.forgot(None, second).is_ok());
-    browsers.club.expel(None, "ann");
+    assert!(browsers.forgot(&User::account("ann")).is_err(), "the first one is gone");
+    assert!(browsers.forgot(&second).is_ok());
+    browsers.manage("expel", "ann");
     assert!(browsers.sign_up(ann, "ann").unwrap_err().contains("is taken"), "the name must be freed again");
 }
 
-#[test]
-fn one_time_code_sets_a_new_password_once() {
-    let mut browsers = Browsers::new();
+fn one_time_code_sets_a_new_password_once<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let [ann, phone] = ["1", "2"].map(|hash| browsers.open(hash));
     browsers.sign_up(ann, "ann").unwrap();
     let user = User::account("ann");
-    let codes = [(); 3].map(|()| browsers.club.forgot(None, user.clone()).unwrap());
+    let codes = [(); 3].map(|()| browsers.forgot(&user).unwrap());
     assert!(codes[0].len() == 19 && codes[0] != codes[1], "{codes:?}");
-    assert!(browsers.club.forgot(None, user.clone()).unwrap_err().contains("still valid"));
+    assert!(browsers.forgot(&user).unwrap_err().contains("still valid"));
     let wrong = Err("the code is wrong, or no longer valid".to_owned());
     assert_eq!(browsers.set_password(phone, "ann", "0000-0000-0000-0000", "5678"), wrong);
     browsers.set_password(phone, "ANN", &codes[1], "5678").unwrap();
@@ -263,30 +295,29 @@ fn one_time_code_sets_a_new_password_once() {
     for code in &codes {
         assert_eq!(browsers.set_password(phone, "ann", code, "9999"), wrong, "a new password ends all codes");
     }
-    let late = browsers.club.forgot(None, user).unwrap();
+    let late = browsers.forgot(&user).unwrap();
     browsers.club.advance(Duration::from_hours(1));
     assert_eq!(browsers.set_password(phone, "ann", &late, "9999"), wrong);
     let state = serde_json::to_string(browsers.club.state()).unwrap();
+    assert!(state.contains("until_ms"), "{state}");
     assert!(!codes.iter().chain([&late]).any(|code| state.contains(code)));
 }
 
-#[test]
-fn accounts_survive_another_version_and_repeated_requests() {
-    let mut browsers = Browsers::new();
+fn accounts_survive_another_version_and_repeated_requests<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let ann = browsers.open("1");
     let request = json!({ "sign_up": { "name": "ann", "password": password("1234"), "device": "" } });
     let request = format!(r#"{{"$once": "k", "$account": {request}}}"#);
     for _ in 0..2 {
         browsers.club.call::<()>(ann, &request).unwrap();
     }
-    let mut browsers = Browsers { club: browsers.club.swap("").unwrap() };
+    let mut browsers = browsers.swap::<S>();
     assert_eq!(browsers.user(ann), Some(User::account("ann")));
     browsers.log_in(ann, "ann", "1234").unwrap();
 }
 
-#[test]
-fn unusable_keys_and_long_texts_are_refused() {
-    let mut browsers = Browsers::new();
+fn unusable_keys_and_long_texts_are_refused<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
     let ann = browsers.open("1");
     let neutral = format!("01{}", "0".repeat(62));
     let long = "1".repeat(65);
@@ -301,5 +332,68 @@ fn unusable_keys_and_long_texts_are_refused() {
         let sign_up = json!({ "sign_up": { "name": "ann", "password": password, "device": device } });
         assert!(browsers.account(ann, sign_up).is_err(), "{password}");
     }
-    assert_eq!(browsers.club.state().members.find("ann"), None, "refused requests have left something");
+    assert_eq!(
+        browsers.club.query(r#"{"find": {"name": "ann"}}"#),
+        Ok(Value::Null),
+        "refused requests have left something"
+    );
+}
+
+fn revoked_code_sets_no_password<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
+    let ann = browsers.open("1");
+    browsers.sign_up(ann, "Ann").unwrap();
+    let code = browsers.forgot(&User::account("ANN")).unwrap();
+    browsers.call_as("account:Ann", &json!({ "revoke": { "user": "account:Ann" } })).unwrap();
+    assert!(browsers.set_password(ann, "ann", &code, "5678").unwrap_err().contains("the code is wrong"));
+}
+
+fn only_the_operator_ends_all_logins_of_an_account<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
+    let [ann, phone, bob] = ["1", "2", "3"].map(|hash| browsers.open(hash));
+    browsers.sign_up(ann, "Ann").unwrap();
+    browsers.sign_up(bob, "bob").unwrap();
+    browsers.log_in(phone, "ann", "1234").unwrap();
+    let end = |user: &str| json!({ "$account": { "end_logins": { "user": user } } });
+    for caller in ["login:1", "account:Ann", "certificate:club#operator:accounts"] {
+        assert!(browsers.call_as(caller, &end("account:Ann")).unwrap_err().contains("only"), "{caller}");
+    }
+    assert_eq!(browsers.call_as("operator:accounts", &end("account:ann")), Ok(json!(2)));
+    assert_eq!([ann, phone, bob].map(|browser| browsers.user(browser)), [None, None, Some(User::account("bob"))]);
+    assert!(browsers.call_as("operator:accounts", &end("account:eve")).unwrap_err().contains("no account"));
+}
+
+fn tried_request_tells_its_outcome_and_changes_nothing<S: Service>() {
+    let mut browsers = Browsers::<S>::new();
+    let browser = browsers.open("1");
+    browsers.sign_up(browser, "ann").unwrap();
+    for (name, refusal) in [("ann", "the name ann is taken"), ("bob", "the request would succeed")] {
+        let sign_up = json!({ "sign_up": { "name": name, "password": password("1234"), "device": "" } });
+        assert_eq!(browsers.account(browser, json!({ "try": sign_up })), Err(refusal.to_owned()));
+        assert_eq!(browsers.user(browser), Some(User::account("ann")));
+    }
+    browsers.sign_up(browser, "bob").unwrap();
+}
+
+macro_rules! with_each_store {
+    ($($test:ident)*) => {
+        mod in_field { $(#[test] fn $test() { super::$test::<super::Club>(); })* }
+        mod in_tables { $(#[test] fn $test() { super::$test::<super::TableClub>(); })* }
+    };
+}
+
+with_each_store! {
+    login_stands_for_its_account
+    recorded_signature_logs_nobody_in
+    changed_password_ends_all_other_logins
+    owner_lists_and_ends_logins
+    names_that_look_alike_are_one
+    name_of_a_deleted_account_stays_taken
+    freed_name_belongs_to_another_user
+    one_time_code_sets_a_new_password_once
+    accounts_survive_another_version_and_repeated_requests
+    unusable_keys_and_long_texts_are_refused
+    revoked_code_sets_no_password
+    only_the_operator_ends_all_logins_of_an_account
+    tried_request_tells_its_outcome_and_changes_nothing
 }

@@ -77,7 +77,7 @@ export function start(definition, { config, time, recording } = {}) {
   const operations = {
     /** @param {string} name */
     async signUp(name) {
-      if (!definition.accounts) throw new TypeError("signUp() needs a service with accounts: true; use as() instead");
+      if (!definition.accounts) throw new TypeError("signUp() needs a service with accounts; use as() instead");
       const who = { user: `login:${String(++logins).padStart(64, "0")}` };
       const account = { name, password: { salt: "", key: PASSWORD_KEY }, device: "test" };
       await call(who, JSON.stringify({ $account: { sign_up: account } }));

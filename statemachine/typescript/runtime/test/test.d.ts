@@ -34,7 +34,7 @@ declare module "replicator/test" {
     readonly anonymous: Caller<M>;
     /** Calls methods as a user, such as `openid:https://id.example#7`. `ann` means `certificate:test#ann`. */
     as(user: string): Caller<M>;
-    /** Creates an account of the application, whose user is `account:NAME`. */
+    /** Creates an account of the application, whose user is `account:NAME`, or `account:#1` for the first numbered one. */
     signUp(name: string): Promise<Caller<M>>;
     /** Logs a user of an OpenID Connect provider in, which runs `loggedIn`. */
     logIn(user: `openid:${string}`, profile?: Partial<Profile>): Promise<Caller<M>>;

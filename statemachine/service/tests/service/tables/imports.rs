@@ -3,7 +3,7 @@
 use std::{env, fs, process, thread};
 
 use serde_json::{Value, json};
-use service::sql::rusqlite::Connection;
+use service::{Service, sql::rusqlite::Connection};
 
 use crate::tables::{
     Machine,
@@ -32,8 +32,8 @@ pub(crate) fn file_of(plain: &Connection) -> Vec<u8> {
 }
 
 /// Stages `data`, and makes the call `name` with further `fields`.
-pub(crate) fn import(
-    machine: &mut Machine<Versioned>,
+pub(crate) fn import<S: Service>(
+    machine: &mut Machine<S>,
     name: &str,
     data: &[u8],
     mut fields: Value,

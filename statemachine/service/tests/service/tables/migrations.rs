@@ -36,6 +36,7 @@ impl Service for Versioned {
         let migration =
             |(number, sql): (u64, String)| Migration { number, name: format!("{number}.sql"), sql: sql.into() };
         Definition {
+            accounts: None,
             migrations: (1..)
                 .zip(MIGRATIONS.with_borrow(Vec::clone))
                 .filter(|(_, sql)| sql != ABSENT)

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod erasure;
-mod imports;
+pub(crate) mod imports;
 mod judge;
 mod live;
 mod migrations;
@@ -79,10 +79,10 @@ impl Library {
 }
 
 /// A service with the calls of a host, without types.
-struct Machine<S>(statemachine::testing::Harness<Hosted<S>>);
+pub(crate) struct Machine<S>(statemachine::testing::Harness<Hosted<S>>);
 
 impl<S: Service> Machine<S> {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(statemachine::testing::Harness::new(b"").unwrap())
     }
 
@@ -100,16 +100,16 @@ impl<S: Service> Machine<S> {
         answer.get("ok").cloned().ok_or_else(|| answer.to_string())
     }
 
-    fn write(&mut self, sql: &str) -> Result<Value, String> {
+    pub(crate) fn write(&mut self, sql: &str) -> Result<Value, String> {
         self.operate(true, json!({ "$sql": { "sql": sql } }).to_string().as_bytes())
     }
 
-    fn rows(&mut self, sql: &str) -> Value {
+    pub(crate) fn rows(&mut self, sql: &str) -> Value {
         self.operate(false, json!({ "$sql": { "sql": sql } }).to_string().as_bytes()).unwrap()["rows"].take()
     }
 
     /// Returns the database file at the beginning of the state.
-    fn file(&mut self) -> Vec<u8> {
+    pub(crate) fn file(&mut self) -> Vec<u8> {
         let records = statemachine::testing::records(&self.0.snapshot());
         let len = u64::from_le_bytes(records[0].strip_prefix(b"rsm-sql1").unwrap().try_into().unwrap());
         records[1..].concat()[..len as usize].to_vec()

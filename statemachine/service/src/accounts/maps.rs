@@ -1,0 +1,149 @@
+//! The accounts of a service without tables. The serialised form of [`Maps`] is also that of all modules up to 0.7.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use statemachine::parts::{also_depends_on, changed};
+
+use super::{
+    names::{folded, join_user, split_user},
+    store::{Account, Code, Login, Password, Store, name_is_taken},
+};
+use crate::User;
+
+/// Maximum number of accounts, including deleted ones.
+const ACCOUNTS_MAX: usize = 500_000;
+/// The dependency key (see `statemachine::parts`) of live queries that read which accounts exist. Each login has a key
+/// too: its user name.
+const ACCOUNTS_PART: &str = "$accounts";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Maps {
+    /// The accounts by case-folded name. A deleted account leaves `None`, which reserves its name.
+    pub(crate) accounts: BTreeMap<String, Option<Entry>>,
+    /// Maps each login to its account's case-folded name. *Invariant:* the keys are exactly the logins in `accounts`.
+    pub(crate) logins: BTreeMap<User, String>,
+    /// For each case-folded name that `free_name` has released, the number of deleted accounts that had this name.
+    #[serde(default)]
+    pub(crate) freed: BTreeMap<String, u32>,
+}
+
+/// A stored [`Account`] with its logins, oldest first.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) name: String,
+    pub(crate) password: Password,
+    pub(crate) logins: Vec<Login>,
+    pub(crate) ended: u64,
+    /// Number of deleted accounts that had the same name. Distinguishes this account's [`User`] from theirs.
+    #[serde(default)]
+    pub(crate) namesakes: u32,
+    #[serde(default)]
+    pub(crate) codes: Vec<Code>,
+}
+
+impl Entry {
+    pub(crate) fn user(&self) -> User {
+        join_user(&self.name, i64::from(self.namesakes) + 1)
+    }
+
+    fn to_account(&self) -> Account {
+        let Self { name, password, ended, codes, .. } = self;
+        Account {
+            user: self.user(),
+            name: name.clone(),
+            password: password.clone(),
+            ended: *ended,
+            codes: codes.clone(),
+        }
+    }
+}
+
+/// Returns the key of the account of `user` in [`Maps::accounts`].
+fn key_of(user: &User) -> String {
+    folded(split_user(user).0)
+}
+
+impl Maps {
+    pub(crate) fn entry(&self, folded: &str) -> Option<&Entry> {
+        self.accounts.get(folded)?.as_ref()
+    }
+
+    fn existing(&mut self, folded: &str) -> &mut Entry {
+        self.accounts.get_mut(folded).and_then(Option::as_mut).expect("the caller has found the account")
+    }
+}
+
+impl Store for Maps {
+    fn owner(&self, login: &User) -> Result<Option<User>, String> {
+        also_depends_on(login.as_str());
+        Ok(self.logins.get(login).and_then(|name| self.entry(name)).map(Entry::user))
+    }
+
+    fn get(&self, user: &User) -> Result<Option<Account>, String> {
+        Ok(self.entry(&key_of(user)).map(Entry::to_account).filter(|account| account.user == *user))
+    }
+
+    fn named(&self, folded: &str) -> Result<Option<Account>, String> {
+        also_depends_on(ACCOUNTS_PART);
+        Ok(self.entry(folded).map(Entry::to_account))
+    }
+
+    fn logins(&self, user: &User) -> Result<Vec<Login>, String> {
+        Ok(self.entry(&key_of(user)).map(|entry| entry.logins.clone()).unwrap_or_default())
+    }
+
+    fn create(&mut self, name: String, password: Password) -> Result<User, String> {
+        let folded = folded(&name);
+        if self.accounts.contains_key(&folded) {
+            return Err(name_is_taken(&name));
+        }
+        if self.accounts.len() + self.freed.len() >= ACCOUNTS_MAX {
+            return Err(format!("there are {ACCOUNTS_MAX} accounts already, and there can't be more"));
+        }
+        let namesakes = self.freed.get(&folded).copied().unwrap_or_default();
+        let entry = Entry { name, password, logins: Vec::new(), ended: 0, namesakes, codes: Vec::new() };
+        changed(ACCOUNTS_PART);
+        Ok(self.accounts.entry(folded).or_default().insert(entry).user())
+    }
+
+    fn set_credentials(&mut self, account: &Account) -> Result<(), String> {
+        let entry = self.existing(&key_of(&account.user));
+        (entry.password, entry.codes) = (account.password.clone(), account.codes.clone());
+        Ok(())
+    }
+
+    fn delete(&mut self, account: &Account) -> Result<(), String> {
+        self.logins(&account.user)?.iter().try_for_each(|login| self.end_login(&login.user))?;
+        self.accounts.insert(key_of(&account.user), None);
+        changed(ACCOUNTS_PART);
+        Ok(())
+    }
+
+    fn free_name(&mut self, folded: &str) -> Result<bool, String> {
+        let is_deleted = matches!(self.accounts.get(folded), Some(None));
+        if is_deleted {
+            self.accounts.remove(folded);
+            *self.freed.entry(folded.to_owned()).or_default() += 1;
+        }
+        Ok(is_deleted)
+    }
+
+    fn add_login(&mut self, user: &User, login: Login) -> Result<(), String> {
+        let key = key_of(user);
+        changed(login.user.as_str());
+        self.logins.insert(login.user.clone(), key.clone());
+        self.existing(&key).logins.push(login);
+        Ok(())
+    }
+
+    fn end_login(&mut self, login: &User) -> Result<(), String> {
+        if let Some(key) = self.logins.remove(login) {
+            changed(login.as_str());
+            let entry = self.existing(&key);
+            entry.logins.retain(|other| other.user != *login);
+            entry.ended += 1;
+        }
+        Ok(())
+    }
+}
