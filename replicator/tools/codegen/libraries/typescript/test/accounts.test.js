@@ -19,7 +19,7 @@ test("login waits until the logout before it has ended", async (t) => {
   endLogout();
   await logout;
   await login;
-  assert.equal(paths()[2], "login");
+  assert.deepEqual(paths().slice(2, 4), ["query/$account", "login"]);
 });
 
 test("signing up works without a navigator, as in Node.js 20", async (t) => {
@@ -28,3 +28,17 @@ test("signing up works without a navigator, as in Node.js 20", async (t) => {
   await new Accounts({ cluster: new Cluster("n1") }).signUp("Ann", "a password");
   assert.equal(requests.at(-1).body.sign_up.name, "Ann");
 });
+
+for (const [refusal, expected] of [
+  ["the name Bob is taken", ["name", "try"]],
+  ["the request would succeed", ["name", "try", "log_out", "login", "sign_up"]],
+]) {
+  test(`a browser that is logged in gives up its login only if the new one works: ${refusal}`, async (t) => {
+    const requests = answerWith(t, ({ body }) =>
+      body.try ? Response.json({ error: refusal }, { status: 422 }) : Response.json({ ok: "Ann" }),
+    );
+    const failure = await new Accounts({ cluster: new Cluster("n1") }).signUp("Bob", "a password").catch((error) => error.message);
+    assert.deepEqual(requests.map(({ body }) => Object.keys(body)[0] ?? "login"), expected);
+    assert.equal(failure, expected.includes("sign_up") ? undefined : refusal);
+  });
+}
