@@ -273,7 +273,8 @@ impl AdminService for AdminApi {
     ) -> Result<Response<pb::EndLoginsResponse>, Status> {
         let (deadline, name) = (deadline(&request), request.get_ref().user.clone());
         if !name.starts_with("openid:") {
-            let why = "only logins with an OpenID Connect provider can be ended: name a user like openid:https://id.example#7";
+            let why =
+                "name a user like openid:https://id.example#7. `replicator logout` also takes one like account:ann";
             return Err(invalid_argument(why));
         }
         let user = User::try_from(name).map_err(|error| invalid_argument(error.to_string()))?;

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::{OfflineError, ServiceCall};
 
 /// A query for the name of the caller's account. Only services with accounts of their own can answer it.
-pub(crate) const ACCOUNT_QUERY: &[u8] = br#"{"$account": {"name": {}}}"#;
+pub const ACCOUNT_QUERY: &[u8] = br#"{"$account": {"name": {}}}"#;
 /// A query for the user of the caller's account.
 const USER_QUERY: &[u8] = br#"{"$account": {"user": {}}}"#;
 /// The method that creates accounts, and logs users in and out.
@@ -19,6 +19,14 @@ const ACCOUNT_METHOD: &str = "$account";
 pub(crate) struct Accounts {
     /// True once a lookup has shown that the service doesn't support accounts.
     pub(crate) are_missing: bool,
+}
+
+/// Whether the active module is a service with accounts of its own.
+///
+/// # Errors
+/// If the machine can't run queries.
+pub fn has_accounts(machine: &mut Machine) -> Result<bool, OfflineError> {
+    Ok(machine.wants_users() && query_ok(machine, &User::of_login(&[0; 32]), ACCOUNT_QUERY)?.is_some())
 }
 
 /// Whether a request may log its caller in to an account.

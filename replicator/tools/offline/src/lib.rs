@@ -39,6 +39,7 @@ mod state;
 mod tally;
 mod workflows;
 
+pub use accounts::{ACCOUNT_QUERY, has_accounts};
 pub use answer::client_response;
 pub use calls::{CallFilter, CallKind, LoggedCall, list_calls};
 pub use downloaded_history::DownloadedHistory;
@@ -56,7 +57,7 @@ pub use replay::{Progress, Replay};
 pub use service_call::ServiceCall;
 pub use shown::{ShownCall, ShownEntry};
 pub use state::{
-    Collection, IS_CONTENTLESS, Loss, LossKind, Losses, ModuleState, Packed, ReadableState, StateDifference,
+    Collection, IS_CONTENTLESS, IS_DATA, Loss, LossKind, Losses, ModuleState, Packed, ReadableState, StateDifference,
     StateDifferences, Table, quoted,
 };
 pub use tally::Tally;

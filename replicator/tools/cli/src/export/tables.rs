@@ -8,16 +8,12 @@ use std::{
 
 use anyhow::Context as _;
 use indicatif::ProgressBar;
-use replicator_offline::{IS_CONTENTLESS, quoted};
+use replicator_offline::{IS_CONTENTLESS, IS_DATA, quoted};
 use rusqlite::{Connection, OpenFlags, Row, types::ValueRef};
 use serde_json::{Value, json};
 
 use super::RowWriter;
 use crate::output::hex;
-
-/// Selects the application's tables, without views and the internal tables of SQLite and the SDK.
-const OWN_TABLES: &str = "select name from pragma_table_list where schema = 'main' and type in ('table', 'virtual') \
-                          and name not glob 'sqlite_*' and name not glob 'rsm_*'";
 
 /// A table in a copy of a module's database.
 pub(super) struct SqlTable {
@@ -34,7 +30,10 @@ impl SqlTable {
         let mut file = tempfile::NamedTempFile::new().context("can't create a temporary file")?;
         file.write_all(database).context("can't write a temporary file")?;
         let connection = Connection::open_with_flags(file.path(), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        let select = format!("{OWN_TABLES} except select name from sqlite_schema where {IS_CONTENTLESS} order by 1");
+        let select = format!(
+            "select name from pragma_table_list where schema = 'main' and type in ('table', 'virtual') and {IS_DATA}
+             except select name from sqlite_schema where {IS_CONTENTLESS} order by 1"
+        );
         let names: Vec<String> =
             connection.prepare(&select)?.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
         let connection = Arc::new(Mutex::new(connection));

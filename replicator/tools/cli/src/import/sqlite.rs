@@ -9,9 +9,10 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use replicator_offline::quoted;
+use replicator_offline::{IS_DATA, quoted};
 use rusqlite::{
-    Batch, Connection, config::DbConfig, fallible_iterator::FallibleIterator as _, limits::Limit, params_from_iter,
+    Batch, Connection, config::DbConfig, fallible_iterator::FallibleIterator as _, functions::FunctionFlags,
+    limits::Limit, params_from_iter,
 };
 
 use super::trial_use;
@@ -73,8 +74,8 @@ pub(super) fn normalise_dump(dump: &str, scratch: &Path) -> anyhow::Result<Vec<u
 
 /// Returns true if the database that [`normalise`] has left in `scratch` has a table of an application.
 pub(super) fn has_tables(scratch: &Path) -> anyhow::Result<bool> {
-    let own = "select 1 from sqlite_schema where type = 'table' and name not glob 'sqlite_*' and name not glob 'rsm_*'";
-    Ok(Connection::open(scratch.join("result"))?.prepare(own)?.exists([])?)
+    let own = format!("select 1 from sqlite_schema where type = 'table' and {IS_DATA}");
+    Ok(Connection::open(scratch.join("result"))?.prepare(&own)?.exists([])?)
 }
 
 /// Returns warnings about the database that [`normalise`] has left in `scratch`: unusable tables, and dangling
@@ -82,6 +83,8 @@ pub(super) fn has_tables(scratch: &Path) -> anyhow::Result<bool> {
 pub(super) fn find_flaws(scratch: &Path) -> anyhow::Result<Vec<String>> {
     let (database, mut flaws) = (Connection::open(scratch.join("result"))?, Vec::new());
     database.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
+    // Only modules have the SQL function with which `rsm_accounts` numbers its users.
+    database.create_scalar_function(c"rsm_next_user", 0, FunctionFlags::SQLITE_UTF8, |_| Ok(""))?;
     let objects =
         "select name, lower(sql) from sqlite_schema where type in ('table', 'view') and name not glob 'sqlite_*'";
     for (name, sql) in text_pairs(&database, objects)? {

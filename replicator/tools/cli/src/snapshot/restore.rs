@@ -29,6 +29,10 @@ use crate::{
     recover,
 };
 
+const OLD_LOGINS: &str = "the service's accounts have the passwords and logins of that time again. \
+    `replicator logout account:NAME` ends the logins of one account. In a service with tables, \
+    `replicator sql --write \"delete from rsm_logins\"` ends all";
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Use the same options as for starting the node, or its configuration file. The node becomes the first one of a new cluster, with \
@@ -98,11 +102,12 @@ impl NewNodeArgs {
     /// non-interactive default for pausing outbound HTTP requests if work is overdue.
     pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path, holds_unasked: bool) -> Result<(), Failure> {
         let (file, limits) = (file.to_owned(), self.limits.changes()?);
-        let (restore, overdue) = in_background(move || {
+        let (restore, overdue, has_accounts) = in_background(move || {
             let (restore, mut machine) = Restore::open_with_machine(&file)?;
             let overdue = OverdueWork::find(&mut machine, Environment::real().clock.now_us());
+            let has_accounts = replicator_offline::has_accounts(&mut machine).unwrap_or(false);
             drop(machine);
-            Ok((restore.with_limits(limits)?, overdue))
+            Ok((restore.with_limits(limits)?, overdue, has_accounts))
         })
         .await?;
         let holds_fetches = self.decide_hold(config, &overdue, holds_unasked).await?;
@@ -111,6 +116,9 @@ impl NewNodeArgs {
             restore.carry_out(config, &self.witnesses, &Environment::real(), &mut output::byte_bar("restoring"))?;
         if let Some(old) = old_cluster(config).await {
             output::print_remark(self.output.output, &old);
+        }
+        if has_accounts {
+            output::print_remark(self.output.output, OLD_LOGINS);
         }
         print(self.output.output, config, &restore, &restored, (&overdue, holds_fetches))
     }

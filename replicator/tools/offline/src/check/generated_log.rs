@@ -3,9 +3,7 @@
 use std::{collections::BTreeMap, iter, sync::Arc};
 
 use bytes::Bytes;
-use replicator_machine::{
-    Command, Entry, Genesis, Limits, Machine, Outcome, QueryOutcome, RequestResult, engine_fingerprint,
-};
+use replicator_machine::{Command, Entry, Genesis, Limits, Machine, Outcome, engine_fingerprint};
 use replicator_types::{ClusterId, FEATURE_LEVEL, Lineage, Position, Sequence, SessionId, User, codec};
 
 use super::{
@@ -15,7 +13,9 @@ use super::{
     values::words,
 };
 use crate::{
-    HistoryEntry, InMemoryHistory, Modules, OfflineError, ServiceCall, accounts::ACCOUNT_QUERY, client_response,
+    HistoryEntry, InMemoryHistory, Modules, OfflineError, ServiceCall,
+    accounts::{Accounts, has_accounts},
+    client_response,
 };
 
 /// How many sessions send generated requests.
@@ -121,16 +121,12 @@ impl LogGenerator {
         if !self.machine.wants_users() {
             return Ok(Vec::new());
         }
-        let answer = self.machine.query(None, ACCOUNT_QUERY).map_err(OfflineError::Query)?;
-        let has_accounts = matches!(
-            answer,
-            QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } if reply.starts_with(b"{\"ok\"")
-        );
-        let callers = callers(has_accounts);
-        for Caller { user, name, sign_up } in &callers {
+        let callers = callers(has_accounts(&mut self.machine)?);
+        for Caller { user, sign_up } in &callers {
             if let Some(sign_up) = sign_up {
                 self.send(Some(user.clone()), sign_up.clone().into())?;
             }
+            let name = Accounts::default().find(&mut self.machine, user)?.unwrap_or_else(|| user.to_string());
             if let Some(methods) = &mut requests.methods {
                 methods.values.learn(&name.as_str().into(), &words("user"), &mut self.random);
             }

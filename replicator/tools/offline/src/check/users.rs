@@ -11,8 +11,6 @@ const PASSWORD_KEY: &str = "5866666666666666666666666666666666666666666666666666
 pub(super) struct Caller {
     /// The authenticated identity that appears in log entries.
     pub(super) user: User,
-    /// The user's name as the service knows it. Differs from `user` if the service has accounts.
-    pub(super) name: String,
     /// The request that creates the user's account.
     pub(super) sign_up: Option<String>,
 }
@@ -26,11 +24,8 @@ pub(super) fn callers(has_accounts: bool) -> Vec<Caller> {
             let password = json!({ "salt": "", "key": PASSWORD_KEY });
             json!({ "$account": { "sign_up": { "name": name, "password": password, "device": "check" } } }).to_string()
         };
-        let callers = (1..).zip(NAMES).map(|(number, name)| Caller {
-            user: login(number),
-            name: format!("account:{name}"),
-            sign_up: Some(sign_up(name)),
-        });
+        let callers =
+            (1..).zip(NAMES).map(|(number, name)| Caller { user: login(number), sign_up: Some(sign_up(name)) });
         return callers.collect();
     }
     let [alice, bob, _] = NAMES;
@@ -40,5 +35,5 @@ pub(super) fn callers(has_accounts: bool) -> Vec<Caller> {
         User::of_openid("https://id.example", bob).expect(short),
         login(3),
     ];
-    users.map(|user| Caller { name: user.to_string(), user, sign_up: None }).into()
+    users.map(|user| Caller { user, sign_up: None }).into()
 }

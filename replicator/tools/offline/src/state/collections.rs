@@ -34,6 +34,7 @@ impl ReadableState {
         let mut pending = if root.has_names() { named_fields("", root) } else { vec![(STATE.to_owned(), root)] };
         while let Some((name, value)) = pending.pop() {
             match value.count() {
+                _ if value.is_copy_of_tables() => {}
                 Some(_) if value.is_struct() => pending.extend(named_fields(&format!("{name}."), value)),
                 Some(_) => collections.push(Collection { name, encoded: self.0.slice_ref(value.encoded()) }),
                 None => others.push((name, value)),

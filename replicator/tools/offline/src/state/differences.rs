@@ -91,7 +91,7 @@ impl Search {
     /// collection.
     fn compare(&mut self, path: &str, before: Packed<'_>, after: Packed<'_>, is_field: bool) {
         match (before.token(), after.token()) {
-            _ if before == after => {}
+            _ if before == after || before.is_copy_of_tables() && after.is_copy_of_tables() => {}
             (Token::Map(_), Token::Map(_)) => {
                 let has_fields = is_field && (path.is_empty() || after.is_struct());
                 self.compare_maps(path, before, after, has_fields);

@@ -155,7 +155,7 @@ impl Search {
     /// different items of a collection, so only missing fields count.
     fn compare(&mut self, old: Packed<'_>, new: Packed<'_>, is_same_item: bool) {
         match (old.token(), new.token()) {
-            _ if old == new || old.is_blank() => {}
+            _ if old == new || old.is_blank() || old.is_copy_of_tables() => {}
             // Single-entry maps may be different variants of an enum.
             (Token::Map(1), Token::Map(1)) if !is_same_item => {}
             (Token::Map(_), Token::Map(_)) => self.compare_maps(old, new, is_same_item),
@@ -179,7 +179,8 @@ impl Search {
         // empty structs are rare.
         let may_be_struct = is_struct || old.has_names() && !new.is_blank();
         if may_be_struct {
-            for (key, value) in missing.into_iter().filter(|(_, value)| !value.is_blank()) {
+            for (key, value) in missing.into_iter().filter(|(_, value)| !value.is_blank() && !value.is_copy_of_tables())
+            {
                 self.within(&key.to_text(), |search| search.follow_field(value, &added, is_same_item));
             }
         } else if is_same_item {

@@ -21,7 +21,7 @@ pub use self::{
     differences::{StateDifference, StateDifferences},
     losses::{Loss, LossKind, Losses},
     packed::Packed,
-    tables::{IS_CONTENTLESS, quoted},
+    tables::{IS_CONTENTLESS, IS_DATA, quoted},
 };
 use crate::{OfflineError, spool::Spool};
 

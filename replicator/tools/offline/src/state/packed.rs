@@ -124,6 +124,14 @@ impl<'a> Packed<'a> {
         matches!(self.token(), Token::Null | Token::Text([]) | Token::Bytes([]) | Token::Array(0) | Token::Map(0))
     }
 
+    /// Returns true for the copy of a service's tables of accounts, which a snapshot has only for older modules
+    /// (`statemachine/service/src/sql/accounts/field.rs`).
+    pub(super) fn is_copy_of_tables(self) -> bool {
+        let mut rest = self.0;
+        matches!(Token::read(&mut rest), Some(Token::Map(1..)))
+            && Token::read(&mut rest) == Some(Token::Text(b"is_copy_of_tables"))
+    }
+
     /// Returns the items of an array, or the keys and values of a map in turn.
     fn children(self) -> impl Iterator<Item = Self> {
         let mut rest = self.0;

@@ -13,6 +13,10 @@ const NEW: &str = "new";
 /// Size of a page of a service's database.
 const PAGE_BYTES: usize = 4_096;
 
+/// SQL condition that the table `name` has the application's data. That includes its accounts, but no other table of SQLite
+/// or the SDK.
+pub const IS_DATA: &str = "(lower(name) not glob 'sqlite_*' and name not glob 'rsm_*' \
+                           or name in ('rsm_accounts', 'rsm_logins', 'rsm_names'))";
 /// SQL condition that selects the contentless full-text indexes (`content=''`) in `sqlite_schema`.
 pub const IS_CONTENTLESS: &str =
     r#"type = 'table' and not rootpage and replace(replace(sql, ' ', ''), '"', '''') like '%content=''''%'"#;
@@ -68,7 +72,7 @@ impl<'a> Databases<'a> {
         let mut list = self.connection.prepare(&format!(
             "select name, not wr, rootpage from pragma_table_list list join {database}.sqlite_schema using (name)
              where schema = '{database}' and sql not like 'create trigger%'
-               and lower(name) not glob 'sqlite_*' and name not glob 'rsm_*'
+               and {IS_DATA}
                and (list.type = 'table' or list.type = 'virtual' and replace(sql, ' ', '') not like '%content=%')
              order by name"
         ))?;
