@@ -54,6 +54,7 @@ else
   check $here/interface.sh $here/last "$folder"/*/
 fi
 for mode in chain majority; do check $here/upgrade.sh $mode ${folder:+"$folder/$last"}; done
+check $here/accounts.sh ${folder:+"$folder/$last"}
 for archive in "$here"/stored/*.tar.xz; do check $here/open.sh "$archive"; done
 wait
 [ ! -s "$failed" ] || { cat "$failed"; exit 1; }

@@ -5,6 +5,7 @@
 //! line of its own for any lines. A `diff` block is a change to the crate. `replicator demo` continues in the
 //! background, and the `export` lines that it prints apply to the later commands. Other blocks aren't run.
 
+mod accounts;
 mod backup;
 mod chat;
 mod languages;

@@ -20,7 +20,7 @@ use super::{Reader, blocks, is_printed, operations::check_command, steps};
 const DEV_ADDRESS: &str = "127.0.0.1:7101";
 
 /// A command of a page, with the output that the page shows.
-struct Sample {
+pub(super) struct Sample {
     command: String,
     output: Vec<String>,
 }
@@ -31,7 +31,7 @@ impl Sample {
     }
 
     /// Runs the command at the first node of `cluster`, and checks that its output begins as on the page.
-    async fn check(&self, reader: &Reader<'_>, cluster: &Cluster) -> Result<()> {
+    pub(super) async fn check(&self, reader: &Reader<'_>, cluster: &Cluster) -> Result<()> {
         let command = self.command.replace(DEV_ADDRESS, &cluster[0].client_address);
         let fails = self.output.first().is_some_and(|line| line.starts_with("error: "));
         let output = reader.run(&command).await?.exits(fails.into())?;
@@ -41,12 +41,12 @@ impl Sample {
     }
 }
 
-fn read_page(page: &str) -> Result<String> {
+pub(super) fn read_page(page: &str) -> Result<String> {
     Ok(fs::read_to_string(source().join("docs/guide").join(page))?)
 }
 
 /// Returns all `N` samples of a page.
-fn samples<const N: usize>(page: &str) -> Result<[Sample; N]> {
+pub(super) fn samples<const N: usize>(page: &str) -> Result<[Sample; N]> {
     let text = read_page(page)?;
     let console_blocks = blocks(&text).into_iter().filter(|(kind, _)| *kind == "console");
     let samples = console_blocks.flat_map(|(_, block)| steps(block)).map(|(command, output)| Sample {
@@ -82,7 +82,7 @@ impl Watcher {
 }
 
 /// Returns a reader in the folder of `other`, whose commands go to `cluster`.
-fn reader_at<'a>(other: &Reader<'a>, cluster: &Cluster) -> Reader<'a> {
+pub(super) fn reader_at<'a>(other: &Reader<'a>, cluster: &Cluster) -> Reader<'a> {
     let mut environment = other.environment.clone();
     environment.insert("REPLICATOR_ENDPOINTS".to_owned(), cluster.endpoints().join(","));
     Reader {
@@ -126,7 +126,7 @@ pub(super) async fn check_counter_samples(author: &Reader<'_>) -> Result<()> {
 }
 
 /// Builds the service in TypeScript that is in `folder`, and starts a node with it and with these `settings`.
-async fn start_service(reader: &Reader<'_>, folder: &str, settings: &str) -> Result<Cluster> {
+pub(super) async fn start_service(reader: &Reader<'_>, folder: &str, settings: &str) -> Result<Cluster> {
     reader.run(&format!("replicator module build '{folder}/app.ts' --out app.wasm")).await?.exits(0)?;
     let mut cluster = reader.scenario.prepare_with(1, 0, settings).await?;
     cluster.start_all().await?;
