@@ -71,7 +71,7 @@ impl AnonymousSessions {
             reserved.insert(number, InUse { network, until: now + TTL_MAX });
             return Ok(Reservation { quota: self, number, network });
         }
-        Err(Status::resource_exhausted("too many sessions of anonymous callers are open: try again later, or log in"))
+        Err(Status::resource_exhausted("too many sessions of anonymous callers are open: try again later"))
     }
 
     /// Restarts the time to live of `session`. Returns false if this node isn't counting it.

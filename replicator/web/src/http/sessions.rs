@@ -112,7 +112,7 @@ impl Sessions {
         let permit = match caller.admitted.is_anonymous {
             false => None,
             true => Some(AnonymousPermit::take(&self.0, caller.id).ok_or_else(|| {
-                Status::resource_exhausted("too many calls of anonymous callers are under way: try again, or log in")
+                Status::resource_exhausted("too many calls of anonymous callers are under way: try again")
             })?),
         };
         Ok(self.begin(permit, caller.admitted.user, caller.id, request, time_max)?.await?)
