@@ -14,6 +14,7 @@ if [ -n "$folder" ]; then
   chmod +x "$old"
 fi
 
+export XDG_STATE_HOME=$dir/state
 mkdir "$dir/app"
 cat >"$dir/app/app.ts" <<'SOURCE'
 import { query, service, t } from "replicator";
@@ -31,8 +32,8 @@ for version in new old new; do
   added=$((count == 0 ? ${ACCOUNTS:-100} : 10))
   members sign-up $count $((count + added))
   count=$((count + added))
-  # Without a terminal, the command refuses a swap that loses data.
   swap=$("$replicator" module activate -o json "$dir/$version.wasm" </dev/null 2>&1) || fail "$swap"
+  [[ $swap =~ \"losses\":\ *\[\] ]] || fail "the swap lists losses: $swap"
   [[ $swap =~ \"paused_us\":\ *([0-9]+) ]] || fail "the swap has no pause: $swap"
   echo "$title: $count accounts, a pause of $((BASH_REMATCH[1] / 1000)) ms for the $version module"
   members check 0 $count

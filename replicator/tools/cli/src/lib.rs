@@ -92,7 +92,7 @@ pub enum Command {
     Limits(limits::LimitsArgs),
     /// Remove the traces of deleted data from the state, so that new backups lack them, and give unused memory back
     Erase(erase::EraseArgs),
-    /// Log a user of an OpenID Connect provider out in all browsers
+    /// Log a user out in all browsers
     Logout(logout::LogoutArgs),
     /// List the module's requests to other servers that have no answer yet, give some up, or release held ones
     Fetches(fetches::FetchesArgs),

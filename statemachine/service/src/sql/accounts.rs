@@ -6,15 +6,13 @@ mod schema;
 
 use std::rc::Rc;
 
-use rusqlite::Connection;
-
 use super::{Query, Result, RowUse, StatementText, UserIds, call, database::Database, query, schema::is_ordinary};
 use crate::{
     User,
     accounts::{
         maps::Maps,
         names::{folded, join_user},
-        store::{Account, Code, Login, Password, Store, name_is_taken},
+        store::{Account, Login, Password, Store, name_is_taken},
     },
 };
 
@@ -48,13 +46,13 @@ statements! {
     END_LOGIN = "delete from rsm_logins where login = ?";
 }
 
-type AccountRow = (User, String, String, String, u64, Option<Vec<Code>>);
+type AccountRow = (User, String, String, String, u64, Option<String>);
 
-/// Accounts that replace those of a database file.
+/// Where the accounts of a new database come from, besides its own file.
 pub(super) enum AccountSource {
     /// The field of a snapshot.
     Field(Maps),
-    /// The database that an import replaces.
+    /// The database that an import replaces. Its accounts stay if the imported file has no table for them.
     Previous(Rc<Database>),
 }
 
@@ -64,25 +62,32 @@ pub(super) fn intercept<T>(user_ids: Option<UserIds>, decode: impl FnOnce() -> T
     (state, maps.map(AccountSource::Field))
 }
 
-/// Returns `current` as the source if it stores accounts, and the imported `file` has no table for them.
-pub(super) fn keep_if_missing(current: &Rc<Database>, file: &Connection) -> Result<Option<AccountSource>> {
-    let is_kept = current.user_ids.get().is_some() && !is_ordinary(file, "rsm_accounts")?;
-    Ok(is_kept.then(|| AccountSource::Previous(current.clone())))
+/// Returns `current` as the source for an import, if it stores accounts.
+pub(super) fn previous(current: &Rc<Database>) -> Option<AccountSource> {
+    current.user_ids.get().map(|_| AccountSource::Previous(current.clone()))
 }
 
 /// Creates the tables unless they exist, fills them from `source`, and calls [`attach`]. Does nothing if `user_ids` is
 /// `None`, which means that the service has no accounts.
 pub(super) fn install(database: &Database, user_ids: Option<UserIds>, source: Option<AccountSource>) -> Result<()> {
-    if user_ids.is_some() {
-        schema::create_tables(database)?;
-        match source {
-            Some(AccountSource::Field(maps)) => field::adopt(&maps)?,
-            Some(AccountSource::Previous(previous)) => schema::copy_rows(&previous, database)?,
-            None => {}
-        }
-        database.commit()?;
+    if user_ids.is_none() {
+        return Ok(());
     }
-    attach(database, user_ids)
+    let is_new = !is_ordinary(&database.connection, "rsm_accounts")?;
+    schema::create_tables(database)?;
+    match &source {
+        Some(AccountSource::Field(maps)) => field::adopt(maps)?,
+        Some(AccountSource::Previous(previous)) => {
+            if is_new {
+                schema::copy_accounts(previous, database)?;
+            }
+            schema::merge_stems(previous, database, is_new)?;
+        }
+        None => {}
+    }
+    database.commit()?;
+    attach(database, user_ids)?;
+    schema::repair(database, !is_new && matches!(source, Some(AccountSource::Previous(_))))
 }
 
 /// Makes a new connection the store of the service's accounts, if the service has any. The statements are prepared in
@@ -111,7 +116,8 @@ fn fetch_account(select: Query<'_>) -> Result<Option<Account>, String> {
         name,
         password: Password { salt, key },
         ended,
-        codes: codes.unwrap_or_default(),
+        // Whatever SQL has put there instead of a list, such as an empty text, stands for no codes.
+        codes: codes.and_then(|codes| serde_json::from_str(&codes).ok()).unwrap_or_default(),
     };
     Ok(select.fetch_optional()?.map(account))
 }

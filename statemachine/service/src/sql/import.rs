@@ -142,9 +142,13 @@ pub(super) fn file(
         migrations::migrate(&fresh, own, MigrateOptions { after_each: Some(&mut read), ..MigrateOptions::default() })?;
         let file = File::new(file.into());
         let imported = Database::open(file.clone())?;
-        let kept_accounts = accounts::keep_if_missing(store.database(), &imported.connection)?;
+        let previous = accounts::previous(store.database());
         if !replace {
-            check_unused(store, &fresh, kept_accounts.is_some())?;
+            check_unused(
+                store,
+                &fresh,
+                previous.is_some() && !schema::is_ordinary(&imported.connection, "rsm_accounts")?,
+            )?;
         }
         let chosen = applied.map(|name| name.point(&store.definition.migrations));
         let chosen = chosen.transpose()?.map(|point| point.min(own.len()));
@@ -155,7 +159,7 @@ pub(super) fn file(
         let (assumed, refuses_losses) = (history.assumed, refuse_losses.unwrap_or(true));
         let refuses_risks = refuse_losses == Some(true);
         let options = MigrateOptions { assumed, refuses_losses, refuses_risks, after_each: None };
-        store.replace(file.take(), kept_accounts, options)?;
+        store.replace(file.take(), previous, options)?;
         if let Some(table) = needed.difference(&schema::names(&store.database().connection)?).next() {
             return Err(Error::new(format!("the file lacks {table}, which the module's migrations create")));
         }

@@ -1,6 +1,6 @@
 //! No-op stand-in for the tables of accounts when the feature `accounts` is off. It adds no code to a module.
 
-use rusqlite::Connection;
+use std::rc::Rc;
 
 use super::{Result, UserIds, database::Database};
 
@@ -10,8 +10,8 @@ pub(super) fn intercept<T>(_: Option<UserIds>, decode: impl FnOnce() -> T) -> (T
     (decode(), None)
 }
 
-pub(super) fn keep_if_missing(_: &std::rc::Rc<Database>, _: &Connection) -> Result<Option<AccountSource>> {
-    Ok(None)
+pub(super) fn previous(_: &Rc<Database>) -> Option<AccountSource> {
+    None
 }
 
 pub(super) fn install(_: &Database, _: Option<UserIds>, _: Option<AccountSource>) -> Result<()> {

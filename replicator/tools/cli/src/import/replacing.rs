@@ -35,7 +35,9 @@ pub(super) async fn check_rows(writer: &mut TableWriter<'_>, table: &str, rows: 
 /// Names the cluster's tables that have rows. Fails unless the file `has_tables`, or if the operator declines the loss.
 /// With `--yes`, with `-o json` or without a terminal, the function asks nothing.
 pub(super) async fn confirm(writer: &mut TableWriter<'_>, has_tables: bool) -> anyhow::Result<()> {
-    let filled = find_filled(&mut writer.tables).await?;
+    let mut filled = find_filled(&mut writer.tables).await?;
+    filled.retain(|table| !matches!(table.as_str(), "rsm_logins" | "rsm_names"));
+    filled.iter_mut().filter(|table| *table == "rsm_accounts").for_each(|table| *table += " (if the file has it)");
     if !filled.is_empty() {
         ensure!(has_tables, explain_empty_input(&filled.join(", ")));
         let remark = format!(

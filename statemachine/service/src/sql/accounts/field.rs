@@ -7,7 +7,7 @@
 //! | the field | the tables' rows |
 //! |---|---|
 //! | has the mark, or is missing | stay |
-//! | lacks the mark | are changed to match the field |
+//! | lacks the mark | get the field's accounts, logins and deletions |
 
 use std::{cell::RefCell, fmt, marker::PhantomData};
 
@@ -26,7 +26,7 @@ use crate::{
     User,
     accounts::{
         maps::{Entry, Maps},
-        names::split_user,
+        names::{folded, split_user},
         store::{Account, Store as _},
     },
 };
@@ -79,10 +79,10 @@ impl<'de> Visitor<'de> for FieldVisitor {
     }
 }
 
-/// Changes the tables to match `maps`. Writes only the rows that differ, so that the author's triggers fire once for each
+/// Applies `maps` to the tables. Writes only the rows that differ, so that the author's triggers fire once for each
 /// real change. Must run before our own triggers exist, as `maps` includes their effects.
 pub(super) fn adopt(maps: &Maps) -> Result<()> {
-    remove_missing(maps)?;
+    remove_ended(maps)?;
     for (folded, entry) in maps.accounts.iter().filter_map(|(folded, entry)| Some((folded, entry.as_ref()?))) {
         adopt_account(folded, entry).map_err(|error| error.at(format_args!("can't take over {}", entry.user())))?;
     }
@@ -102,15 +102,24 @@ pub(super) fn adopt(maps: &Maps) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the logins and the accounts that `maps` lacks.
-fn remove_missing(maps: &Maps) -> Result<()> {
-    let has_user = |folded: &str, user: &User| maps.entry(folded).is_some_and(|entry| entry.user() == *user);
+/// Deletes the logins that have ended in `maps`, and the accounts whose deletion it records. An account that `maps` merely
+/// lacks stays, because the field starts empty after a version without accounts.
+fn remove_ended(maps: &Maps) -> Result<()> {
     let (mut ended, mut deleted) = (Vec::new(), Vec::new());
-    query("select login, user from rsm_logins").for_each(|(login, user): (User, User)| {
-        ended.extend(maps.logins.get(&login).is_none_or(|folded| !has_user(folded, &user)).then_some(login));
+    let logins = "select login, since_ms, user, ifnull(folded, '') from rsm_logins join rsm_accounts using (user)";
+    query(logins).for_each(|(login, since_ms, user, folded): (User, i64, User, String)| {
+        let has_ended = match maps.entry(&folded).filter(|entry| entry.user() == user) {
+            Some(entry) => !entry.logins.iter().any(|other| other.user == login && other.since_ms == since_ms),
+            None => maps.logins.contains_key(&login), // The browser has logged in to another account.
+        };
+        ended.extend(has_ended.then_some(login));
     })?;
-    query("select folded, user from rsm_accounts")
-        .for_each(|(folded, user): (String, User)| deleted.extend((!has_user(&folded, &user)).then_some(user)))?;
+    query("select user, ifnull(folded, '') from rsm_accounts").for_each(|(user, name): (User, String)| {
+        let (stem, ordinal) = split_user(&user);
+        let freed = maps.freed.get(&name).copied().unwrap_or_default();
+        let deletions = i64::from(freed) + i64::from(matches!(maps.accounts.get(&name), Some(None)));
+        deleted.extend((ordinal <= deletions && folded(stem) == name).then_some(user));
+    })?;
     ended.iter().try_for_each(|login| query(END_LOGIN).bind(login).execute().map(drop))?;
     for user in deleted {
         query(DELETE).bind(&user).execute().map_err(|error| error.at(format_args!("can't delete {user}")))?;

@@ -10,6 +10,8 @@
 //! - `held` while an existing account's user has the stem. No other account may have that name.
 //! - `deleted` after that account's deletion. Nobody can sign up for a user with this stem.
 //! - `free` after `free_name`.
+//!
+//! An import of older rows can't lower an ordinal or remove a row, as that would give a former user to a stranger.
 
 use rusqlite::{
     Connection, Error,
@@ -20,7 +22,7 @@ use rusqlite::{
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    super::{Result, database::Database},
+    super::{Result, database::Database, query},
     next_numbered_user,
 };
 use crate::{
@@ -37,12 +39,12 @@ create table if not exists rsm_accounts (
   folded text unique,
   salt text,
   key text,
-  ended integer not null default 0,
+  ended integer not null default 0 check (ended >= 0),
   codes text
 ) strict, without rowid;
 create table if not exists rsm_logins (
   login text primary key,
-  user text not null references rsm_accounts,
+  user text not null references rsm_accounts on delete cascade,
   device text not null,
   since_ms integer not null
 ) strict, without rowid;
@@ -54,13 +56,6 @@ create table if not exists rsm_names (
   folded text
 ) strict, without rowid;";
 
-/// The tables of [`TABLES`] with their columns, parents first.
-const COLUMNS: [(&str, &str); 3] = [
-    ("rsm_accounts", "user, name, folded, salt, key, ended, codes"),
-    ("rsm_logins", "login, user, device, since_ms"),
-    ("rsm_names", "hash, ordinal, status, folded"),
-];
-
 /// Creates the tables unless they exist, and the SQL functions.
 pub(super) fn create_tables(database: &Database) -> Result<()> {
     register_functions(&database.connection)?;
@@ -70,11 +65,7 @@ pub(super) fn create_tables(database: &Database) -> Result<()> {
 /// Creates the triggers and the SQL functions for this connection. The tables must exist.
 pub(super) fn create_triggers(database: &Database) -> Result<()> {
     register_functions(&database.connection)?;
-    let hold = record_stem(
-        "new.user",
-        "held",
-        "stem != rsm_fold(new.name) or exists (select 1 from rsm_names where hash = rsm_hash(stem))",
-    );
+    let hold = record_stem("new.user", "held", "stem != rsm_fold(new.name) or known.hash not null");
     let take_name = format!(
         "select raise(abort, 'the name ' || new.name || ' is taken')
          where exists (select 1 from rsm_accounts where folded = rsm_fold(new.name) and user != new.user)
@@ -91,23 +82,37 @@ pub(super) fn create_triggers(database: &Database) -> Result<()> {
            update rsm_accounts set codes = null where user = new.user and new.name != old.name;
            {take_name}
          end;
-         create temp trigger rsm_account_deleted after delete on main.rsm_accounts begin
-           delete from rsm_logins where user = old.user;
-           {reserve};
-         end;
+         create temp trigger rsm_account_deleted after delete on main.rsm_accounts begin {reserve}; end;
+         create temp trigger rsm_stem_inserted before insert on main.rsm_names
+           when new.ordinal < (select ordinal from rsm_names where hash = new.hash) begin select raise(ignore); end;
+         create temp trigger rsm_stem_deleted before delete on main.rsm_names begin select raise(ignore); end;
          create temp trigger rsm_login_ended after delete on main.rsm_logins begin
            update rsm_accounts set ended = ended + 1 where user = old.user;
          end;"
     ))
 }
 
+/// Catches up with accounts that were written without the triggers, as by `sqlite3`. Only with `is_thorough` does this
+/// find renamed accounts, and new ones that have `folded`. That reads all rows.
+pub(super) fn repair(database: &Database, is_thorough: bool) -> Result<()> {
+    let is_stale = if is_thorough { "folded is not rsm_fold(name)" } else { "folded is null" };
+    query(&format!("update rsm_accounts set name = name where {is_stale}")).execute()?;
+    let highest = "select user from rsm_accounts where user glob 'account:#*' and rsm_stem(user) = ''
+                   order by rsm_ordinal(user) desc limit 1";
+    if is_thorough && let Some(user) = query(highest).fetch_optional::<User>()? {
+        query(&record_stem("?1", "held", "1")).bind(&user).execute()?;
+    }
+    database.commit()
+}
+
 /// Returns a statement that gives the stem of the SQL expression `user` this `status`, if `condition` holds for `stem`.
 pub(super) fn record_stem(user: &str, status: &str, condition: &str) -> String {
     format!(
         "insert into rsm_names (hash, ordinal, status, folded)
-         select rsm_hash(stem), rsm_ordinal({user}), '{status}', stem from (select rsm_stem({user}) as stem)
+         select rsm_hash(stem), max(rsm_ordinal({user}), ifnull(known.ordinal, 0)), '{status}', stem
+         from (select rsm_stem({user}) as stem) left join rsm_names as known on known.hash = rsm_hash(stem)
          where {condition}
-         on conflict do update set ordinal = max(ordinal, excluded.ordinal), status = '{status}', folded = excluded.folded"
+         on conflict do update set ordinal = excluded.ordinal, status = '{status}', folded = excluded.folded"
     )
 }
 
@@ -119,26 +124,40 @@ fn register_functions(connection: &Connection) -> Result<()> {
     })?;
     let flags = flags | FunctionFlags::SQLITE_DETERMINISTIC;
     connection.create_scalar_function(c"rsm_fold", 1, flags, |arguments| {
-        let name = checked_name(&arguments.get::<String>(0)?);
-        name.map(|name| folded(&name)).map_err(|why| Error::UserFunctionError(why.into()))
+        let name: String = arguments.get(0)?;
+        let invalid = |why| Error::UserFunctionError(format!("the account `{name:.100}`: {why}").into());
+        checked_name(&name).map(|name| folded(&name)).map_err(invalid)
     })?;
     connection.create_scalar_function(c"rsm_stem", 1, flags, move |it| Ok(folded(split_user(&user(it)?).0)))?;
     connection.create_scalar_function(c"rsm_ordinal", 1, flags, move |it| Ok(split_user(&user(it)?).1))?;
     Ok(connection.create_scalar_function(c"rsm_hash", 1, flags, |it| Ok(hex(&Sha256::digest(it.get::<String>(0)?))))?)
 }
 
-/// Copies all rows of the tables in `source` to the empty tables in `target`.
-pub(super) fn copy_rows(source: &Database, target: &Database) -> Result<()> {
+/// Copies the accounts and logins of `source` to the empty tables of `target`.
+pub(super) fn copy_accounts(source: &Database, target: &Database) -> Result<()> {
+    let (account, login) = ("user, name, folded, salt, key, ended, codes", "login, user, device, since_ms");
+    let insert = format!("insert into rsm_accounts ({account}) values (?, ?, ?, ?, ?, ?, ?)");
+    copy_rows((source, &format!("select {account} from rsm_accounts")), (target, &insert))?;
+    let insert = format!("insert into rsm_logins ({login}) values (?, ?, ?, ?)");
+    copy_rows((source, &format!("select {login} from rsm_logins")), (target, &insert))
+}
+
+/// Adds the stems of `source` to those of `target`. Without `keeps_accounts`, the accounts of `source` count as deleted.
+pub(super) fn merge_stems(source: &Database, target: &Database, keeps_accounts: bool) -> Result<()> {
+    let select = format!(
+        "select hash, ordinal, iif({keeps_accounts} or status = 'free', status, 'deleted'), folded from rsm_names"
+    );
+    let insert = "insert into rsm_names (hash, ordinal, status, folded) values (?1, ?2, ?3, ?4)
+                  on conflict do update set ordinal = max(ordinal, ?2)";
+    copy_rows((source, &select), (target, insert))
+}
+
+fn copy_rows((source, select): (&Database, &str), (target, insert): (&Database, &str)) -> Result<()> {
     target.begin()?;
-    for (table, columns) in COLUMNS {
-        let mut select = source.connection.prepare(&format!("select {columns} from {table}"))?;
-        let count = select.column_count();
-        let placeholders = vec!["?"; count].join(", ");
-        let mut insert =
-            target.connection.prepare(&format!("insert into {table} ({columns}) values ({placeholders})"))?;
-        for values in select.query_map([], |row| (0..count).map(|at| row.get(at)).collect::<Result<Vec<Value>, _>>())? {
-            insert.execute(params_from_iter(values?))?;
-        }
+    let (mut select, mut insert) = (source.connection.prepare(select)?, target.connection.prepare(insert)?);
+    let count = select.column_count();
+    for values in select.query_map([], |row| (0..count).map(|at| row.get(at)).collect::<Result<Vec<Value>, _>>())? {
+        insert.execute(params_from_iter(values?))?;
     }
     Ok(())
 }

@@ -177,6 +177,42 @@ fn imported_file_without_accounts_leaves_those_of_the_cluster() {
     );
 }
 
+#[test]
+fn import_of_older_or_edited_rows_gives_no_user_out_twice() {
+    let mut club = Machine::<NumberedClub>::new();
+    let invite = |club: &mut Machine<_>, name: &str| {
+        club.write(&format!("insert into rsm_accounts (name) values ('{name}') returning user")).unwrap()["rows"][0][0]
+            .take()
+    };
+    invite(&mut club, "ann");
+    let older = club.file();
+    invite(&mut club, "bob");
+    club.write("replace into rsm_names select hash, 1, status, folded from rsm_names; delete from rsm_names").unwrap();
+    import(&mut club, "$import_file", &older, json!({ "replace": true })).unwrap();
+    assert_eq!(invite(&mut club, "cem"), "account:#3");
+
+    // Without `accounts`, a module lacks the triggers, as `sqlite3` does.
+    let mut editor = club.swap::<ClubWithoutAccounts>().unwrap();
+    let edit = "insert into rsm_accounts (user, name, codes) values ('account:#7', 'Dan', '');
+                update rsm_accounts set name = 'Anne' where name = 'ann'";
+    editor.write(edit).unwrap();
+    let mut club = Machine::<NumberedClub>::new();
+    import(&mut club, "$import_file", &editor.file(), json!({})).unwrap();
+    let mut club = club.swap::<NumberedClub>().unwrap();
+    assert_eq!(club.rows("select group_concat(folded order by user) from rsm_accounts"), json!([["anne,cem,dan"]]));
+    assert_eq!(invite(&mut club, "eve"), "account:#8");
+}
+
+#[test]
+fn empty_field_deletes_no_account() {
+    let mut browsers = varied_club();
+    let before = browsers.rows();
+    let mut old = browsers.swap::<OldClub>();
+    let empty = json!({ "accounts": {}, "logins": {}, "freed": {} });
+    old.call_as("account:admin", &json!({ "set": { "members": empty } })).unwrap();
+    assert_eq!(old.swap::<NumberedClub>().rows(), before);
+}
+
 /// Returns a club with a renamed, a deleted, a numbered and an invited account.
 fn varied_club() -> Browsers<NumberedClub> {
     let mut browsers = Browsers::<TableClub>::new();

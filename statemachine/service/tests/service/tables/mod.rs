@@ -86,7 +86,7 @@ impl<S: Service> Machine<S> {
         Self(statemachine::testing::Harness::new(b"").unwrap())
     }
 
-    fn swap<N: Service>(self) -> Result<Machine<N>, String> {
+    pub(crate) fn swap<N: Service>(self) -> Result<Machine<N>, String> {
         self.0.swap(b"").map(Machine)
     }
 

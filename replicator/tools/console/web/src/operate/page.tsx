@@ -77,7 +77,7 @@ function Users() {
         class="row"
         onSubmit={(event) => {
           event.preventDefault();
-          propose({ title: `Log ${user} out`, command: ["logout", user], text: "Ends the logins that the user has made in browsers, with an OpenID Connect provider.", isDangerous: true });
+          propose({ title: `Log ${user} out`, command: ["logout", user], text: "Ends the logins that the user has made in browsers, to an account or with an OpenID Connect provider.", isDangerous: true });
         }}
       >
         <input class="grows" required value={user} placeholder="User, such as openid:https://id.example#7" aria-label="User" onInput={({ currentTarget }) => setUser(currentTarget.value.trim())} />
