@@ -209,7 +209,9 @@ export class Execution {
     const result = hasResult
       ? workflow.returns.stringify(value)
       : error instanceof Refusal && t.json.stringify(error.error);
-    return JSON.stringify([this.#hashes, this.stopping.cleanUpCount, this.isOver, Object.keys(outcome ?? {}), result, nextRound]);
+    // At the end, each clean-up has either made its calls or been dropped.
+    const cleanUps = this.isOver ? 0 : this.stopping.cleanUpCount;
+    return JSON.stringify([this.#hashes, cleanUps, this.isOver, Object.keys(outcome ?? {}), result, nextRound]);
   }
 
   /**

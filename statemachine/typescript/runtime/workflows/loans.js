@@ -74,11 +74,23 @@ export class Loans {
     return stretch;
   }
 
-  /** Signals with one name and one holder are decided together, so a `Promise.all` of many costs one replay. */
+  /** Signals that are alike in name, holder and `#isRead` are decided together, so many of them cost one replay. */
   #groups() {
     if (this.isEmpty) return [];
-    const byHolder = Map.groupBy(this.#loans.values(), (loan) => this.#deliveryOf(loan)?.holder);
-    return [...byHolder.values()].flatMap((loans) => [...Map.groupBy(loans, ({ name }) => name).values()]);
+    const byHolder = [...Map.groupBy(this.#loans.values(), (loan) => this.#deliveryOf(loan)?.holder).values()];
+    const hasStopped = Boolean(this.#activation.execution.stopping.stopStep);
+    const kindOf = (/** @type {Loan} */ loan) => (hasStopped && this.#isRead(loan) ? `$${loan.name}` : loan.name);
+    return byHolder.flatMap((loans) => [...Map.groupBy(loans, kindOf).values()]);
+  }
+
+  /**
+   * Whether the stopped function's code has read the signal. Clean-ups may yet read the variables that it has set, so
+   * that code is never rewound for them.
+   * @param {Loan} loan
+   */
+  #isRead(loan) {
+    const delivery = this.#deliveryOf(loan);
+    return loan.step <= (this.#activation.execution.stopping.stopStep ?? 0) && !delivery?.wasLost && !delivery?.isUnread();
   }
 
   /** Uses a signal up or, with its `value`, returns it to the queue. @type {(loan: Loan, value?: unknown) => void} */
@@ -96,11 +108,12 @@ export class Loans {
     const receivers = new Map();
     const { execution } = this.#activation;
     const isDue = (/** @type {Loan[]} */ loans) => {
-      if (this.#deliveryOf(loans[0])?.isHolderAwaited()) return false;
+      const delivery = this.#deliveryOf(loans[0]);
+      if (delivery?.isHolderAwaited() || this.#isRead(loans[0])) return false;
       const { name } = loans[0];
       if (!receivers.has(name)) receivers.set(name, parseInt(execution.findReceiver(name) ?? "0"));
       const since = Number(receivers.get(name));
-      return loans.some(({ step }) => since > step) || (since > 0 && this.#deliveryOf(loans[0])?.hasLost());
+      return loans.some(({ step }) => since > step) || (since > 0 && delivery?.hasLost());
     };
     for (const loans of this.#groups().filter((loans) => execution.isOver || isDue(loans))) this.#decide(loans);
   }
@@ -130,8 +143,6 @@ export class Loans {
     this.#activation.countReplay();
     if (!isUnused && !real.isOver && delivery?.wasLost)
       real.warn(`has used up the signal ${name} in a wait that has lost a race`);
-    else if (!isUnused && loans.length > 1 && delivery?.holder && native.readPromise(delivery.holder).length === 0)
-      real.warn(`has used up ${loans.length} signals ${name} together, as at least one of them has made a difference`);
     loans.forEach((loan, at) => this.#end(loan, isUnused ? lent[at].value : undefined));
     if (!isUnused) return;
     // If either of two signals would have been enough, the second must count as used.

@@ -238,6 +238,23 @@ test("a signal that has registered a clean-up is used up", async () => {
   expect(await ann.notes()).toEqual(["undefined", "refund 7"]);
 });
 
+test("a clean-up takes no signal back that the stopped code has read", async () => {
+  const { service, ann } = await begun("sharing");
+  for (const value of [5, 7]) await ann.tell({ value });
+  await service.advance({ seconds: 2 });
+  await ann.cancel();
+  await service.advance({ seconds: 5 });
+  expect([await ann.notes(), await service.logs()]).toEqual([["undefined and 5,7"], []]);
+});
+
+test("a signal that has only registered an undo which never runs counts as not taken", async () => {
+  const { service, ann } = await begun("payingLate");
+  await service.advance({ seconds: 2 });
+  await ann.tell({ value: 7 });
+  await service.advance({ minutes: 2 });
+  expect(await service.logs()).toEqual(['run "it" has ended without taking the signal number']);
+});
+
 test("a signal that prevents a handler's timeout is used up", async () => {
   const { service, ann, pending } = await begun("watching");
   await pending();

@@ -202,6 +202,15 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     cx.undo(async () => note(`${await cx.waitFor(number, { timeoutMs: 1_000 })}`));
     await Promise.all([reacted, cx.sleep(MINUTE_MS)]);
   },
+  async sharing(cx) {
+    const shares: number[] = [];
+    cx.undo(async () => note(`${await cx.waitFor(number, { timeoutMs: 1_000 })} and ${shares}`));
+    await Promise.all([1, 2, 3].map(async () => void shares.push(await cx.waitFor(number))));
+  },
+  async payingLate(cx) {
+    await Promise.race([cx.waitFor(number).then((paid) => cx.undo(() => note(`refund ${paid}`))), cx.sleep(1_000)]);
+    await cx.sleep(MINUTE_MS);
+  },
   async watching(cx) {
     for (const round of [1, 2]) {
       cx.waitFor(number, { timeoutMs: 1_000 }).then((value) => value ?? note(`missed ${round}`));
