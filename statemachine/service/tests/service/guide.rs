@@ -33,9 +33,12 @@ impl Hall {
         self.by_price.clear();
     }
 
-    fn cheapest(&self, after: Option<(u32, String)>) -> Vec<&(u32, String)> {
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.by_price.range((start, Bound::Unbounded)).take(50).collect()
+    fn cheapest(&self, after: Option<(u32, String)>, until: Option<(u32, String)>) -> Vec<&(u32, String)> {
+        let offers = self.by_price.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        match until {
+            Some(until) => offers.take_while(|offer| **offer <= until).collect(),
+            None => offers.take(50).collect(),
+        }
     }
 
     fn book(&mut self, cx: &mut Context, seat: String) -> Result<(), String> {
@@ -125,9 +128,22 @@ fn offers_come_in_pages_until_the_night() {
     let mut hall = Harness::<Hall>::new();
     hall.offer(None, "A1", 9).unwrap();
     hall.offer(None, "A2", 5).unwrap();
-    assert_eq!(hall.cheapest(None, Some((5, "A2".to_owned()))), [(9, "A1".to_owned())]);
+    assert_eq!(hall.cheapest(None, Some((5, "A2".to_owned())), None), [(9, "A1".to_owned())]);
     hall.advance(Duration::from_hours(25));
-    assert!(hall.cheapest(None, None).is_empty());
+    assert!(hall.cheapest(None, None, None).is_empty());
+}
+
+#[test]
+fn portion_with_both_ends_grows_instead_of_dropping_offers() {
+    let mut hall = Harness::<Hall>::new();
+    for price in 10..90 {
+        hall.offer(None, "A1", price).unwrap();
+    }
+    let last = hall.cheapest(None, None, None).pop();
+    hall.offer(None, "B1", 5).unwrap();
+    let portions = [hall.cheapest(None, None, last.clone()), hall.cheapest(None, last, None)];
+    assert_eq!(portions[0].len(), 51);
+    assert!(portions.iter().flatten().eq(&hall.state().by_price));
 }
 
 #[test]

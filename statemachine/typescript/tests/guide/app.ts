@@ -12,9 +12,11 @@ const offer = request(Offer.fields, (cx, { price, seat }) => {
 
 const cleanUp = timer({}, () => sql`delete from offer`.run());
 
-const cheapest = query({ after: Offer.optional() }, t.list(Offer), (cx, { after }) => {
+const cheapest = query({ after: Offer.optional(), until: Offer.optional() }, t.list(Offer), (cx, { after, until }) => {
   const { price, seat } = after ?? { price: -1, seat: "" }; // before the first offer
-  return sql`select * from offer where (price, seat) > (${price}, ${seat}) order by price, seat limit 50`.all(Offer);
+  const offers = sql`select * from offer where (price, seat) > (${price}, ${seat})`;
+  if (!until) return sql`${offers} order by price, seat limit 50`.all(Offer);
+  return sql`${offers} and (price, seat) <= (${until.price}, ${until.seat}) order by price, seat`.all(Offer);
 });
 
 const book = request({ seat: t.string }, (cx, { seat }) => {

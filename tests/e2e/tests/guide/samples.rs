@@ -163,6 +163,43 @@ fn hall_prints_the_samples_about_users_timers_webhooks_and_fetches() {
 }
 
 #[test]
+#[ignore = "needs Node.js, and compiles the engine for TypeScript: make test-all"]
+fn live_portions_have_no_gaps_when_offers_are_added() {
+    const OFFERS: &str = "with recursive n(i) as (select 1 union all select i + 1 from n where i < 120)
+        insert into offer select 10 * i, 'A' from n";
+    const PROGRAM: &str = r#"import { Hall } from "./client/index.js";
+        const hall = new Hall(process.env.REPLICATOR_ENDPOINTS);
+        let [shown, onShow] = [[], () => {}];
+        const show = (offers) => onShow((shown = offers.map(({ price }) => price)));
+        const showing = async (price) => { while (!shown.includes(price)) await new Promise((go) => (onShow = go)); };
+        FROM_THE_PAGE
+        await showing(500);
+        more();
+        more(); // a double click
+        await showing(1000);
+        more();
+        await showing(1200);
+        for (const price of [5, 505, 1005]) await hall.offer({ price, seat: "B" }).then(() => showing(price));
+        console.log(JSON.stringify(shown));
+        process.exit();"#;
+    scenario(async |s| {
+        let author = Reader::new(s)?;
+        let hall = source().join("statemachine/typescript/tests/guide");
+        let cluster = start_service(&author, &hall.display().to_string(), "").await?;
+        cluster.replicator(&["sql", "--write", OFFERS]).await?.exits(0)?;
+        let page = read_page("live.md")?;
+        let (_, paging) = blocks(&page).into_iter().rfind(|(kind, _)| *kind == "js").context("no block of js")?;
+        fs::write(author.folder.join("page.mjs"), PROGRAM.replace("FROM_THE_PAGE", paging))?;
+        let script = "replicator module client --lang typescript --dir client app.wasm >&2 && node page.mjs";
+        let shown = reader_at(&author, &cluster).run(script).await?.exits(0)?.json()?;
+        let mut prices: Vec<u32> = (10..=1_200).step_by(10).chain([5, 505, 1_005]).collect();
+        prices.sort_unstable();
+        ensure!(shown == serde_json::json!(prices), "the page shows {shown}");
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
 fn log_lists_a_booking_and_its_refused_repetition_as_on_the_page() {
     const ROOMS: &str = r#"import { refuse, request, service, sql, t } from "replicator";
