@@ -12,7 +12,7 @@ WASM := wasm32-unknown-unknown
 # swaps of modules. Cargo unites the features of all packages in one call, so modules that need the feature
 # `sessionless` or `sql` of `service` have lists of their own.
 PLAIN_MODULES := echo counter tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb
-SESSIONLESS_MODULES := hall workload mailer
+SESSIONLESS_MODULES := hall workload mailer album
 TABLE_MODULES := shop-tables bank journal-tables judge
 # The chat modules that the program `replicator` embeds.
 EMBEDDED_DIR := replicator/tools/dev/generated

@@ -53,10 +53,11 @@ check tsc --noEmit --strict --allowJs --checkJs --skipLibCheck --target es2022 -
   while read -r file; do
     [[ $file = *.ts?(x) && -n $(nearest "$file" tsconfig.json) ]] || echo "$file"
   done)
-# go vet checks types too. It takes the files of one package at a time.
+# go vet checks types too. It takes the files of one package at a time. The programs that import a generated client
+# are vetted by their tests.
 while read -r folder; do
   check go vet -C "$folder" < <(cd "$folder" && ls -- *.go)
-done < <(new '\.go$' | xargs -r -n 1 dirname | sort -u)
+done < <(new '\.go$' | grep -v '^tests/e2e/tests/clients/' | xargs -r -n 1 dirname | sort -u)
 unformatted=$(check gofmt -l < <(new '\.go$'))
 [ -z "$unformatted" ] || { echo "gofmt: $unformatted"; ! command -v gofmt >/dev/null || failed=1; }
 exit "$failed"

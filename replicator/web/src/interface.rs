@@ -257,6 +257,13 @@ impl Interface {
         types
     }
 
+    /// Whether a schema allows a string in base64.
+    fn takes_base64(&self, schema: &Value) -> bool {
+        let schema = self.resolved(schema);
+        let mut several = ["anyOf", "oneOf"].iter().filter_map(|key| schema[*key].as_array()).flatten();
+        schema["contentEncoding"] == "base64" || several.any(|schema| self.takes_base64(schema))
+    }
+
     /// Converts an argument's `text` to JSON of a type that `schema` allows. Falls back to a string, and then to a
     /// single-element list. A schema without a type allows any JSON.
     fn value(&self, schema: &Value, text: &str) -> anyhow::Result<String> {
@@ -275,6 +282,8 @@ impl Interface {
         match serde_json::from_str::<Value>(text) {
             Ok(value) if is_one(&value) || types.is_empty() => Ok(canonical_json(&value, text)),
             _ if types.contains(&"string") || types.is_empty() => Ok(Value::from(text).to_string()),
+            // A number up to 255 is a single byte, although it may be valid base64 too.
+            _ if self.takes_base64(schema) && text.parse::<u8>().is_err() => Ok(Value::from(text).to_string()),
             // An element of a list: `--seat A1 --seat A2`.
             _ if types.contains(&"array") => Ok(format!("[{}]", self.value(&self.resolved(schema)["items"], text)?)),
             _ => bail!("{text:?} is no {}", types.join(" or ")),
@@ -365,6 +374,17 @@ mod tests {
             assert_eq!(hall.value(&Value::Bool(true), text).unwrap(), expected);
         }
         assert_eq!(hall.value(&serde_json::json!({ "type": "array" }), "tea").unwrap(), r#"["tea"]"#);
+    }
+
+    #[test]
+    fn bytes_are_base64_or_numbers() {
+        let bytes = json!({ "type": "array", "items": { "type": "integer" }, "contentEncoding": "base64" });
+        for schema in [&json!({ "anyOf": [bytes, { "type": "null" }] }), &bytes] {
+            for (text, expected) in [("AP8=", r#""AP8=""#), ("1234", r#""1234""#), ("[0, 9]", "[0,9]"), ("12", "[12]")]
+            {
+                assert_eq!(hall().value(schema, text).unwrap(), expected);
+            }
+        }
     }
 
     #[test]

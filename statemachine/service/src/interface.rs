@@ -1,6 +1,6 @@
 //! Describes a service for its clients, as JSON with a JSON Schema for each type.
 
-use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
+use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings, transform::transform_subschemas};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -69,6 +69,15 @@ pub struct Describing<'a> {
 
 impl Interface {
     pub(crate) fn of<S: Service>() -> String {
+        Self {
+            #[cfg(feature = "sql")]
+            tables: S::TABLES.map(|definition| definition().describe()),
+            ..Self::without_tables::<S>()
+        }
+        .to_json()
+    }
+
+    pub(crate) fn without_tables<S: Service>() -> Self {
         let mut interface = Self {
             app: S::APP,
             version: S::VERSION,
@@ -78,13 +87,17 @@ impl Interface {
             webhooks: Vec::new(),
             logged_in: None,
             #[cfg(feature = "sql")]
-            tables: S::TABLES.map(|definition| definition().describe()),
+            tables: None,
             types: Map::new(),
-            schemas: SchemaSettings::draft2020_12().into_generator(),
+            schemas: SchemaSettings::draft2020_12().with_transform(mark_bytes).into_generator(),
         };
         S::describe(&mut interface);
         interface.types = interface.schemas.take_definitions(true);
-        serde_json::to_string(&interface).expect("schemas are JSON")
+        interface
+    }
+
+    pub(crate) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("schemas are JSON")
     }
 
     /// Adds a method. `kind` is `request` or `query`.
@@ -115,7 +128,7 @@ impl Interface {
     /// Adds a type of event.
     #[doc(hidden)]
     pub fn event<E: Event + JsonSchema>(&mut self) {
-        let schema = self.schemas.subschema_for::<E>();
+        let schema = schema_of::<E>(&mut self.schemas);
         self.events.push(EventType { name: E::NAME, schema });
     }
 }
@@ -124,7 +137,7 @@ impl Describing<'_> {
     /// Adds an argument.
     #[doc(hidden)]
     pub fn argument<T: JsonSchema>(self, name: &'static str, required: bool) -> Self {
-        let schema = self.schemas.subschema_for::<T>();
+        let schema = schema_of::<T>(self.schemas);
         self.method.arguments.push(Argument { name, schema, required });
         self
     }
@@ -132,14 +145,31 @@ impl Describing<'_> {
     /// Sets the type of the result.
     #[doc(hidden)]
     pub fn returns<T: JsonSchema>(self) -> Self {
-        self.method.returns = Some(self.schemas.subschema_for::<T>());
+        self.method.returns = Some(schema_of::<T>(self.schemas));
         self
     }
 
     /// Sets the type of the error.
     #[doc(hidden)]
     pub fn fails<E: JsonSchema>(self) -> Self {
-        self.method.fails = Some(self.schemas.subschema_for::<E>());
+        self.method.fails = Some(schema_of::<E>(self.schemas));
         self
     }
+}
+
+fn schema_of<T: JsonSchema>(schemas: &mut SchemaGenerator) -> Schema {
+    let mut schema = schemas.subschema_for::<T>();
+    mark_bytes(&mut schema);
+    schema
+}
+
+/// Marks each list of `u8` in `schema` as bytes, for which the service also takes base64. Sets aren't bytes. Types that
+/// take a string, such as `bytes::Bytes`, keep their own meaning of that string.
+fn mark_bytes(schema: &mut Schema) {
+    let json = schema.as_value();
+    let takes_text = json["type"].as_array().is_some_and(|types| types.iter().any(|kind| kind == "string"));
+    if json["items"]["format"] == "uint8" && json["uniqueItems"] != true && !takes_text {
+        schema.insert("contentEncoding".to_owned(), "base64".into());
+    }
+    transform_subschemas(&mut mark_bytes, schema);
 }

@@ -97,6 +97,7 @@
 
 #[cfg(feature = "accounts")]
 mod accounts;
+mod bytes;
 mod context;
 mod fetch;
 mod hosted;
@@ -238,6 +239,12 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
 
     /// Adds the service's methods and events to its description for clients.
     fn describe(interface: &mut Interface);
+
+    /// Returns the JSON description of the methods and events. Interpreted services override this.
+    #[doc(hidden)]
+    fn client_interface() -> String {
+        Interface::without_tables::<Self>().to_json()
+    }
 }
 
 /// Only for code that `#[service]` generates.
@@ -247,6 +254,7 @@ pub mod __private {
     pub use statemachine::export;
 
     pub use crate::{
+        bytes::prepare_bytes,
         requests::{configuration, convert_timer, no_method, no_query, without_configuration},
         returned::{Plain, Returned},
     };

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     Context, Later, Service,
+    bytes::Translated,
     context::{Format, json},
     message_pack::Decoder,
 };
@@ -36,9 +37,7 @@ pub(crate) fn call<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, 
     };
     let request = if with_arguments.is_empty() { request } else { &with_arguments };
     if !matches!(request.first(), Some(0x80..)) {
-        let mut json = serde_json::Deserializer::from_slice(request);
-        let called = json.deserialize_any(Call { target: &mut target, request, cx });
-        return called.and_then(|()| json.end()).map_err(|error| error.to_string());
+        return call_json(target, cx, request);
     }
     cx.format = Format::MessagePack;
     let called = Decoder::new(request, true).deserialize_any(Call { target: &mut target, request, cx: &mut *cx });
@@ -53,11 +52,25 @@ pub(crate) fn call<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, 
     called.map_err(|error| error.to_string())
 }
 
+/// Like [`call`], for a request in JSON, whose bytes may be base64.
+fn call_json<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, request: &[u8]) -> Result<(), String> {
+    let translated = if matches!(target, Target::Timer(_)) { None } else { Translated::new::<S>(request)? };
+    let with_lists = translated.as_ref().map_or(request, |translated| translated.request.as_bytes());
+    let mut json = serde_json::Deserializer::from_slice(with_lists);
+    let called = json.deserialize_any(Call { target: &mut target, request, cx: &mut *cx });
+    called.and_then(|()| json.end()).map_err(|error| error.to_string())?;
+    if let Some(translated) = translated {
+        translated.finish(&mut cx.answer);
+    }
+    Ok(())
+}
+
 /// Name of the optional first entry of a JSON request, which holds the idempotency key.
 const ONCE: &str = "$once";
 
 struct Call<'c, 's, 'x, 'r, S> {
     target: &'c mut Target<'s, S>,
+    /// The request as the client has sent it, to which its idempotency key is bound.
     request: &'r [u8],
     cx: &'c mut Context<'x>,
 }

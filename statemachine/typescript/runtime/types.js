@@ -135,7 +135,11 @@ const PLAIN = {
   int: { type: "integer" },
   bigint: { type: "integer", format: "int64" },
   boolean: { type: "boolean" },
-  bytes: { type: "array", items: { type: "integer", format: "uint8", minimum: 0, maximum: 255 } },
+  bytes: {
+    type: "array",
+    items: { type: "integer", format: "uint8", minimum: 0, maximum: 255 },
+    contentEncoding: "base64",
+  },
   json: {},
   void: { type: "null" },
 };

@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap};
 use serde::{Deserialize, Serialize, Serializer, de::MapAccess};
 use serde_json::value::RawValue;
 use service::{
-    __private::{Conversion, no_method, no_query},
+    __private::{Conversion, no_method, no_query, prepare_bytes},
     Accounts, Context, Interface, Profile, Saved, Service, User, Webhook, sql,
 };
 use statemachine::abi;
@@ -150,6 +150,10 @@ impl Service for Script {
 
     fn describe(_: &mut Interface) {}
 
+    fn client_interface() -> String {
+        definition::interface().to_owned()
+    }
+
     fn timer_methods() -> Option<TimerMethods> {
         Some(definition::get().timers)
     }
@@ -157,6 +161,7 @@ impl Service for Script {
     fn begin(config: &[u8]) -> Result<Self, String> {
         let accounts = definition::get().accounts.map(|_| RefCell::default());
         let config = str::from_utf8(config).map_err(|_| "the configuration isn't UTF-8")?;
+        prepare_bytes::<Self>();
         call::begin(Phase::Init, 0);
         let begun = run_to_end(|| runtime::call_hook("begin", &[config.into()]));
         begun.map_err(|thrown| faults::describe(&thrown.take()))?;

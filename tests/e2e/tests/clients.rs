@@ -1,6 +1,6 @@
 //! Tests the clients that `replicator module client` generates, in each language: they book seats while nodes are
 //! killed. Each seat is booked once, and each event arrives once and in order. A scripted node then gives answers that
-//! real nodes and proxies give only now and then.
+//! real nodes and proxies give only now and then. Each client also uploads a picture, and gets it back.
 //!
 //! `KILLS=20` kills more nodes than usual.
 
@@ -16,7 +16,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use replicator_tests::{
-    Address, Cluster, DEFAULT_TIMEOUT, Scenario, Way, module, number, run, run_command, scenario, source,
+    Address, Cluster, DEFAULT_TIMEOUT, Scenario, Way, module, number, replicator, run, run_command, scenario, source,
 };
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use self::{
-    programs::{Programs, build, compile, typescript_compiler},
+    programs::{Programs, build, build_for, compile, typescript_compiler},
     scripted_node::ScriptedNode,
 };
 
@@ -188,5 +188,29 @@ fn rust_client_books_each_seat_once() {
         let programs = build(s, "rust", &["answers", "check", "watch"]).await?;
         understands_answers(&programs).await?;
         holds(s, &programs).await
+    });
+}
+
+#[test]
+#[ignore = "needs other languages, and compiles the engine for TypeScript: make test-all"]
+fn picture_of_700_kb_goes_in_and_out_through_each_client() {
+    scenario(async |s| {
+        s.may_take(4);
+        let (folder, in_typescript) = (source().join("tests/e2e/tests/clients/album"), s.dir().join("album-ts.wasm"));
+        let command = ["module".as_ref(), "build".as_ref(), folder.as_path(), "--out".as_ref(), &in_typescript];
+        run(&replicator(), command, &[]).await?.exits(0)?;
+        for module in [module("album"), in_typescript] {
+            // With this limit, the picture fits into a result only as base64, just as into a request.
+            let cluster = s.cluster_with(1, &module, &["--output-bytes", "1048576"]).await?;
+            for language in ["typescript", "python", "go", "rust"] {
+                let programs = build_for(s, &module, language, &["picture"]).await?;
+                let command = programs.command("picture", &[&cluster[0].client_address]);
+                run_command(command, Duration::from_secs(60)).await?.exits(0)?;
+            }
+            cluster.replicator(&["call", "upload", "--picture", "AP8"]).await?.exits(0)?;
+            let picture = cluster.replicator(&["query", "picture"]).await?.exits(0)?.json()?;
+            ensure!(picture == serde_json::json!([0, 255]), "without `$base64`, the result is {picture}");
+        }
+        Ok(())
     });
 }

@@ -6,9 +6,10 @@ use replicator_web::interface::{EventType, Interface, Kind, Method};
 
 use super::{
     comment,
+    shapes::BASE64_ARGUMENT,
     types::{
-        Field, Type, Width, camel, enum_map_value, escape_reserved, format_arguments, is_recursive_alias, named_types,
-        parse_type, watch_function_name,
+        Field, NamedTypes, Type, Width, camel, contains, enum_map_value, escape_reserved, format_arguments,
+        is_recursive_alias, named_types, parse_type, watch_function_name,
     },
 };
 
@@ -67,7 +68,8 @@ fn client(interface: &Interface, package: &str) -> String {
         let _ =
             write!(types, "\n// Event is any event: the one field that isn't nil.\ntype Event struct {{\n{rows}}}\n");
     }
-    let methods: String = interface.methods.iter().map(|method| function(interface, &service, method)).collect();
+    let methods: String =
+        interface.methods.iter().map(|method| function(interface, &named, &service, method)).collect();
     let uses = |name: &str| types.contains(name) || methods.contains(name);
     let tuples: String = (1..=16).filter(|length| uses(&format!("Tuple{length}["))).map(tuple).collect();
     let packages = [(uses("json.RawMessage") || !tuples.is_empty(), "encoding/json"), (uses("*big.Int"), "math/big")];
@@ -80,13 +82,15 @@ fn client(interface: &Interface, package: &str) -> String {
     )
 }
 
-fn function(interface: &Interface, service: &str, method: &Method) -> String {
+fn function(interface: &Interface, named: &NamedTypes, service: &str, method: &Method) -> String {
     let Method { name, kind, doc: told, arguments, returns, .. } = method;
     let parameters =
         format_arguments(arguments, ", ", |name, kind| format!("{} {}", parameter_name(name), type_text(kind)));
     let takes = if parameters.is_empty() { String::new() } else { format!(", {parameters}") };
     let given = format_arguments(arguments, ", ", |name, _| format!("\"{name}\": {}", parameter_name(name)));
-    let given = format!("map[string]any{{{given}}}");
+    let asked = wants_base64(named, &parse_type(returns)).then(|| format!("\"{BASE64_ARGUMENT}\": true"));
+    let members: Vec<String> = asked.into_iter().chain(Some(given).filter(|given| !given.is_empty())).collect();
+    let given = format!("map[string]any{{{}}}", members.join(", "));
     let (how, result) = (if *kind == Kind::Request { "Call" } else { "Query" }, type_text(&parse_type(returns)));
     let function = escape_reserved(&camel(name), &["Cluster"]);
     let told = doc(&format!("{function}: {told}"));
@@ -102,6 +106,21 @@ fn function(interface: &Interface, service: &str, method: &Method) -> String {
         "{called}\n// {watching} returns the result of {function} now, and again after each change.\n\
          func (service *{service}) {watching}({parameters}) *LiveResults[{result}] {{\n\treturn watch[{result}](&service.Cluster, \"{name}\", {given})\n}}\n"
     )
+}
+
+/// Whether to ask for base64 in a result of this type. `encoding/json` reads a `[]byte` from either form. But programs
+/// parse a `json.RawMessage` themselves, and may expect lists in it.
+fn wants_base64(named: &NamedTypes, result: &Type) -> bool {
+    let has_bytes = |kind: &Type| contains(named, kind, |kind| *kind == Type::Bytes);
+    // A record with a name is a struct.
+    let is_struct = |kind: &Type| named.values().any(|(_, defined)| std::ptr::eq(defined, kind));
+    let is_raw = |kind: &Type| match kind {
+        Type::OneOf(_) => true,
+        Type::Record(fields) => !is_struct(kind) && enum_map_value(fields).is_none(),
+        Type::Named(name) => is_recursive_alias(named, name),
+        _ => false,
+    };
+    has_bytes(result) && !contains(named, result, |kind| is_raw(kind) && has_bytes(kind))
 }
 
 /// Generates the type for tuples of this length, whose items are the fields `A`, `B` and so on.
@@ -162,6 +181,7 @@ fn type_text(kind: &Type) -> String {
         Type::Integer(Width::I128 | Width::U128) => "*big.Int".to_owned(),
         Type::Number => "float64".to_owned(),
         Type::Text | Type::Words(_) => "string".to_owned(),
+        Type::Bytes => "[]byte".to_owned(),
         Type::List(items) => format!("[]{}", type_text(items)),
         Type::Tuple(items) => {
             format!("Tuple{}[{}]", items.len(), items.iter().map(type_text).collect::<Vec<_>>().join(", "))

@@ -6,6 +6,8 @@
 pub mod go;
 pub mod python;
 pub mod rust;
+#[path = "../../../../statemachine/service/src/bytes/shapes.rs"]
+mod shapes;
 mod types;
 pub mod typescript;
 
@@ -16,6 +18,9 @@ use std::{
 
 use anyhow::Context as _;
 use replicator_web::interface::Interface;
+use serde_json::json;
+
+use self::shapes::Shapes;
 
 /// Returns an existing file in `dir` that writing `files` would overwrite. `None` if there is no such file, or `dir`
 /// already holds a generated client.
@@ -77,6 +82,21 @@ pub fn of_page(interface: &Interface) -> Vec<(String, String)> {
     typescript::files(interface)
 }
 
+/// Returns the shapes by which a client finds the bytes in values. None if the module takes no base64, as those of 0.7.
+fn shapes_of(interface: &Interface) -> Option<Shapes> {
+    Shapes::of(&serde_json::to_string(interface).expect("an interface is JSON"))
+}
+
+/// Formats `shapes` as JSON, with a line for each shape and method. Each line but the first begins with `indent`.
+fn shapes_text(Shapes { table, methods, event }: &Shapes, indent: &str) -> String {
+    let table: Vec<String> = table.iter().map(|shape| json!(shape).to_string()).collect();
+    let methods: Vec<String> =
+        methods.iter().map(|(name, shapes)| format!("{}: {}", json!(name), json!(shapes))).collect();
+    let [table, methods] = [table, methods].map(|lines| lines.join(",\n    "));
+    format!("{{\n  \"table\": [\n    {table}\n  ],\n  \"methods\": {{\n    {methods}\n  }},\n  \"event\": {event}\n}}")
+        .replace('\n', &format!("\n{indent}"))
+}
+
 /// Formats `text` as a comment, prefixing the first line with `first` and the others with `next`, and appending `end`.
 /// Returns an empty string if `text` is empty.
 fn comment(text: &str, first: &str, next: &str, end: &str) -> String {
@@ -96,7 +116,7 @@ fn comment(text: &str, first: &str, next: &str, end: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::Value;
 
     use super::*;
 
@@ -260,6 +280,55 @@ mod tests {
             for expected in expected {
                 assert!(files[0].1.contains(expected), "no {expected}\n{}", files[0].1);
             }
+        }
+    }
+
+    /// Describes a service whose `save` takes and returns bytes, and whose `wrap` returns them in an unnamed object.
+    fn interface_with_bytes(encoding: Option<&str>) -> Interface {
+        let bytes =
+            json!({ "type": "array", "items": { "type": "integer", "format": "uint8" }, "contentEncoding": encoding });
+        let method = |name: &str, returns: &Value| {
+            let arguments = [json!({ "name": "data", "schema": bytes, "required": true })];
+            json!({ "name": name, "kind": "request", "doc": "", "arguments": arguments, "returns": returns })
+        };
+        let wrapped = json!({ "type": "object", "properties": { "data": bytes }, "required": ["data"] });
+        let methods = [method("save", &bytes), method("wrap", &wrapped)];
+        serde_json::from_value(json!({ "app": "a", "version": "1", "methods": methods, "events": [], "$defs": {} }))
+            .unwrap()
+    }
+
+    #[test]
+    fn bytes_have_their_own_type_only_if_the_module_takes_base64() {
+        type Generator = fn(&Interface) -> Vec<(String, String)>;
+        let languages: [(Generator, _, _); 4] = [
+            (
+                typescript::files,
+                "save(args: { data: Uint8Array | Array<number> }, options?: CallOptions): Promise<Uint8Array>",
+                "save(args: { data: Array<number> }, options?: CallOptions): Promise<Array<number>>",
+            ),
+            (
+                python::files,
+                "data: bytes | list[int], *, idempotency_key: str | None = None) -> bytes:",
+                "-> list[int]:",
+            ),
+            (go::files, "data []byte) (result []byte, ", "data []int64) (result []int64, "),
+            (rust::files, "data: Vec<u8>) -> Result<Vec<u8>, ", "data: Vec<i64>) -> Result<Vec<i64>, "),
+        ];
+        for (files, with_base64, without) in languages {
+            let (new, old) = (files(&interface_with_bytes(Some("base64"))), files(&interface_with_bytes(None)));
+            assert!(new[0].1.contains(with_base64), "{}", new[0].1);
+            assert!(old[0].1.contains(without), "{}", old[0].1);
+            assert!(!old.iter().any(|(_, text)| text.contains("has_bytes\":") || text.contains("\"$base64\": true")));
+        }
+    }
+
+    #[test]
+    fn go_client_asks_for_no_base64_in_raw_json() {
+        let client = &go::files(&interface_with_bytes(Some("base64")))[0].1;
+        for expected in
+            [r#""save", map[string]any{"$base64": true, "data": data}"#, r#""wrap", map[string]any{"data": data}"#]
+        {
+            assert!(client.contains(expected), "no {expected}\n{client}");
         }
     }
 

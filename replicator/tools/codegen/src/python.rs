@@ -4,9 +4,12 @@ use std::fmt::Write as _;
 
 use replicator_web::interface::{Interface, Kind, Method};
 
-use super::types::{
-    Field, Type, camel, enum_map_value, escape_reserved, format_arguments, is_plain, named_types, parse_type,
-    watch_function_name,
+use super::{
+    shapes_of, shapes_text,
+    types::{
+        Field, Type, camel, enum_map_value, escape_reserved, format_arguments, is_plain, named_types, parse_argument,
+        parse_type, watch_function_name,
+    },
 };
 
 /// Marker text in the header of a client's main file, which identifies the file as generated.
@@ -96,6 +99,9 @@ fn client(interface: &Interface) -> String {
         text,
         "\n{others}\n\nclass {service}(Cluster):\n    \"\"\"The service. Methods raise RefusedError with what went wrong.\"\"\"\n"
     );
+    if let Some(shapes) = shapes_of(interface) {
+        let _ = write!(text, "\n    _shapes = r'''{}'''\n", shapes_text(&shapes, "    ").replace('\'', r"\u0027"));
+    }
     for method in &interface.methods {
         let _ = write!(text, "\n{}", function(interface, method));
     }
@@ -109,9 +115,9 @@ fn function(interface: &Interface, method: &Method) -> String {
     let local = |name: &str| escape_reserved(&escape_reserved(name, &KEYWORDS), &["Cluster", "cast", "self"]);
     let required = |required: bool| arguments.iter().filter(move |argument| argument.required == required);
     let first = required(true)
-        .map(|argument| format!("{}: {}", local(&argument.name), type_text(&parse_type(&argument.schema))));
+        .map(|argument| format!("{}: {}", local(&argument.name), type_text(&parse_argument(&argument.schema))));
     let later = required(false)
-        .map(|argument| format!("{}: {} = None", local(&argument.name), type_text(&parse_type(&argument.schema))));
+        .map(|argument| format!("{}: {} = None", local(&argument.name), type_text(&parse_argument(&argument.schema))));
     let takes: String = first.chain(later).map(|argument| format!(", {argument}")).collect();
     // Only requests have an `idempotency_key`. No method is likely to have an argument of that name.
     let is_request = *kind == Kind::Request;
@@ -149,6 +155,7 @@ fn type_text(kind: &Type) -> String {
         Type::Integer(_) => "int".to_owned(),
         Type::Number => "float".to_owned(),
         Type::Text => "str".to_owned(),
+        Type::Bytes => "bytes".to_owned(),
         Type::Words(words) => {
             format!("Literal[{}]", words.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(", "))
         }
@@ -178,7 +185,7 @@ fn alias_text(kind: &Type) -> String {
         Type::Tuple(items) => format!("tuple[{}]", items.iter().map(inner).collect::<Vec<_>>().join(", ")),
         Type::Map(_, values) => format!("dict[str, {}]", inner(values)),
         Type::Optional(kind) => format!("Optional[{}]", inner(kind)),
-        Type::Words(_) | Type::Text | Type::Integer(_) | Type::Number | Type::Boolean => type_text(kind),
+        Type::Words(_) | Type::Text | Type::Bytes | Type::Integer(_) | Type::Number | Type::Boolean => type_text(kind),
         _ => "Any".to_owned(),
     }
 }

@@ -6,6 +6,8 @@ use replicator_web::interface::{Interface, Kind, Method};
 
 use super::{
     comment,
+    shapes::Shapes,
+    shapes_of, shapes_text,
     types::{
         Field, NamedTypes, Type, Width, camel, enum_map_value, format_arguments, includes, is_plain,
         is_recursive_alias, named_types, parse_type, watch_function_name,
@@ -21,6 +23,14 @@ pub const KEYWORDS: [&str; 51] = [
     "while", "yield",
 ];
 const BASE: &str = include_str!("../libraries/rust/replicator.rs");
+/// The module that translates bytes, for services that have some. Most of it is shared with the crate `service`.
+const BYTES_MODULE: [(&str, &str); 5] = [
+    ("src/bytes.rs", include_str!("../libraries/rust/bytes.rs")),
+    ("src/bytes/base64.rs", include_str!("../../../../statemachine/service/src/bytes/base64.rs")),
+    ("src/bytes/outline.rs", include_str!("../../../../statemachine/service/src/bytes/outline.rs")),
+    ("src/bytes/shapes.rs", include_str!("../../../../statemachine/service/src/bytes/shapes.rs")),
+    ("src/bytes/translation.rs", include_str!("../../../../statemachine/service/src/bytes/translation.rs")),
+];
 const DERIVES: &str = "#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]\n";
 
 pub fn files(interface: &Interface) -> Vec<(String, String)> {
@@ -32,11 +42,7 @@ pub fn files(interface: &Interface) -> Vec<(String, String)> {
          [features]\n# For nodes with TLS.\ntls = [\"dep:rustls\", \"ureq/rustls-no-provider\", \"ureq/rustls-webpki-roots\"]\n",
         interface.app
     );
-    vec![
-        ("src/lib.rs".to_owned(), client(interface, &HTTP)),
-        ("src/replicator.rs".to_owned(), BASE.to_owned()),
-        ("Cargo.toml".to_owned(), manifest),
-    ]
+    crate_files(interface, &HTTP, &[("src/replicator.rs", BASE), ("Cargo.toml", &manifest)])
 }
 
 /// Returns the files of an asynchronous client, which uses the crate `replicator-client`. `library` is the folder of a
@@ -48,10 +54,24 @@ pub fn grpc_files(interface: &Interface, library: &str) -> Vec<(String, String)>
     };
     let manifest = format!(
         "[package]\nname = \"{}-client\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n[dependencies]\nserde = {{ version = \"1\", features = [\"derive\"] }}\n\
-         serde_json = \"1\"\nreplicator-client = {{ {source} }}\n",
+         serde_json = {{ version = \"1\", features = [\"raw_value\"] }}\nreplicator-client = {{ {source} }}\n",
         interface.app
     );
-    vec![("src/lib.rs".to_owned(), client(interface, &GRPC)), ("Cargo.toml".to_owned(), manifest)]
+    crate_files(interface, &GRPC, &[("Cargo.toml", &manifest)])
+}
+
+/// Returns `src/lib.rs`, the `others`, and the module for bytes if the service needs it.
+fn crate_files(interface: &Interface, library: &Library, others: &[(&str, &str)]) -> Vec<(String, String)> {
+    // Events are always lists, so only methods need the module.
+    let shapes = shapes_of(interface).filter(|shapes| !shapes.methods.is_empty());
+    let owned = |(name, text): &(&str, &str)| ((*name).to_owned(), (*text).to_owned());
+    let mut files = vec![("src/lib.rs".to_owned(), client(interface, library, shapes.as_ref()))];
+    files.extend(others.iter().map(owned));
+    if let Some(shapes) = shapes {
+        files.extend(BYTES_MODULE.iter().map(owned));
+        files.push(("src/bytes/shapes.json".to_owned(), shapes_text(&shapes, "") + "\n"));
+    }
+    files
 }
 
 /// The library that a generated client uses.
@@ -86,7 +106,7 @@ const GRPC: Library = Library {
     is_async: true,
 };
 
-fn client(interface: &Interface, library: &Library) -> String {
+fn client(interface: &Interface, library: &Library, shapes: Option<&Shapes>) -> String {
     let service = camel(&interface.app);
     let types = named_types(interface);
     // Don't re-export a type of the library if the service has a type of the same name.
@@ -94,10 +114,11 @@ fn client(interface: &Interface, library: &Library) -> String {
         library.exports.iter().copied().filter(|name| !types.contains_key(*name) && *name != service).collect();
     ours.sort_unstable();
     let mut text = format!(
-        "//! {} {}, as its module describes itself. Made by `replicator module client`: make it again rather than change it.\n\n{}\
+        "//! {} {}, as its module describes itself. Made by `replicator module client`: make it again rather than change it.\n\n{}{}\
          pub use {}::{{{}}};\n",
         interface.app,
         interface.version,
+        if shapes.is_some() { "mod bytes;\n" } else { "" },
         library.declaration,
         library.path,
         ours.join(", ")
@@ -123,11 +144,13 @@ fn client(interface: &Interface, library: &Library) -> String {
              pub fn with_key(&self, key: &str) -> Self {\n        Self(self.0.with_key(key))\n    }\n\n",
         );
     }
+    let has_bytes = |method: &Method| shapes.is_some_and(|shapes| shapes.methods.contains_key(&method.name));
     let watching = interface.methods.iter().filter(|method| method.kind == Kind::Query);
-    let watching =
-        watching.map(|method| watching_function(method, &watch_function_name(interface, method, identifier), library));
+    let watching = watching.map(|method| {
+        watching_function(method, &watch_function_name(interface, method, identifier), library, has_bytes(method))
+    });
     let methods: Vec<String> =
-        interface.methods.iter().map(|method| function(method, library)).chain(watching).collect();
+        interface.methods.iter().map(|method| function(method, library, has_bytes(method))).chain(watching).collect();
     text + &methods.join("\n") + "}\n"
 }
 
@@ -182,23 +205,31 @@ fn definition(types: &NamedTypes, name: &str, kind: &Type) -> String {
     }
 }
 
-fn function(method: &Method, library: &Library) -> String {
+fn function(method: &Method, library: &Library, has_bytes: bool) -> String {
     let Method { name, kind, doc: told, .. } = method;
     let Signature { takes, prepared, given, result, error } = Signature::of(method, library);
     let how = if *kind == Kind::Request { "call" } else { "query" };
     let (asynchronous, awaited) = if library.is_async { ("async ", ".await") } else { ("", "") };
+    let error_type = format!("{}::{}", library.path, library.error);
+    let body = match has_bytes {
+        true => format!(
+            "let arguments = bytes::encode(\"{name}\", &{given}, true);\n        \
+             bytes::decode(\"{name}\", self.0.{how}(\"{name}\", &arguments){awaited}?).map_err({error_type}::Invalid)"
+        ),
+        false => format!("self.0.{how}(\"{name}\", &{given}){awaited}"),
+    };
     format!(
-        "{}    pub {asynchronous}fn {}(&self{takes}) -> Result<{result}, {}::{}<{error}>> {{\n{prepared}        self.0.{how}(\"{name}\", &{given}){awaited}\n    }}\n",
+        "{}    pub {asynchronous}fn {}(&self{takes}) -> Result<{result}, {error_type}<{error}>> {{\n{prepared}        {body}\n    }}\n",
         doc("    ", told),
         identifier(name),
-        library.path,
-        library.error,
     )
 }
 
 /// Generates the function that watches the result of a query.
-fn watching_function(method: &Method, function: &str, library: &Library) -> String {
+fn watching_function(method: &Method, function: &str, library: &Library, has_bytes: bool) -> String {
     let Signature { takes, prepared, given, result, error } = Signature::of(method, library);
+    // The library deserialises live results itself, so they must have lists.
+    let given = if has_bytes { format!("bytes::encode({:?}, &{given}, false)", method.name) } else { given };
     format!(
         "    /// The result of `{0}` now, and again after each change.\n    pub fn {1}(&self{takes}) -> {2}::LiveResults<{3}{result}, {error}> {{\n{prepared}        \
          self.0.watch(\"{0}\", &{given})\n    }}\n",
@@ -277,6 +308,7 @@ fn type_text(kind: &Type) -> String {
         Type::Integer(Width::U128) => "u128".to_owned(),
         Type::Number => "f64".to_owned(),
         Type::Text | Type::Words(_) => "String".to_owned(),
+        Type::Bytes => "Vec<u8>".to_owned(),
         Type::List(items) => format!("Vec<{}>", type_text(items)),
         Type::Tuple(items) => match &items[..] {
             [one] => format!("({},)", type_text(one)),

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use replicator_web::interface::{Argument, Interface, Method};
 use serde_json::Value;
 
+use crate::shapes::is_bytes;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Type {
     /// Any JSON value.
@@ -14,6 +16,8 @@ pub(super) enum Type {
     Integer(Width),
     Number,
     Text,
+    /// Bytes that may travel as base64. For modules that take only numbers, they are a [`List`](Self::List).
+    Bytes,
     /// An enumeration of strings.
     Words(Vec<String>),
     List(Box<Self>),
@@ -101,6 +105,23 @@ pub(super) fn parse_type(schema: &Value) -> Type {
     }
 }
 
+/// Like [`parse_type`], but bytes may also be a list of numbers, as programs for released clients pass them. Named
+/// types aren't widened, because results have them too.
+pub(super) fn parse_argument(schema: &Value) -> Type {
+    fn widen(kind: &mut Type) {
+        match kind {
+            Type::Bytes => *kind = Type::OneOf(vec![Type::Bytes, Type::List(Box::new(Type::Integer(Width::Short)))]),
+            Type::List(inner) | Type::Map(_, inner) | Type::Optional(inner) => widen(inner),
+            Type::Tuple(kinds) | Type::OneOf(kinds) => kinds.iter_mut().for_each(widen),
+            Type::Record(fields) => fields.iter_mut().for_each(|field| widen(&mut field.kind)),
+            _ => {}
+        }
+    }
+    let mut kind = parse_type(schema);
+    widen(&mut kind);
+    kind
+}
+
 fn plain(kind: &str, schema: &Value) -> Type {
     match kind {
         "null" => Type::Null,
@@ -108,6 +129,7 @@ fn plain(kind: &str, schema: &Value) -> Type {
         "integer" => Type::Integer(Width::of(schema)),
         "number" => Type::Number,
         "string" => Type::Text,
+        "array" if is_bytes(schema) => Type::Bytes,
         "array" => match schema["prefixItems"].as_array() {
             Some(items) => Type::Tuple(items.iter().map(parse_type).collect()),
             None => Type::List(Box::new(parse_type(&schema["items"]))),
@@ -182,10 +204,30 @@ pub(super) fn includes(types: &NamedTypes, kind: &Type, name: &str) -> bool {
 /// Whether `kind` refers to the type `name`, directly or transitively. `parts` returns the component types to search
 /// within a type.
 fn leads_to(types: &NamedTypes, kind: &Type, name: &str, parts: impl Fn(&Type) -> Vec<&Type>) -> bool {
+    search(types, kind, |kind| matches!(kind, Type::Named(other) if other == name), parts)
+}
+
+/// Whether `kind`, or a type at any depth within it, satisfies `is_wanted`.
+pub(super) fn contains(types: &NamedTypes, kind: &Type, is_wanted: impl Fn(&Type) -> bool) -> bool {
+    search(types, kind, is_wanted, |kind| match kind {
+        Type::List(inner) | Type::Map(_, inner) | Type::Optional(inner) => vec![&**inner],
+        Type::Tuple(kinds) | Type::OneOf(kinds) => kinds.iter().collect(),
+        Type::Record(fields) => fields.iter().map(|field| &field.kind).collect(),
+        _ => Vec::new(),
+    })
+}
+
+/// Searches `kind` for a type that satisfies `is_wanted`, through named types and through the `parts` of other types.
+fn search(
+    types: &NamedTypes,
+    kind: &Type,
+    is_wanted: impl Fn(&Type) -> bool,
+    parts: impl Fn(&Type) -> Vec<&Type>,
+) -> bool {
     let (mut seen, mut next) = (BTreeSet::new(), vec![kind]);
     while let Some(kind) = next.pop() {
         match kind {
-            Type::Named(other) if other == name => return true,
+            kind if is_wanted(kind) => return true,
             Type::Named(other) if seen.insert(other) => next.extend(types.get(other).map(|(_, kind)| kind)),
             kind => next.extend(parts(kind)),
         }

@@ -5,16 +5,17 @@ use std::fmt::Write as _;
 use replicator_web::interface::{Interface, Kind, Method};
 
 use super::{
-    comment,
-    types::{Field, Type, Width, camel, escape_reserved, is_plain, named_types, parse_type},
+    comment, shapes_of, shapes_text,
+    types::{Field, Type, Width, camel, escape_reserved, is_plain, named_types, parse_argument, parse_type},
 };
 
 /// The runtime library, which is the same in each client. The presence of its first file identifies a generated client.
-const LIBRARY: [(&str, &str); 12] = [
+const LIBRARY: [(&str, &str); 13] = [
     ("replicator.d.ts", include_str!("../libraries/typescript/replicator.d.ts")),
     ("replicator.js", include_str!("../libraries/typescript/replicator.js")),
     ("accounts.d.ts", include_str!("../libraries/typescript/accounts.d.ts")),
     ("accounts.js", include_str!("../libraries/typescript/accounts.js")),
+    ("bytes.js", include_str!("../libraries/typescript/bytes.js")),
     ("connection.js", include_str!("../libraries/typescript/connection.js")),
     ("endpoints.js", include_str!("../libraries/typescript/endpoints.js")),
     ("events.js", include_str!("../libraries/typescript/events.js")),
@@ -65,9 +66,16 @@ fn method_name(method: &Method) -> String {
 }
 
 fn code(interface: &Interface) -> String {
+    let (import, codec, argument) = match shapes_of(interface) {
+        Some(shapes) => {
+            let codec = format!("const codec = new BytesCodec({});\n\n", shapes_text(&shapes, ""));
+            ("import { BytesCodec } from \"./bytes.js\";\n", codec, ", codec")
+        }
+        None => Default::default(),
+    };
     let mut text = format!(
-        "{}\nimport {{ Cluster }} from \"./replicator.js\";\n\nexport * from \"./replicator.js\";\n\nexport class {} {{\n  \
-         constructor(endpoints, options) {{\n    this.cluster = new Cluster(endpoints, options);\n",
+        "{}\n{import}import {{ Cluster }} from \"./replicator.js\";\n\nexport * from \"./replicator.js\";\n\n{codec}export class {} {{\n  \
+         constructor(endpoints, options) {{\n    this.cluster = new Cluster(endpoints, options{argument});\n",
         header(interface),
         camel(&interface.app)
     );
@@ -131,7 +139,7 @@ fn declaration(method: &Method) -> String {
     let fields = arguments.iter().map(|argument| Field {
         name: argument.name.clone(),
         doc: String::new(),
-        kind: parse_type(&argument.schema),
+        kind: parse_argument(&argument.schema),
         required: argument.required,
     });
     let takes = match &fields.collect::<Vec<_>>()[..] {
@@ -160,6 +168,7 @@ fn type_text(kind: &Type) -> String {
         Type::Integer(Width::Short) | Type::Number => "number".to_owned(),
         Type::Integer(_) => "Integer".to_owned(),
         Type::Text => "string".to_owned(),
+        Type::Bytes => "Uint8Array".to_owned(),
         Type::Words(words) => words.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(" | "),
         Type::List(items) => format!("Array<{}>", type_text(items)),
         Type::Tuple(items) => format!("[{}]", items.iter().map(type_text).collect::<Vec<_>>().join(", ")),

@@ -120,6 +120,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
 
             fn begin(config: &[u8]) -> ::core::result::Result<Self, ::std::string::String> {
                 #plain
+                ::service::__private::prepare_bytes::<Self>();
                 #begin
             }
 

@@ -1,6 +1,7 @@
 //! The tests of `service`. All files are modules of one program, because linking takes most of the time.
 
 mod accounts;
+mod bytes;
 mod calls;
 mod dependencies;
 mod guide;

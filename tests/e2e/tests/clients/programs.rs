@@ -1,4 +1,4 @@
-//! Generates a client of the module `hall`, and builds the programs that test it.
+//! Generates a client of a module, and builds the programs that test it.
 
 use std::{
     fs,
@@ -59,10 +59,9 @@ pub(super) async fn compile(compiler: &Path, args: &[&str], environment: &[(&str
 
 /// Generates a client in a folder of the scenario, and adds programs of `tests/e2e/tests/clients`. `place` is the path of a
 /// program in the client's folder, with `NAME` for its name.
-async fn generate_client(s: &Scenario, lang: &str, programs: &[&str], place: &str) -> Result<PathBuf> {
-    let dir = s.dir().join(lang);
-    let (module, at) = (module("hall"), dir.display().to_string());
-    let module = module.display().to_string();
+async fn generate_client(s: &Scenario, module: &Path, lang: &str, programs: &[&str], place: &str) -> Result<PathBuf> {
+    let dir = s.dir().join(module.file_stem().context("a name")?).join(lang);
+    let (module, at) = (module.display().to_string(), dir.display().to_string());
     run(&replicator(), ["module", "client", "--lang", lang, &module, "--dir", &at], &[]).await?.exits(0)?;
     for name in programs {
         let ending = place.rsplit('.').next().context("an ending")?;
@@ -73,20 +72,25 @@ async fn generate_client(s: &Scenario, lang: &str, programs: &[&str], place: &st
     Ok(dir)
 }
 
-/// Generates the client of a language, and builds these programs with it.
+/// Generates the client of the module `hall` in a language, and builds these programs with it.
 pub(super) async fn build(s: &Scenario, language: &str, programs: &[&str]) -> Result<Programs> {
+    build_for(s, &module("hall"), language, programs).await
+}
+
+/// Like [`build`], for any module.
+pub(super) async fn build_for(s: &Scenario, module: &Path, language: &str, programs: &[&str]) -> Result<Programs> {
     let (interpreter, dir, ending) = match language {
-        "python" => (Some(python()?), generate_client(s, language, programs, "NAME.py").await?, ".py"),
+        "python" => (Some(python()?), generate_client(s, module, language, programs, "NAME.py").await?, ".py"),
         "typescript" => {
             let (compiler, node) = (typescript_compiler(), find_program("node")?);
-            let dir = generate_client(s, language, programs, "NAME.ts").await?;
+            let dir = generate_client(s, module, language, programs, "NAME.ts").await?;
             let [compiler, project] = [&compiler, &dir].map(|path| path.display().to_string());
             compile(&node, &[&compiler, "--project", &project], &[]).await?;
             (Some(node), dir, ".js")
         }
         "go" => {
             find_program("go")?;
-            let dir = generate_client(s, language, programs, "NAME/main.go").await?;
+            let dir = generate_client(s, module, language, programs, "NAME/main.go").await?;
             let at = dir.display().to_string();
             let formatted = run(Path::new("gofmt"), ["-l", &at], &[]).await?.exits(0)?;
             ensure!(formatted.stdout.is_empty(), "gofmt has something to say of {}", formatted.stdout);
@@ -96,7 +100,7 @@ pub(super) async fn build(s: &Scenario, language: &str, programs: &[&str]) -> Re
             (None, dir.join("built"), "")
         }
         "rust" => {
-            let dir = generate_client(s, language, programs, "examples/NAME.rs").await?;
+            let dir = generate_client(s, module, language, programs, "examples/NAME.rs").await?;
             // Keeps the compiled dependencies for the next run.
             let target = cache_dir("clients").display().to_string();
             let manifest = dir.join("Cargo.toml");

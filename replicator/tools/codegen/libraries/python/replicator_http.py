@@ -53,7 +53,7 @@ class RefusedError(Exception):
     """The error that a method has returned. The call has changed nothing."""
 
     def __init__(self, error: Any) -> None:
-        super().__init__(error if isinstance(error, str) else json.dumps(error))
+        super().__init__(error if isinstance(error, str) else _to_json(error))
         self.error = error
 
 
@@ -120,6 +120,8 @@ class _Attempt:
 class Cluster:
     """A client of a cluster. Every node can handle every call."""
 
+    _shapes = ""  # where the service's values have bytes, as JSON: see _BytesCodec
+
     def __init__(
         self,
         endpoints: str | list[str],
@@ -143,14 +145,15 @@ class Cluster:
             self.headers["Authorization"] = f"Bearer {token}"
         self.at = 0  # number of the current node
         self._idle = _IdleConnections()
+        self._codec = _BytesCodec(self._shapes)
 
     def call(self, method: str, arguments: Mapping[str, Any], key: str | None = None) -> Any:
         """Executes a method exactly once. Pass the key of an earlier call to get its result."""
-        return self._ask(f"call/{method}", arguments, key or secrets.token_hex(16))
+        return self._ask("call", method, arguments, key or secrets.token_hex(16))
 
     def query(self, method: str, arguments: Mapping[str, Any]) -> Any:
         """Executes a read-only method. Its result includes all changes that were acknowledged before."""
-        return self._ask(f"query/{method}", arguments, "")
+        return self._ask("query", method, arguments, "")
 
     def subscribe(self, topic: str, after: str = "") -> Events:
         """Subscribes to the events of a topic, from now on or after the event with the id `after`.
@@ -166,22 +169,22 @@ class Cluster:
         """
         return LiveResults(self, method, arguments)
 
-    def _ask(self, path: str, arguments: Mapping[str, Any], key: str) -> Any:
+    def _ask(self, kind: str, method: str, arguments: Mapping[str, Any], key: str) -> Any:
         # Because of `Heartbeats`, the node sends a space each second until it has the answer.
         headers = {"Content-Type": "application/json", "Accept-Encoding": "gzip", "Heartbeats": "1"}
         if key:
             headers["Idempotency-Key"] = key
-        body = json.dumps(arguments).encode()
+        body = self._codec.encode_arguments(method, arguments)
         end = time.monotonic() + self.deadline + len(body) / SLOWEST_LINE
 
         def once(attempt: _Attempt) -> dict[str, Any]:
-            connection, response = self._send(attempt, f"/v1/{path}", headers, body)
+            connection, response = self._send(attempt, f"/v1/{kind}/{method}", headers, body)
             text = _text_of(response, end, lambda: attempt.expect(SILENCE_SECONDS))
             attempt.sock = None
             self._idle.add(attempt.endpoint, connection)
             return _answer_of(response, text)
 
-        return _result(self._repeat(key, once, end))
+        return _result(self._codec.decode_answer(method, self._repeat(key, once, end)))
 
     def _repeat(self, key: str, once: Callable[[_Attempt], T], end: float) -> T:
         """Calls `once` for one node after the other, and returns the first result.
@@ -321,6 +324,88 @@ class _IdleConnections:
     def close(self, endpoint: str) -> None:
         for _, connection in self.connections.pop((os.getpid(), endpoint), ()):
             connection.close()
+
+
+class _BytesCodec:
+    """Converts between `bytes` and their JSON forms: base64, or a list of numbers.
+
+    The service's shapes say where a value has bytes. A shape lists the variants that a value can have. Where a union
+    allows both bytes and a string, a string is never base64, and bytes travel as a list.
+    """
+
+    def __init__(self, shapes: str) -> None:
+        self.shapes = json.loads(shapes) if shapes else {"methods": {}}
+
+    def encode_arguments(self, method: str, arguments: Mapping[str, Any]) -> bytes:
+        """Returns the body of a call, which asks for base64 if the result has bytes."""
+        if shapes := self.shapes["methods"].get(method):
+            asked = {"$base64": True} if self.shapes["table"][shapes["result"]]["has_bytes"] else {}
+            arguments = {**asked, **self._convert({shapes["arguments"]}, arguments, _encode_bytes)}
+        return _to_json(arguments).encode()
+
+    def decode_answer(self, method: str, answer: dict[str, Any]) -> dict[str, Any]:
+        for member, shape in ("ok", "result"), ("error", "error"):
+            if member in answer and (shapes := self.shapes["methods"].get(method)):
+                return {member: self._convert({shapes[shape]}, answer[member], _decode_bytes)}
+        return answer
+
+    def decode_event(self, event: Any) -> Any:
+        return self._convert({self.shapes["event"]}, event, _decode_bytes) if "event" in self.shapes else event
+
+    def _convert(self, candidates: set[int], value: Any, convert: Callable[[Any, bool], Any]) -> Any:
+        """Returns a copy of `value`, which has one of the shapes `candidates`, with `convert` applied to its bytes."""
+        shapes = [self.shapes["table"][shape] for shape in candidates]
+        if not any(shape["has_bytes"] for shape in shapes):
+            return value
+        variants = [variant for shape in shapes for variant in shape["variants"]]
+        kinds = {variant["kind"] for variant in variants}
+        if "bytes" in kinds:
+            value = convert(value, "text" not in kinds)
+        if isinstance(value, list | tuple) and "list" in kinds:
+            lists = [one for one in variants if one["kind"] == "list"]
+            return [
+                self._convert({one["first"][at] if one["first"][at:] else one["rest"] for one in lists}, item, convert)
+                for at, item in enumerate(value)
+            ]
+        if isinstance(value, Mapping):
+            objects = [one for one in variants if one["kind"] == "object"]
+            objects = [one for one in objects if self._fits(one, value)] or objects
+            return {
+                name: self._convert({one["fields"].get(name, one["rest"]) for one in objects}, member, convert)
+                for name, member in value.items()
+            }
+        return value
+
+    def _fits(self, variant: dict[str, Any], value: Mapping[str, Any]) -> bool:
+        """Whether `value` has all required fields of `variant`, and the right word in each tag."""
+        for name, shape in variant["fields"].items():
+            match self.shapes["table"][shape]["variants"], value.get(name):
+                case [{"words": words}], str(word) if words and word not in words:
+                    return False
+        return all(name in value for name in variant["required"])
+
+
+def _encode_bytes(value: Any, allows_base64: bool) -> Any:
+    is_bytes = isinstance(value, bytes | bytearray | memoryview)
+    return base64.b64encode(value).decode() if is_bytes and allows_base64 else value
+
+
+def _decode_bytes(value: Any, allows_base64: bool) -> Any:
+    if isinstance(value, str) and allows_base64:
+        return base64.b64decode(value)
+    is_bytes = isinstance(value, list) and all(type(item) is int and 0 <= item < 256 for item in value)
+    return bytes(value) if is_bytes else value
+
+
+def _to_json(value: Any) -> str:
+    """Like `json.dumps`, but writes bytes as lists of numbers."""
+
+    def as_list(item: Any) -> list[int]:
+        if not isinstance(item, bytes | bytearray | memoryview):
+            raise TypeError(f"a value of the type {type(item).__name__} can't be sent as JSON")
+        return list(bytes(item))
+
+    return json.dumps(value, default=as_list)
 
 
 def _asked_pause(error: Exception) -> float:
@@ -480,7 +565,7 @@ class Events(Stream, Iterator[tuple[Any, str]]):
         while True:
             data = self._part()
             if data:
-                return json.loads(data), self.last
+                return self.cluster._codec.decode_event(json.loads(data)), self.last
 
     def _request(self) -> tuple[dict[str, str], bytes | None]:
         return {"Last-Event-ID": self.last} if self.last else {}, None
@@ -496,7 +581,8 @@ class LiveResults(Stream, Iterator[T], Generic[T]):
 
     def __init__(self, cluster: Cluster, method: str, arguments: Mapping[str, Any]) -> None:
         super().__init__(cluster, f"/v1/query/{method}", "")
-        self.arguments = json.dumps(arguments).encode()
+        self.method = method
+        self.arguments = cluster._codec.encode_arguments(method, arguments)
         self.known = ""  # the last answer, to skip it if another node repeats it
 
     def __next__(self) -> T:
@@ -504,7 +590,7 @@ class LiveResults(Stream, Iterator[T], Generic[T]):
             data = self._part()
             if data and data != self.known:
                 self.known = data
-                return cast("T", _result(json.loads(data)))
+                return cast("T", _result(self.cluster._codec.decode_answer(self.method, json.loads(data))))
 
     def _request(self) -> tuple[dict[str, str], bytes | None]:
         # Accept JSON too: then a node that can't serve now returns an error status, and not an empty stream.

@@ -21,8 +21,11 @@ export class Events {
   #subscription;
   #connection;
 
-  /** @param {import("./connection.js").Connection} connection @param {string} topic @param {string} after */
-  constructor(connection, topic, after) {
+  /**
+   * @param {import("./connection.js").Connection} connection @param {string} topic @param {string} after
+   * @param {import("./bytes.js").BytesCodec} [codec]
+   */
+  constructor(connection, topic, after, codec) {
     this.#connection = connection;
     /** Resolves when a node has confirmed the log position at which the subscription starts. */
     this.begun = new Promise((resolve, reject) => {
@@ -32,7 +35,8 @@ export class Events {
         topic,
         position: after,
         onStart: () => resolve(undefined),
-        onData: (/** @type {unknown} */ event, /** @type {string} */ id) => this.#add({ event, id }),
+        onData: (/** @type {unknown} */ event, /** @type {string} */ id) =>
+          this.#add({ event: codec?.decodeEvent(event) ?? event, id }),
         onError: (/** @type {Error} */ error) => reject(this.#end(error)),
       };
     });

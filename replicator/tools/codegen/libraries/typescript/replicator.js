@@ -64,16 +64,19 @@ export class Cluster {
   #options;
   #connection;
   #endpoints;
+  #codec;
 
   /**
    * `endpoints`: client addresses of nodes, such as `127.0.0.1:7101` or `https://n1.example.org:7101`. A page that was
    * loaded from a node needs none.
    * @param {string | readonly string[]} endpoints
    * @param {import("./replicator.js").Options} options
+   * @param {import("./bytes.js").BytesCodec} [codec] Only for a service with bytes.
    */
-  constructor(endpoints = "", options = {}) {
+  constructor(endpoints = "", options = {}, codec = undefined) {
     this.#endpoints = new Endpoints(typeof endpoints === "string" ? endpoints.split(",") : endpoints);
     this.#options = options;
+    this.#codec = codec;
     this.#connection = new Connection(this.#endpoints, this.#headers());
     if (options.onState) this.onState(options.onState);
   }
@@ -91,12 +94,12 @@ export class Cluster {
   /** Executes a method exactly once. */
   call(/** @type {string} */ method, /** @type {object} */ args, /** @type {any} */ options = {}) {
     const { key = newKey(), ...others } = typeof options === "string" ? { key: options } : options;
-    return this.#ask(`call/${method}`, args, { key, ...others });
+    return this.#ask(`call/${method}`, args, { key, ...others }, method);
   }
 
   /** Executes a read-only method. Its result includes all changes that were acknowledged before. */
   query(/** @type {string} */ method, /** @type {object} */ args, /** @type {any} */ options = {}) {
-    return this.#ask(`query/${method}`, args, { ...options, key: "" });
+    return this.#ask(`query/${method}`, args, { ...options, key: "" }, method);
   }
 
   /**
@@ -111,14 +114,14 @@ export class Cluster {
     const later = (/** @type {() => void} */ call) => queueMicrotask(() => isWatched && call());
     const liveQuery = {
       key: subscriptionKey(),
-      request: stringify({ [method]: args }),
+      request: stringify({ [method]: this.#encode(method, args) }),
       position: "",
       tag: "",
       onData: (/** @type {any} */ answer, /** @type {string} */ position) =>
         later(() => {
           let result;
           try {
-            result = valueOf(answer);
+            result = this.#decode(method, answer);
           } catch (error) {
             return fail(/** @type {Error} */ (error));
           }
@@ -148,7 +151,7 @@ export class Cluster {
    * even if the nodes are unreachable for a while.
    */
   async subscribe(/** @type {string} */ topic, after = "") {
-    const events = new Events(this.#connection, topic, after);
+    const events = new Events(this.#connection, topic, after, this.#codec);
     await events.begun;
     return events;
   }
@@ -192,16 +195,28 @@ export class Cluster {
     return { ...(typeof document === "undefined" && { "sec-fetch-site": "none" }), ...(token !== undefined && { authorization: `Bearer ${token}` }) };
   }
 
-  /** Sends a request to one node after the other until one responds, or the deadline has passed. */
-  async #ask(/** @type {string} */ path, /** @type {object} */ args, /** @type {any} */ { key, deadline, signal, onPosition }) {
+  #encode(/** @type {string} */ method, /** @type {object} */ args) {
+    return this.#codec?.encodeArguments(method, args) ?? args;
+  }
+
+  /** Returns the value of a method's answer, or throws its error. */
+  #decode(/** @type {string} */ method, /** @type {any} */ answer) {
+    return valueOf(this.#codec?.decodeAnswer(method, answer) ?? answer);
+  }
+
+  /**
+   * Sends a request to one node after the other until one responds, or the deadline has passed.
+   * @param {string} path @param {object} args @param {any} options @param {string} method Empty for a login or logout.
+   */
+  async #ask(path, args, { key, deadline, signal, onPosition }, method = "") {
     const headers = { ...this.#headers(), "content-type": "application/json", heartbeats: "1", ...(key && { "idempotency-key": key }) };
-    const request = { headers, body: stringify(args), credentials: this.#endpoints.credentials };
+    const request = { headers, body: stringify(this.#encode(method, args)), credentials: this.#endpoints.credentials };
     const end = Date.now() + (deadline ?? this.#options.deadline ?? 30_000) + request.body.length / UPLOAD_BYTES_PER_MS;
     await this.#endpoints.ready;
     const response = await race(this.#endpoints, path, request, { key, end, signal });
     if (!response.answer) throw new Error(response.why); // from a proxy
     onPosition?.(response.position);
-    return valueOf(response.answer);
+    return this.#decode(method, response.answer);
   }
 }
 

@@ -1,6 +1,6 @@
 /** JSON with exact integers: those beyond 2^53, which `JSON.parse` would round, are bigints. */
 
-const NUMBER_OR_TEXT = /"(?:[^"\\]|\\.)*"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?/g;
+const NUMBER_OR_TEXT = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?/g;
 
 /** Returns a random prefix for strings that stand for bigints while `JSON` converts a value. */
 const newMark = () => `int:${crypto.randomUUID?.() ?? Math.random()}:`;
@@ -21,6 +21,7 @@ export function stringify(value) {
   const mark = newMark();
   const text = JSON.stringify(value, (_, item) => {
     if (typeof item === "bigint") return `${mark}${item}`;
+    if (item instanceof Uint8Array) return Array.from(item);
     if (typeof item === "number" && Number.isInteger(item) && !Number.isSafeInteger(item) && Math.abs(item) < 2 ** 64) {
       throw new RangeError(`${item} may have been rounded: give integers beyond 2^53 as a bigint, ${BigInt(item)}n`);
     }

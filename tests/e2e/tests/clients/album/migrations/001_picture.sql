@@ -1,0 +1,1 @@
+create table picture (id integer primary key, data blob not null) strict;
