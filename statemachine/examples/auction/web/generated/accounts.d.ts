@@ -39,7 +39,7 @@ export declare class Accounts {
    * one-time code, which the service has created by `Accounts::password_code`.
    */
   setPassword(name: string, code: string, password: string): Promise<void>;
-  /** Deletes the logged-in account. Its name stays taken, unless the service frees it. */
+  /** Deletes the logged-in account. */
   delete(password: string): Promise<void>;
   logins(): Promise<Login[]>;
   endLogin(login: string): Promise<void>;

@@ -13,6 +13,8 @@ import { Refused } from "./replicator.js";
  */
 const ROUNDS = 300_000;
 const PASSWORD_LENGTH_MIN = 8;
+/** The refusal of a request that was only tried, and that the service would accept. */
+const WOULD_SUCCEED = "the request would succeed";
 /** Header of an Ed25519 private key in PKCS #8 format (RFC 8410, section 7). The 32 bytes of the key follow it. */
 const PKCS8 = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
@@ -40,14 +42,13 @@ export class Accounts {
   /** Creates an account, and logs in to it. */
   async signUp(/** @type {string} */ name, /** @type {string} */ password) {
     const { stored } = await newPassword(password);
-    await this.#logInBrowser();
-    await this.#execute({ sign_up: { name, password: stored, device: device() } });
+    await this.#logInBy((execute) => execute({ sign_up: { name, password: stored, device: device() } }));
   }
 
   async logIn(/** @type {string} */ name, /** @type {string} */ password) {
-    await this.#logInBrowser();
     const keys = (/** @type {string} */ salt) => derivedKeys(password, salt);
-    await this.#sign("log in", name, keys, (signature) => ({ log_in: { name, device: device(), signature } }));
+    const request = (/** @type {string} */ signature) => ({ log_in: { name, device: device(), signature } });
+    await this.#logInBy((execute) => this.#sign("log in", name, keys, request, execute));
   }
 
   logOut() {
@@ -64,12 +65,11 @@ export class Accounts {
   /** Sets a new password with a one-time code from the service, ends all logins of the account, and logs in. */
   async setPassword(/** @type {string} */ name, /** @type {string} */ code, /** @type {string} */ password) {
     const { stored } = await newPassword(password);
-    await this.#logInBrowser();
     const request = (/** @type {string} */ signature) => ({ set_password: { name, password: stored, signature, device: device() } });
-    await this.#sign(`set password to ${stored.key}`, name, () => keysOfCode(code), request);
+    await this.#logInBy((execute) => this.#sign(`set password to ${stored.key}`, name, () => keysOfCode(code), request, execute));
   }
 
-  /** Deletes the logged-in account. Its name stays taken, unless the service frees it. */
+  /** Deletes the logged-in account. */
   delete(/** @type {string} */ password) {
     const keys = (/** @type {string} */ salt) => derivedKeys(password, salt);
     return this.#logOutAfter(this.#sign("delete", null, keys, (signature) => ({ delete: { signature } })));
@@ -85,9 +85,26 @@ export class Accounts {
     await this.#execute({ log_out: { login } });
   }
 
-  async #logInBrowser() {
+  /**
+   * Gives the browser a new login secret, as somebody else may know the old one, and logs in by `attempt`. A browser that
+   * is logged in first tries the attempt, so that it stays logged in if the attempt fails.
+   * @param {(execute: (request: object) => Promise<unknown>) => Promise<unknown>} attempt
+   */
+  async #logInBy(attempt) {
     await this.#loggedOut;
+    if (await this.#cluster.query("$account", { name: {} }).catch(() => null)) {
+      await attempt((request) => this.#try(request));
+      await this.#execute({ log_out: {} }).catch(() => {}); // The login may have ended meanwhile.
+    }
     await this.#cluster.logIn();
+    await attempt((request) => this.#execute(request));
+  }
+
+  /** Throws the refusal that `request` would get, and changes nothing. Modules built with 0.7 can't tell. */
+  async #try(/** @type {object} */ request) {
+    await this.#execute({ try: request }).catch((error) => {
+      if (error instanceof Refused ? error.error !== WOULD_SUCCEED : !/unknown variant/.test(error.message)) throw error;
+    });
   }
 
   /** Logs out the browser after the request that ends the login to the account. */
@@ -106,16 +123,16 @@ export class Accounts {
    * changes whenever a login of the account ends. If that happens in between, signs again with the new challenge.
    * `keys` derives the key pair, and gets the salt of the account's password.
    * @param {string} action @param {string | null} name @param {(salt: string) => Promise<{ secret: CryptoKey }>} keys
-   * @param {(signature: string) => object} request
+   * @param {(signature: string) => object} request @param {(request: object) => Promise<unknown>} execute
    */
-  async #sign(action, name, keys, request) {
+  async #sign(action, name, keys, request, execute = (request) => this.#execute(request)) {
     const query = () => /** @type {Promise<any>} */ (this.#cluster.query("$account", { challenge: { name } }));
     let current = await query();
     for (;;) {
       const { secret } = await keys(current.salt);
       const signature = await crypto.subtle.sign("Ed25519", secret, bytes(`${action}\n${current.challenge}`));
       try {
-        return await this.#execute(request(hex(new Uint8Array(signature))));
+        return await execute(request(hex(new Uint8Array(signature))));
       } catch (error) {
         const next = error instanceof Refused ? await query() : current;
         if (next.challenge === current.challenge) throw error;
