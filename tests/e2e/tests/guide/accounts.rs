@@ -11,7 +11,7 @@ use super::{
 };
 
 const PAGE: &str = "accounts.md";
-const APP: &str = r#"import { query, refuse, request, service, sql, t } from "replicator";
+const APP: &str = r#"import { Refusal, SqlError, query, refuse, request, service, sql, t } from "replicator";
     FROM_THE_PAGE
     const me = query({}, t.string, (cx) => cx.user ?? "nobody");
     const post = request({}, (cx) => void sql`insert into post (author, text) values (${cx.user}, 'hi')`.run());
@@ -65,6 +65,8 @@ fn members_are_invited_banned_renamed_erased_and_moved_as_on_the_page() {
         ban.check(&reader, &cluster).await?;
         expect(&cluster, 'b', "", "nobody").await?;
         expect(&cluster, 'b', &log_in("bob@example.org"), "you are banned").await?;
+        let taken = "the name bob@example.org is taken";
+        expect(&cluster, 'a', "await club.rename({ name: 'bob@example.org' })", taken).await?;
         expect(&cluster, 'a', "await club.rename({ name: 'anne@example.org' })", "account:#1").await?;
 
         reader.run("replicator sql --write 'delete from ban'").await?.exits(0)?;

@@ -118,7 +118,9 @@ fn remove_ended(maps: &Maps) -> Result<()> {
         let (stem, ordinal) = split_user(&user);
         let freed = maps.freed.get(&name).copied().unwrap_or_default();
         let deletions = i64::from(freed) + i64::from(matches!(maps.accounts.get(&name), Some(None)));
-        deleted.extend((ordinal <= deletions && folded(stem) == name).then_some(user));
+        // An import can bring an account back whose deletion is still counted.
+        let is_alive = maps.entry(&name).is_some_and(|entry| entry.user() == user);
+        deleted.extend((!is_alive && ordinal <= deletions && folded(stem) == name).then_some(user));
     })?;
     ended.iter().try_for_each(|login| query(END_LOGIN).bind(login).execute().map(drop))?;
     for user in deleted {

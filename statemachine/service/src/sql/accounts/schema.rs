@@ -149,7 +149,10 @@ pub(super) fn merge_stems(source: &Database, target: &Database, keeps_accounts: 
     );
     let insert = "insert into rsm_names (hash, ordinal, status, folded) values (?1, ?2, ?3, ?4)
                   on conflict do update set ordinal = max(ordinal, ?2)";
-    copy_rows((source, &select), (target, insert))
+    copy_rows((source, &select), (target, insert))?;
+    // A stem that has had only one account has no row, and needs one if `target` lacks that account.
+    let is_gone = "known.hash is null and not exists (select 1 from rsm_accounts where folded = stem)";
+    copy_rows((source, "select user from rsm_accounts"), (target, &record_stem("?1", "deleted", is_gone)))
 }
 
 fn copy_rows((source, select): (&Database, &str), (target, insert): (&Database, &str)) -> Result<()> {

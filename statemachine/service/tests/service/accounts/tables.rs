@@ -204,6 +204,21 @@ fn import_of_older_or_edited_rows_gives_no_user_out_twice() {
 }
 
 #[test]
+fn import_of_older_rows_keeps_a_revived_account_and_reserves_a_later_name() {
+    let sign_up = "insert into rsm_accounts (user, name) values ('account:NAME', 'NAME')";
+    let mut club = Machine::<TableClub>::new();
+    club.write(&format!("{}; insert into post (author) values ('account:Bob')", sign_up.replace("NAME", "Bob")))
+        .unwrap();
+    let older = club.file();
+    club.write("delete from rsm_accounts; update rsm_names set status = 'free'").unwrap();
+    club.write(&sign_up.replace("NAME", "Eve")).unwrap();
+    import(&mut club, "$import_file", &older, json!({ "replace": true })).unwrap();
+    assert_eq!(club.rows("select status from rsm_names where folded = 'eve'"), json!([["deleted"]]));
+    let mut club = club.swap::<OldClub>().unwrap().swap::<TableClub>().unwrap();
+    assert_eq!(club.rows("select author from post"), json!([["account:Bob"]]));
+}
+
+#[test]
 fn empty_field_deletes_no_account() {
     let mut browsers = varied_club();
     let before = browsers.rows();
