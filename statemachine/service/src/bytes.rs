@@ -7,7 +7,7 @@
 //! Arguments may have base64 wherever the interface marks bytes. A result has base64 only if the call has the argument
 //! `"$base64": true`, because released clients expect lists.
 
-mod base64;
+pub(crate) mod base64;
 mod outline;
 mod shapes;
 mod translation;
@@ -17,16 +17,15 @@ use std::{any::TypeId, cell::RefCell};
 use self::{
     outline::Outline,
     shapes::{BASE64_ARGUMENT, ShapeId, Shapes},
-    translation::{Form, range_in, translate},
+    translation::{Form, range_in, translate, translate_outline},
 };
 use crate::Service;
 
 /// A JSON request whose bytes are lists.
 pub(crate) struct Translated {
     pub(crate) request: String,
-    shapes: &'static Shapes,
     /// The shape of the method's result, if the caller has asked for base64.
-    result: Option<ShapeId>,
+    result: Option<(&'static Shapes, ShapeId)>,
 }
 
 impl Translated {
@@ -35,33 +34,45 @@ impl Translated {
     /// # Errors
     /// If bytes aren't valid base64.
     pub(crate) fn new<S: Service>(request: &[u8]) -> Result<Option<Self>, String> {
-        let Some(shapes) = shapes_of::<S>() else { return Ok(None) };
         let Ok(request) = str::from_utf8(request) else { return Ok(None) };
         let Some(outline) = Outline::of(request) else { return Ok(None) };
         let Some(call) = outline.children.iter().find(|member| !member.name().starts_with('$')) else {
             return Ok(None);
         };
         let (plain, wants_base64) = take_base64_argument(call)?.unzip();
-        let method = shapes.methods.get(&*call.name());
-        let arguments = plain.as_deref().unwrap_or(call.text);
-        let with_lists = method.map(|method| translate(shapes, method.arguments, arguments, Form::List)).transpose();
-        let with_lists = with_lists.map_err(|why| format!("{}{why}", call.name()))?;
+        let method = shapes_of::<S>().and_then(|shapes| Some((shapes, shapes.methods.get(&*call.name())?)));
+        let with_lists = method.map(|(shapes, method)| match &plain {
+            Some(plain) => translate(shapes, method.arguments, plain, Form::List),
+            None => translate_outline(shapes, method.arguments, call, Form::List),
+        });
+        let with_lists = with_lists.transpose().map_err(|why| format!("{}{why}", call.name()))?;
         let Some(arguments) = with_lists.or(plain) else { return Ok(None) };
         let range = range_in(request, call.text);
         let request = [&request[..range.start], &arguments, &request[range.end..]].concat();
-        let result = method.filter(|_| wants_base64 == Some(true)).map(|method| method.result);
-        Ok(Some(Self { request, shapes, result }))
+        let result = method.filter(|_| wants_base64 == Some(true)).map(|(shapes, method)| (shapes, method.result));
+        Ok(Some(Self { request, result }))
     }
 
     /// Rewrites the bytes in a successful `response` as base64, if the request has asked for that.
     pub(crate) fn finish(&self, response: &mut Vec<u8>) {
         const OK: &str = r#"{"ok":"#;
-        let Some(shape) = self.result else { return };
+        let Some((shapes, shape)) = self.result else { return };
         let result = str::from_utf8(response).ok().and_then(|text| text.strip_prefix(OK)?.strip_suffix('}'));
-        if let Some(Ok(result)) = result.map(|result| translate(self.shapes, shape, result, Form::Base64)) {
+        if let Some(Ok(result)) = result.map(|result| translate(shapes, shape, result, Form::Base64)) {
             *response = [OK, &result, "}"].concat().into_bytes();
         }
     }
+}
+
+/// Whether a JSON request calls a method that has bytes. Reads only as far as the arguments' opening bracket.
+pub(crate) fn method_has_bytes<S: Service>(request: &[u8]) -> bool {
+    shapes_of::<S>().is_some_and(|shapes| {
+        let head = request.split(|byte| b"{[".contains(byte)).nth(1).unwrap_or_default();
+        let name = head.rsplit(|byte| *byte == b'"').nth(1).and_then(|name| str::from_utf8(name).ok());
+        // An idempotency key may contain a bracket, and a name may have escapes.
+        let is_plain = head.trim_ascii_end().ends_with(b"\":") && !head.contains(&b'\\');
+        !is_plain || name.is_some_and(|name| shapes.methods.contains_key(name))
+    })
 }
 
 /// Returns the text of `arguments` without [`BASE64_ARGUMENT`], and that argument's value. None if it isn't among them.

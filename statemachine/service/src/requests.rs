@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     Context, Later, Service,
-    bytes::Translated,
+    bytes::{Translated, method_has_bytes},
     context::{Format, json},
     message_pack::Decoder,
 };
@@ -54,15 +54,25 @@ pub(crate) fn call<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, 
 
 /// Like [`call`], for a request in JSON, whose bytes may be base64.
 fn call_json<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, request: &[u8]) -> Result<(), String> {
-    let translated = if matches!(target, Target::Timer(_)) { None } else { Translated::new::<S>(request)? };
-    let with_lists = translated.as_ref().map_or(request, |translated| translated.request.as_bytes());
-    let mut json = serde_json::Deserializer::from_slice(with_lists);
-    let called = json.deserialize_any(Call { target: &mut target, request, cx: &mut *cx });
-    called.and_then(|()| json.end()).map_err(|error| error.to_string())?;
-    if let Some(translated) = translated {
-        translated.finish(&mut cx.answer);
+    let is_timer = matches!(target, Target::Timer(_));
+    let mut call = |cx: &mut Context<'_>, with_lists: &[u8]| {
+        let mut json = serde_json::Deserializer::from_slice(with_lists);
+        let called = json.deserialize_any(Call { target: &mut target, request, cx });
+        called.and_then(|()| json.end()).map_err(|error| error.to_string())
+    };
+    // A translation costs fuel for each byte, so a method without bytes gets one only if its arguments don't fit. Its
+    // client may be that of another version, and send `$base64`.
+    let mut failed = None;
+    if is_timer || !method_has_bytes::<S>(request) {
+        match call(cx, request) {
+            Err(why) if !is_timer && cx.answer.is_empty() => failed = Some(why),
+            called => return called,
+        }
     }
-    Ok(())
+    match Translated::new::<S>(request)? {
+        Some(translated) => call(cx, translated.request.as_bytes()).map(|()| translated.finish(&mut cx.answer)),
+        None => failed.map_or_else(|| call(cx, request), Err),
+    }
 }
 
 /// Name of the optional first entry of a JSON request, which holds the idempotency key.

@@ -24,9 +24,19 @@ pub(crate) enum Form {
 /// # Errors
 /// If base64 is invalid. The message begins with the path within the value, such as `.photos[2].data`.
 pub(crate) fn translate(shapes: &Shapes, shape: ShapeId, json: &str, target: Form) -> Result<String, String> {
-    let mut translation = Translation { shapes, target, source: json, copied: 0, output: String::new() };
-    Outline::of(json).map_or(Ok(()), |value| translation.translate(vec![shape], &value))?;
-    Ok(translation.output + &json[translation.copied..])
+    Outline::of(json).map_or_else(|| Ok(json.to_owned()), |value| translate_outline(shapes, shape, &value, target))
+}
+
+/// Like [`translate`], for a value that is outlined already.
+pub(crate) fn translate_outline(
+    shapes: &Shapes,
+    shape: ShapeId,
+    value: &Outline<'_>,
+    target: Form,
+) -> Result<String, String> {
+    let mut translation = Translation { shapes, target, source: value.text, copied: 0, output: String::new() };
+    translation.translate(vec![shape], value)?;
+    Ok(translation.output + &value.text[translation.copied..])
 }
 
 /// Copies a JSON text from its start to its end, and replaces parts on the way.

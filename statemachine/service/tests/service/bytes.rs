@@ -115,6 +115,24 @@ fn bytes_in_any_type_are_taken_in_both_forms_and_returned_as_asked() {
 }
 
 #[test]
+fn version_without_bytes_serves_the_client_of_a_version_with_them() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Bare(u32);
+    #[service(app = "drawer")]
+    impl Bare {
+        fn add(&mut self, amount: u32) -> u32 {
+            self.0 += amount;
+            self.0
+        }
+    }
+    let mut bare = Harness::<Bare>::new();
+    for _ in 0..2 {
+        let request = r#"{"$once":"k","add":{"$base64":true,"amount":2}}"#;
+        assert_eq!(bare.call(SessionId::default(), request), Ok(2));
+    }
+}
+
+#[test]
 fn each_byte_keeps_its_value() {
     let (mut drawer, all) = (Harness::<Drawer>::new(), Vec::from_iter(0..=u8::MAX));
     let base64 = call(&mut drawer, &json!({ "save": { "$base64": true, "data": all } })).unwrap();
