@@ -5,6 +5,17 @@ static bool is_resolving_function(JSValue value) {
     return class == JS_CLASS_PROMISE_RESOLVE_FUNCTION || class == JS_CLASS_PROMISE_REJECT_FUNCTION;
 }
 
+// Whether a promise's handler runs JavaScript, and doesn't only pass the value to another promise.
+static bool is_code(JSValue handler) {
+    return JS_IsObject(handler) && !JS_GetOpaque(handler, JS_CLASS_C_FUNCTION_DATA) && !is_resolving_function(handler);
+}
+
+// Whether the next job calls a callback, or resumes an async function.
+bool engine_is_code_next(JSRuntime *rt) {
+    JSJobEntry *job = list_entry(rt->job_list.next, JSJobEntry, link);
+    return !list_empty(&rt->job_list) && job->job_func == promise_reaction_job && is_code(job->argv[2]);
+}
+
 // Returns the promise that a resolving function settles, or null if it can no longer do that.
 static JSValue promise_of(JSValue function) {
     if (!is_resolving_function(function)) return JS_UNDEFINED;
@@ -27,7 +38,7 @@ static JSValue describe_reaction(JSContext *ctx, JSPromiseReactionData *reaction
         if (!list_empty(&generator->queue))
             next = list_entry(generator->queue.next, JSAsyncGeneratorRequest, link)->resolving_funcs[0];
     }
-    JSValue pair[] = {promise_of(next), js_bool(JS_IsObject(code) && !built_in && !is_resolving_function(code))};
+    JSValue pair[] = {promise_of(next), js_bool(is_code(code))};
     return JS_NewArrayFrom(ctx, 2, pair);
 }
 

@@ -69,7 +69,7 @@ pub(crate) fn install(native: &Value) {
             }),
             // SAFETY: the context is valid, and the call only borrows the function.
             (c"callAlone", |arguments| unsafe { Value::checked(engine_call_alone(context(), arguments.get(0).raw())) }),
-            (c"runJobs", |_| runtime::run_jobs().map(|()| Value::UNDEFINED).map_err(Thrown::new)),
+            (c"runJobs", |_| runtime::run_jobs().map(|count| f64::from(count).into()).map_err(Thrown::new)),
             (c"takeUnhandled", |_| Ok(Value::array(runtime::take_unhandled()))),
             (c"noteNewRuns", |_| Ok(HAS_NEW_RUNS.replace(true).into())),
             (c"joinSchemes", |_| Ok(literals::JOINS_SCHEMES.replace(true).into())),

@@ -127,6 +127,8 @@ export class Execution {
   changes;
   /** Where the signals of some steps have gone, by the step. @type {Map<number, import("./races.js").Delivery>} */
   deliveries = new Map();
+  /** For each step, how often it has called a callback or resumed an async function. @type {number[]} */
+  resumptions = [];
   #journalBytes = 0;
   /** The hashes of all calls so far. @type {number[]} */
   #hashes = [];
@@ -254,7 +256,7 @@ export class Execution {
     native.enterStretch(time, seed, this.replaying !== null);
     setCurrent(this);
     this.#attempt(() => this.#deliver(after, value, isCancelled === true));
-    this.#attempt(native.runJobs);
+    this.#attempt(() => void this.resumptions.push(native.runJobs()));
     this.#attempt(() => this.stopping.endStretch());
     setCurrent(null);
     this.reportUnhandled();

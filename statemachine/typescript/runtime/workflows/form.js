@@ -30,7 +30,6 @@
  * @property {boolean} takesCancellation Whether a cancellation would change anything.
  * @property {boolean} [resendsRequests] Whether a rejected request is sent again if its step keeps failing.
  * @property {number} [cleanUpCount] How many clean-ups the code has registered.
- * @property {number} [stopStep] The last step of the function, once the clean-ups have begun.
  * @property {number} journalRoom The share of its limits that the journal may take.
  * @property {import("./tables.js").Phase} [storedPhase] What other calls learn of the run. Undefined until it stops.
  * @property {(call: () => Promise<unknown>, isCancelled: boolean) => void} begin Calls the workflow's function, and

@@ -1,10 +1,13 @@
-// Keeps a signal until it has changed what its run does.
+// Keeps a signal until the run's code has received it.
 //
-// A signal whose step makes no call is only *lent*: its value may lie in a `Promise.all` that later loses a race, or in
-// a variable that nobody reads. The signal keeps its place in the queue, as a row named `LENT`. When another wait needs
-// it, or the run ends, the journal is replayed without that step. If the code makes the same calls and registers
-// as many clean-ups, the signal returns to the queue, and the run goes on as if it had arrived only now. Otherwise the
-// signal is used up. No replay is needed if its `Promise.all` completes while the code awaits it.
+// A signal whose step makes no call is only *lent*: its value may lie in a `Promise.all` that later loses a race. The
+// signal keeps its place in the queue, as a row named `LENT`. When another wait needs it, or the run ends, the journal
+// is replayed without that step. If the same code runs, the signal returns to the queue, and the run goes on as if it
+// had arrived only now. No replay is needed if its `Promise.all` completes while the code awaits it.
+//
+// A signal that a callback or an async function has received is used up, because no replay shows what that code meant:
+// it may have set a variable to the value that it had. If that has changed no call, the log says so. The exception is a
+// wait that had lost its race already. It has only borrowed the signal, and keeps it only if a call depends on it.
 
 import { NOTHING, wakeCall } from "./execution.js";
 import { LENT, forgetRows, hasMessages } from "./messages.js";
@@ -74,23 +77,17 @@ export class Loans {
     return stretch;
   }
 
-  /** Signals that are alike in name, holder and `#isRead` are decided together, so many of them cost one replay. */
+  /** Signals that are alike in name, holder and `#isReceived` are decided together, so many of them cost one replay. */
   #groups() {
     if (this.isEmpty) return [];
     const byHolder = [...Map.groupBy(this.#loans.values(), (loan) => this.#deliveryOf(loan)?.holder).values()];
-    const hasStopped = Boolean(this.#activation.execution.stopping.stopStep);
-    const kindOf = (/** @type {Loan} */ loan) => (hasStopped && this.#isRead(loan) ? `$${loan.name}` : loan.name);
+    const kindOf = (/** @type {Loan} */ loan) => (this.#isReceived(loan) ? `$${loan.name}` : loan.name);
     return byHolder.flatMap((loans) => [...Map.groupBy(loans, kindOf).values()]);
   }
 
-  /**
-   * Whether the stopped function's code has read the signal. Clean-ups may yet read the variables that it has set, so
-   * that code is never rewound for them.
-   * @param {Loan} loan
-   */
-  #isRead(loan) {
-    const delivery = this.#deliveryOf(loan);
-    return loan.step <= (this.#activation.execution.stopping.stopStep ?? 0) && !delivery?.wasLost && !delivery?.isUnread();
+  /** Whether code has received the signal in its own step, by a wait that hadn't lost. @param {Loan} loan */
+  #isReceived(loan) {
+    return this.#activation.execution.resumptions[loan.step - 1] > 0 && !this.#deliveryOf(loan)?.wasLost;
   }
 
   /** Uses a signal up or, with its `value`, returns it to the queue. @type {(loan: Loan, value?: unknown) => void} */
@@ -109,7 +106,7 @@ export class Loans {
     const { execution } = this.#activation;
     const isDue = (/** @type {Loan[]} */ loans) => {
       const delivery = this.#deliveryOf(loans[0]);
-      if (delivery?.isHolderAwaited() || this.#isRead(loans[0])) return false;
+      if (delivery?.isHolderAwaited()) return false;
       const { name } = loans[0];
       if (!receivers.has(name)) receivers.set(name, parseInt(execution.findReceiver(name) ?? "0"));
       const since = Number(receivers.get(name));
@@ -123,7 +120,7 @@ export class Loans {
     return this.#activation.execution.deliveries.get(step);
   }
 
-  /** Replays the run without these signals, and returns them if they have made no difference. @param {Loan[]} loans */
+  /** Replays the run without these signals, and returns them or uses them up. @param {Loan[]} loans */
   #decide(loans) {
     const { execution: real, journal: realJournal } = this.#activation;
     const [{ id }, journal] = [real.run, realJournal.slice()];
@@ -135,13 +132,15 @@ export class Loans {
     });
     const without = this.#activation.tryJournal(journal);
     const [{ name }, delivery] = [loans[0], this.#deliveryOf(loans[0])];
-    const isUnused = without?.describeEffects() === real.describeEffects() && (real.isOver || without.findReceiver(name));
+    const isIdle = without?.describeEffects() === real.describeEffects() && (real.isOver || without.findReceiver(name));
     const paths = lent.map(({ after }) => without?.waits.get(after)?.listener?.findPaths());
     // The run still awaits these waits, so their signals may yet make a difference.
-    if (isUnused && paths.some((found) => found?.isAwaited)) return;
+    if (isIdle && paths.some((found) => found?.isAwaited)) return;
 
     this.#activation.countReplay();
-    if (!isUnused && !real.isOver && delivery?.wasLost)
+    const isUnused = isIdle && (delivery?.wasLost || `${without.resumptions}` === `${real.resumptions}`);
+    if (isIdle && !isUnused) real.warn(`has used up the signal ${name} in code that has changed nothing with it`);
+    if (!isIdle && !real.isOver && delivery?.wasLost)
       real.warn(`has used up the signal ${name} in a wait that has lost a race`);
     loans.forEach((loan, at) => this.#end(loan, isUnused ? lent[at].value : undefined));
     if (!isUnused) return;

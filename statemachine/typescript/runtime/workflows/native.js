@@ -13,7 +13,7 @@
  * @property {(prefix: string) => void} retryFailed Makes the failed timers due whose calls begin with `prefix`.
  * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.
  * @property {(part: () => void) => void} callAlone Keeps the callers out of the stacks of errors.
- * @property {() => void} runJobs Runs the callbacks of promises until none is left.
+ * @property {() => number} runJobs Runs the jobs of promises until none is left. Returns how many of them ran code.
  * @property {() => unknown[]} takeUnhandled The errors of promises that have no handler so far.
  * @property {() => void} noteNewRuns Makes the engine call the hook `beginRuns` at the end of this call.
  * @property {() => void} joinSchemes Lets `"Bearer " + literal` count as a literal. src/literals.rs

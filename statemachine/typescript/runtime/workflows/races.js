@@ -5,7 +5,7 @@
 // path ends like that, the wait has lost. It then gets a signal only as a loan (loans.js).
 //
 // A path may also end at a promise or a callback that nobody awaits. That may be a handler, or a part of a race that is
-// written by hand. Such a wait gets the signal, and loans.js takes it back if it makes no difference.
+// written by hand. Such a wait gets the signal, and loans.js takes it back if no code has received it.
 
 import { native } from "./native.js";
 
@@ -26,7 +26,6 @@ import { native } from "./native.js";
  * @property {boolean} isHandled Whether the last promise that has been fulfilled on the paths holds `undefined`.
  * @property {boolean} wasAwaited Whether a path reached a root before.
  * @property {boolean} wasLost Whether the wait had lost before.
- * @property {() => boolean} isUnread Whether no code has got the value, as it still lies in a `Promise.all`.
  * @property {() => boolean} isHolderAwaited Whether the holder is still pending, and a path from it reaches a root.
  * @property {() => boolean} hasLost Whether the wait had lost, or the value is no longer on its way to a root.
  * @property {() => (hasCalls: boolean) => boolean} watchHolder Call it before a step. Afterwards, its result says
@@ -84,7 +83,7 @@ export class Listener {
    * @type {(deliver: () => void) => Delivery}
    */
   follow(deliver) {
-    const [paths, followers] = [this.findPaths(), native.followers(this.#promise)];
+    const paths = this.findPaths();
     deliver();
     const [holder, results] = [
       paths.holders.find(isPending),
@@ -97,7 +96,6 @@ export class Listener {
       isHandled: results.findLast(([isFulfilled]) => isFulfilled)?.[1] === undefined,
       wasAwaited: paths.isAwaited,
       wasLost: paths.isLost,
-      isUnread: () => followers.every(({ 0: next, 1: isCode }) => !isCode && (next === null || isPending(next))),
       isHolderAwaited: () => pathsOf(holder).isAwaited,
       hasLost: () =>
         paths.isLost ||

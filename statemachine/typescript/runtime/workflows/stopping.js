@@ -32,8 +32,6 @@ export class Stopping {
   roots = [];
   /** How many clean-ups the code has registered. */
   cleanUpCount = 0;
-  /** The last step of the function, once the clean-ups have begun. Otherwise 0. */
-  stopStep = 0;
   #execution;
   #isCancelled = false;
   #hasCleanUpBegun = false;
@@ -213,7 +211,6 @@ export class Stopping {
     execution.outcome ??= { error: new Cancelled() };
     if (!this.#hasReturned) this.#noteMissingUndos();
     this.#hasCleanUpBegun = true;
-    this.stopStep = execution.step;
     // Nothing awaits the stopped function any more, so a clean-up can get the signals that it holds.
     this.roots.length = 0;
   }

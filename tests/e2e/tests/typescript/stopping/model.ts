@@ -1,7 +1,7 @@
 // The guide's rules for signals, without promises or replays:
 //
 // 1. The oldest queued signal goes to the first wait for it that the code still awaits.
-// 2. A signal is used up only when its value reaches the code. If it is left in a lost race, it is queued again.
+// 2. A signal is used up when its value reaches the code or a helper. If it is left in a lost race, it is queued again.
 // 3. A wait that has lost a race still sets its flag.
 
 import type { Statement, Tree } from "./signals";
@@ -14,6 +14,10 @@ export class Model {
   notes: string[] = [];
   /** The signals that aren't used up, oldest first. */
   unused: Signal[] = [];
+  /** The signals that only a helper has received. */
+  wasted: Signal[] = [];
+  /** All nodes so far, also those that have lost. */
+  #nodes: Node[] = [];
   #stoppedBy: number | null = null;
   #root: Node | undefined;
 
@@ -37,7 +41,7 @@ export class Model {
   advance(ms: number) {
     const end = this.now + ms;
     for (;;) {
-      const [next] = awaited(this.#root).sort((a, b) => a.due - b.due || 0);
+      const [next] = this.#nodes.filter(({ result }) => !result).sort((a, b) => a.due - b.due || 0);
       if (!next || next.due > end) break;
       [this.now, next.result] = [next.due, { value: undefined, used: [] }];
       this.#proceed();
@@ -49,25 +53,34 @@ export class Model {
   #proceed() {
     while (!this.isOver) {
       const { tree, isStoppable } = this.statements[this.notes.length];
-      const root = (this.#root ??= begin(tree, this.now));
+      const root = (this.#root ??= begin(tree, this.now, this.#nodes));
+      const received = this.#nodes.flatMap((node) => (resultOf(node) && node.tree.kind === "helper" ? held(node) : []));
+      this.wasted.push(...this.unused.filter((signal) => received.includes(signal)));
+      this.unused = without(this.unused, received);
       const result = isStoppable && this.#stoppedBy !== null ? { value: undefined, used: [] } : resultOf(root);
       if (result) {
         this.notes.push(JSON.stringify([this.now, result.value, this.#stoppedBy]));
-        [this.unused, this.#root] = [this.unused.filter((signal) => !result.used.includes(signal)), undefined];
+        [this.unused, this.wasted] = [without(this.unused, result.used), without(this.wasted, result.used)];
+        this.#root = undefined;
         continue;
       }
       const waitFor = ({ name }: Signal) =>
         awaited(root).find(({ tree }) => tree.kind === "wait" && tree.name === name);
-      const signal = this.unused.find((signal) => !held(root).includes(signal) && waitFor(signal));
-      if (!signal) return;
-      waitFor(signal)!.result = { value: signal.value, used: [signal] };
+      const wanted = without(this.unused, held(root)).filter(waitFor);
+      if (wanted.length === 0) return;
+      for (const node of this.#nodes)
+        if (node.result?.used.some((signal) => wanted.includes(signal)))
+          [node.result, node.due] = [undefined, Infinity];
+      waitFor(wanted[0])!.result = { value: wanted[0].value, used: [wanted[0]] };
     }
   }
 }
 
-function begin(tree: Tree, now: number): Node {
-  if ("parts" in tree) return { tree, parts: tree.parts.map((part) => begin(part, now)), due: Infinity };
-  return { tree, parts: [], due: now + (tree.ms ?? Infinity) };
+const without = (signals: Signal[], others: Signal[]) => signals.filter((signal) => !others.includes(signal));
+
+function begin(tree: Tree, now: number, nodes: Node[]): Node {
+  const parts = "parts" in tree ? tree.parts.map((part) => begin(part, now, nodes)) : [];
+  return nodes[nodes.push({ tree, parts, due: now + (("ms" in tree && tree.ms) || Infinity) }) - 1];
 }
 
 function resultOf(node: Node): Node["result"] {

@@ -4,6 +4,8 @@ import app from "./app";
 import { SERVER } from "./effects";
 import { mistakes, races, racesByHand } from "./scripts";
 
+const USED_UP = 'run "it" has used up the signal number in code that has changed nothing with it';
+
 async function begun(name: string, text?: string) {
   const service = start(app);
   const ann = service.anonymous;
@@ -141,15 +143,32 @@ for (const way of Object.keys(races)) {
 }
 
 for (const way of Object.keys(racesByHand)) {
-  test(`a signal returns from a callback that nothing awaits: ${way}`, async () => {
-    const { service, ann, answer, pending } = await begun(way === "guarded" ? "racingAtEnd" : "racing", way);
+  test(`a signal that a race by hand has swallowed leaves a trace: ${way}`, async () => {
+    const { service, ann, answer } = await begun(way === "guarded" ? "racingAtEnd" : "racing", way);
     await service.advance({ seconds: 2 });
     await ann.tell({ value: 7 });
     await answer("remind");
     await service.advance({ ms: 500 });
-    expect(await service.logs()).toEqual(['run "it" takes the signal number back from a wait that nothing awaits']);
-    // Each attempt of `abandoned` begins with a wait that it ignores, and that borrows the signal again.
-    expect([await pending(), (await ann.find()).status]).toEqual([[], way === "abandoned" ? "waiting" : "done"]);
+    expect(await service.logs()).toEqual([
+      way === "abandoned" ? 'run "it" takes the signal number back from a wait that nothing awaits' : USED_UP,
+    ]);
+  });
+}
+
+test("a signal that sets a variable to its value neither comes again nor blocks the next one", async () => {
+  const { service, ann } = await begun("charging", "10");
+  for (const value of [10, 20]) await ann.tell({ value }).then(() => service.advance({ seconds: 70 }));
+  expect([await ann.notes(), await service.logs()]).toEqual([["10", "20"], [USED_UP]]);
+});
+
+for (const [name, notes] of Object.entries({ readingLate: ["undefined and 7"], failingBeside: ["7"] })) {
+  test(`a clean-up gets a signal only if no code has received it: ${name}`, async () => {
+    const { service, ann } = await begun(name);
+    await ann.tell({ value: 7 });
+    await service.advance({ seconds: 3 });
+    await ann.cancel();
+    await service.advance({ seconds: 5 });
+    expect(await ann.notes()).toEqual(notes);
   });
 }
 
@@ -244,7 +263,7 @@ test("a clean-up takes no signal back that the stopped code has read", async () 
   await service.advance({ seconds: 2 });
   await ann.cancel();
   await service.advance({ seconds: 5 });
-  expect([await ann.notes(), await service.logs()]).toEqual([["undefined and 5,7"], []]);
+  expect([await ann.notes(), await service.logs()]).toEqual([["undefined and 5,7"], [USED_UP]]);
 });
 
 test("a signal that has only registered an undo which never runs counts as not taken", async () => {
@@ -314,7 +333,7 @@ test("handlers get their signals, with `always` even after a race", async () => 
   expect(await ann.find()).toMatchObject({ result: [1, 2] });
 });
 
-test("a callback that is awaited later has seen its signal, and a new round gets that of any other", async () => {
+test("a callback that is awaited later has seen its signal, and a new round gets one that no code has", async () => {
   const { service, ann, answer } = await begun("prefetching");
   for (const value of [1, 2]) await ann.tell({ value });
   await answer("ask");

@@ -150,7 +150,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     return [await first, await cx.waitFor(number)];
   },
   async forgetting(cx) {
-    cx.waitFor(number).then(String);
+    cx.waitFor(number);
     await post("remind");
     cx.start(scripted, { name: "deaf" }, { id: cx.runId });
   },
@@ -206,6 +206,22 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     const shares: number[] = [];
     cx.undo(async () => note(`${await cx.waitFor(number, { timeoutMs: 1_000 })} and ${shares}`));
     await Promise.all([1, 2, 3].map(async () => void shares.push(await cx.waitFor(number))));
+  },
+  async charging(cx, price) {
+    cx.waitFor(number).then((value) => (price = `${value}`));
+    await cx.sleep(MINUTE_MS);
+    note(price);
+    cx.start(scripted, { name: "charging", text: price }, { id: cx.runId });
+  },
+  async readingLate(cx) {
+    let amount: number | undefined;
+    cx.undo(async () => note(`${await cx.waitFor(number, { timeoutMs: 1_000 })} and ${amount}`));
+    const paid = cx.waitFor(number);
+    await Promise.all([cx.sleep(1_000).then(async () => (amount = await paid)), cx.sleep(MINUTE_MS)]);
+  },
+  async failingBeside(cx) {
+    cx.undo(async () => note(await cx.waitFor(number)));
+    await Promise.all([Promise.race([cx.waitFor(number)]), cx.sleep(1_000).then(() => refuse("sold out"))]);
   },
   async payingLate(cx) {
     await Promise.race([cx.waitFor(number).then((paid) => cx.undo(() => note(`refund ${paid}`))), cx.sleep(1_000)]);

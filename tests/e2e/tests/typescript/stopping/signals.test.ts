@@ -22,11 +22,14 @@ for (let seed = 1; seed <= 3 * cases.length; seed++) {
       if (random(20) === 0) await service.swap();
       expect(await ann.notes()).toEqual(model.notes);
     }
-    const names = [...new Set(model.unused.map(({ name }) => name))];
-    const logs = names.map((name) => `run "it" has ended without taking the signal ${name}`);
+    const lines = (signals, text) => signals.map(({ name }) => `run "it" ${text.replace("$", `the signal ${name}`)}`);
+    const logs = [
+      ...lines(model.unused, "has ended without taking $"),
+      ...lines(model.wasted, "has used up $ in code that has changed nothing with it"),
+    ];
     expect([
       (await service.runs())[0].status,
-      (await service.logs()).filter((line) => !line.includes("has lost a race")).sort(),
-    ]).toEqual(["done", logs.sort()]);
+      [...new Set(await service.logs())].filter((line) => !line.includes("has lost a race")).sort(),
+    ]).toEqual(["done", [...new Set(logs)].sort()]);
   });
 }
