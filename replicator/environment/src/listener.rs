@@ -26,9 +26,6 @@ use crate::{
     connection_slots::ConnectionSlot, contain_panics,
 };
 
-/// The accepted HTTP/1.1 methods. Some are accepted only to respond with an error that names the right method.
-const HTTP1: [&[u8]; 7] = [b"GET ", b"HEAD ", b"POST ", b"OPTIONS ", b"PUT ", b"PATCH ", b"DELETE "];
-
 /// `TCP_USER_TIMEOUT`: the kernel closes a connection whose peer doesn't acknowledge data for this long.
 const UNREAD_MAX_MS: u32 = 10_000;
 /// Interval of TCP keepalive probes on an idle connection. The kernel closes the connection [`UNREAD_MAX_MS`] after the
@@ -167,12 +164,12 @@ impl TcpNetwork {
             }
         };
         let (mut read_ahead, mut buffer) = (Vec::new(), [0; PREFACE.len()]);
-        while read_ahead != PREFACE && !HTTP1.iter().any(|method| read_ahead.starts_with(method)) {
+        while read_ahead != PREFACE && !matches!(after_verb(&read_ahead), Some([b' ', ..])) {
             let left = PREFACE.len() - read_ahead.len();
             let more = io.read(&mut buffer[..left]).await?;
             read_ahead.extend_from_slice(&buffer[..more]);
-            let begins = |known: &[u8]| known.starts_with(&read_ahead) || read_ahead.starts_with(known);
-            if more == 0 || !(begins(PREFACE) || HTTP1.iter().any(|method| begins(method))) {
+            let may_be_http1 = matches!(after_verb(&read_ahead), Some([] | [b' ', ..]));
+            if more == 0 || !(may_be_http1 || PREFACE.starts_with(&read_ahead)) {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "it speaks no HTTP that is answered here"));
             }
         }
@@ -183,6 +180,13 @@ impl TcpNetwork {
             .then(|| from.closed_after_refusal(OPEN_AFTER_REFUSAL));
         Ok(Connection { io, read_ahead, from, slot: None, refused })
     }
+}
+
+/// Returns the bytes after the verb with which a request of HTTP/1 begins. None if `bytes` begin with no verb, or with
+/// that of [`PREFACE`].
+fn after_verb(bytes: &[u8]) -> Option<&[u8]> {
+    let (verb, rest) = bytes.split_at(bytes.iter().take_while(|byte| matches!(byte, b'A'..=b'Z' | b'-')).count());
+    Some(rest).filter(|_| !verb.is_empty() && verb != b"PRI")
 }
 
 #[cfg(test)]
