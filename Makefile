@@ -13,7 +13,7 @@ WASM := wasm32-unknown-unknown
 # `sessionless` or `sql` of `service` have lists of their own.
 PLAIN_MODULES := echo counter tally shop auction journal journal-v2 blocks transfers transfers-spacetimedb
 SESSIONLESS_MODULES := hall workload mailer album
-TABLE_MODULES := shop-tables bank journal-tables judge
+TABLE_MODULES := shop-tables bank journal-tables judge notes
 # The chat modules that the program `replicator` embeds.
 EMBEDDED_DIR := replicator/tools/dev/generated
 WASM_DIR := $(TARGET_DIR)/$(WASM)/release

@@ -16,6 +16,7 @@ without() { # without CRATE BANNED...: checks that the crate doesn't depend on t
   done
 }
 without replicator-types tokio tonic prost wasmtime openraft
+without replicator-routes tokio tonic prost wasmtime
 without replicator-chain tokio tonic prost wasmtime openraft replicator-machine replicator-storage
 without replicator-steward tokio tonic prost wasmtime openraft replicator-storage replicator-environment
 without replicator-scheduler tokio tonic prost wasmtime openraft rustix replicator-environment

@@ -383,12 +383,41 @@ declare module "replicator" {
 
   /**
    * Declares a method for `/v1/webhook/NAME`. A `Refusal` may have a text or a response.
-   * The request is logged, passwords too: let people log in with accounts or a provider instead.
+   * The request is logged, passwords too: let people log in with accounts, a provider or routes instead.
    */
   export function webhook(
     run: (cx: Context, request: WebhookRequest) => Returned<WebhookResponse | Response | string | void>,
     options?: { unsigned?: boolean },
   ): Webhook;
+
+  /**
+   * The `cx` of a route. In a GET or HEAD, the functions that change something throw.
+   *
+   * Anybody can make up a `user` such as `login:…`. With tokens of your own, look the token up in your table instead.
+   */
+  export interface RouteContext extends Context {
+    /** Returns an Argon2id hash to store. `password` must be the unchanged value of a field among `passwords`. */
+    hashPassword(password: string): string;
+    /** Compares a field among `passwords` with a result of `hashPassword`. */
+    checkPassword(password: string, hash: string): boolean;
+    /** Returns the stand-in of a new secret token. Store it, and put it into the response, where it becomes the token. */
+    newToken(): string;
+    /** Keeps the request's changes even if the response has a status from 400 on. */
+    keepChanges(): void;
+  }
+
+  export interface Routes {
+    /** Prefixes such as `/api`. Each request to one of them, or below it, goes to `fetch`. */
+    paths: string[];
+    /** GET and HEAD are queries. Each other request is a transaction, which a status from 400 on undoes. */
+    fetch: (request: Request, cx: RouteContext) => Response | Promise<Response>;
+    /** Names of parameters and fields. `fetch` gets random letters in place of their values. */
+    passwords?: string[];
+    /** Names of headers, cookies, parameters and fields. `fetch` gets a hash of each. Default: `["authorization"]`. */
+    tokens?: string[];
+    /** Names of the other cookies that `fetch` gets. They are logged. */
+    cookies?: string[];
+  }
 
   /** What an OpenID Connect provider says about a user. */
   export interface Profile {
@@ -413,6 +442,8 @@ declare module "replicator" {
     /** Waiting runs are stored by these names. */
     workflows?: Record<string, Workflow<unknown, unknown>>;
     webhooks?: Record<string, Webhook>;
+    /** Answers HTTP requests with a function from `Request` to `Response`, such as a router's. */
+    routes?: Routes;
     /** The named types that `cx.emit` sends. */
     events?: Type<unknown>[];
     /**

@@ -8,6 +8,13 @@ use tonic::codegen::http::Request;
 #[derive(Debug, Clone, Copy)]
 pub struct PlainHttp;
 
+/// Request extension that marks a plain HTTP request whose path is among the routes of the active module.
+#[derive(Debug, Clone, Copy)]
+pub struct ToRoute;
+
+/// The name under which [`method_access`] knows all routes.
+pub const ROUTES: &str = "the application's routes";
+
 /// Who may call a method. From `Everybody` to `Operators`, each level also admits the callers of the later levels. Node
 /// certificates are separate: only `Nodes` and `Everybody` admit them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,7 +101,7 @@ pub const METHODS: [(&str, AccessLevel); 48] = [
 ];
 
 /// Access level of each HTTP API path, keyed by its first two segments. Other paths under `/v1` return 404. All
-/// remaining paths serve the module's web page, and are open to everybody.
+/// remaining paths but the module's routes serve its web page, and are open to everybody.
 const PATHS: [(&str, AccessLevel); 9] = [
     ("/v1/call", AccessLevel::Public),
     ("/v1/query", AccessLevel::Public),
@@ -136,6 +143,9 @@ pub fn method_access<B>(request: &Request<B>) -> (&str, Option<AccessLevel>) {
     let path = request.uri().path();
     if request.extensions().get::<PlainHttp>().is_none() {
         return (path, METHODS.iter().find(|(known, _)| *known == path).map(|(_, level)| *level));
+    }
+    if request.extensions().get::<ToRoute>().is_some() {
+        return (ROUTES, Some(AccessLevel::Public));
     }
     ApiPath::of(path).map_or((path, Some(AccessLevel::Everybody)), |found| (found.name, Some(found.level)))
 }

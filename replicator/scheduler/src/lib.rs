@@ -61,6 +61,12 @@ impl CallerId {
         Self { caller: Self::REPEATER, connection: self.caller }
     }
 
+    /// Returns the hash of the caller, which all its connections share.
+    #[must_use]
+    pub const fn caller(self) -> u64 {
+        self.caller
+    }
+
     /// Identifies a `caller`, such as a user or an address, and one of its connections.
     pub fn new(caller: impl Hash, connection: impl Hash) -> Self {
         fn hash_of(value: impl Hash) -> u64 {

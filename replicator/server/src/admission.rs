@@ -89,9 +89,10 @@ fn admit<B>(
     let user = login.map(|login| login.user);
     let caller = origin.caller(request.headers().get(AUTHORIZATION).and_then(|given| given.to_str().ok()));
     let is_forwarded = || FORWARDING_HEADERS.iter().any(|name| request.headers().contains_key(name));
-    // Reject an unrecognized bearer token, instead of silently treating its sender as anonymous. Webhooks are exempt,
-    // because their senders have their own tokens.
-    let has_unknown_token = user.is_none() && bearer_token(request.headers()).is_some() && method != "/v1/webhook";
+    // Reject an unrecognized bearer token, instead of silently treating its sender as anonymous. Webhooks and routes
+    // are exempt, because their callers have their own tokens.
+    let takes_any_token = matches!(method, "/v1/webhook" | access::ROUTES);
+    let has_unknown_token = user.is_none() && bearer_token(request.headers()).is_some() && !takes_any_token;
     let why = match &*caller {
         Caller::Known(subject) if level.lets_in(subject.role) => {
             let user = user.or_else(|| User::of_certificate(&subject.cluster, &subject.name).ok());

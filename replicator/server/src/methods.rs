@@ -13,9 +13,10 @@ pub(super) async fn label_methods(node: Arc<Node>, application: Application) {
         known = Some(module);
         // If the module doesn't describe its interface, all requests count as one method.
         let described = application.description(&node, module).await.ok();
-        let methods = described.iter().filter_map(|described| described.interface.as_ref());
-        let names = methods.flat_map(|interface| &interface.methods).map(|method| method.name.clone());
-        node.requests.label_methods(labels_of(names.collect()));
+        let interface = described.as_ref().and_then(|described| described.interface.as_ref());
+        let names = interface.iter().flat_map(|interface| &interface.methods).map(|method| method.name.clone());
+        let routes = interface.and_then(|interface| interface.routes.as_ref()).map(|_| "$routes".to_owned());
+        node.requests.label_methods(labels_of(names.chain(routes).collect()));
     }
 }
 

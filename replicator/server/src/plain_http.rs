@@ -28,14 +28,20 @@ pub(super) struct PlainHttpService {
     pub(super) users: Users,
 }
 
-/// Returns true for a GET or POST to an application method, which may bypass the router and go straight to
-/// [`PlainHttpService`]. Other requests need the router, which completes the headers of bodiless responses, as for HEAD
-/// and OPTIONS.
+/// Returns true for a request to an application's method, route or page, which may bypass the router and go straight to
+/// [`PlainHttpService`]. Other requests need the router, which finds gRPC services, and completes the headers of
+/// bodiless responses.
 pub(super) fn needs_no_router<B>(request: &Request<B>) -> bool {
-    let path = request.uri().path();
-    (path.starts_with("/v1/call/") || path.starts_with("/v1/query/"))
-        && matches!(*request.method(), Method::GET | Method::POST)
-        && !is_grpc(request.headers())
+    let (path, method) = (request.uri().path(), request.method());
+    let bypasses = match path.split('/').nth(1) {
+        Some("v1") => {
+            (path.starts_with("/v1/call/") || path.starts_with("/v1/query/"))
+                && matches!(*method, Method::GET | Method::POST)
+        }
+        // The name of each gRPC service has a dot.
+        first => first.is_some_and(|first| !first.contains('.')) && method != Method::OPTIONS,
+    };
+    bypasses && !is_grpc(request.headers())
 }
 
 impl PlainHttpService {
@@ -85,6 +91,7 @@ impl PlainHttpService {
     }
 
     async fn admit_caller(&self, request: &mut Request<RequestBody>) -> Result<AdmittedCall, Status> {
+        self.api.find_route(request).await?;
         let presented = self.users.login_of(request)?;
         let login = match presented {
             Some(login) => login.verify().await?,

@@ -7,6 +7,7 @@ use std::{
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
+use replicator_routes::wire::is_reserved;
 use tonic::{
     body::Body,
     codegen::{
@@ -16,8 +17,8 @@ use tonic::{
             header::{
                 ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
                 ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
-                ACCESS_CONTROL_REQUEST_HEADERS, CACHE_CONTROL, CONTENT_TYPE, COOKIE, HeaderValue, ORIGIN, SET_COOKIE,
-                VARY,
+                ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, CACHE_CONTROL, CONTENT_TYPE, COOKIE,
+                HeaderName, HeaderValue, ORIGIN, SET_COOKIE, VARY,
             },
         },
     },
@@ -28,12 +29,12 @@ use tower::Layer as _;
 
 use super::{
     access::{self, PlainHttp},
-    http::{accepts_gzip, compress_response, is_live},
+    http::{ChosenByApplication, accepts_gzip, compress_response, is_live},
     origins::{Origins, PermittedPage, Refusal},
     users::webhook_method,
 };
 
-/// The response headers that cross-origin scripts may read.
+/// The response headers that cross-origin scripts may read. They may read all headers that a module has chosen.
 const EXPOSED: HeaderValue = HeaderValue::from_static(
     "grpc-status, grpc-message, grpc-status-details-bin, log-position, content-security-policy, \
      server-timing, retry-after",
@@ -134,8 +135,11 @@ pub fn admit_page<B>(origins: &Origins, request: &mut Request<B>) -> ControlFlow
     // Access control rejects requests that still have an `Origin`.
     let origin = request.headers_mut().remove(ORIGIN).expect("a page is permitted by its origin");
     let page = AdmittedPage { origin, kind };
-    if request.method() == Method::OPTIONS {
-        return ControlFlow::Break(page.allow_reading(preflight_response(request.headers())));
+    // A route takes any verb, including an OPTIONS that is no preflight.
+    let may_be_route = request.extensions().get::<PlainHttp>().is_some() && !is_reserved(request.uri().path());
+    let verb = request.headers().get(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| may_be_route);
+    if request.method() == Method::OPTIONS && (verb.is_some() || !may_be_route) {
+        return ControlFlow::Break(page.allow_reading(preflight_response(request.headers(), verb.cloned())));
     }
     if kind == PermittedPage::Foreign {
         request.headers_mut().remove(COOKIE);
@@ -153,6 +157,9 @@ pub struct AdmittedPage {
 impl AdmittedPage {
     /// Adds the CORS headers that let the page read `response`. Removes `Set-Cookie` for a foreign page.
     pub fn allow_reading(self, mut response: Response<Body>) -> Response<Body> {
+        let chosen = response.extensions().get::<ChosenByApplication>().map(|_| response.headers().keys());
+        let chosen = chosen.map(|names| names.map(HeaderName::as_str).collect::<Vec<_>>().join(", "));
+        let exposed = chosen.and_then(|names| HeaderValue::try_from(names).ok()).unwrap_or(EXPOSED);
         let headers = response.headers_mut();
         match self.kind {
             PermittedPage::Own => {
@@ -161,7 +168,7 @@ impl AdmittedPage {
             PermittedPage::Foreign => drop(headers.remove(SET_COOKIE)),
         }
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, self.origin);
-        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
+        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
         headers.append(VARY, HeaderValue::from_static("origin"));
         response
     }
@@ -173,11 +180,12 @@ pub fn is_long_lasting<B>(request: &Request<B>) -> bool {
     LONG_LASTING_METHODS.contains(&method) || method == LIVE_QUERY_METHOD && is_live(request.headers())
 }
 
-fn preflight_response(request_headers: &HeaderMap) -> Response<Body> {
+/// Allows the requested headers, and `verb` or else GET and POST.
+fn preflight_response(request_headers: &HeaderMap, verb: Option<HeaderValue>) -> Response<Body> {
     let asked = request_headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
     let mut response = answer(StatusCode::NO_CONTENT, String::new());
     let headers = response.headers_mut();
-    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
+    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, verb.unwrap_or(HeaderValue::from_static("GET, POST")));
     headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("3600"));
     headers.extend(asked.map(|asked| (ACCESS_CONTROL_ALLOW_HEADERS, asked)));
     response

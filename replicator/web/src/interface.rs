@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use anyhow::{Context as _, anyhow, bail};
+use replicator_routes::wire::RouteSettings;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -23,6 +24,9 @@ pub struct Interface {
     /// The methods that receive raw HTTP requests. Not included in `methods`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<WebhookMethod>,
+    /// Present if the module takes HTTP requests by the method `$routes`, for its routes and its webhooks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routes: Option<RouteSettings>,
     /// The name of the method that receives a user's profile at login. Not included in `methods`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logged_in: Option<String>,

@@ -1,14 +1,16 @@
 //! The context of a call: the caller, the time, random numbers, timers and events.
 
-use std::{cell::Cell, collections::VecDeque, fmt::Write as _, time::Duration};
+use std::{cell::Cell, collections::VecDeque, time::Duration};
 
 use rand::{Rng, SeedableRng as _, rngs::ChaCha12Rng};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use statemachine::{Kind, Output, SessionId, TopicId};
 
+pub(crate) use crate::http::wire::hex;
 use crate::{
     User,
     fetch::Message,
+    http::call::HttpCall,
     once::{Keyed, StoredAnswers},
     timers::{Origin, TimerId, TimerRun, Timers, Trigger},
 };
@@ -21,7 +23,7 @@ pub(crate) enum Format {
 }
 
 /// Maximum size of an error in bytes. The host would truncate a longer one.
-const ERROR_BYTES_MAX: usize = 4_000;
+pub(crate) const ERROR_BYTES_MAX: usize = 4_000;
 /// Initial capacity of a response buffer, so that most responses need only one allocation.
 const SHORT_ANSWER_BYTES: usize = 128;
 
@@ -40,6 +42,12 @@ pub struct Context<'a> {
     pub(crate) user: Option<User>,
     /// The idempotency key under which the response will be stored.
     pub(crate) keyed: Option<Keyed>,
+    /// The response to store under the idempotency key, if a retry must not get `answer`.
+    pub(crate) stored_answer: Option<Vec<u8>>,
+    /// None unless the call is an HTTP request to a route or a webhook.
+    pub(crate) http: Option<Box<HttpCall>>,
+    /// Whether the call has changed a timer, or emitted an event.
+    pub(crate) has_effects: bool,
     /// Number of the running timer, from 1. 0 if this call isn't a timer.
     pub(crate) timer: u64,
     /// How often the running timer has failed.
@@ -123,6 +131,9 @@ impl<'a> Context<'a> {
             is_refused: false,
             user,
             keyed,
+            stored_answer: None,
+            http: None,
+            has_effects: false,
             timer: 0,
             timer_failures: 0,
             fetched,
@@ -190,7 +201,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns a random number generator, seeded from the log entry: unpredictable, but identical on every replica. In
-    /// queries the seed is constant, so all queries get the same numbers.
+    /// queries the seed is constant, so all queries get the same numbers, except in routes.
     pub fn random(&mut self) -> &mut impl Rng {
         let (entry, timer, is_query) = (self.entry, self.timer, self.framework.is_none());
         self.random.get_or_insert_with(|| {
@@ -204,13 +215,27 @@ impl<'a> Context<'a> {
         })
     }
 
+    /// Seeds the random numbers of a route's query with a text that the node has drawn.
+    pub(crate) fn seed_query(&mut self, text: &str) {
+        let mut seed = [0; 32];
+        seed.iter_mut().zip(text.bytes()).for_each(|(byte, drawn)| *byte = drawn);
+        self.random = Some(ChaCha12Rng::from_seed(seed));
+    }
+
+    /// Whether nobody can predict the call's random numbers. False in queries, except in routes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_entropy(&self) -> bool {
+        self.framework.is_some() || self.http.is_some()
+    }
+
     /// Returns a new random id that nobody can guess: 32 hexadecimal digits.
     ///
     /// # Panics
-    /// In a query. All queries get the same random numbers, so they would get the same ids.
+    /// In a query other than a route. Such queries would all get the same ids.
     #[track_caller]
     pub fn id(&mut self) -> String {
-        assert!(self.framework.is_some(), "a query can't create an id: all queries would get the same one");
+        assert!(self.has_entropy(), "a query can't create an id: all queries would get the same one");
         let mut bytes = [0; 16];
         self.random().fill_bytes(&mut bytes);
         hex(&bytes)
@@ -359,23 +384,21 @@ impl<'a> Context<'a> {
 
     #[track_caller]
     fn timers(&mut self) -> &mut Timers {
+        self.has_effects = true;
         &mut self.framework.as_mut().expect("a query can't set or cancel timers").timers
     }
 
     /// Sends an event to the subscribers of a topic. Events from a query aren't stored for subscribers that are
     /// disconnected.
     pub fn emit<E: Event>(&mut self, topic: &str, event: &E) {
-        let topic = match &mut self.framework {
-            Some(framework) => framework.topics.id(topic),
-            None => TopicId::of_name(topic),
-        };
-        self.output.push_to_topic(topic, json(&One(E::NAME, event)).as_bytes());
+        self.emit_json(topic, &json(&One(E::NAME, event)));
     }
 
     /// Like [`Context::emit`], for an event that is JSON already: `{"TYPE": …}`.
     #[doc(hidden)]
     pub fn emit_json(&mut self, topic: &str, event: &str) {
         let topic = self.framework.as_mut().map_or_else(|| TopicId::of_name(topic), |state| state.topics.id(topic));
+        self.has_effects = true;
         self.output.push_to_topic(topic, event.as_bytes());
     }
 
@@ -388,11 +411,16 @@ impl<'a> Context<'a> {
 
     /// Sends an event to one client. Serde can't encode a [`SessionId`], so keep its bytes `session.0` in the state.
     pub fn emit_to<E: Event>(&mut self, session: SessionId, event: &E) {
+        self.has_effects = true;
         self.output.push(session, json(&One(E::NAME, event)).as_bytes());
     }
 
-    /// Writes a line to the log messages of every node, unless the request returns an error.
+    /// Writes a line to the log messages of every node, unless the request returns an error. The lines of a route
+    /// that responds with an error reach only the node that has the request.
     pub fn log(&mut self, line: &str) {
+        if let Some(call) = self.http.as_mut().filter(|call| call.logs.len() < ERROR_BYTES_MAX) {
+            call.logs.extend([&line[..line.floor_char_boundary(ERROR_BYTES_MAX)], "\n"]);
+        }
         self.output.log(line);
     }
 
@@ -448,14 +476,6 @@ pub(crate) fn invalid(why: &str) -> ! {
 /// timers and expire many sessions.
 pub(crate) fn part(kind: Kind, session: SessionId, timer: u64) -> u64 {
     if kind == Kind::Disconnect { u128::from_be_bytes(session.0) as u64 } else { timer }
-}
-
-/// Encodes bytes as hexadecimal digits.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 #[cfg(test)]

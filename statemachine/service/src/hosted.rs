@@ -125,7 +125,7 @@ impl<S: Service> Hosted<S> {
             _ if cx.is_refused => return cx.output.reply(&cx.answer),
             Ok(()) => {
                 cx.output.reply(&cx.answer);
-                let (keyed, answer) = (cx.keyed, cx.answer);
+                let (keyed, answer) = (cx.keyed, cx.stored_answer.unwrap_or(cx.answer));
                 self.framework.once.end(keyed, &answer, entry.time_us, entry.seed);
             }
             Err(why) if cx.answer.is_empty() => cx.output.reply(json(&One("invalid", &why)).as_bytes()),
@@ -151,6 +151,7 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn init(config: &[u8]) -> Result<Self, String> {
+        S::routes().map_or(Ok(()), |routes| routes.check())?;
         let (tables, state) = Tables::init(|| S::begin(config))?;
         Ok(Self { state, tables, framework: FrameworkState::default(), coming: Saved::default() })
     }

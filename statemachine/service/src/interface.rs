@@ -4,7 +4,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings, tr
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::{Event, Service};
+use crate::{Event, Service, http::wire::RouteSettings};
 
 /// The description of a service.
 #[derive(Serialize)]
@@ -18,6 +18,9 @@ pub struct Interface {
     topics: Option<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     webhooks: Vec<WebhookMethod>,
+    /// Present if the service has routes or webhooks. Nodes then call the method `$routes` for both.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    routes: Option<RouteSettings>,
     /// The `#[logged_in]` method, which receives the profile of each user who logs in.
     #[serde(skip_serializing_if = "Option::is_none")]
     logged_in: Option<&'static str>,
@@ -85,6 +88,7 @@ impl Interface {
             events: Vec::new(),
             topics: None,
             webhooks: Vec::new(),
+            routes: S::routes(),
             logged_in: None,
             #[cfg(feature = "sql")]
             tables: None,
@@ -116,6 +120,7 @@ impl Interface {
     /// Adds a `#[webhook]` method. If `unsigned`, it also accepts requests without a verified signature.
     #[doc(hidden)]
     pub fn webhook(&mut self, name: &'static str, unsigned: bool) {
+        self.routes.get_or_insert_default();
         self.webhooks.push(WebhookMethod { name, unsigned });
     }
 

@@ -71,6 +71,7 @@
 //! | `#[connected]`, `#[disconnected]` | called when a client's session is opened or has ended |
 //! | `#[topics]` | a query that decides whether [`Context::user`] may subscribe to a topic; without it, everybody may subscribe to all topics |
 //! | `#[webhook]` | gets a [`Webhook`] whose signature the node has checked, and returns a [`Response`]; `#[webhook(unsigned)]` also gets others |
+//! | `#[routes]` | gets each [`HttpRequest`] below the paths of `#[service(routes(paths = ["/api"]))]`, and returns a [`Response`]: with `&self` for GET and HEAD, with `&mut self` for other verbs |
 //! | `#[logged_in]` | gets the [`Profile`] of a user who logs in with a provider; an `Err` refuses the login |
 //! | `#[init]` | creates the state from the cluster's configuration, which is JSON; without it, `Default` creates the state |
 //!
@@ -101,6 +102,8 @@ mod bytes;
 mod context;
 mod fetch;
 mod hosted;
+#[doc(hidden)]
+pub mod http;
 mod interface;
 mod message_pack;
 #[cfg(not(feature = "sql"))]
@@ -117,7 +120,6 @@ pub mod sql;
 pub mod testing;
 mod timers;
 mod user;
-mod webhook;
 
 pub use service_macros::service;
 pub use statemachine::{SessionId, changed, depends_on};
@@ -132,11 +134,11 @@ pub use crate::{
     context::{Context, Event, Later},
     fetch::{Answer, Request},
     hosted::Hosted,
+    http::messages::{FormPart, HttpRequest, Response, Webhook},
     interface::Interface,
     saved::Saved,
     timers::TimerId,
     user::{Profile, Source, User},
-    webhook::{Response, Webhook},
 };
 
 /// A service. `#[service]` implements this trait.
@@ -158,6 +160,28 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     #[cfg(feature = "sql")]
     #[doc(hidden)]
     const TABLES: Option<fn() -> sql::Definition> = None;
+
+    /// Whether the handler of routes may change the state's fields.
+    #[doc(hidden)]
+    const ROUTES_USE_FIELDS: bool = false;
+
+    /// Returns the settings of the service's routes. None if it has no routes.
+    #[doc(hidden)]
+    fn routes() -> Option<http::wire::RouteSettings> {
+        None
+    }
+
+    /// Handles a route's GET or HEAD.
+    #[doc(hidden)]
+    fn read_route(&self, _: &mut Context<'_>, _: HttpRequest) -> Response {
+        Response::from("this path takes no GET").with_status(405)
+    }
+
+    /// Handles a route's request with any other verb.
+    #[doc(hidden)]
+    fn write_route(&mut self, _: &mut Context<'_>, _: HttpRequest) -> Response {
+        Response::from("this path takes only GET and HEAD").with_status(405).with_header("allow", "GET, HEAD")
+    }
 
     /// Returns [`TIMER_METHODS`](Self::TIMER_METHODS). Interpreted services override this, as they know their methods
     /// only at run time.

@@ -12,6 +12,7 @@ use crate::{
     Context, Later, Service,
     bytes::{Translated, method_has_bytes},
     context::{Format, json},
+    http,
     message_pack::Decoder,
 };
 
@@ -27,6 +28,9 @@ pub(crate) enum Target<'s, S> {
 /// # Errors
 /// If the request is invalid, with the reason. If `cx.answer` isn't empty, the method has already been called.
 pub(crate) fn call<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, request: &[u8]) -> Result<(), String> {
+    if request.starts_with(http::wire::PREFIX) {
+        return http::call::call(target, cx, request);
+    }
     // Some editors begin a file with a byte order mark.
     let request = request.strip_prefix(b"\xef\xbb\xbf").unwrap_or(request);
     // A method without arguments may be called by its name alone.

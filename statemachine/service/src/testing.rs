@@ -8,6 +8,7 @@
 #[cfg(feature = "accounts")]
 mod accounts;
 mod fetches;
+mod http;
 mod recorded;
 
 use std::{
@@ -33,6 +34,8 @@ pub struct Harness<S: Service> {
     events: Vec<testing::Push>,
     /// Time until the next tick.
     to_tick: Duration,
+    /// The number of requests to routes so far, which seeds their random texts.
+    route_requests: u64,
 }
 
 /// The caller of a method in a test: `&user`, a [`SessionId`], or `None` for an anonymous caller.
@@ -135,7 +138,7 @@ impl<S: Service> Harness<S> {
     #[must_use]
     pub fn configured(config: &str) -> Self {
         let machine = testing::Harness::new(config.as_bytes()).unwrap_or_else(|why| panic!("{why}"));
-        Self { machine, events: Vec::new(), to_tick: TICK }
+        Self { machine, events: Vec::new(), to_tick: TICK, route_requests: 0 }
     }
 
     /// Returns the service's state, to inspect it.
@@ -266,7 +269,8 @@ impl<S: Service> Harness<S> {
     /// # Errors
     /// If the other version can't take over the state, with the reason.
     pub fn swap<N: Service>(self, config: &str) -> Result<Harness<N>, String> {
-        Ok(Harness { machine: self.machine.swap(config.as_bytes())?, events: self.events, to_tick: self.to_tick })
+        let Self { machine, events, to_tick, route_requests } = self;
+        Ok(Harness { machine: machine.swap(config.as_bytes())?, events, to_tick, route_requests })
     }
 }
 

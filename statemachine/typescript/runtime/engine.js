@@ -32,6 +32,9 @@
  * @property {(user: string) => boolean} deleteAccount
  * @property {(name: string) => boolean} freeName
  * @property {(user: string, validMs: number) => {code?: string, error?: string}} passwordCode
+ * @property {(password: string, hash?: string) => string | null} resolvePassword src/routes.rs, like the next two.
+ * @property {() => string} newToken
+ * @property {() => void} keepChanges
  * @property {(workflows: Named[], cx: object) => {functions: Named[], cx: object}} [declareWorkflows] workflows/index.js
  * @property {import("./workflows/form.js").Form} [outdatedForm] workflows/outdated/index.js
  */

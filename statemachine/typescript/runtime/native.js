@@ -7,6 +7,8 @@
  * @property {(count: number) => Uint8Array} randomBytes Unpredictable bytes. Throws in queries and during the build.
  * @property {(text: string) => Uint8Array} encodeUtf8 A lone surrogate becomes U+FFFD.
  * @property {(bytes: Uint8Array, isFatal: boolean) => string} decodeUtf8 Keeps a byte order mark.
+ * @property {(contentType: string, body: Uint8Array) => [string, string | null, string | null, Uint8Array][]}
+ *   parseMultipart Returns the name, file name, type and content of each part. See src/routes.rs.
  * @property {(url: string, base?: string) => UrlParts | null} parseUrl Null if the URL is invalid.
  * @property {(href: string, part: string, value: string) => UrlParts} changeUrl Acts as a setter of `URL`.
  * @property {(text: unknown) => number} parseDate Acts as `Date.parse` of Node.js.

@@ -4,6 +4,7 @@ import { createContext } from "./context.js";
 import { engine } from "./engine.js";
 import { Refusal, checkName, checkOptions } from "./errors.js";
 import { Declaration, query } from "./functions.js";
+import { declareRoutes, routeSettings } from "./routes.js";
 import { asType, isRequired, schemaOf, t } from "./types.js";
 
 /** @typedef {import("./types.js").Type} Type */
@@ -11,7 +12,7 @@ import { asType, isRequired, schemaOf, t } from "./types.js";
 /** @typedef {import("replicator").Definition<import("replicator").Methods>} Definition */
 
 const OPTIONS =
-  "app version methods timers workflows webhooks events accounts web init topics loggedIn connected disconnected";
+  "app version methods timers workflows webhooks routes events accounts web init topics loggedIn connected disconnected";
 /** The names of the methods that nodes call for `topics` and `loggedIn`. */
 const [TOPICS, LOGGED_IN] = ["may_subscribe", "logged_in"];
 
@@ -69,8 +70,12 @@ export function service(definition) {
   const plain = createContext(new Map(timers.map(([name, timer]) => [timer, name])), events);
   const workflows = namedFunctions("workflows", definition.workflows, ["workflow"]);
   const { functions = [], cx = plain } = engine.declareWorkflows?.(workflows, plain) ?? {};
+  // Empty settings tell nodes that the module's webhooks take the encoding of routes.
+  const hasWebhooks = called.some(([, { kind }]) => kind === "webhook");
+  const routes = definition.routes ? routeSettings(definition.routes) : hasWebhooks ? {} : null;
+  if (definition.routes) functions.push(["$routes", declareRoutes(definition.routes, cx)]);
   engine.declare(
-    JSON.stringify({ app, version, web, accounts, interface: description }),
+    JSON.stringify({ app, version, web, accounts, routes, interface: description }),
     [...called, ...timers, ...functions].map(([name, declaration]) => ({ ...declaration, name })),
     cx,
     Refusal,

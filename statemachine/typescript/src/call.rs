@@ -147,6 +147,7 @@ pub(crate) fn random_bytes(arguments: &Arguments<'_>) -> Result<Value> {
     match phase() {
         _ if workflows::draw(&mut bytes) => {}
         Phase::Entry => with_context(|cx| cx.random().fill_bytes(&mut bytes))?,
+        Phase::Query if with_context(|cx| cx.has_entropy())? => with_context(|cx| cx.random().fill_bytes(&mut bytes))?,
         Phase::Init => setup::random().fill_bytes(&mut bytes),
         Phase::Tool => bytes.fill_with(|| next_predictable() as u8),
         _ => return Err(Thrown::type_error("only requests and timers, and init, have unpredictable random bytes")),

@@ -7,15 +7,17 @@ use std::cell::RefCell;
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
+use service::{HttpRequest, http::wire};
 use statemachine::abi;
 
 use crate::{
     call::{self, Phase},
-    definition, faults,
+    definition::{self, Role},
+    faults,
     js::{self, Kind, Thrown, Value},
     literals,
     loader::{self, Module},
-    natives, runtime,
+    natives, routes, runtime,
     tables::Tables,
 };
 
@@ -75,6 +77,7 @@ impl Command {
             Self::Clock(time_ms) => call::begin(Phase::Tool, (time_ms * 1_000.0) as i64),
             Self::Finish(tables) => {
                 let summary = definition::finish(tables)?;
+                warm_up_routes();
                 literals::keep_variables().map_err(described)?;
                 call::take_untimely();
                 loader::drop_runtime();
@@ -83,6 +86,17 @@ impl Command {
             }
         }
         Ok(Json::Null)
+    }
+}
+
+/// Sends the routes one GET, and ignores the outcome. A router such as Hono's compiles its table at the first request,
+/// and would do so in each query, whose memory is discarded.
+fn warm_up_routes() {
+    let definition = definition::get();
+    if let Some(function) = definition.find(wire::METHOD, &[Role::Routes]) {
+        let request = routes::request(&HttpRequest::to_route("GET", "/v1/warm-up", []));
+        drop(runtime::settle(function.run.call(&[definition.context.clone(), request])).map_err(Thrown::take));
+        natives::take_logs();
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn install(native: &Value) {
         &[
             (c"user", |_| with_context(|cx| cx.user().as_ref().map(User::as_str).into())),
             (c"caller", |_| with_context(|cx| cx.caller().as_deref().into())),
-            (c"id", |_| with_entry("create an id", |cx| cx.id().as_str().into())),
+            (c"id", id),
             (c"emit", emit),
             (c"after", after),
             (c"every", every),
@@ -53,6 +53,11 @@ fn duration(arguments: &Arguments<'_>, at: usize) -> Result<Duration> {
 
 fn raw_json(text: &str) -> Result<Box<RawValue>> {
     RawValue::from_string(text.to_owned()).map_err(|error| Thrown::type_error(error.to_string()))
+}
+
+fn id(_: &Arguments<'_>) -> Result<Value> {
+    let id = with_context(|cx| cx.has_entropy().then(|| cx.id()))?;
+    Ok(id.ok_or_else(|| Thrown::type_error("a query can't create an id: use a request"))?.as_str().into())
 }
 
 fn emit(arguments: &Arguments<'_>) -> Result<Value> {

@@ -7,7 +7,7 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
-use service::sql::UserIds;
+use service::{http::wire::RouteSettings, sql::UserIds};
 
 use crate::{
     binding::{Arguments, add_functions},
@@ -32,6 +32,7 @@ struct Settings {
     version: String,
     web: Option<String>,
     accounts: Option<UserIds>,
+    routes: Option<RouteSettings>,
     /// The service's interface description, which `rsm_interface` returns after the tables are added.
     interface: Json,
 }
@@ -71,6 +72,7 @@ pub(crate) enum Role {
     Answer,
     Webhook,
     UnsignedWebhook,
+    Routes,
     LoggedIn,
     Connected,
     Disconnected,
@@ -114,7 +116,11 @@ fn declare(arguments: &Arguments<'_>) -> Result<Value> {
 pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let declared = DECLARED.take().ok_or("the script declares no service: call service({ app, methods })")?;
     let Declared { settings, functions, context, refusal } = declared;
-    let Settings { app, version, web, accounts, mut interface } = settings;
+    let Settings { app, version, web, accounts, routes, mut interface } = settings;
+    if let Some(routes) = routes {
+        routes.check()?;
+        interface["routes"] = json!(routes);
+    }
     let tables = tables.without_fragments();
     interface["tables"] = json!({ "migrations": tables.migration_names() });
     let timers = timer_methods(&functions);

@@ -27,6 +27,7 @@ mod natives;
 mod quickjs;
 mod recorded_rows;
 mod request;
+mod routes;
 mod rows;
 mod runtime;
 mod script;

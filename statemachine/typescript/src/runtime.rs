@@ -12,7 +12,7 @@ use crate::{
     js::{CONTEXT, Result, Thrown, Value, context},
     loader, natives,
     quickjs::*,
-    recorded_rows, statement, types, variables, web, workflows,
+    recorded_rows, routes, statement, types, variables, web, workflows,
 };
 
 /// QuickJS's share of the 1 MiB stack, beyond which scripts get a `RangeError`. Enough for about 1,900 nested calls,
@@ -50,6 +50,7 @@ pub(crate) fn start() {
         types::install,
         statement::install,
         context::install,
+        routes::install,
         natives::install,
         definition::install,
         web::install,

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize, Serializer, de::MapAccess};
 use serde_json::value::RawValue;
 use service::{
     __private::{Conversion, no_method, no_query, prepare_bytes},
-    Accounts, Context, Interface, Profile, Saved, Service, User, Webhook, sql,
+    Accounts, Context, HttpRequest, Interface, Profile, Response, Saved, Service, User, Webhook,
+    http::wire,
+    sql,
 };
 use statemachine::abi;
 
@@ -19,7 +21,7 @@ use crate::{
     encode::{self, Typed},
     faults,
     js::{self, Thrown, Value},
-    lacks, runtime, statement,
+    lacks, routes, runtime, statement,
     types::{Path, Type},
     workflows,
 };
@@ -110,6 +112,17 @@ impl Script {
             Ok(value) => cx.reply(&Returned(function, Typed::new(&function.returns, &value, "result"))),
             Err(error) => cx.fail(&Returned(function, Typed::new(&function.fails, &error, "refusal"))),
         }
+    }
+
+    /// Calls `fetch` of the service's routes.
+    fn route(&self, cx: &mut Context<'_>, phase: Phase, request: &HttpRequest) -> Response {
+        let Some(function) = definition::get().find(wire::METHOD, &[Role::Routes]) else {
+            return Response::from("the service has no routes").with_status(404);
+        };
+        call::begin(phase, cx.time_us());
+        let result = self.invoke(cx, function, [routes::request(request), Value::UNDEFINED]);
+        let response = result.and_then(|response| routes::response(&response).map_err(Thrown::take));
+        response.unwrap_or_else(|error| abi::trap(&faults::describe_at(&error, Some(&function.place))))
     }
 
     fn notify(&self, cx: &mut Context<'_>, role: Role) {
@@ -254,6 +267,16 @@ impl Service for Script {
             }
         }
         Ok(())
+    }
+
+    fn read_route(&self, cx: &mut Context<'_>, request: HttpRequest) -> Response {
+        self.route(cx, Phase::Query, &request)
+    }
+
+    fn write_route(&mut self, cx: &mut Context<'_>, request: HttpRequest) -> Response {
+        let response = self.route(cx, Phase::Entry, &request);
+        runtime::collect();
+        response
     }
 
     fn timer<'de, A: MapAccess<'de>>(

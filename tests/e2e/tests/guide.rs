@@ -10,6 +10,7 @@ mod backup;
 mod chat;
 mod languages;
 mod operations;
+mod routes;
 mod samples;
 mod team;
 mod typescript;

@@ -41,6 +41,7 @@ mod reads_and_events;
 mod recover;
 mod reference;
 mod resume;
+mod routes;
 mod services;
 mod sessions;
 mod shop_tables;

@@ -321,6 +321,20 @@ fn packages_from_npm_work() {
     });
 }
 
+/// Compiles the addon of better-sqlite3 in `tests/tools`, unless it is there.
+pub(crate) async fn build_better_sqlite3() -> Result<()> {
+    static BUILDING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let (_alone, package) = (BUILDING.lock().await, source().join("tests/tools/node_modules/better-sqlite3"));
+    if package.join("build/Release/better_sqlite3.node").exists() {
+        return Ok(());
+    }
+    // Use the headers beside Node.js, and don't optimise: that would take minutes.
+    let (mut build, node) = (Command::new(find_program("npm")?), find_program("node")?.canonicalize()?);
+    build.args(["run", "build-release"]).current_dir(package).envs([("CFLAGS", "-O0"), ("CXXFLAGS", "-O0")]);
+    build.env("npm_config_nodedir", node.ancestors().nth(2).context("Node.js has no prefix")?);
+    run_command(build, STEP_MAX).await?.exits(0).map(drop)
+}
+
 #[test]
 #[ignore = "compiles the engine for TypeScript, and better-sqlite3: make test-all"]
 fn drizzle_gives_the_results_of_better_sqlite3() {
@@ -329,14 +343,7 @@ fn drizzle_gives_the_results_of_better_sqlite3() {
         app.copy_in("drizzle").await?;
         let packages = source().join("tests/tools/node_modules");
         symlink(&packages, app.0.join("node_modules"))?;
-        let oracle = packages.join("better-sqlite3");
-        if !oracle.join("build/Release/better_sqlite3.node").exists() {
-            // Use the headers beside Node.js, and don't optimise: that would take minutes.
-            let mut build = Command::new(find_program("npm")?);
-            build.args(["run", "build-release"]).current_dir(oracle).envs([("CFLAGS", "-O0"), ("CXXFLAGS", "-O0")]);
-            build.env("npm_config_nodedir", node.canonicalize()?.ancestors().nth(2).context("Node.js has no prefix")?);
-            run_command(build, STEP_MAX).await?.exits(0)?;
-        }
+        build_better_sqlite3().await?;
         app.write("expected.json", run(&node, [app.0.join("expected.mjs")], &[]).await?.exits(0)?.stdout)?;
         let tsconfig = app.read("tsconfig.json")?;
         app.write("tsconfig.json", tsconfig.replace(r#""strict""#, r#""allowJs": true, "strict""#))?;

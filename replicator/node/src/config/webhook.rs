@@ -52,11 +52,11 @@ impl SignatureScheme {
     }
 }
 
-/// How to verify the signatures of the webhooks that call one method.
+/// How to verify the signatures of the webhooks that call one method, or one path of the routes.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Table")]
 pub struct WebhookConfig {
-    /// The method's name, with `_` instead of `-`.
+    /// The method's name, with `_` instead of `-`. For a route, its path, which begins with `/`.
     pub method: String,
     pub scheme: SignatureScheme,
     /// The header with the signature.
@@ -76,7 +76,8 @@ enum SecretSource {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Table {
-    method: String,
+    method: Option<String>,
+    path: Option<String>,
     signature: SignatureScheme,
     header: Option<String>,
     endpoint_id: Option<String>,
@@ -88,11 +89,18 @@ impl TryFrom<Table> for WebhookConfig {
     type Error = ConfigError;
 
     fn try_from(table: Table) -> Result<Self, ConfigError> {
-        let refused = |why: &str| ConfigError::Settings(format!("the [[webhook]] for {:?} {why}", table.method));
-        let method = table.method.replace('-', "_");
-        if !(1..=200).contains(&method.len()) || !method.chars().all(|c| c.is_alphanumeric() || c == '_') {
-            return Err(refused("needs the name of a method in `method`, without /v1/webhook/"));
-        }
+        let name = table.method.as_ref().or(table.path.as_ref()).cloned().unwrap_or_default();
+        let refused = |why: &str| ConfigError::Settings(format!("the [[webhook]] for {name:?} {why}"));
+        let is_name = |others: &str| {
+            (1..=200).contains(&name.len()) && name.chars().all(|c| c.is_alphanumeric() || others.contains(c))
+        };
+        let method = match (&table.method, &table.path) {
+            (Some(_), None) if is_name("-_") => name.replace('-', "_"),
+            (Some(_), None) => return Err(refused("needs the name of a method in `method`, without /v1/webhook/")),
+            (None, Some(_)) if is_name("-_/.~") && name.starts_with('/') && !name.starts_with("/v1/") => name.clone(),
+            (None, Some(_)) => return Err(refused("needs the path of a route in `path`, such as \"/api/paid\"")),
+            _ => return Err(refused("needs either `method` or `path`")),
+        };
         let header = table.header.as_deref().or(table.signature.usual_header()).and_then(|name| name.parse().ok());
         let header = header.ok_or_else(|| refused("needs the name of the header with the signature in `header`"))?;
         match table.endpoint_id.as_deref() {
@@ -157,6 +165,8 @@ mod tests {
             ("method = 'paid'\nsignature = 'stripe'", "either `secret_file` or `secret_variable`"),
             ("method = 'paid'\nsignature = 'hmac'\nsecret_file = 'a'", "in `header`"),
             ("method = '/v1/webhook/paid'\nsignature = 'slack'\nsecret_file = 'a'", "without /v1/webhook/"),
+            ("path = 'api/paid'\nsignature = 'slack'\nsecret_file = 'a'", "the path of a route"),
+            ("signature = 'slack'\nsecret_file = 'a'", "either `method` or `path`"),
             ("method = 'paid'\nsignature = 'paypal'\nsecret_file = 'a'", "`stripe`, `slack`"),
             ("method = 'paid'\nsignature = 'slack'\nendpoint_id = 'a'", "only for the signature"),
             ("method = 'paid'\nsignature = 'standard'\nendpoint_id = 'a.b'", "has a dot"),

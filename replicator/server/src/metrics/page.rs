@@ -40,6 +40,9 @@ pub(super) fn page(node: &Node, fetches: &Fetches, clients: &ConnectionSlots, st
     write_images(&mut page, node);
     write_module(&mut page, &status);
     write_requests(&mut page, node);
+    let help = "Responses to requests for the application's routes, by the class of their `status`: 2xx to 5xx.";
+    let responses = crate::http::route_responses().map(|(status, count)| (status, count as f64));
+    page.by_label(("route_responses_total", "counter"), help, "status", responses);
     write_load(&mut page, &status.load);
     write_fetches(&mut page, fetches, &status);
     write_connections(&mut page, clients);

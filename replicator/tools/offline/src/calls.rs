@@ -5,6 +5,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use replicator_machine::{Command, Entry, Machine, Outcome, RecordedCall, RequestRefusal, RequestResult, Trap};
+use replicator_routes::wire::USER_PREFIX;
 use replicator_types::{LogIndex, Position, User};
 
 use crate::{
@@ -156,7 +157,11 @@ pub fn list_calls<E: From<OfflineError>>(
     let look_before = |machine: &mut Machine, entry: &Entry| {
         let mut before = BeforeEntry { fuel: machine.fuel(), ..BeforeEntry::default() };
         match &entry.command {
-            Command::UserRequest { user, .. } => before.account = accounts.borrow_mut().find(machine, user)?,
+            Command::UserRequest { user, .. } => {
+                if let Some(user) = caller_of(user) {
+                    before.account = accounts.borrow_mut().find(machine, &user)?;
+                }
+            }
             Command::AnswerFetch { fetch, .. } => {
                 before.fetch = machine.pending_fetches().get(fetch).map(|fetch| fetch.request.clone());
             }
@@ -208,7 +213,7 @@ pub fn list_calls<E: From<OfflineError>>(
         let logged_in = user.filter(|_| !accounts.borrow().are_missing && may_log_in(request));
         let account = logged_in.map(|user| accounts.borrow_mut().find(machine, user)).transpose()?.flatten();
         let mut call = LoggedCall {
-            user: user.cloned(),
+            user: user.and_then(caller_of),
             account: account.or(before.account),
             events: applied.pushes.iter().map(|push| push.payload.clone()).collect(),
             fuel,
@@ -217,6 +222,12 @@ pub fn list_calls<E: From<OfflineError>>(
         presenter.show(&mut call, *session, machine, &*modules)?;
         select(machine, call)
     })
+}
+
+/// Returns the caller behind a log entry's user. A node calls routes as `route:USER`, or as `route:` for nobody.
+fn caller_of(user: &User) -> Option<User> {
+    let name = user.as_str().strip_prefix(USER_PREFIX).unwrap_or(user.as_str());
+    name.to_owned().try_into().ok().filter(|_| !name.is_empty())
 }
 
 /// Values that must be captured before an entry is applied.

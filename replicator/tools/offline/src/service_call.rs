@@ -2,11 +2,12 @@
 
 use std::fmt;
 
+use replicator_routes::wire::{self, Outcome};
 use serde::{
     Deserializer as _,
     de::{IgnoredAny, MapAccess, Visitor},
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Name of an optional first field of a request: the idempotency key.
 const ONCE: &str = "$once";
@@ -29,6 +30,14 @@ impl ServiceCall {
     /// request that a service accepts, so that no encoding evades a search of the log by method.
     #[must_use]
     pub fn read(request: &[u8]) -> Option<Self> {
+        if let Some((head, body)) = wire::decode_request(request) {
+            return Some(match &head.webhook {
+                Some(method) => {
+                    Self { method: method.clone(), arguments: json!({ "webhook": wire::webhook_json(&head, body) }) }
+                }
+                None => Self { method: wire::METHOD.to_owned(), arguments: wire::with_body(json!(head), body) },
+            });
+        }
         let request = request.strip_prefix(BYTE_ORDER_MARK).unwrap_or(request);
         let mut call = None;
         let is_read = match request.first()? {
@@ -41,6 +50,24 @@ impl ServiceCall {
         let call = call?;
         Some(if is_read { call } else { Self { arguments: String::from_utf8_lossy(request).into(), ..call } })
     }
+
+    /// Returns the verb, the path and the query, if this is a request to a route: `PUT /api/notes/7?draft=1`.
+    #[must_use]
+    pub fn route(&self) -> Option<String> {
+        let text = |name: &str| self.arguments[name].as_str().filter(|_| self.method == wire::METHOD);
+        let query = text("query").filter(|query| !query.is_empty()).map(|query| format!("?{query}"));
+        Some(format!("{} {}{}", text("verb")?, text("path")?, query.unwrap_or_default()))
+    }
+}
+
+/// Parses a service's response. The body of an HTTP response becomes a field of its head.
+#[must_use]
+pub fn read_response(response: &[u8]) -> Option<Value> {
+    serde_json::from_slice(response).ok().or_else(|| match wire::decode_response(response)? {
+        (Outcome::Ok(head), body) => Some(json!({ "ok": wire::with_body(json!(head), &body) })),
+        (Outcome::Error(head), body) => Some(json!({ "error": wire::with_body(json!(head), &body) })),
+        (Outcome::Needs(_), _) => None,
+    })
 }
 
 /// Serde visitor that stores the method name before parsing the arguments, because a service may accept arguments that
@@ -74,8 +101,6 @@ impl<'de> Visitor<'de> for CallReader<'_> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

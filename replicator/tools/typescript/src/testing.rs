@@ -5,6 +5,7 @@
 //! test awaits, performs it on a real state machine with the service's module, and passes the result back.
 
 mod carrier;
+mod http;
 mod recorded;
 mod service;
 

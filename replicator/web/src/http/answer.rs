@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http_body_util::Full;
 use replicator_proto::replicator::v1::{self as pb, ErrorReason as Reason};
+use replicator_routes::exchange::Rejection;
 use serde_json::{Value, json};
 use tonic::{
     Code, Status,
@@ -70,6 +71,15 @@ impl From<Status> for HttpError {
             why: json!({ "failed": { "message": why } }),
             allow: None,
             retry_after_s: 0,
+        }
+    }
+}
+
+impl From<Rejection> for HttpError {
+    fn from(Rejection { status, why }: Rejection) -> Self {
+        match StatusCode::from_u16(status) {
+            Ok(status) if status.is_client_error() => Self::invalid(status, why),
+            _ => Status::internal(why).into(),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::{
 
 use replicator_calls::current_state;
 use replicator_node::Node;
+use replicator_routes::wire::RouteSettings;
 use replicator_types::ModuleHash;
 use tonic::Status;
 
@@ -31,6 +32,10 @@ impl ModuleDescription {
     /// The name of the query that decides whether a user may subscribe to a topic, if the module has one.
     pub(crate) fn topics(&self) -> Option<&str> {
         self.interface.as_ref()?.topics.as_deref()
+    }
+
+    pub(crate) fn routes(&self) -> Option<&RouteSettings> {
+        self.interface.as_ref()?.routes.as_ref()
     }
 
     /// The name of the method that gets the profiles of users who log in, if the module has one.

@@ -60,10 +60,10 @@ pub(crate) async fn compress_response(answer: HttpResponse) -> HttpResponse {
 }
 
 /// Compresses a response of at least `BYTES_MIN` bytes if `takes_gzip`. Skips streams, and responses that already have
-/// a `Vary` header, such as the page's precompressed files.
+/// a `Vary` or a `Content-Encoding`, such as the page's precompressed files.
 pub(super) async fn compress(answer: HttpResponse, takes_gzip: bool) -> HttpResponse {
     let is_long = answer.body().size_hint().exact().is_some_and(|bytes| bytes >= BYTES_MIN as u64);
-    if !is_long || answer.headers().contains_key(VARY) {
+    if !is_long || answer.headers().contains_key(VARY) || answer.headers().contains_key(CONTENT_ENCODING) {
         return answer;
     }
     let (mut parts, body) = answer.into_parts();

@@ -12,6 +12,7 @@ mod live;
 mod login;
 mod notice;
 mod pages;
+mod routes;
 mod sessions;
 #[path = "../../../../statemachine/service/src/sql/surrogates.rs"]
 mod surrogates;
@@ -43,6 +44,7 @@ pub use self::{
     heartbeats::HEARTBEATS,
     notice::{explain, is_opened_by_person},
     pages::Pages,
+    routes::route_responses,
     sessions::Sessions,
 };
 use self::{
@@ -52,12 +54,15 @@ use self::{
     compression::{MessageCompressor, compress},
     events::{cursor_after, events, reconnect_answer, topics_in},
     heartbeats::{INTERVAL, answer_with_heartbeats},
+    routes::{Handler, Hashers},
     watch::{WatchedItems, watch},
 };
-pub(crate) use self::{compression::accepts_gzip, compression::compress_response, live::is_live};
+pub(crate) use self::{
+    compression::accepts_gzip, compression::compress_response, live::is_live, notice::ChosenByApplication,
+};
 use super::{
     DEADLINE_MAX,
-    access::ApiPath,
+    access::{ApiPath, ToRoute},
     interface::Interface,
     memory::memory_of,
     query,
@@ -75,13 +80,14 @@ pub struct HttpApi {
     sessions: Sessions,
     users: Users,
     compressor: Arc<MessageCompressor>,
+    hashers: Hashers,
 }
 
 impl HttpApi {
     /// Handles a request that access control has admitted.
     pub async fn answer(self: &Arc<Self>, mut request: Request<RequestBody>) -> HttpResponse {
-        let is_head = request.method() == Method::HEAD;
-        if is_head {
+        let (is_head, is_routed) = (request.method() == Method::HEAD, request.extensions().get::<ToRoute>().is_some());
+        if is_head && !is_routed {
             *request.method_mut() = Method::GET;
             request.headers_mut().remove(RANGE); // RFC 9110 defines ranges only for GET.
         }
@@ -105,21 +111,25 @@ impl HttpApi {
     async fn route(self: Arc<Self>, mut request: Request<RequestBody>) -> Result<HttpResponse, HttpError> {
         read_small_body(&mut request).await?;
         let (parts, body) = request.into_parts();
-        let route = Route::of(&parts.method, parts.uri.path())?;
-        match (route, body) {
-            (Route::Call(method), RequestBody::Read(body)) if !is_live(&parts.headers) => {
+        if parts.extensions.get::<ToRoute>().is_some() {
+            return Ok(Box::pin(self.answer_routed(&parts, body.into_stream())).await);
+        }
+        let endpoint = Endpoint::of(&parts.method, parts.uri.path())?;
+        match (endpoint, body) {
+            (Endpoint::Call(method), RequestBody::Read(body)) if !is_live(&parts.headers) => {
                 self.call_method(&method, &parts, body).await
             }
-            // Boxed, so that the common path above doesn't reserve memory for the other routes' futures.
-            (route, body) => Box::pin(self.answer_route(route, &parts, body.into_stream())).await,
+            // Boxed, so that the common path above doesn't reserve memory for the other endpoints' futures.
+            (endpoint, body) => Box::pin(self.answer_endpoint(endpoint, &parts, body.into_stream())).await,
         }
     }
 }
 
-/// Strips the body from the response to a HEAD request, keeping the headers and length of the GET response.
+/// Strips the body from the response to a HEAD request, keeping the headers and length of the GET response. A route
+/// may have left the body out itself, so the length of an empty body is omitted.
 fn without_body(answer: HttpResponse) -> HttpResponse {
     let (mut parts, body) = answer.into_parts();
-    if let Some(bytes) = http_body::Body::size_hint(&body).exact() {
+    if let Some(bytes) = http_body::Body::size_hint(&body).exact().filter(|bytes| *bytes > 0) {
         parts.headers.insert(CONTENT_LENGTH, bytes.into());
     }
     http::Response::from_parts(parts, Body::empty())
@@ -127,7 +137,7 @@ fn without_body(answer: HttpResponse) -> HttpResponse {
 
 /// The endpoint that a request's path selects.
 #[derive(Debug, PartialEq, Eq)]
-enum Route<'a> {
+enum Endpoint<'a> {
     Interface,
     Call(String),
     Query(String),
@@ -141,15 +151,17 @@ enum Route<'a> {
     Page,
 }
 
-impl<'a> Route<'a> {
-    /// Finds the route, and checks that it supports the HTTP method.
+impl<'a> Endpoint<'a> {
+    /// Finds the endpoint, and checks that it supports the HTTP method.
     fn of(method: &Method, path: &'a str) -> Result<Self, HttpError> {
         let found = ApiPath::of(path).map(|found| (found.name, found.rest));
-        let (route, allow) = match found {
+        let (endpoint, allow) = match found {
             Some(("/v1/interface", "")) => (Self::Interface, "GET, HEAD"),
             Some(("/v1/call", method)) if !method.is_empty() => (Self::Call(decoded(method)), "POST"),
             Some(("/v1/query", method)) if !method.is_empty() => (Self::Query(decoded(method)), "GET, HEAD, POST"),
-            Some(("/v1/webhook", method)) if !method.is_empty() => return Ok(Self::Webhook(decoded(method))),
+            Some(("/v1/webhook", method)) if decoded(method).starts_with(|first| first != '/') => {
+                return Ok(Self::Webhook(decoded(method)));
+            }
             Some(("/v1/events", topics)) if !topics.is_empty() => (Self::Events(topics), "GET, HEAD"),
             Some(("/v1/watch", "")) => (Self::Watch, "GET, HEAD, POST"),
             Some(("/v1/login", "")) => (Self::Login, "GET, POST"),
@@ -162,7 +174,7 @@ impl<'a> Route<'a> {
             }
         };
         if allow.split(", ").any(|allowed| allowed == method.as_str()) {
-            Ok(route)
+            Ok(endpoint)
         } else {
             Err(HttpError::method_not_allowed(allow))
         }
@@ -171,7 +183,8 @@ impl<'a> Route<'a> {
 
 impl HttpApi {
     pub fn new(node: Arc<Node>, application: Application, pages: Pages, users: Users) -> Self {
-        Self { sessions: Sessions::new(node.clone()), node, application, pages, users, compressor: Arc::default() }
+        let (sessions, compressor, hashers) = (Sessions::new(node.clone()), Arc::default(), Hashers::default());
+        Self { sessions, node, application, pages, users, compressor, hashers }
     }
 
     fn subscriber(&self, parts: &Parts, topics: Vec<String>) -> Subscriber {
@@ -180,12 +193,17 @@ impl HttpApi {
         Subscriber { node, application, user, caller, topics, memory: memory_of(&parts.extensions) }
     }
 
-    async fn answer_route(&self, route: Route<'_>, parts: &Parts, body: Body) -> Result<HttpResponse, HttpError> {
+    async fn answer_endpoint(
+        &self,
+        endpoint: Endpoint<'_>,
+        parts: &Parts,
+        body: Body,
+    ) -> Result<HttpResponse, HttpError> {
         let (query, memory) = (parts.uri.query().unwrap_or_default(), memory_of(&parts.extensions));
         let time_max = calls::time_max(&parts.headers);
         let describe = || self.application.active_description(&self.node, Instant::now() + time_max);
-        match route {
-            Route::Events(topics) => {
+        match endpoint {
+            Endpoint::Events(topics) => {
                 let mut topics = topics_in(topics);
                 // For older clients, `topics_in` appends a comma-separated list as one more topic. Drop that topic if
                 // the module authorizes topics, because it may deny it.
@@ -198,7 +216,7 @@ impl HttpApi {
                 }
                 return events(self.subscriber(parts, topics), &parts.headers).await;
             }
-            Route::Watch => {
+            Endpoint::Watch => {
                 let subscriber = self.subscriber(parts, Vec::new());
                 let items = match parts.method {
                     Method::POST => WatchedItems::in_body(&read(body, DEADLINE_MAX, &memory).await?, &memory)?,
@@ -206,17 +224,20 @@ impl HttpApi {
                 };
                 return watch(subscriber, &self.pages, &self.compressor, items, &parts.headers).await;
             }
-            Route::Page => {
+            Endpoint::Page => {
                 return match self.redirect_to_https(parts) {
                     Some(redirect) => Ok(redirect),
                     None => self.pages.answer(&parts.uri, &parts.headers).await,
                 };
             }
-            Route::Login if parts.method == Method::GET => return self.redirect_login(parts).await,
-            Route::Login => return self.log_in(parts, body).await,
-            Route::Logout => return self.log_out(parts).await,
-            Route::User => return Ok(login::user_answer(user_of(&parts.extensions).as_ref())),
-            Route::Interface | Route::Call(_) | Route::Query(_) | Route::Webhook(_) => {}
+            Endpoint::Login if parts.method == Method::GET => return self.redirect_login(parts).await,
+            Endpoint::Login => return self.log_in(parts, body).await,
+            Endpoint::Logout => return self.log_out(parts).await,
+            Endpoint::User => return Ok(login::user_answer(user_of(&parts.extensions).as_ref())),
+            Endpoint::Webhook(name) => {
+                return self.pass_to_module(Handler::Webhook(&name.replace('-', "_")), parts, body).await;
+            }
+            Endpoint::Interface | Endpoint::Call(_) | Endpoint::Query(_) => {}
         }
         let described = match describe().await {
             Ok(described) => described,
@@ -225,13 +246,12 @@ impl HttpApi {
         };
         let interface = require_interface(&described)?;
         let has_int128 = described.has_int128;
-        match route {
-            Route::Call(method) => {
+        match endpoint {
+            Endpoint::Call(method) => {
                 let body = read(body, DEADLINE_MAX, &memory).await?;
                 self.call_method(&method, parts, body).await
             }
-            Route::Webhook(method) => self.take_webhook(interface, &method, parts, body, time_max).await,
-            Route::Query(method) => {
+            Endpoint::Query(method) => {
                 let request = match parts.uri.query().filter(|_| parts.method == Method::GET) {
                     Some(query) => from_query(interface, &method, query)?,
                     None => {
@@ -293,10 +313,10 @@ mod tests {
 
     #[test]
     fn paths_are_decoded_and_routed_to_methods() {
-        let of = |method: Method, path| Route::of(&method, path).map_err(|failed| failed.status.as_u16());
-        assert_eq!(of(Method::GET, "/v1/query/%67et"), Ok(Route::Query("get".to_owned())));
-        assert_eq!(of(Method::POST, "/v1/call/add"), Ok(Route::Call("add".to_owned())));
-        assert_eq!(of(Method::GET, "/v1/events/a%2Cb,c"), Ok(Route::Events("a%2Cb,c")));
+        let of = |method: Method, path| Endpoint::of(&method, path).map_err(|failed| failed.status.as_u16());
+        assert_eq!(of(Method::GET, "/v1/query/%67et"), Ok(Endpoint::Query("get".to_owned())));
+        assert_eq!(of(Method::POST, "/v1/call/add"), Ok(Endpoint::Call("add".to_owned())));
+        assert_eq!(of(Method::GET, "/v1/events/a%2Cb,c"), Ok(Endpoint::Events("a%2Cb,c")));
         for (method, path, status) in [
             (Method::GET, "/v1/x", 404),
             (Method::POST, "/", 405),

@@ -74,7 +74,7 @@ impl Notice<'_> {
 
 /// Response extension that marks a status and body chosen by the application, which [`explain`] must not replace.
 #[derive(Clone, Copy)]
-pub(super) struct ChosenByApplication;
+pub(crate) struct ChosenByApplication;
 
 /// Converts a node's JSON or text error response to an HTML page. Returns other responses unchanged, including the
 /// application's own errors.

@@ -1,15 +1,16 @@
-//! Handles webhooks: calls from third-party services, in a format that the application doesn't control.
+//! Verifies and redacts webhooks: calls from third-party services, in a format that the application doesn't control.
 //!
-//! The node verifies a signature before anything enters the log, and then calls the method as the user
-//! `webhook:SCHEME#METHOD`. Clients can't choose their user, so no other route can fake a verified signature.
+//! The node verifies a signature before anything enters the log, and then calls the module as the user
+//! `webhook:SCHEME#METHOD`, or `webhook:SCHEME#PATH` for a route. Clients can't choose their user, so nobody can fake a
+//! verified signature.
 
-mod message;
 mod secrets;
 mod signature;
 mod standard;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use bytes::Bytes;
 use replicator_calls::current_state;
 use replicator_node::config::{SignatureScheme, WebhookConfig};
 use replicator_types::User;
@@ -25,8 +26,10 @@ use tonic::{
 use self::{secrets::Secrets, signature::Signed};
 use super::{
     HttpApi,
-    answer::{HttpError, HttpResponse, json_answer, module_answer},
+    answer::{HttpError, HttpResponse, json_answer},
     arguments::{pairs, read, text_of},
+    calls::time_max,
+    routes::Handler,
 };
 use crate::{
     DEADLINE_MAX,
@@ -36,36 +39,58 @@ use crate::{
     users::{AdmittedCaller, WrongSignatures},
 };
 
+/// A request that has a valid signature, or needs none.
+pub(super) struct Received {
+    pub(super) body: Bytes,
+    /// The headers, with verified signatures blanked.
+    pub(super) headers: HeaderMap,
+    /// The signer, or else the caller that access control has admitted.
+    pub(super) caller: AdmittedCaller,
+    /// The secret that has verified the signature.
+    pub(super) signing_secret: Option<String>,
+}
+
+#[allow(clippy::large_enum_variant, reason = "the value is matched at once")]
+pub(super) enum Verified {
+    Request(Received),
+    /// The response to a sender's endpoint verification, which doesn't reach the module.
+    Challenge(HttpResponse),
+}
+
 impl HttpApi {
-    /// Handles `/v1/webhook/NAME`: verifies the signature, redacts credentials, and calls the method `name`.
-    pub(super) async fn take_webhook(
+    /// Reads a request's body, and verifies its signature if a `[[webhook]]` table applies.
+    ///
+    /// # Errors
+    /// If a required signature is missing or wrong. Access control relies on this check.
+    pub(super) async fn verify(
         &self,
         interface: &Interface,
-        name: &str,
+        handler: Handler<'_>,
         parts: &Parts,
         body: Body,
-        time_max: Duration,
-    ) -> Result<HttpResponse, HttpError> {
-        let name = name.replace('-', "_");
-        let marked = interface.webhooks.iter().find(|webhook| webhook.name == name);
+    ) -> Result<Verified, HttpError> {
+        let (name, marked) = match handler {
+            Handler::Webhook(name) => (name, interface.webhooks.iter().find(|webhook| webhook.name == name)),
+            Handler::Routes => (self.users.signed_path(parts.uri.path()).unwrap_or_default(), None),
+        };
+        let first_table = self.users.webhooks_of(name).next();
         // CSRF protection: any page can make a browser send a GET, so ordinary methods require POST.
-        if marked.is_none() && parts.method != Method::POST {
+        if matches!(handler, Handler::Webhook(_)) && marked.is_none() && parts.method != Method::POST {
             // With a `[[webhook]]` table the caller may still be unauthenticated, and must not see the list of methods.
-            if self.users.webhooks_of(&name).next().is_none() {
-                check_name(interface, &name)?;
+            if first_table.is_none() {
+                check_name(interface, name)?;
             }
             return Err(HttpError::method_not_allowed("POST"));
         }
         let wrong = self.users.wrong_signatures(parts.extensions.get(), &parts.headers);
-        let tables: Vec<_> = self.users.webhooks_of(&name).filter(|table| table.applies_to(&parts.headers)).collect();
+        let tables: Vec<_> = self.users.webhooks_of(name).filter(|table| table.applies_to(&parts.headers)).collect();
         let is_signed = !tables.is_empty();
         if !is_signed && !marked.is_some_and(|webhook| webhook.unsigned) {
-            let missing =
-                self.users.webhooks_of(&name).next().map(|table| format!("the header {} is missing", table.header));
+            let missing = first_table.map(|table| format!("the header {} is missing", table.header));
             let unknown = || marked.map(|_| format!("the node's configuration has no [[webhook]] for {name}"));
             if let Some(why) = missing.or_else(unknown) {
                 wrong.check()?;
-                return Err(refuse(&wrong, &name, why));
+                return Err(refuse(&wrong, name, why));
             }
         }
         let is_challenge = tables.iter().any(|table| table.challenge(&parts.headers).is_some());
@@ -75,24 +100,47 @@ impl HttpApi {
         }
         let body = read(body, DEADLINE_MAX, &memory_of(&parts.extensions)).await?;
         if is_challenge {
-            return answer_challenge(&secrets, &wrong, &name, &parts.headers);
+            return answer_challenge(&secrets, &wrong, name, &parts.headers).map(Verified::Challenge);
         }
-        let mut caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
-        let signer = is_signed.then(|| self.check_signature(&secrets, &wrong, &name, parts, &body)).transpose()?;
-        let sender = WebhookSender { user: caller.user.as_ref(), signing_secret: signer.map(|(_, secret)| secret) };
-        let credentials =
-            Credentials::in_webhook(&parts.headers, &sender, self.configured_credentials(time_max).await?);
-        let mut headers = match marked {
-            Some(_) => credentials.remove_from(&parts.headers),
-            None => credentials.empty_in(&parts.headers),
-        };
-        let signatures = || self.users.webhooks_of(&name).flat_map(WebhookConfig::signature_headers);
+        let caller = parts.extensions.get::<AdmittedCaller>().cloned().unwrap_or_default();
+        let mut received = Received { body, headers: parts.headers.clone(), caller, signing_secret: None };
+        if is_signed {
+            let (webhook, secret) = self.check_signature(&secrets, &wrong, name, parts, &received.body)?;
+            // Blank the signature, or a reader of the log could replay the webhook. Keep the header itself, because a
+            // method may require it as an argument.
+            for header in self.signature_headers(name).filter(|header| parts.headers.contains_key(header)) {
+                received.headers.insert(header, HeaderValue::from_static(""));
+            }
+            if webhook.scheme == SignatureScheme::Standard {
+                standard::unify_headers(&mut received.headers);
+            }
+            let user = User::of_webhook(webhook.scheme.name(), name).ok();
+            received.caller = AdmittedCaller { user, ..AdmittedCaller::default() };
+            received.signing_secret = Some(secret.to_owned());
+        }
+        Ok(Verified::Request(received))
+    }
+
+    fn signature_headers<'a>(&'a self, name: &'a str) -> impl Iterator<Item = HeaderName> + 'a {
+        self.users.webhooks_of(name).flat_map(WebhookConfig::signature_headers)
+    }
+
+    /// Removes the node's credentials from a request to the method `name`. Returns the caller, the query, the headers
+    /// and the body.
+    pub(super) async fn redact_webhook(
+        &self,
+        name: &str,
+        is_marked: bool,
+        parts: &Parts,
+        Received { body, headers, mut caller, signing_secret }: Received,
+    ) -> Result<(AdmittedCaller, String, HeaderMap, Vec<u8>), Status> {
+        let user = parts.extensions.get::<AdmittedCaller>().and_then(|admitted| admitted.user.as_ref());
+        let sender = WebhookSender { user, signing_secret: signing_secret.as_deref() };
+        let credentials = Credentials::in_webhook(&parts.headers, &sender, self.configured_credentials(parts).await?);
         let has_admitted = |header: &HeaderName| {
-            header == AUTHORIZATION && sender.is_verified() || signatures().any(|signature| signature == header)
+            header == AUTHORIZATION && sender.is_verified() || self.signature_headers(name).any(|it| it == header)
         };
-        if marked.is_some()
-            && let Some(header) = credentials.withheld(&parts.headers).find(|header| !has_admitted(header))
-        {
+        if is_marked && let Some(header) = credentials.withheld(&headers).find(|header| !has_admitted(header)) {
             tracing::warn!(
                 method = name,
                 %header,
@@ -100,42 +148,20 @@ impl HttpApi {
                  own token, let a [[webhook]] with `signature = \"token\"` check it"
             );
         }
-        caller.user.take_if(|_| marked.is_some());
-        if let Some((webhook, _)) = signer {
-            // Blank the signature, or a reader of the log could replay the webhook. Keep the header itself, because a
-            // method may require it as an argument.
-            for header in signatures().filter(|header| parts.headers.contains_key(header)) {
-                headers.insert(header, HeaderValue::from_static(""));
-            }
-            if webhook.scheme == SignatureScheme::Standard {
-                standard::unify_headers(&mut headers);
-            }
-            let user = User::of_webhook(webhook.scheme.name(), &name);
-            caller = AdmittedCaller { user: user.ok(), ..AdmittedCaller::default() };
-        }
+        let headers = if is_marked { credentials.remove_from(&headers) } else { credentials.empty_in(&headers) };
+        caller.user.take_if(|_| is_marked && signing_secret.is_none());
         let query = parts.uri.query().unwrap_or_default();
         let (new_query, new_body) = (credentials.overwrite_text(query), credentials.overwrite(&body));
-        let (query, body) = (new_query.as_deref().unwrap_or(query), new_body.as_deref().unwrap_or(&body));
-        let call = match marked {
-            Some(_) => message::request(&name, &parts.method, query, &headers, body),
-            None => request_by_names(interface, &name, query, &headers, body)?,
-        };
         if new_query.is_some() || new_body.is_some() {
             tracing::warn!(method = name, "a webhook has a credential in its URL or body: the method gets asterisks");
         }
-        let caller = self.caller(caller, parts);
-        let executed = self.sessions.execute(caller, call.into(), time_max).await?;
-        let answer = match marked {
-            Some(_) => message::answer(executed.response)?,
-            None => module_answer(executed.response),
-        };
-        Ok(self.with_position(answer, executed.log_index))
+        Ok((caller, new_query.unwrap_or_else(|| query.to_owned()), headers, new_body.unwrap_or_else(|| body.into())))
     }
 
     /// Returns the configuration needed to redact ambiguous credentials. Returns None for a module that names no SDK,
     /// which may rely on receiving them (see [`crate::credentials`]).
-    async fn configured_credentials(&self, time_max: Duration) -> Result<Option<Configured<'_>>, Status> {
-        if !current_state(&self.node, Instant::now() + time_max).await?.module_names_sdk {
+    async fn configured_credentials(&self, parts: &Parts) -> Result<Option<Configured<'_>>, Status> {
+        if !current_state(&self.node, Instant::now() + time_max(&parts.headers)).await?.module_names_sdk {
             return Ok(None);
         }
         let access = &self.node.config().access;
@@ -146,7 +172,7 @@ impl HttpApi {
     /// checking the rate limit and charging a wrong signature, so pending requests can't accumulate extra guesses.
     ///
     /// # Errors
-    /// If the signature is invalid. Access control relies on this check to authenticate the request.
+    /// If the signature is invalid.
     fn check_signature<'a>(
         &self,
         secrets: &'a Secrets<'_>,
@@ -208,7 +234,7 @@ fn check_name(interface: &Interface, name: &str) -> Result<(), HttpError> {
 
 /// Builds the request for an ordinary method that is called as a webhook. The argument `body` gets the whole body.
 /// Other arguments get the header or URL parameter of the same name.
-fn request_by_names(
+pub(super) fn request_by_names(
     interface: &Interface,
     method: &str,
     query: &str,

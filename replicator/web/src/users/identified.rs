@@ -2,6 +2,7 @@
 
 use percent_encoding::percent_decode_str;
 use replicator_node::config::WebhookConfig;
+use replicator_routes::wire::is_below;
 use replicator_types::User;
 use tonic::{
     Status,
@@ -10,10 +11,11 @@ use tonic::{
         header::{AUTHORIZATION, COOKIE},
     },
 };
+use url::Url;
 
 use super::{PresentedLogin, Users, cookie::Cookie};
 use crate::{
-    access::{self, AccessLevel, ApiPath, PlainHttp},
+    access::{self, AccessLevel, ApiPath, PlainHttp, ToRoute},
     browsers::FromPage,
 };
 
@@ -52,17 +54,40 @@ pub fn webhook_method<B>(request: &Request<B>) -> Option<String> {
     Some(percent_decode_str(path.rest).decode_utf8_lossy().replace('-', "_"))
 }
 
+/// Resolves the dot segments of a path, as is done before a route gets it.
+fn resolved(path: &str) -> String {
+    Url::parse(&["http://localhost", path].concat()).map_or_else(|_| path.to_owned(), |url| url.path().to_owned())
+}
+
+/// Decodes a path, drops its empty segments, and folds its letter case.
+fn normalize(path: &str) -> String {
+    let path = percent_decode_str(path).decode_utf8_lossy().to_lowercase();
+    path.split('/').filter(|segment| !segment.is_empty()).flat_map(|segment| ["/", segment]).collect()
+}
+
 impl Users {
-    /// Returns the `[[webhook]]` tables for `method`. There may be several, for example during a secret rotation.
+    /// Returns the `[[webhook]]` tables for a method or a path. There may be several, as during a secret rotation.
     pub(crate) fn webhooks_of<'a>(&'a self, method: &'a str) -> impl Iterator<Item = &'a WebhookConfig> {
         self.0.config.webhooks.iter().filter(move |webhook| webhook.method == method)
+    }
+
+    /// Returns the longest `path` of a `[[webhook]]` table that a route's `path` equals or is below. Routers may ignore
+    /// escapes, letter case and empty segments, so these don't count.
+    pub(crate) fn signed_path(&self, path: &str) -> Option<&str> {
+        let tables = self.0.config.webhooks.iter().map(|webhook| webhook.method.as_str());
+        let signed = tables.filter(|signed| signed.starts_with('/'));
+        signed
+            .filter(|signed| is_below(&normalize(&resolved(path)), &normalize(signed)))
+            .max_by_key(|signed| signed.len())
     }
 
     /// Returns true for a webhook with a configured signature or challenge header. Access control may admit it without
     /// a login, because the HTTP API calls the method only after verifying the signature.
     pub fn is_signed_webhook<B>(&self, request: &Request<B>) -> bool {
         let has_header = |webhook: &WebhookConfig| webhook.applies_to(request.headers());
-        webhook_method(request).is_some_and(|method| self.webhooks_of(&method).any(has_header))
+        let path = request.extensions().get::<ToRoute>().and_then(|_| self.signed_path(request.uri().path()));
+        let method = webhook_method(request).filter(|method| !method.starts_with('/'));
+        path.or(method.as_deref()).is_some_and(|name| self.webhooks_of(name).any(has_header))
     }
 
     /// Extracts a call's bearer token or login cookie, without verifying it. Returns None for methods that are open to
@@ -84,8 +109,9 @@ impl Users {
             let why = "a login in a cookie counts only with the header `Origin`, which browsers send: use a token";
             return Err(Status::permission_denied(why));
         }
-        // A webhook's sender may use a bearer token of its own, which is no login here.
-        let is_optional = is_by_cookie || webhook_method(request).is_some();
+        // The caller of a webhook or a route may use a bearer token of its own, which is no login here.
+        let takes_any_token = webhook_method(request).is_some() || request.extensions().get::<ToRoute>().is_some();
+        let is_optional = is_by_cookie || takes_any_token;
         Ok(Some(PresentedLogin { users: self.clone(), login: login.to_owned(), is_by_cookie, is_optional }))
     }
 }

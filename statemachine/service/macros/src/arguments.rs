@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use syn::{
-    Error, Ident, LitInt, LitStr, Path, Result, Token, Type, parenthesized,
+    Error, ExprArray, Ident, LitInt, LitStr, Path, Result, Token, Type, parenthesized,
     parse::{Parse, ParseStream},
 };
 
@@ -21,13 +21,15 @@ pub(crate) struct Arguments {
     pub(crate) has_numbered_users: bool,
     /// The folder with the service's SQL migration files.
     pub(crate) tables: Option<LitStr>,
+    /// The lists in `routes(paths = […], …)`, by name.
+    pub(crate) routes: Option<Vec<(Ident, ExprArray)>>,
 }
 
 impl Parse for Arguments {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
         let (mut app, mut schema, mut migrations, mut events) = (None, 1, Vec::new(), Vec::new());
         let (mut web, mut accounts, mut has_numbered_users, mut tables) = (None, None, false, None);
-        let span = input.span();
+        let (mut routes, span) = (None, input.span());
         while !input.is_empty() {
             let key: Ident = input.parse()?;
             match key.to_string().as_str() {
@@ -67,8 +69,13 @@ impl Parse for Arguments {
                     input.parse::<Token![=]>()?;
                     tables = Some(input.parse()?);
                 }
+                "routes" => {
+                    let inner;
+                    parenthesized!(inner in input);
+                    routes = Some(inner.parse_terminated(parse_route_setting, Token![,])?.into_iter().collect());
+                }
                 other => {
-                    let known = "app, schema, migrate_from, events, web, accounts, numbered_users and tables";
+                    let known = "app, schema, migrate_from, events, web, accounts, numbered_users, tables and routes";
                     return Err(Error::new(key.span(), format!("`{other}` is none of {known}")));
                 }
             }
@@ -84,6 +91,15 @@ impl Parse for Arguments {
         if has_numbered_users && (accounts.is_none() || tables.is_none()) {
             return Err(Error::new(span, "numbered_users needs accounts and tables"));
         }
-        Ok(Self { app, schema, migrations, events, web, accounts, has_numbered_users, tables })
+        Ok(Self { app, schema, migrations, events, web, accounts, has_numbered_users, tables, routes })
     }
+}
+
+fn parse_route_setting(input: ParseStream<'_>) -> Result<(Ident, ExprArray)> {
+    let key: Ident = input.parse()?;
+    if !["paths", "passwords", "tokens", "cookies"].iter().any(|known| key == known) {
+        return Err(Error::new(key.span(), format!("`{key}` is none of paths, passwords, tokens and cookies")));
+    }
+    input.parse::<Token![=]>()?;
+    Ok((key, input.parse()?))
 }

@@ -38,7 +38,7 @@ pub fn service(arguments: TokenStream, item: TokenStream) -> TokenStream {
 
 fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     let (methods, state) = (methods(item)?, &*item.self_ty);
-    let Arguments { app, schema, migrations, events, web, accounts, has_numbered_users, tables } = arguments;
+    let Arguments { app, schema, migrations, events, web, accounts, has_numbered_users, tables, routes } = arguments;
     let web = web.as_ref().map(web::section).transpose()?;
     let user_ids = accounts.as_ref().map(|_| if *has_numbered_users { quote!(Numbered) } else { quote!(Named) });
     let definition = tables.as_ref().map(|folder| tables::definition(folder, user_ids.as_ref()));
@@ -96,6 +96,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     });
     let [node_call, node_described] =
         [node_calls::arm, node_calls::described].map(|generate| methods.iter().filter_map(generate));
+    let routes = node_calls::routes(routes.as_deref(), &methods)?;
     let calls = calls::calls(&methods, state);
     let plain = quote!(
         #[allow(unused_imports)]
@@ -117,6 +118,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
 
             #tables
             #convert_timer
+            #routes
 
             fn begin(config: &[u8]) -> ::core::result::Result<Self, ::std::string::String> {
                 #plain

@@ -27,10 +27,14 @@ pub(crate) enum Kind {
     },
     /// `#[logged_in]`: receives the profile of a user who logs in with an OpenID Connect provider.
     LoggedIn,
+    /// `#[routes]`: handles the HTTP requests below the service's paths. It `writes` if it takes `&mut self`.
+    Routes {
+        writes: bool,
+    },
 }
 
 /// The attributes that mark methods with a special purpose.
-const MARKS: [(&str, Kind); 7] = [
+const MARKS: [(&str, Kind); 8] = [
     ("topics", Kind::Topics),
     ("timer", Kind::Timer),
     ("init", Kind::Init),
@@ -38,6 +42,7 @@ const MARKS: [(&str, Kind); 7] = [
     ("disconnected", Kind::Disconnected),
     ("webhook", Kind::Webhook { unsigned: false }),
     ("logged_in", Kind::LoggedIn),
+    ("routes", Kind::Routes { writes: false }),
 ];
 
 pub(crate) struct Method {
@@ -82,10 +87,16 @@ pub(crate) fn methods(item: &mut ItemImpl) -> Result<Vec<Method>> {
         _ => None,
     });
     let methods: Vec<Method> = functions.map(|function| method(function, state)).collect::<Result<_>>()?;
-    match methods.iter().filter(|method| method.kind == Kind::LoggedIn).nth(1) {
-        Some(second) => Err(Error::new(second.name.span(), "only one method can be #[logged_in]")),
-        None => Ok(methods),
+    for (kind, why) in [
+        (Kind::LoggedIn, "only one method can be #[logged_in]"),
+        (Kind::Routes { writes: false }, "only one method with &self can be #[routes]"),
+        (Kind::Routes { writes: true }, "only one method with &mut self can be #[routes]"),
+    ] {
+        if let Some(second) = methods.iter().filter(|method| method.kind == kind).nth(1) {
+            return Err(Error::new(second.name.span(), why));
+        }
     }
+    Ok(methods)
 }
 
 fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
@@ -113,6 +124,7 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
             );
         }
         (_, None | Some((false, _))) => return fault("a method takes &mut self or &self"),
+        (Some(Kind::Routes { .. }), Some((true, writes))) => Kind::Routes { writes },
         (Some(Kind::Topics), Some((true, false))) => Kind::Topics,
         (Some(Kind::Topics), _) => return fault("#[topics] only reads, so it takes &self"),
         (Some(kind), Some((true, true))) => kind,
@@ -160,6 +172,7 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
             return fault("#[topics] takes the topic, and returns whether cx.user() may follow it");
         }
         Kind::Webhook { .. } if arguments.len() != 1 => return fault("#[webhook] takes one argument, a Webhook"),
+        Kind::Routes { .. } if arguments.len() != 1 => return fault("#[routes] takes one argument, an HttpRequest"),
         Kind::LoggedIn if arguments.len() != 1 => return fault("#[logged_in] takes one argument, a Profile"),
         Kind::Init if takes_context || arguments.len() > 1 => {
             return fault("#[init] takes the configuration and nothing else");

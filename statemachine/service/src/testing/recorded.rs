@@ -17,6 +17,6 @@ impl<S: Service> Harness<S> {
     pub fn recorded(recording: &str) -> (Self, String) {
         let (machine, answer) = testing::Harness::recorded(recording);
         let answer: Value = serde_json::from_slice(&answer).expect("a JSON request has a JSON answer");
-        (Self { machine, events: Vec::new(), to_tick: TICK }, answer.to_string())
+        (Self { machine, events: Vec::new(), to_tick: TICK, route_requests: 0 }, answer.to_string())
     }
 }

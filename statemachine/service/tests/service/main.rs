@@ -8,6 +8,7 @@ mod guide;
 mod init;
 mod keys;
 mod methods;
+mod routes;
 mod tables;
 mod timers;
 mod webhooks;

@@ -165,7 +165,7 @@ declare function setTimeout<A extends unknown[]>(callback: (...args: A) => void,
 declare function clearTimeout(timeout: number | undefined): void;
 
 type HeadersInit = Record<string, string> | Iterable<readonly string[]>;
-type BodyInit = string | URLSearchParams | ArrayBuffer | ArrayBufferView;
+type BodyInit = string | URLSearchParams | ArrayBuffer | ArrayBufferView | Blob | FormData;
 
 interface RequestInit {
   method?: string;
@@ -194,6 +194,40 @@ declare class Headers {
   [Symbol.iterator](): IterableIterator<[string, string]>;
 }
 
+declare class Blob {
+  constructor(parts?: (string | ArrayBuffer | ArrayBufferView | Blob)[], options?: { type?: string });
+  readonly size: number;
+  readonly type: string;
+  slice(start?: number, end?: number, type?: string): Blob;
+  text(): Promise<string>;
+  bytes(): Promise<Uint8Array>;
+  arrayBuffer(): Promise<ArrayBuffer>;
+}
+
+declare class File extends Blob {
+  constructor(
+    parts: (string | ArrayBuffer | ArrayBufferView | Blob)[],
+    name: string,
+    options?: { type?: string; lastModified?: number },
+  );
+  readonly name: string;
+  readonly lastModified: number;
+}
+
+declare class FormData {
+  get(name: string): string | File | null;
+  getAll(name: string): (string | File)[];
+  has(name: string): boolean;
+  set(name: string, value: string | Blob, fileName?: string): void;
+  append(name: string, value: string | Blob, fileName?: string): void;
+  delete(name: string): void;
+  forEach(callback: (value: string | File, name: string, form: FormData) => void): void;
+  keys(): IterableIterator<string>;
+  values(): IterableIterator<string | File>;
+  entries(): IterableIterator<[string, string | File]>;
+  [Symbol.iterator](): IterableIterator<[string, string | File]>;
+}
+
 declare abstract class HttpMessage {
   readonly url: string;
   readonly headers: Headers;
@@ -202,6 +236,8 @@ declare abstract class HttpMessage {
   json(): Promise<ReturnType<typeof JSON.parse>>;
   bytes(): Promise<Uint8Array>;
   arrayBuffer(): Promise<ArrayBuffer>;
+  blob(): Promise<Blob>;
+  formData(): Promise<FormData>;
   clone(): this;
 }
 

@@ -16,7 +16,7 @@ const MISSING = [
   ["process Deno Bun", "A service has no environment. Its settings are its configuration (--app-config)"],
   ["require module exports", "Use import and export"],
   ["__dirname __filename localStorage sessionStorage indexedDB", "A service has no files. Keep its data in tables"],
-  ["Buffer Blob File", "Use Uint8Array with toBase64(), toHex(), TextEncoder and TextDecoder"],
+  ["Buffer", "Use Uint8Array with toBase64(), toHex(), TextEncoder and TextDecoder"],
   ["ReadableStream WritableStream TransformStream", "A call gets and returns whole values. Use Uint8Array"],
   ["window document navigator location alert", "The service runs on the nodes. Code for browsers belongs to its page"],
   ["global self", "Use globalThis"],

@@ -46,6 +46,17 @@ export function start(definition, { config, time, recording } = {}) {
     throw invalid === undefined ? new Refusal(error) : new TypeError(invalid);
   }
 
+  /**
+   * Sends an HTTP request to a route or a webhook.
+   * @type {(user: string | undefined, head: object, body: Uint8Array) =>
+   *   Promise<{ status: number, headers: string[][], body: Uint8Array }>}
+   */
+  async function exchange(user, head, body) {
+    const routes = { ...definition.routes, fetch: undefined };
+    const response = Object(await act({ http: { user, routes, head, body_hex: body.toHex() } }));
+    return { ...response, body: Uint8Array.fromHex(response.body_hex) };
+  }
+
   /** @param {Identity} who */
   function caller(who) {
     const methods = Object.entries(definition.methods).map(([name, { kind, args, returns }]) => {
@@ -131,14 +142,18 @@ export function start(definition, { config, time, recording } = {}) {
     /** @type {TestService<Methods>["webhook"]} */
     async webhook(name, { method = "POST", query = {}, unsigned = false, ...content } = {}) {
       const { headers, bytes } = encodeContent(content);
-      const webhook = { verb: method, query: String(new URLSearchParams(query)), headers, body_hex: bytes.toHex() };
-      const who = unsigned ? {} : { user: `webhook:test#${name}` };
-      const response = await call(who, JSON.stringify({ [name]: { webhook } })).then(JSON.parse, (error) => {
-        if (error instanceof Refusal) return error.error;
-        throw error;
-      });
-      const body = response.body_hex ? Uint8Array.fromHex(response.body_hex) : new TextEncoder().encode(response.body);
-      return { status: response.status, ...message(response.headers, body) };
+      const head = { verb: method, query: String(new URLSearchParams(query)), headers, webhook: name };
+      const response = await exchange(unsigned ? undefined : `webhook:test#${name}`, head, bytes);
+      return { status: response.status, ...message(response.headers, response.body) };
+    },
+
+    /** @type {TestService<Methods>["fetch"]} */
+    async fetch(url, { caller = {}, ...options } = {}) {
+      const request = new Request(url instanceof Request ? url : new URL(url, "http://localhost"), options);
+      const { origin, pathname: path, search } = new URL(request.url);
+      const head = { verb: request.method, origin, path, query: search.slice(1), headers: [...request.headers] };
+      const { status, headers, body } = await exchange(identities.get(caller)?.user, head, await request.bytes());
+      return new Response(request.method === "HEAD" || body.length === 0 ? null : body, { status, headers });
     },
 
     /** @type {(text: TemplateStringsArray, ...parameters: (SqlValue | boolean)[]) => Promise<object[]>} */

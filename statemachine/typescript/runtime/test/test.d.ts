@@ -58,6 +58,8 @@ declare module "replicator/test" {
       name: string,
       request?: Content & { method?: string; query?: Record<string, string>; unsigned?: boolean },
     ): Promise<Message & { readonly status: number }>;
+    /** Sends a request to the service's routes as a node does, anonymously or as a `caller`. `url` may be a path. */
+    fetch(url: string | URL | Request, options?: RequestInit & { caller?: Caller<M> }): Promise<Response>;
     /** Executes SQL as an operator does, and returns the rows. It may change the tables. */
     sql(text: TemplateStringsArray, ...parameters: (SqlValue | boolean)[]): Promise<Row[]>;
   }

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, path::PathBuf};
 
 use clap::Args;
 use replicator_machine::{RequestRefusal, RequestResult};
-use replicator_offline::{CallFilter, CallKind, LoggedCall, ServiceCall, client_response, list_calls};
+use replicator_offline::{CallFilter, CallKind, LoggedCall, ServiceCall, client_response, list_calls, read_response};
 use replicator_types::LogIndex;
 use serde_json::{Value, json};
 
@@ -40,7 +40,7 @@ pub struct RequestsArgs {
     /// Only requests of this user
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// Only calls of this method. The answers of fetches have the method $fetch
+    /// Only calls of this method. The answers of fetches have the method $fetch, and requests to routes $routes
     #[arg(long, value_name = "NAME")]
     method: Option<String>,
     /// Only requests from this time on, such as '2026-12-22 14:05' in UTC
@@ -114,7 +114,7 @@ pub(super) async fn run(args: RequestsArgs) -> Result<(), Failure> {
                 output::utc(call.time_us),
                 caller_text(call),
                 call_text(call),
-                outcome_text(call_outcome(call)),
+                route_outcome_text(call).unwrap_or_else(|| outcome_text(call_outcome(call))),
                 call.fuel.map(|fuel| format!("{} ({:.1} %)", fuel.used, fuel.percent())).unwrap_or_default(),
             ]);
         }
@@ -149,9 +149,10 @@ pub(crate) fn call_text(call: &LoggedCall) -> String {
     }
 }
 
-/// Describes a request as `METHOD ARGUMENTS`, or by its bytes.
+/// Describes a request as `METHOD ARGUMENTS`, as `VERB PATH`, or by its bytes.
 pub(crate) fn request_text(request: &[u8]) -> String {
     match ServiceCall::read(request) {
+        Some(call) if let Some(route) = call.route() => preview(route.as_bytes()),
         Some(ServiceCall { method, arguments: Value::Null }) => preview(method.as_bytes()),
         Some(ServiceCall { method, arguments }) => {
             format!("{} {}", preview(method.as_bytes()), preview(arguments.to_string().as_bytes()))
@@ -169,8 +170,8 @@ fn outcome(result: Result<&RequestResult, &RequestRefusal>) -> (&'static str, Re
     match client_response(result) {
         Err(trap) => ("trapped", ResponseBody::Value(trap.to_string().into())),
         Ok(response) => {
-            let answer = serde_json::from_slice::<Value>(response).unwrap_or_default();
-            let named = [("ok", "ok"), ("error", "refused"), ("invalid", "invalid")];
+            let answer = read_response(response).unwrap_or_default();
+            let named = [("ok", "ok"), ("error", "refused"), ("invalid", "invalid"), ("needs", "needs a hash")];
             let found = named.into_iter().find_map(|(name, word)| Some((word, answer.get(name)?.clone())));
             match (found, result) {
                 (Some((word, value)), _) => (word, ResponseBody::Value(value)),
@@ -186,6 +187,14 @@ fn call_outcome(call: &LoggedCall) -> (&'static str, ResponseBody) {
         ("refused", answer) if call.kind == CallKind::Fetch => ("failed", answer),
         outcome => outcome,
     }
+}
+
+/// Formats the response to a route's request as its status and body. None for other calls.
+fn route_outcome_text(call: &LoggedCall) -> Option<String> {
+    ServiceCall::read(&call.request)?.route()?;
+    let (word, ResponseBody::Value(response)) = call_outcome(call) else { return None };
+    let Some(status) = response["status"].as_u64() else { return response.get("password").map(|_| word.to_owned()) };
+    Some(format!("{status} {}", preview(response["body"].as_str().unwrap_or_default().as_bytes())))
 }
 
 enum ResponseBody {

@@ -236,13 +236,16 @@ const CALL_SUGGESTIONS: &str =
 ";
 
 /// Returns suggested commands for a module with a service description.
-fn suggest_commands(interface: &Interface) -> String {
+fn suggest_commands(interface: &Interface, url: &str) -> String {
     let first =
         |kind: Kind| interface.methods.iter().find(|method| method.kind == kind).map(|method| interface.usage(method));
     let [call, query] = [Kind::Request, Kind::Query].map(first);
     let lines = call.map(|usage| format!("  replicator call {usage}\n")).into_iter();
     let lines = lines.chain(query.map(|usage| format!("  replicator query {usage}\n")));
-    lines.chain(["  replicator call --help        # all that it can do\n".to_owned()]).collect()
+    let help =
+        (!interface.methods.is_empty()).then(|| "  replicator call --help        # all that it can do\n".to_owned());
+    let paths = interface.routes.iter().flat_map(|routes| &routes.paths);
+    lines.chain(help).chain(paths.map(|path| format!("  curl {url}{path}\n"))).collect()
 }
 
 /// Formats the shell commands that point another terminal's `PATH` and client variables at this cluster.
@@ -277,7 +280,7 @@ pub(crate) async fn print_introduction(cluster: &Cluster, more: &str) -> anyhow:
     let methods = interface::fetch_interface(cluster.observer()).await.ok().flatten();
     let suggestions = match methods {
         _ if app == "chat" => CHAT_SUGGESTIONS.to_owned(),
-        Some(methods) => suggest_commands(&methods),
+        Some(methods) => suggest_commands(&methods, page_url(cluster).trim_end_matches('/')),
         None => CALL_SUGGESTIONS.to_owned(),
     };
     let programs = std::env::current_exe()?.parent().map(Path::to_owned).unwrap_or_default();

@@ -15,10 +15,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::carrier;
+use super::{carrier, http::HttpRequest};
 
 const TIMERS_USER: &str = "operator:timers";
-const TIMERS_QUERY: &str = r#"{"$timers": {}}"#;
+const TIMERS_QUERY: &[u8] = br#"{"$timers": {}}"#;
 
 /// An operation that a test performs on its service.
 #[derive(Deserialize)]
@@ -32,6 +32,8 @@ pub(super) enum Action {
         is_query: bool,
         body: String,
     },
+    /// Sends an HTTP request to a route or a webhook, as a node does. Returns `status`, `headers` and `body_hex`.
+    Http(Box<HttpRequest>),
     /// Opens a session, and returns its id.
     Connect,
     Disconnect(String),
@@ -62,6 +64,8 @@ pub(super) struct Service {
     pub(super) logs: Vec<String>,
     /// How many of `logs` the test has read.
     logs_read: usize,
+    /// The number of HTTP requests so far, which seeds their random texts.
+    pub(super) http_requests: u64,
 }
 
 /// The initial configuration, limits, time and state of a service under test.
@@ -97,6 +101,7 @@ impl Service {
             events: Vec::new(),
             logs: Vec::new(),
             logs_read: 0,
+            http_requests: 0,
         };
         let genesis = Genesis {
             cluster: ClusterId([1; 16]),
@@ -135,10 +140,9 @@ impl Service {
                     session.is_none_or(|session| self.sessions.contains_key(&session)),
                     "the caller has disconnected"
                 );
-                let answer =
-                    if is_query { self.query(user, session, &body) } else { self.request(user, session, body.into()) };
-                answer?.into()
+                String::from_utf8_lossy(&self.call(is_query, user, session, body.into())?).into()
             }
+            Action::Http(request) => request.send(self)?,
             Action::Connect => self.open(Command::OpenSession { ttl_us: u64::MAX })?.to_string().into(),
             Action::Disconnect(session) => self.close(session.parse()?).map(|()| Value::Null)?,
             Action::Advance(time_ms) => self.advance(time_ms).map(|()| Value::Null)?,
@@ -176,7 +180,17 @@ impl Service {
         }
     }
 
-    fn request(&mut self, user: Option<User>, session: Option<SessionId>, body: Bytes) -> Result<String> {
+    pub(super) fn call(
+        &mut self,
+        is_query: bool,
+        user: Option<User>,
+        session: Option<SessionId>,
+        body: Bytes,
+    ) -> Result<Vec<u8>> {
+        if is_query { self.query(user, session, &body) } else { self.request(user, session, body) }
+    }
+
+    fn request(&mut self, user: Option<User>, session: Option<SessionId>, body: Bytes) -> Result<Vec<u8>> {
         let Some(session) = session else {
             let session = self.open(Command::OpenSharedSession)?;
             let answer = self.request(user, Some(session), body);
@@ -190,15 +204,15 @@ impl Service {
         };
         let Outcome::Executed { result, .. } = self.apply(command)? else { bail!("the request wasn't executed") };
         self.sessions.insert(session, sequence.0);
-        answer_of(&result)
+        response_of(&result).map(<[u8]>::to_vec)
     }
 
-    fn query(&mut self, user: Option<User>, session: Option<SessionId>, body: &str) -> Result<String> {
-        match self.machine.query_as(user.as_ref(), session, body.as_bytes())? {
+    fn query(&mut self, user: Option<User>, session: Option<SessionId>, body: &[u8]) -> Result<Vec<u8>> {
+        match self.machine.query_as(user.as_ref(), session, body)? {
             QueryOutcome::Refused(refusal) => Err(refusal.into()),
             QueryOutcome::Answered { result, pushes, logs, .. } => {
                 self.keep(pushes, logs);
-                answer_of(&result)
+                response_of(&result).map(<[u8]>::to_vec)
             }
         }
     }
@@ -221,7 +235,7 @@ impl Service {
         let (traps, tick_us) = (self.machine.traps(), Limits::default().tick_us);
         loop {
             let timers = self.query(Some(TIMERS_USER.to_owned().try_into()?), None, TIMERS_QUERY)?;
-            let timers: Value = serde_json::from_str(&timers)?;
+            let timers: Value = serde_json::from_slice(&timers)?;
             let timers = timers["ok"]["timers"].as_array().into_iter().flatten();
             let due_us = timers.filter_map(|timer| timer["due_us"].as_i64()).min().unwrap_or(end_us);
             self.time_us = due_us.max(self.time_us.saturating_add_unsigned(tick_us)).min(end_us);
@@ -251,13 +265,9 @@ impl Service {
     }
 }
 
-fn answer_of(result: &RequestResult) -> Result<String> {
-    Ok(String::from_utf8_lossy(response_of(result)?).into_owned())
-}
-
 #[derive(Debug, thiserror::Error)]
 #[error("the service has failed: {0}")]
-pub(super) struct Fault(String);
+pub(super) struct Fault(pub(super) String);
 
 /// Returns the response that a client would get: the reply, or the method's deliberate refusal. Any other trap is a
 /// [`Fault`].

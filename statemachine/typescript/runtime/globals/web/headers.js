@@ -24,10 +24,12 @@ function normalValue(name, value) {
 }
 
 /**
- * Gives empty headers the lines of an answer, which the node has checked.
+ * Gives empty headers the lines of a received message, which the node has checked.
  * @type {(headers: Headers, lines: string) => void}
  */
 export let setReceived;
+/** Returns a line `name:value` for each header, and for each cookie. @type {(headers: Headers) => string} */
+export let linesOf;
 
 export class Headers {
   /** Each replay makes all answers again, so their lines are parsed only if they are read. */
@@ -37,6 +39,13 @@ export class Headers {
 
   static {
     setReceived = (headers, lines) => void (headers.#lines = lines);
+    linesOf = (headers) => {
+      let lines = "";
+      headers.#values.forEach((values, name) => {
+        lines += `${name}:${values.join(name === "set-cookie" ? "\nset-cookie:" : ", ")}\n`;
+      });
+      return lines;
+    };
   }
 
   get #values() {

@@ -3,7 +3,8 @@
 import { native } from "../../native.js";
 import { URL, URLSearchParams } from "../url.js";
 import { AbortSignal } from "./events.js";
-import { Headers } from "./headers.js";
+import { Blob, FormData, bytesOf, decodeMultipart, encodeMultipart } from "./forms.js";
+import { Headers, setReceived } from "./headers.js";
 
 /** @typedef {{timeoutMs?: number, atMostOnce?: boolean, secretsIn?: string[]}} Settings */
 /**
@@ -13,24 +14,31 @@ import { Headers } from "./headers.js";
 
 /** @type {() => never} */
 function refuseStream() {
-  throw new TypeError(
-    "a service has no streams, blobs or multipart forms: send and read whole texts or bytes, and turn `stream` off",
-  );
+  throw new TypeError("a service has no streams: send and read whole texts or bytes, and turn `stream` off");
 }
-
-/** The `body` of a message. Libraries cancel it before they try again. */
-const STREAM = Object.freeze({
-  locked: false,
-  cancel: async () => {},
-  getReader: refuseStream,
-  pipeThrough: refuseStream,
-  pipeTo: refuseStream,
-  tee: refuseStream,
-  [Symbol.asyncIterator]: () => ({ next: refuseStream, return: async () => ({ done: true }) }),
-});
 
 /** The property with the content of a `body`, so that another message can be made of it. */
 const CONTENT = Symbol("content");
+
+/** The `body` of a message, whose only chunk is the whole content. Libraries cancel it before they try again. */
+const STREAM = Object.freeze({
+  locked: false,
+  cancel: async () => {},
+  /** @this {{[CONTENT]: string | Uint8Array}} */
+  getReader() {
+    const content = this[CONTENT];
+    const chunks = content.length > 0 ? [typeof content === "string" ? native.encodeUtf8(content) : content] : [];
+    const read = async () => ({ done: chunks.length === 0, value: chunks.pop() });
+    return { read, cancel: async () => void chunks.pop(), releaseLock() {} };
+  },
+  pipeThrough: refuseStream,
+  pipeTo: refuseStream,
+  tee: refuseStream,
+  /** @this {{getReader: () => {read: unknown}}} */
+  [Symbol.asyncIterator]() {
+    return { next: this.getReader().read, return: async () => ({ done: true }) };
+  },
+});
 
 /** The last URL of a request, and its normal form. Each replay makes all past requests again, often to one URL. */
 let last = { url: "a:", normal: "a:" };
@@ -39,13 +47,6 @@ let last = { url: "a:", normal: "a:" };
 function normalUrl(url) {
   if (url !== last.url) last = { url, normal: new URL(url).toString() };
   return last.normal;
-}
-
-/** Exists because libraries ask whether a body is one. */
-export class FormData {
-  constructor() {
-    refuseStream();
-  }
 }
 
 /** Returns the body of a message without using it up. @type {(message: Message) => string | Uint8Array | null} */
@@ -71,16 +72,21 @@ class Message {
   constructor(body, headers, keepsHeaders) {
     this.headers = new Headers(headers);
     if (body === undefined || body === null) return;
-    if (body instanceof ArrayBuffer) this.#content = new Uint8Array(body).slice();
+    /** @type {string | undefined} */
+    let type;
+    if (typeof body === "string") [this.#content, type] = [body, "text/plain;charset=UTF-8"];
+    else if (body instanceof ArrayBuffer) this.#content = new Uint8Array(body).slice();
     else if (ArrayBuffer.isView(body))
       this.#content = new Uint8Array(body.buffer, body.byteOffset, body.byteLength).slice();
     else if (CONTENT in Object(body)) this.#content = Object(body)[CONTENT];
+    else if (body instanceof Blob) [this.#content, type] = [bytesOf(body).slice(), body.type];
+    else if (body instanceof FormData) [this.#content, type] = encodeMultipart(body);
     else if (Symbol.asyncIterator in Object(body)) refuseStream();
     else {
       this.#content = String(body);
-      const type = body instanceof URLSearchParams ? "application/x-www-form-urlencoded" : "text/plain";
-      if (!keepsHeaders && !this.headers.has("content-type")) this.headers.set("content-type", `${type};charset=UTF-8`);
+      type = `${body instanceof URLSearchParams ? "application/x-www-form-urlencoded" : "text/plain"};charset=UTF-8`;
     }
+    if (type && !keepsHeaders && !this.headers.has("content-type")) this.headers.set("content-type", type);
   }
 
   /** Keeps the fields out of JSON, as in browsers: the headers and the URL may have credentials. */
@@ -118,12 +124,29 @@ class Message {
   }
 
   async blob() {
-    refuseStream();
+    return new Blob([this.#use()], { type: this.headers.get("content-type") ?? "" });
   }
 
   async formData() {
-    refuseStream();
+    const type = this.headers.get("content-type") ?? "";
+    if (/^multipart\/form-data\s*(;|$)/i.test(type)) return decodeMultipart(type, await this.bytes());
+    if (!/^application\/x-www-form-urlencoded\s*(;|$)/i.test(type))
+      throw new TypeError(`a body of the type ${JSON.stringify(type)} is no form`);
+    const form = new FormData();
+    for (const [name, value] of new URLSearchParams(`?${await this.text()}`)) form.append(name, value);
+    return form;
   }
+}
+
+/**
+ * Makes a request of what a node has checked and normalised.
+ * @type {(method: string, url: string, headerLines: string, content: Uint8Array | null) => Request}
+ */
+export function receivedRequest(method, url, headerLines, content) {
+  last = { url, normal: url };
+  const request = new Request(url, { method, body: content && { [CONTENT]: content } });
+  setReceived(request.headers, headerLines);
+  return request;
 }
 
 export class Request extends Message {

@@ -295,7 +295,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     cx.start(scripted, { name: "aborting", text: "POST" }, { id });
   },
   stuck: () => new Promise(() => {}),
-  streaming: async () => (await fetch(URL)).body.getReader(),
+  streaming: async () => (await fetch(URL)).body.tee(),
   aborting: (_, method) =>
     fetch(URL, { method, signal: AbortSignal.timeout(1_000) }).then(({ status }) => status, String),
   authorized: (_, key) => fetch(URL, { headers: { authorization: `Bearer ${key}` } }).catch(String),

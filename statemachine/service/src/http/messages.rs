@@ -1,20 +1,30 @@
-//! Incoming HTTP requests to `#[webhook]` methods, and their responses.
+//! The HTTP requests that routes and webhooks get, and their responses.
+
+use std::mem::take;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{
-    Context, Source,
-    context::{hex, json},
+use super::{
+    form,
+    wire::{self, Outcome, RequestHead, ResponseHead, find_header, hex, hex_byte},
 };
+use crate::context::json;
 
 /// An HTTP request to `/v1/webhook/METHOD`. A method marked `#[webhook]` gets it, and returns a [`Response`].
 ///
 /// The request is stored in the replicated log, so the node strips cookies, the verified signature, and its own tokens.
-/// Everything else is logged, including passwords: let people log in with accounts or a provider instead.
+/// Everything else is logged, including passwords: let people log in with accounts, a provider or routes instead.
+pub type Webhook = HttpRequest;
+
+/// An HTTP request to a method that is marked `#[routes]` or `#[webhook]`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Webhook {
+pub struct HttpRequest {
     verb: String,
+    #[serde(skip)]
+    origin: String,
+    #[serde(skip)]
+    path: String,
     query: String,
     headers: Vec<(String, String)>,
     #[serde(flatten)]
@@ -24,14 +34,71 @@ pub struct Webhook {
     is_signed: bool,
 }
 
-impl Webhook {
-    /// Returns the HTTP method, such as `POST`. A `HEAD` arrives as `GET`.
+/// A field of a multipart form, or a file in it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FormPart<'a> {
+    /// The name of the form's field.
+    pub name: String,
+    /// The file's name, as the client has sent it. None unless the part is a file.
+    pub file_name: Option<String>,
+    /// The part's `Content-Type`, as the client has sent it.
+    pub media_type: Option<String>,
+    /// The field's value, or the file's content.
+    pub bytes: &'a [u8],
+}
+
+impl HttpRequest {
+    /// Moves the request's fields out of `head`.
+    pub(crate) fn of(head: &mut RequestHead, body: &[u8]) -> Self {
+        let [verb, origin, path, query] = [&mut head.verb, &mut head.origin, &mut head.path, &mut head.query].map(take);
+        Self {
+            verb,
+            origin,
+            path,
+            query,
+            headers: take(&mut head.headers),
+            body: Body(body.to_vec()),
+            is_signed: false,
+        }
+    }
+
+    #[cfg(not(target_arch = "wasm32"))]
+    pub(crate) fn head(&self) -> RequestHead {
+        let [verb, origin, path, query] = [&self.verb, &self.origin, &self.path, &self.query].map(String::clone);
+        RequestHead { verb, origin, path, query, headers: self.headers.clone(), ..RequestHead::default() }
+    }
+
+    pub(crate) fn signed(self, is_signed: bool) -> Self {
+        Self { is_signed, ..self }
+    }
+
+    /// Returns the HTTP method, such as `POST`. A `HEAD` arrives at a webhook as `GET`.
     #[must_use]
     pub fn verb(&self) -> &str {
         &self.verb
     }
 
-    /// Whether the node has verified the request's signature. Always true except in a `#[webhook(unsigned)]` method.
+    /// Returns the whole URL of a route's request.
+    #[must_use]
+    pub fn url(&self) -> String {
+        [&*self.origin, &self.path, if self.query.is_empty() { "" } else { "?" }, &self.query].concat()
+    }
+
+    /// Returns the path of a route's request, with its percent escapes: `/api/notes/a%20b`.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns the decoded segments of the path: `["api", "notes", "a b"]`.
+    #[must_use]
+    pub fn segments(&self) -> Vec<String> {
+        self.path.split('/').skip(1).map(|segment| decoded(segment.as_bytes(), b'+')).collect()
+    }
+
+    /// Whether the node has verified a webhook's signature. Always true in a `#[webhook]` method that isn't `unsigned`.
+    /// A route learns of a signature from [`Context::user`](crate::Context::user).
     #[must_use]
     pub fn is_signed(&self) -> bool {
         self.is_signed
@@ -70,6 +137,21 @@ impl Webhook {
         pairs(self.body())
     }
 
+    /// Returns the fields and files of a body of the type `multipart/form-data`.
+    ///
+    /// # Errors
+    /// If the body is no such form.
+    pub fn parts(&self) -> Result<Vec<FormPart<'_>>, String> {
+        let parts = form::parts(self.header("content-type").unwrap_or_default(), self.body())?;
+        let part = |form::Part { name, file_name, media_type, content }| FormPart {
+            name,
+            file_name,
+            media_type,
+            bytes: &self.body()[content],
+        };
+        Ok(parts.into_iter().map(part).collect())
+    }
+
     /// Returns the exact bytes of the body.
     #[must_use]
     pub fn body(&self) -> &[u8] {
@@ -88,7 +170,14 @@ impl Webhook {
     #[must_use]
     pub fn new(verb: &str, query: &str, body: impl Into<Vec<u8>>) -> Self {
         let (verb, query) = (verb.to_owned(), query.to_owned());
-        Self { verb, query, headers: Vec::new(), body: Body(body.into()), is_signed: true }
+        Self { verb, query, body: Body(body.into()), is_signed: true, ..Self::default() }
+    }
+
+    /// Creates a request to a route for a test. `target` is the path with its query, such as `/api/notes?tag=x`.
+    #[must_use]
+    pub fn to_route(verb: &str, target: &str, body: impl Into<Vec<u8>>) -> Self {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        Self { origin: "http://localhost".to_owned(), path: path.to_owned(), ..Self::new(verb, query, body).unsigned() }
     }
 
     /// Creates a POST request without parameters, as [`new`](Self::new) does.
@@ -107,11 +196,11 @@ impl Webhook {
     /// Removes the signature from a test's request.
     #[must_use]
     pub fn unsigned(self) -> Self {
-        Self { is_signed: false, ..self }
+        self.signed(false)
     }
 }
 
-/// The HTTP response to a [`Webhook`]. A string converts to a response with that body, and `()` to an empty response.
+/// The response to an [`HttpRequest`]. A string converts to a response with that body, and `()` to an empty response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
     /// The HTTP status. None means 200, or 400 if the method returns the response as an `Err`.
@@ -122,6 +211,27 @@ pub struct Response {
 }
 
 impl Response {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(head: ResponseHead, body: Vec<u8>) -> Self {
+        Self { status: Some(head.status), headers: head.headers, body: Body(body) }
+    }
+
+    /// Converts a handler's result, and fills in the default status.
+    #[doc(hidden)]
+    pub fn of_result(result: Result<impl Into<Self>, impl Into<Self>>) -> Self {
+        let (response, status) = result.map_or_else(|error| (error.into(), 400), |response| (response.into(), 200));
+        Self { status: response.status.or(Some(status)), ..response }
+    }
+
+    pub(crate) fn head(&self) -> ResponseHead {
+        ResponseHead { status: self.status.unwrap_or(200), headers: self.headers.clone(), ..ResponseHead::default() }
+    }
+
+    pub(crate) fn encode(&self, outcome: fn(ResponseHead) -> Outcome) -> Vec<u8> {
+        wire::encode_response(&outcome(self.head()), self.body())
+    }
+
     /// Creates a response with a body of this media type, such as `text/xml`.
     #[must_use]
     pub fn new(media_type: &str, body: impl Into<Vec<u8>>) -> Self {
@@ -140,8 +250,8 @@ impl Response {
         Self { status: Some(status), ..self }
     }
 
-    /// Adds a header. The node responds with 500 if the header is invalid or connection-level, such as
-    /// `content-length`.
+    /// Adds a header. The node responds with 500 if the header is invalid, or if a webhook's header belongs to the
+    /// connection, as `content-length` does.
     #[must_use]
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
@@ -179,51 +289,6 @@ impl From<&str> for Response {
     }
 }
 
-impl Context<'_> {
-    /// Returns the request to pass to the webhook `method`. If a required signature is missing, responds with 401 and
-    /// returns None.
-    #[doc(hidden)]
-    pub fn admit_webhook(&mut self, method: &str, may_be_unsigned: bool, webhook: Webhook) -> Option<Webhook> {
-        let sender = self.login().filter(|user| matches!(user.source(), Source::Webhook(_)));
-        let is_signed = sender.is_some_and(|sender| sender.subject() == method);
-        if !is_signed {
-            self.user = None; // Any page can make a browser send a webhook with the login of its user.
-        }
-        if is_signed || may_be_unsigned {
-            return Some(Webhook { is_signed, ..webhook });
-        }
-        self.fail(
-            &Response::from(format!("{method} takes only webhooks whose signature a node has checked"))
-                .with_status(401),
-        );
-        None
-    }
-
-    /// Responds with the result of a webhook method. An `Err` rolls back all changes of the call.
-    #[doc(hidden)]
-    pub fn answer_webhook(&mut self, result: Result<impl Into<Response>, impl Into<Response>>) {
-        let or_status = |response: Response, status| Response { status: response.status.or(Some(status)), ..response };
-        match result {
-            Ok(response) => self.reply(&or_status(response.into(), 200)),
-            Err(response) => self.refuse(&or_status(response.into(), 400)),
-        }
-    }
-}
-
-#[cfg(not(target_arch = "wasm32"))]
-impl<S: crate::Service> crate::testing::Harness<S> {
-    /// Calls a webhook's method as a node does.
-    #[doc(hidden)]
-    pub fn call_webhook(&mut self, method: &str, webhook: &Webhook) -> Response {
-        let sender = webhook.is_signed.then(|| crate::User::from(&*format!("webhook:test#{method}")));
-        let arguments = &[("webhook", json(webhook))];
-        let call = crate::testing::TypedCall { method, is_request: true, arguments, returns_result: true };
-        let (Ok(response) | Err(response)) =
-            self.call_typed::<Result<Response, Response>>(sender.as_ref().into(), call);
-        response
-    }
-}
-
 /// The bytes of a request or a response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "EncodedBody", into = "EncodedBody")]
@@ -256,30 +321,11 @@ impl From<EncodedBody> for Body {
     }
 }
 
-fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
-}
-
-/// Decodes one byte from the first two hex digits of `text`.
-fn hex_byte(text: &[u8]) -> Option<u8> {
-    let digit = |at: usize| char::from(*text.get(at)?).to_digit(16);
-    u8::try_from(digit(0)? * 16 + digit(1)?).ok()
-}
-
 /// Decodes a form, or the query of a URL: `a=1&b=2`.
-fn pairs(form: &[u8]) -> impl Iterator<Item = (String, String)> {
-    form.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()).map(|pair| {
-        let mut parts = pair.splitn(2, |byte| *byte == b'=').map(decoded);
-        (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
-    })
+fn pairs(text: &[u8]) -> impl Iterator<Item = (String, String)> {
+    form::fields(text).map(|(name, value)| (name, decoded(&text[value], b' ')))
 }
 
-fn decoded(mut text: &[u8]) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    while let Some((first, rest)) = text.split_first() {
-        let escaped = if *first == b'%' { hex_byte(rest) } else { None };
-        bytes.push(escaped.unwrap_or(if *first == b'+' { b' ' } else { *first }));
-        text = if escaped.is_some() { &rest[2..] } else { rest };
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+fn decoded(text: &[u8], plus: u8) -> String {
+    String::from_utf8_lossy(&form::decode(text, plus)).into_owned()
 }

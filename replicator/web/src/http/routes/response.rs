@@ -1,0 +1,89 @@
+//! Builds the HTTP response that a route or a webhook has chosen.
+
+use replicator_routes::{
+    exchange::{CONNECTION_HEADERS, sets_own_cookie},
+    wire::ResponseHead,
+};
+use tonic::{
+    Status,
+    codegen::http::{
+        HeaderMap, HeaderName, HeaderValue, StatusCode,
+        header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, SET_COOKIE},
+    },
+};
+
+use crate::http::{
+    answer::{HttpError, HttpResponse, json_answer},
+    notice::ChosenByApplication,
+};
+
+/// Maximum number of headers in a module's response.
+const HEADERS_MAX: usize = 100;
+
+/// # Errors
+/// If the status or a header would break the connection, or a cookie is one of the node's.
+pub(super) fn of(head: ResponseHead, body: Vec<u8>) -> Result<HttpResponse, HttpError> {
+    let invalid = |what: &str| Status::internal(format!("the method's answer has an invalid {what}"));
+    let status = StatusCode::from_u16(head.status).ok().filter(|status| (200..600).contains(&status.as_u16()));
+    if head.headers.len() > HEADERS_MAX {
+        return Err(invalid("number of headers").into());
+    }
+    let mut chosen = HeaderMap::new();
+    for (name, text) in &head.headers {
+        let header = name.parse::<HeaderName>().ok().zip(HeaderValue::from_bytes(text.as_bytes()).ok());
+        let header = header.filter(|(name, _)| !CONNECTION_HEADERS.contains(&name.as_str()));
+        let (name, value) = header.ok_or_else(|| invalid(&format!("header {name:?}")))?;
+        if name == SET_COOKIE && sets_own_cookie(text) {
+            return Err(invalid("cookie: names with `replicator-log` are the node's").into());
+        }
+        chosen.append(name, value);
+    }
+    let is_empty = body.is_empty();
+    let mut response = json_answer(status.ok_or_else(|| invalid("status"))?, body);
+    let headers = response.headers_mut();
+    match is_empty {
+        true => headers.remove(CONTENT_TYPE),
+        false => headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8")),
+    };
+    // The body may be a user's upload. The sandbox keeps it from running as a script in the application's origin.
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    headers.extend(chosen);
+    response.extensions_mut().insert(ChosenByApplication);
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    fn head(status: u16, headers: &[(&str, &str)]) -> ResponseHead {
+        let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        ResponseHead { status, headers, ..ResponseHead::default() }
+    }
+
+    #[tokio::test]
+    async fn module_chooses_status_headers_and_body() {
+        let response = of(head(418, &[("Content-Type", "image/gif")]), b"G\xff".to_vec()).unwrap();
+        let response = crate::http::notice::explain(response).await; // As for a browser.
+        let types: Vec<_> = response.headers().get_all(CONTENT_TYPE).iter().cloned().collect();
+        assert_eq!((response.status().as_u16(), types), (418, vec![HeaderValue::from_static("image/gif")]));
+        assert_eq!(response.headers()[CONTENT_SECURITY_POLICY], "sandbox");
+        assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), b"G\xff"[..]);
+    }
+
+    #[test]
+    fn response_that_would_break_the_connection_or_log_in_is_an_error() {
+        for head in [
+            head(101, &[]),
+            head(200, &[("Content-Length", "7")]),
+            head(200, &[("x-echo", "a\r\nset-cookie: b")]),
+            head(200, &[("Set-Cookie", "__Host-replicator-login=a; Path=/")]),
+            head(200, &[("set-cookie", " =Replicator-Login=a")]),
+        ] {
+            let rejected = of(head.clone(), Vec::new()).unwrap_err();
+            assert_eq!(rejected.status, StatusCode::INTERNAL_SERVER_ERROR, "{head:?}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Parses URL-encoded and multipart forms (RFC 7578). Nodes compile this file too: if a node and a module disagreed on
+//! a form's fields, a password could reach the log.
+
+use std::ops::Range;
+
+use super::wire::hex_byte;
+
+/// Maximum length of a multipart boundary (RFC 2046). It bounds the work of a search for each byte.
+const BOUNDARY_BYTES_MAX: usize = 70;
+
+/// A part of a multipart form.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Part {
+    pub name: String,
+    /// None unless the part is a file.
+    pub file_name: Option<String>,
+    pub media_type: Option<String>,
+    /// The position of the part's content in the body.
+    pub content: Range<usize>,
+}
+
+/// Returns the decoded name of each field in `a=1&b=2`, and the position of its encoded value.
+pub fn fields(form: &[u8]) -> impl Iterator<Item = (String, Range<usize>)> {
+    let mut next = 0;
+    form.split(|byte| *byte == b'&').filter_map(move |pair| {
+        let (start, end) = (next, next + pair.len());
+        next = end + 1;
+        let name = pair.split(|byte| *byte == b'=').next().filter(|_| !pair.is_empty())?;
+        Some((String::from_utf8_lossy(&decode(name, b' ')).into_owned(), end.min(start + name.len() + 1)..end))
+    })
+}
+
+/// Decodes percent escapes, and replaces `+` by `plus`.
+pub fn decode(mut text: &[u8], plus: u8) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    while let Some((first, rest)) = text.split_first() {
+        let escaped = if *first == b'%' { hex_byte(rest) } else { None };
+        bytes.push(escaped.unwrap_or(if *first == b'+' { plus } else { *first }));
+        text = if escaped.is_some() { &rest[2..] } else { rest };
+    }
+    bytes
+}
+
+/// Returns a `Content-Type` without its parameters, in lower case.
+pub fn essence(content_type: &str) -> String {
+    content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// Returns a parameter of a header such as `form-data; name="a"`. Browsers escape a quote as `%22`, other clients with
+/// a backslash.
+pub fn parameter(header: &str, wanted: &str) -> Option<String> {
+    let mut rest = header.split_once(';')?.1;
+    loop {
+        let (name, after) = rest.split_once('=')?;
+        let (value, after) = match after.trim_start().strip_prefix('"') {
+            Some(quoted) => {
+                let (end, _) = quoted.match_indices('"').find(|(at, _)| !quoted[..*at].ends_with('\\'))?;
+                (quoted[..end].replace("\\\"", "\"").replace("%22", "\""), &quoted[end..])
+            }
+            None => (after.split(';').next()?.trim().to_owned(), after),
+        };
+        if name.trim().eq_ignore_ascii_case(wanted) {
+            return Some(value);
+        }
+        rest = after.split_once(';')?.1;
+    }
+}
+
+/// Splits a body of the type `multipart/form-data`.
+///
+/// # Errors
+/// If the form is malformed, with the reason.
+pub fn parts(content_type: &str, body: &[u8]) -> Result<Vec<Part>, String> {
+    let broken = |why: &str| format!("the multipart form is broken: {why}");
+    let boundary = parameter(content_type, "boundary").filter(|it| (1..=BOUNDARY_BYTES_MAX).contains(&it.len()));
+    let delimiter = format!("\r\n--{}", boundary.ok_or_else(|| broken("its content-type has no valid boundary"))?);
+    let delimiter = delimiter.as_bytes();
+    let mut at = match body.starts_with(&delimiter[2..]) {
+        true => delimiter.len() - 2,
+        false => find(body, 0, delimiter).ok_or_else(|| broken("the body lacks the boundary"))? + delimiter.len(),
+    };
+    let mut parts = Vec::new();
+    while !body[at..].starts_with(b"--") {
+        let end = find(body, at, delimiter).ok_or_else(|| broken("it ends before its last boundary"))?;
+        let headers_end = find(&body[..end + 2], at, b"\r\n\r\n").ok_or_else(|| broken("a part has no content"))?;
+        let headers = String::from_utf8_lossy(&body[at..headers_end]);
+        let header = |wanted: &str| {
+            let mut lines = headers.lines().filter_map(|line| line.split_once(':'));
+            lines.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
+        };
+        let disposition = header("content-disposition").unwrap_or_default();
+        parts.push(Part {
+            name: parameter(disposition, "name").ok_or_else(|| broken("a part has no name"))?,
+            file_name: parameter(disposition, "filename"),
+            media_type: header("content-type").map(str::to_owned),
+            content: end.min(headers_end + 4)..end,
+        });
+        at = end + delimiter.len();
+    }
+    Ok(parts)
+}
+
+/// Returns the position of the first `needle` in `bytes[from..]`.
+fn find(bytes: &[u8], mut from: usize, needle: &[u8]) -> Option<usize> {
+    loop {
+        from += bytes.get(from..)?.iter().position(|byte| *byte == needle[0])?;
+        if bytes[from..].starts_with(needle) {
+            return Some(from);
+        }
+        from += 1;
+    }
+}

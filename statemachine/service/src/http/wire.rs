@@ -1,0 +1,215 @@
+//! The encoding of HTTP requests and responses between a node and a module (docs/reference/guest-abi.md): a line of
+//! JSON, and then the body's bytes. Nodes compile this file too.
+
+use serde::{Deserialize, Serialize};
+
+/// The method that takes HTTP requests. It is no identifier, so no method of an author can have this name.
+pub const METHOD: &str = "$routes";
+/// The bytes with which each call of [`METHOD`] begins.
+pub const PREFIX: &[u8] = b"{\"$routes\":";
+/// The prefix of the user as which a node calls a route. No authentication method yields such a name.
+pub const USER_PREFIX: &str = "route:";
+
+pub type Headers = Vec<(String, String)>;
+
+/// The field `routes` of a module's interface.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteSettings {
+    /// The path prefixes that the module handles.
+    pub paths: Vec<String>,
+    /// The names of the parameters and fields that contain passwords.
+    pub passwords: Vec<String>,
+    /// The names of the headers, cookies, parameters and fields that contain tokens.
+    pub tokens: Vec<String>,
+    /// The names of the other cookies that the module gets.
+    pub cookies: Vec<String>,
+}
+
+impl Default for RouteSettings {
+    fn default() -> Self {
+        let tokens = vec!["authorization".to_owned()];
+        Self { paths: Vec::new(), passwords: Vec::new(), tokens, cookies: Vec::new() }
+    }
+}
+
+impl RouteSettings {
+    /// Whether `path` is one of `paths`, or below one. Paths below `/v1` belong to the node.
+    pub fn contains(&self, path: &str) -> bool {
+        !is_reserved(path) && self.paths.iter().any(|prefix| is_below(path, prefix))
+    }
+
+    /// # Errors
+    /// If a path can never match, or a name is ambiguous.
+    pub fn check(&self) -> Result<(), String> {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
+        if let Some(path) = self.paths.iter().find(|path| !path.starts_with('/') || !path.bytes().all(is_plain)) {
+            return Err(format!("the path {path:?} of `routes` must be a prefix such as \"/api\", without patterns"));
+        }
+        if let Some(path) = self.paths.iter().find(|path| is_reserved(path)) {
+            return Err(format!("the path {path:?} of `routes` belongs to the node, as all below /v1 do"));
+        }
+        match self.passwords.iter().find(|name| self.tokens.iter().any(|token| token.eq_ignore_ascii_case(name))) {
+            Some(name) => Err(format!("{name:?} is among both the `passwords` and the `tokens` of `routes`")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Whether `path` belongs to the node's HTTP API, which ignores leading slashes, or to its gRPC services.
+pub fn is_reserved(path: &str) -> bool {
+    let services = ["/replicator.v1.", "/replicator.peer.", "/grpc."];
+    is_below(path.trim_start_matches('/'), "v1") || services.iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// Whether `path` is `prefix`, or continues it with further segments.
+pub fn is_below(path: &str, prefix: &str) -> bool {
+    path.strip_prefix(prefix.trim_end_matches('/')).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// An HTTP request without its body.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RequestHead {
+    pub verb: String,
+    /// The URL's scheme, host and port.
+    pub origin: String,
+    pub path: String,
+    pub query: String,
+    pub headers: Headers,
+    /// The webhook's method. None for a route.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub webhook: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub once: Option<Once>,
+    /// The stand-ins of the request's passwords.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub passwords: Vec<String>,
+    /// The results of the [`Need`]s of earlier rounds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hashes: Vec<Hashed>,
+    /// The stand-ins of new secrets, which the module may hand out as tokens.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tokens: Vec<String>,
+    /// Seeds the random numbers of a query, which has no log entry.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub seed: String,
+}
+
+/// A request's `Idempotency-Key`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Once {
+    pub key: String,
+    /// A hash of the caller's tokens, which tells apart the callers that only the module knows.
+    pub scope: String,
+    /// A hash of what a retry must repeat: the verb, the path, the query and the body, without passwords.
+    pub fingerprint: String,
+}
+
+/// A module's request that the node hash a password, or compare it with `hash`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Need {
+    /// An index into [`RequestHead::passwords`].
+    pub password: usize,
+    pub hash: Option<String>,
+}
+
+/// The result of a [`Need`]. The hash of a wrong password appears nowhere.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hashed {
+    pub need: Need,
+    /// A hash of the password: the new hash, or the need's hash if the password matches it.
+    pub hash: Option<String>,
+}
+
+/// An HTTP response without its body.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ResponseHead {
+    pub status: u16,
+    #[serde(default)]
+    pub headers: Headers,
+    /// The body, from a module of release 0.7 or earlier.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub body: String,
+    /// The body if it isn't UTF-8, from such a module or in a trap's message.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub body_hex: String,
+    /// The log lines of a call that was rolled back with its output.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub logs: String,
+}
+
+/// The JSON with which a module's response begins.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Outcome {
+    Ok(ResponseHead),
+    /// The call has changed nothing.
+    Error(ResponseHead),
+    /// The call has changed nothing, and must be repeated with the result of the need.
+    Needs(Need),
+}
+
+pub fn encode_request(head: &RequestHead, body: &[u8]) -> Vec<u8> {
+    [PREFIX, &serde_json::to_vec(head).expect("a head is JSON"), b"}\n", body].concat()
+}
+
+/// Returns None if `request` isn't a valid call of [`METHOD`].
+pub fn decode_request(request: &[u8]) -> Option<(RequestHead, &[u8])> {
+    let (json, body) = split_line(request.strip_prefix(PREFIX)?);
+    Some((serde_json::from_slice(json.strip_suffix(b"}")?).ok()?, body))
+}
+
+pub fn encode_response(outcome: &Outcome, body: &[u8]) -> Vec<u8> {
+    [&serde_json::to_vec(outcome).expect("a head is JSON"), &b"\n"[..], body].concat()
+}
+
+/// Returns the outcome and the body. None if `response` is no HTTP response, such as `{"invalid": …}`.
+pub fn decode_response(response: &[u8]) -> Option<(Outcome, Vec<u8>)> {
+    // A webhook in a module that was written without the SDK may spread its JSON over several lines.
+    let mut values = serde_json::Deserializer::from_slice(response).into_iter();
+    let mut outcome = values.next()?.ok()?;
+    let body = match &mut outcome {
+        Outcome::Ok(head) | Outcome::Error(head) if !head.body_hex.is_empty() => {
+            std::mem::take(&mut head.body_hex).as_bytes().chunks(2).map(hex_byte).collect::<Option<_>>()?
+        }
+        Outcome::Ok(head) | Outcome::Error(head) if !head.body.is_empty() => std::mem::take(&mut head.body).into(),
+        _ => split_line(&response[values.byte_offset()..]).1.to_vec(),
+    };
+    Some((outcome, body))
+}
+
+/// Describes a webhook as the JSON that modules of release 0.7 and earlier take.
+pub fn webhook_json(head: &RequestHead, body: &[u8]) -> serde_json::Value {
+    with_body(serde_json::json!({ "verb": head.verb, "query": head.query, "headers": head.headers }), body)
+}
+
+/// Adds `body` to the JSON object `head`: as `body` if it is UTF-8, and otherwise as `body_hex`.
+pub fn with_body(mut head: serde_json::Value, body: &[u8]) -> serde_json::Value {
+    match str::from_utf8(body) {
+        Ok(text) => head["body"] = text.into(),
+        Err(_) => head["body_hex"] = hex(body).into(),
+    }
+    head
+}
+
+fn split_line(bytes: &[u8]) -> (&[u8], &[u8]) {
+    bytes.iter().position(|byte| *byte == b'\n').map_or((bytes, &[]), |end| (&bytes[..end], &bytes[end + 1..]))
+}
+
+/// Encodes bytes as hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
+}
+
+/// Decodes one byte from the first two hex digits of `text`.
+pub fn hex_byte(text: &[u8]) -> Option<u8> {
+    let digit = |at: usize| char::from(*text.get(at)?).to_digit(16);
+    u8::try_from(digit(0)? * 16 + digit(1)?).ok()
+}
+
+/// Returns the first value of a header. Case doesn't matter.
+pub fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+}

@@ -1,0 +1,141 @@
+//! Tests routes with one API in TypeScript and in Rust. The scripts in the folder `routes` are its clients.
+
+use std::{
+    fs,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use replicator_tests::{
+    Cluster, CommandOutput, Scenario, command_with, find_program, module, replicator, run, run_command, scenario,
+    source,
+};
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::Command,
+};
+
+/// How long a command may take. The first build compiles the engine on a busy machine.
+const STEP_MAX: Duration = Duration::from_secs(300);
+/// Lets Node.js resolve "replicator" to the adapter.
+const PACKAGE: &str = r#"{ "name": "replicator", "type": "module", "exports": "./adapter.mjs" }"#;
+
+/// A copy of the folder `routes`, with migrations and packages.
+struct Folder(PathBuf);
+
+impl Folder {
+    async fn new(s: &Scenario) -> Result<Self> {
+        s.may_take(4);
+        let folder = s.dir().join("notes");
+        run(Path::new("cp"), [Path::new("-r"), &source().join("tests/e2e/tests/routes"), &folder], &[])
+            .await?
+            .exits(0)?;
+        symlink(source().join("tests/modules/notes/migrations"), folder.join("migrations"))?;
+        symlink(source().join("tests/tools/node_modules"), folder.join("node_modules"))?;
+        fs::write(folder.join("package.json"), PACKAGE)?;
+        Ok(Self(folder))
+    }
+
+    fn command(&self, program: &Path, arguments: &[&str]) -> Command {
+        let mut command = Command::from(command_with(program, arguments, &[]));
+        command.current_dir(&self.0).kill_on_drop(true);
+        command
+    }
+
+    async fn run(&self, program: &Path, arguments: &[&str]) -> Result<CommandOutput> {
+        run_command(self.command(program, arguments), STEP_MAX).await?.exits(0)
+    }
+
+    async fn build(&self) -> Result<PathBuf> {
+        self.run(&replicator(), &["module", "build", "app.ts", "--out", "notes.wasm"]).await?;
+        Ok(self.0.join("notes.wasm"))
+    }
+}
+
+async fn start(s: &Scenario, module: &Path) -> Result<(Cluster, String)> {
+    let secret = s.file("secret", "only-a-trial")?;
+    let settings = format!(
+        "allowed_origins = ['http://localhost:5173']\n\
+         [[webhook]]\npath = '/api/paid'\nsignature = 'token'\nheader = 'x-sender'\nsecret_file = {secret:?}\n"
+    );
+    let mut cluster = s.prepare_with(1, 0, &settings).await?;
+    cluster.start_all().await?;
+    cluster.init(module, &[]).await?;
+    let url = format!("http://{}", cluster[0].client_address);
+    Ok((cluster, url))
+}
+
+/// Runs `cases.mjs`, and checks that its secrets are in no data directory, snapshot or log output.
+async fn check_cases(s: &Scenario, folder: &Folder, module: &Path) -> Result<()> {
+    let (cluster, url) = start(s, module).await?;
+    let program = replicator().display().to_string();
+    let token = folder.run(&find_program("node")?, &["cases.mjs", &url, &program]).await?.stdout;
+    let requests = cluster.replicator(&["log", "requests"]).await?.exits(0)?.stdout;
+    ensure!(requests.lines().any(|line| line.contains("POST /api/login") && line.contains(" 401 ")), "{requests}");
+    let logged = cluster.replicator(&["log", "requests", "-o", "json"]).await?.exits(0)?.stdout;
+    fs::write(cluster.dir().join("requests"), logged)?;
+    let [dir, snapshot] = [cluster.dir(), &cluster.dir().join("snapshot")].map(|path| path.display().to_string());
+    cluster.replicator(&["snapshot", "save", &snapshot]).await?.exits(0)?;
+    let texts =
+        [("milk-and-honey", true), ("a bug after the write", true), ("correct-horse", false), (token.trim(), false)];
+    for (text, is_expected) in texts {
+        let found =
+            run(Path::new("grep"), ["-rlaF", "--exclude-dir=notes", "--exclude=*.wasm", text, &dir], &[]).await?;
+        ensure!(found.stdout.is_empty() != is_expected, "{text}: {found:?}");
+    }
+    ensure!(cluster[0].log_since(0)?.contains("a bug after the write"), "the handler's log line is lost");
+    Ok(())
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn api_on_hono_serves_its_clients_and_logs_no_secret() {
+    scenario(async |s| {
+        let folder = Folder::new(s).await?;
+        check_cases(s, &folder, &folder.build().await?).await?;
+        folder.run(&replicator(), &["test"]).await.map(drop)
+    });
+}
+
+#[test]
+#[ignore = "needs other languages: make test-all"]
+fn api_in_rust_serves_its_clients_and_logs_no_secret() {
+    scenario(async |s| check_cases(s, &Folder::new(s).await?, &module("notes")).await);
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript, and better-sqlite3: make test-all"]
+fn random_requests_get_the_same_responses_as_on_node_js() {
+    scenario(async |s| {
+        let folder = Folder::new(s).await?;
+        crate::typescript::build_better_sqlite3().await?;
+        let (_cluster, url) = start(s, &folder.build().await?).await?;
+        folder.run(&find_program("node")?, &["compare.mjs", &url]).await.map(drop)
+    });
+}
+
+#[test]
+#[ignore = "needs other languages: make test-all"]
+fn request_with_a_key_is_executed_once_while_the_primary_is_killed() {
+    scenario(async |s| {
+        let folder = Folder::new(s).await?;
+        let mut cluster = s.cluster(3, &module("notes")).await?;
+        let mut client = folder.command(&find_program("node")?, &["retries.mjs"]);
+        let mut client = client.args(cluster.endpoints()).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        BufReader::new(client.stdout.take().context("no standard output")?).lines().next_line().await?;
+        for _ in 0..10 {
+            let primary = cluster.wait_primary().await?;
+            let begun = cluster.wait_answers(primary).await?.last_log_index;
+            cluster.wait_status(primary, "the client writes", |status| status.last_log_index > begun + 20).await?;
+            cluster.kill(&[primary])?;
+            cluster.wait_primary_among(&cluster.others(primary)).await?;
+            cluster.restart(primary).await?;
+        }
+        let output = client.wait_with_output().await?; // Closes standard input.
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    });
+}

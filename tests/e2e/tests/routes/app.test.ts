@@ -1,0 +1,31 @@
+import { expect, start, test } from "replicator/test";
+
+import app from "./app";
+
+test("a test logs in as at a node, and sees the log lines of a failed request", async () => {
+  const notes = start(app);
+  const post = (path: string, json: unknown, headers = {}) =>
+    notes.fetch(`/api/${path}`, { method: "POST", body: JSON.stringify(json), headers });
+  const ann = { name: "ann", password: "correct horse" };
+  expect((await post("users", ann)).status).toBe(201);
+  expect((await post("login", { ...ann, password: "wrong battery" })).status).toBe(401);
+  const { token } = await (await post("login", ann)).json();
+  expect(await notes.sql`select * from token where token = ${token}`).toEqual([]);
+  expect((await post("notes", { text: "bug" }, { authorization: `Bearer ${token}` })).status).toBe(500);
+  expect((await notes.logs()).join()).toContain("a bug after the write");
+  expect(await notes.sql`select * from note`).toEqual([]);
+  expect(await (await notes.fetch("/api/hello/x", { caller: notes.as("bob") })).json()).toMatchObject({
+    user: "certificate",
+  });
+});
+
+test("a form with a file is encoded and decoded", async () => {
+  const form = new FormData();
+  form.append("a", "form-boundary-0-x");
+  form.append("file", new File([new Uint8Array([0, 255])], 'ü "1".bin'));
+  const echoed = await start(app).fetch("/api/echo/x/", { method: "POST", body: form });
+  expect((await echoed.json()).body).toEqual([
+    ["a", "form-boundary-0-x", null, null],
+    ["file", 'ü "1".bin', "application/octet-stream", "0,255"],
+  ]);
+});
