@@ -151,8 +151,11 @@ pub(super) fn merge_stems(source: &Database, target: &Database, keeps_accounts: 
                   on conflict do update set ordinal = max(ordinal, ?2)";
     copy_rows((source, &select), (target, insert))?;
     // A stem that has had only one account has no row, and needs one if `target` lacks that account.
-    let is_gone = "known.hash is null and not exists (select 1 from rsm_accounts where folded = stem)";
-    copy_rows((source, "select user from rsm_accounts"), (target, &record_stem("?1", "deleted", is_gone)))
+    let is_gone = "known.hash is null and not exists (select 1 from rsm_accounts where user = ?1)";
+    copy_rows(
+        (source, "select user from rsm_accounts where user not glob 'account:#*'"),
+        (target, &record_stem("?1", "deleted", is_gone)),
+    )
 }
 
 fn copy_rows((source, select): (&Database, &str), (target, insert): (&Database, &str)) -> Result<()> {
