@@ -54,6 +54,15 @@ JSValue engine_followers(JSContext *ctx, JSValue promise) {
     return list;
 }
 
+// Returns whether a fulfilled promise has got a follower since the last call with `resets`. QuickJS sets the flag for each
+// new follower, and reads it only for rejections.
+bool engine_is_followed(JSValue promise, bool resets) {
+    JSPromiseData *data = JS_GetOpaque(promise, JS_CLASS_PROMISE);
+    if (!data || data->promise_state != JS_PROMISE_FULFILLED) return false;
+    data->is_handled &= !resets;
+    return data->is_handled;
+}
+
 // Says whether the running code is a workflow's clean-up. hooks/clean-up.patch
 void engine_set_cleaning_up(JSRuntime *rt, bool is_cleaning_up) {
     rt->is_cleaning_up = is_cleaning_up;

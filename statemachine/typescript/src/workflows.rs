@@ -16,7 +16,7 @@ use crate::{
     literals,
     quickjs::{
         JS_PromiseResult, JS_PromiseState, JSPromiseStateEnum_JS_PROMISE_FULFILLED,
-        JSPromiseStateEnum_JS_PROMISE_REJECTED, engine_call_alone, engine_followers, engine_mark,
+        JSPromiseStateEnum_JS_PROMISE_REJECTED, engine_call_alone, engine_followers, engine_is_followed, engine_mark,
         engine_set_cleaning_up,
     },
     runtime,
@@ -70,6 +70,10 @@ pub(crate) fn install(native: &Value) {
             // SAFETY: the context is valid, and the call only borrows the function.
             (c"callAlone", |arguments| unsafe { Value::checked(engine_call_alone(context(), arguments.get(0).raw())) }),
             (c"runJobs", |_| runtime::run_jobs().map(|count| f64::from(count).into()).map_err(Thrown::new)),
+            // SAFETY: the call only borrows its argument, which may be of any type.
+            (c"isFollowed", |given| {
+                Ok(unsafe { engine_is_followed(given.get(0).raw(), given.get(1).is_true()) }.into())
+            }),
             (c"takeUnhandled", |_| Ok(Value::array(runtime::take_unhandled()))),
             (c"noteNewRuns", |_| Ok(HAS_NEW_RUNS.replace(true).into())),
             (c"joinSchemes", |_| Ok(literals::JOINS_SCHEMES.replace(true).into())),

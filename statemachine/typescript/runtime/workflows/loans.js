@@ -6,7 +6,7 @@
 // had arrived only now. No replay is needed if its `Promise.all` completes while the code awaits it.
 //
 // A signal that a callback or an async function has received is used up, because no replay shows what that code meant:
-// it may have set a variable to the value that it had. If that has changed no call, the log says so. The exception is a
+// it may have set a variable to the value that it had. If that has changed no call, it is reported. The exception is a
 // wait that had lost its race already. It has only borrowed the signal, and keeps it only if a call depends on it.
 
 import { NOTHING, wakeCall } from "./execution.js";
@@ -85,9 +85,10 @@ export class Loans {
     return byHolder.flatMap((loans) => [...Map.groupBy(loans, kindOf).values()]);
   }
 
-  /** Whether code has received the signal in its own step, by a wait that hadn't lost. @param {Loan} loan */
+  /** Whether code has received the signal, in its step or from a variable, by a wait that hadn't lost. @param {Loan} loan */
   #isReceived(loan) {
-    return this.#activation.execution.resumptions[loan.step - 1] > 0 && !this.#deliveryOf(loan)?.wasLost;
+    const delivery = this.#deliveryOf(loan);
+    return !delivery?.wasLost && (this.#activation.execution.resumptions[loan.step - 1] > 0 || delivery?.isTakenLater());
   }
 
   /** Uses a signal up or, with its `value`, returns it to the queue. @type {(loan: Loan, value?: unknown) => void} */
@@ -138,8 +139,11 @@ export class Loans {
     if (isIdle && paths.some((found) => found?.isAwaited)) return;
 
     this.#activation.countReplay();
-    const isUnused = isIdle && (delivery?.wasLost || `${without.resumptions}` === `${real.resumptions}`);
-    if (isIdle && !isUnused) real.warn(`has used up the signal ${name} in code that has changed nothing with it`);
+    const runsSameCode = `${without?.resumptions}` === `${real.resumptions}`;
+    const isUnused = isIdle && (delivery?.wasLost || (runsSameCode && !this.#isReceived(loans[0])));
+    if (isIdle && !isUnused) this.#reportWaste(loans[0]);
+    if (isUnused && !runsSameCode && (!real.isOver || real.nextRound))
+      real.warn(`takes the signal ${name} back from a wait that has lost a race, and resets what that has set`);
     if (!isIdle && !real.isOver && delivery?.wasLost)
       real.warn(`has used up the signal ${name} in a wait that has lost a race`);
     loans.forEach((loan, at) => this.#end(loan, isUnused ? lent[at].value : undefined));
@@ -154,6 +158,22 @@ export class Loans {
       if (paths[at]?.isLost === false) real.warn(`takes the signal ${name} back from a wait that nothing awaits`);
     });
     this.#activation.execution = without;
+  }
+
+  /**
+   * Reports a signal that code has received without any effect. If nothing awaited that code and the run goes on, only
+   * the author knows whether it is a handler or a part of a race, so the run fails.
+   * @param {Loan} loan
+   */
+  #reportWaste(loan) {
+    const [{ execution }, delivery] = [this.#activation, this.#deliveryOf(loan)];
+    const goesOn = execution.isOver ? execution.nextRound : !execution.stopping.storedPhase;
+    if (goesOn && !execution.run.is_cancelled && delivery?.wasAwaited === false && !delivery.isTakenLater())
+      throw execution.fail(
+        `the signal ${loan.name} went to a callback that nothing awaited, and has changed nothing. If that is a handler, ` +
+          "give its cx.waitFor { always: true }. Else await it, by Promise.race or with timeoutMs, and send it again",
+      );
+    execution.warn(`has used up the signal ${loan.name} in code that has changed nothing with it`);
   }
 }
 

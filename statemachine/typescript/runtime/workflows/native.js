@@ -8,7 +8,8 @@
  * @property {() => boolean} isMarked
  * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups.
  *   quickjs/hooks/clean-up.patch
- * @property {(promise: unknown) => Follower[]} followers quickjs/promises.c
+ * @property {(promise: unknown) => Follower[]} followers quickjs/promises.c, like the next.
+ * @property {(promise: unknown, resets?: boolean) => boolean} isFollowed
  * @property {(promise: unknown) => [isFulfilled?: boolean, result?: unknown]} readPromise Empty for a pending promise.
  * @property {(prefix: string) => void} retryFailed Makes the failed timers due whose calls begin with `prefix`.
  * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.

@@ -26,6 +26,7 @@ import { native } from "./native.js";
  * @property {boolean} isHandled Whether the last promise that has been fulfilled on the paths holds `undefined`.
  * @property {boolean} wasAwaited Whether a path reached a root before.
  * @property {boolean} wasLost Whether the wait had lost before.
+ * @property {() => boolean} isTakenLater Whether code has awaited or raced a promise after that had got the value.
  * @property {() => boolean} isHolderAwaited Whether the holder is still pending, and a path from it reaches a root.
  * @property {() => boolean} hasLost Whether the wait had lost, or the value is no longer on its way to a root.
  * @property {() => (hasCalls: boolean) => boolean} watchHolder Call it before a step. Afterwards, its result says
@@ -90,12 +91,16 @@ export class Listener {
       paths.holders.map((promise) => native.readPromise(promise)),
     ];
     const pathsOf = (/** @type {unknown} */ promise) => new Listener(promise, this.#roots).findPaths();
+    // Code may keep these promises in variables, and read them later.
+    const kept = paths.holders.filter((promise, at) => results[at][0] || !isPending(promise));
+    kept.forEach((promise) => native.isFollowed(promise, true));
     return {
       holder,
       isSeen: this.#hasReachedRoot(paths) || results.some(([isFulfilled]) => isFulfilled === false),
       isHandled: results.findLast(([isFulfilled]) => isFulfilled)?.[1] === undefined,
       wasAwaited: paths.isAwaited,
       wasLost: paths.isLost,
+      isTakenLater: () => kept.some((promise) => native.isFollowed(promise)),
       isHolderAwaited: () => pathsOf(holder).isAwaited,
       hasLost: () =>
         paths.isLost ||

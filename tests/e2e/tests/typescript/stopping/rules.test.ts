@@ -147,19 +147,25 @@ for (const way of Object.keys(racesByHand)) {
     const { service, ann, answer } = await begun(way === "guarded" ? "racingAtEnd" : "racing", way);
     await service.advance({ seconds: 2 });
     await ann.tell({ value: 7 });
-    await answer("remind");
-    await service.advance({ ms: 500 });
-    expect(await service.logs()).toEqual([
-      way === "abandoned" ? 'run "it" takes the signal number back from a wait that nothing awaits' : USED_UP,
-    ]);
+    const trace = {
+      abandoned: 'run "it" takes the signal number back from a wait that nothing awaits',
+      guarded: USED_UP,
+    }[way];
+    const raced = answer("remind").then(() => service.advance({ ms: 500 }));
+    if (trace) expect(await raced.then(service.logs)).toEqual([trace]);
+    else await expect(raced).rejects.toThrow("give its cx.waitFor { always: true }");
+    await ann.cancel();
+    await service.advance({ ms: 0 });
   });
 }
 
-test("a signal that sets a variable to its value neither comes again nor blocks the next one", async () => {
-  const { service, ann } = await begun("charging", "10");
-  for (const value of [10, 20]) await ann.tell({ value }).then(() => service.advance({ seconds: 70 }));
-  expect([await ann.notes(), await service.logs()]).toEqual([["10", "20"], [USED_UP]]);
-});
+for (const name of ["charging", "peeking"]) {
+  test(`a signal that sets a variable to its value neither comes again nor blocks the next one: ${name}`, async () => {
+    const { service, ann } = await begun(name, "10");
+    for (const value of [10, 20]) await ann.tell({ value }).then(() => service.advance({ seconds: 70 }));
+    expect([await ann.notes(), await service.logs()]).toEqual([["10", "20"], [USED_UP]]);
+  });
+}
 
 for (const [name, notes] of Object.entries({ readingLate: ["undefined and 7"], failingBeside: ["7"] })) {
   test(`a clean-up gets a signal only if no code has received it: ${name}`, async () => {
@@ -171,6 +177,15 @@ for (const [name, notes] of Object.entries({ readingLate: ["undefined and 7"], f
     expect(await ann.notes()).toEqual(notes);
   });
 }
+
+test("a clean-up gets the second of two early signals, of which the code has read only the first", async () => {
+  const { service, ann } = await begun("payingTwice");
+  for (const value of [5, 7]) await ann.tell({ value });
+  await service.advance({ seconds: 3 });
+  await ann.cancel();
+  await service.advance({ seconds: 5 });
+  expect(await ann.notes()).toEqual(["5", "7"]);
+});
 
 test("a wait that has lost a race sets its flag", async () => {
   const { service, ann, answer } = await begun("subscribing");

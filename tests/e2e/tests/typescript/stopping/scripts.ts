@@ -208,10 +208,23 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     await Promise.all([1, 2, 3].map(async () => void shares.push(await cx.waitFor(number))));
   },
   async charging(cx, price) {
-    cx.waitFor(number).then((value) => (price = `${value}`));
-    await cx.sleep(MINUTE_MS);
+    const changed = cx.waitFor(number).then((value) => (price = `${value}`));
+    await Promise.race([Promise.all([changed, cx.waitFor(signals.a)]), cx.sleep(MINUTE_MS)]);
     note(price);
     cx.start(scripted, { name: "charging", text: price }, { id: cx.runId });
+  },
+  async peeking(cx, price) {
+    const change = cx.waitFor(number);
+    await cx.sleep(MINUTE_MS);
+    const text = `${await Promise.race([change, price])}`;
+    note(text);
+    cx.start(scripted, { name: "peeking", text }, { id: cx.runId });
+  },
+  async payingTwice(cx) {
+    cx.undo(async () => note(await cx.waitFor(number, { timeoutMs: 1_000 })));
+    const [deposit, balance] = [cx.waitFor(number), cx.waitFor(number)];
+    note(await cx.sleep(1_000).then(() => deposit));
+    await cx.sleep(MINUTE_MS).then(() => balance);
   },
   async readingLate(cx) {
     let amount: number | undefined;
