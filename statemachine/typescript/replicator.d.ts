@@ -415,7 +415,7 @@ declare module "replicator" {
     passwords?: string[];
     /** Names of headers, cookies, parameters and fields. `fetch` gets a hash of each. Default: `["authorization"]`. */
     tokens?: string[];
-    /** Names of the other cookies that `fetch` gets. They are logged. */
+    /** Names of the other cookies that `fetch` gets. They are logged, apart from the tokens of `newToken`. */
     cookies?: string[];
   }
 

@@ -106,6 +106,22 @@ fn undeclared_secrets_are_named_in_warnings() {
 }
 
 #[test]
+fn text_that_only_mentions_a_password_stays_as_it_is_with_a_warning() {
+    for body in ["PASSWORD=a\nUSER=b\n", r#""{\"password\": \"a\"}""#, r#"[{"name": "password", "value": "a"}]"#] {
+        let settings = settings();
+        let exchange = begin(&settings, 1, ("", &[], body)).unwrap();
+        assert!(exchange.request().ends_with(body.as_bytes()) && exchange.warnings[0].contains("mentions"), "{body}");
+    }
+}
+
+#[test]
+fn token_within_a_stand_in_is_not_replaced_again() {
+    let inner = &sent(1, (&format!("sid={TOKEN}"), &[], "")).unwrap().0.query[30..];
+    let (_, body) = sent(1, (&format!("sid={TOKEN}&sid={inner}"), &[], TOKEN)).unwrap();
+    assert!(body.ends_with(inner) && body.len() == 52, "{body}");
+}
+
+#[test]
 fn token_has_one_stand_in_wherever_it_is() {
     let (bearer, cookies) =
         (format!("Token {TOKEN}"), format!("other=1; sid={TOKEN}; language=de; replicator-login=a"));
@@ -156,6 +172,7 @@ fn retry_may_change_only_its_headers_and_passwords() {
     let first = once(1, "sid=a", "name=ann&password=1");
     assert_eq!(once(2, "sid=a", "name=ann&password=22"), first);
     assert_ne!(once(1, "sid=b", "name=ann&password=1").0, first.0);
+    assert_ne!(once(1, "sid=a; language=ann", "name=ann&password=1").1, first.1);
     assert_ne!(once(1, "sid=a", "name=bob&password=1").1, first.1);
 }
 

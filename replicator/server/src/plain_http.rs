@@ -15,7 +15,7 @@ use super::{
     access::PlainHttp,
     admission::AdmittedCall,
     browsers::admit_page,
-    http::{HEARTBEATS, HttpApi, HttpError, RequestBody, explain, is_opened_by_person, read_small_body},
+    http::{HEARTBEATS, HttpApi, HttpError, RequestBody, explain, is_opened_by_person, read_small_body, without_body},
     memory::is_grpc,
     origins::Origins,
     users::Users,
@@ -60,10 +60,13 @@ impl PlainHttpService {
         let is_for_person =
             !takes_heartbeats && request.method() == Method::GET && is_opened_by_person(request.headers());
         let read = if takes_heartbeats { Ok(()) } else { read_small_body(&mut request).await };
+        let is_head = request.method() == Method::HEAD;
         let response = match read {
             Ok(()) => self.admit_and_answer(request).await,
             Err(failed) => failed.into(),
         };
+        // Over HTTP/2, a rejection's body would be a protocol error.
+        let response = if is_head { without_body(response) } else { response };
         if is_for_person { Box::pin(explain(response)).await } else { response }
     }
 

@@ -69,7 +69,7 @@ async fn start(s: &Scenario, module: &Path) -> Result<(Cluster, String)> {
 }
 
 /// Runs `cases.mjs`, and checks that its secrets are in no data directory, snapshot or log output.
-async fn check_cases(s: &Scenario, folder: &Folder, module: &Path) -> Result<()> {
+async fn check_cases(s: &Scenario, folder: &Folder, module: &Path) -> Result<Cluster> {
     let (cluster, url) = start(s, module).await?;
     let program = replicator().display().to_string();
     let token = folder.run(&find_program("node")?, &["cases.mjs", &url, &program]).await?.stdout;
@@ -87,7 +87,7 @@ async fn check_cases(s: &Scenario, folder: &Folder, module: &Path) -> Result<()>
         ensure!(found.stdout.is_empty() != is_expected, "{text}: {found:?}");
     }
     ensure!(cluster[0].log_since(0)?.contains("a bug after the write"), "the handler's log line is lost");
-    Ok(())
+    Ok(cluster)
 }
 
 #[test]
@@ -95,7 +95,13 @@ async fn check_cases(s: &Scenario, folder: &Folder, module: &Path) -> Result<()>
 fn api_on_hono_serves_its_clients_and_logs_no_secret() {
     scenario(async |s| {
         let folder = Folder::new(s).await?;
-        check_cases(s, &folder, &folder.build().await?).await?;
+        let cluster = check_cases(s, &folder, &folder.build().await?).await?;
+        // `replicator test` then also runs the test that is recorded here.
+        let requests = cluster.replicator(&["log", "requests", "-o", "json"]).await?.exits(0)?.json()?;
+        let (entry, endpoint) = (requests["requests"][0]["log_index"].to_string(), &cluster[0].client_address);
+        folder
+            .run(&replicator(), &["replay", "--endpoints", endpoint, "--until", &entry, "--test", "first.test.ts"])
+            .await?;
         folder.run(&replicator(), &["test"]).await.map(drop)
     });
 }
@@ -103,7 +109,7 @@ fn api_on_hono_serves_its_clients_and_logs_no_secret() {
 #[test]
 #[ignore = "needs other languages: make test-all"]
 fn api_in_rust_serves_its_clients_and_logs_no_secret() {
-    scenario(async |s| check_cases(s, &Folder::new(s).await?, &module("notes")).await);
+    scenario(async |s| check_cases(s, &Folder::new(s).await?, &module("notes")).await.map(drop));
 }
 
 #[test]

@@ -54,7 +54,8 @@ pub use point_in_time::PointInTime;
 pub use recording::Recording;
 pub use rehearsal::{Rehearsal, rehearse};
 pub use replay::{Progress, Replay};
-pub use service_call::{ServiceCall, read_response};
+pub use replicator_routes::wire::read_response;
+pub use service_call::ServiceCall;
 pub use shown::{ShownCall, ShownEntry};
 pub use state::{
     Collection, IS_CONTENTLESS, IS_DATA, Loss, LossKind, Losses, ModuleState, Packed, ReadableState, StateDifference,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use replicator_routes::wire::{self, Outcome};
+use replicator_routes::wire;
 use serde::{
     Deserializer as _,
     de::{IgnoredAny, MapAccess, Visitor},
@@ -58,16 +58,6 @@ impl ServiceCall {
         let query = text("query").filter(|query| !query.is_empty()).map(|query| format!("?{query}"));
         Some(format!("{} {}{}", text("verb")?, text("path")?, query.unwrap_or_default()))
     }
-}
-
-/// Parses a service's response. The body of an HTTP response becomes a field of its head.
-#[must_use]
-pub fn read_response(response: &[u8]) -> Option<Value> {
-    serde_json::from_slice(response).ok().or_else(|| match wire::decode_response(response)? {
-        (Outcome::Ok(head), body) => Some(json!({ "ok": wire::with_body(json!(head), &body) })),
-        (Outcome::Error(head), body) => Some(json!({ "error": wire::with_body(json!(head), &body) })),
-        (Outcome::Needs(_), _) => None,
-    })
 }
 
 /// Serde visitor that stores the method name before parsing the arguments, because a service may accept arguments that

@@ -84,10 +84,9 @@ pub struct HttpApi {
 }
 
 impl HttpApi {
-    /// Handles a request that access control has admitted.
+    /// Handles a request that access control has admitted. The response to a HEAD still needs [`without_body`].
     pub async fn answer(self: &Arc<Self>, mut request: Request<RequestBody>) -> HttpResponse {
-        let (is_head, is_routed) = (request.method() == Method::HEAD, request.extensions().get::<ToRoute>().is_some());
-        if is_head && !is_routed {
+        if request.method() == Method::HEAD && request.extensions().get::<ToRoute>().is_none() {
             *request.method_mut() = Method::GET;
             request.headers_mut().remove(RANGE); // RFC 9110 defines ranges only for GET.
         }
@@ -104,8 +103,7 @@ impl HttpApi {
         } else {
             answering.await
         };
-        let answer = compress(answer, takes_gzip).await;
-        if is_head { without_body(answer) } else { answer }
+        compress(answer, takes_gzip).await
     }
 
     async fn route(self: Arc<Self>, mut request: Request<RequestBody>) -> Result<HttpResponse, HttpError> {
@@ -127,7 +125,7 @@ impl HttpApi {
 
 /// Strips the body from the response to a HEAD request, keeping the headers and length of the GET response. A route
 /// may have left the body out itself, so the length of an empty body is omitted.
-fn without_body(answer: HttpResponse) -> HttpResponse {
+pub fn without_body(answer: HttpResponse) -> HttpResponse {
     let (mut parts, body) = answer.into_parts();
     if let Some(bytes) = http_body::Body::size_hint(&body).exact().filter(|bytes| *bytes > 0) {
         parts.headers.insert(CONTENT_LENGTH, bytes.into());

@@ -130,6 +130,9 @@ impl HttpApi {
     ) -> Result<HttpResponse, HttpError> {
         headers.extend(parts.extensions.get().map(|FromPage(origin)| (ORIGIN, origin.clone())));
         let url = url_of(&self.users.site(&parts.headers).origin, &parts.uri)?;
+        if !settings.contains(url.path()) {
+            return Err(HttpError::invalid(StatusCode::NOT_FOUND, "the path's dot segments lead out of the routes"));
+        }
         let head = RequestHead {
             verb: parts.method.to_string(),
             origin: url.origin().ascii_serialization(),
@@ -184,7 +187,7 @@ impl HttpApi {
                 Step::Respond(head, body) => {
                     exchange.warnings.iter().for_each(|warning| tracing::warn!("a route's request: {warning}"));
                     if !head.logs.is_empty() {
-                        tracing::warn!(status = head.status, lines = ?head.logs.trim_end(), "a handler has failed");
+                        tracing::warn!(status = head.status, lines = ?head.logs.trim_end(), "a route's request was undone");
                     }
                     return Ok(self.with_position(response::of(head, body)?, log_index));
                 }

@@ -116,14 +116,16 @@ impl<'a> Exchange<'a> {
             if let (Format::Multipart(_), Some(boundary)) = (&format, form::parameter(content_type, "boundary")) {
                 body = replace(body, &boundary, "", |_, _| true);
             }
-            let fingerprint = digest(&[head.verb.as_bytes(), head.path.as_bytes(), b"?", &query, b"\n", &body]);
+            // These headers may identify a user whom only the module knows, and who mustn't get another's response.
+            let is_login = |name: &str| name == "cookie" || name != "authorization" && looks_like_token(name);
+            let logins = head.headers.iter().filter(|(name, _)| is_login(name)).flat_map(|(_, value)| [value, "\n"]);
+            let start = [&head.verb, &head.path, "\n"].into_iter().chain(logins).collect::<String>();
+            let fingerprint = digest(&[start.as_bytes(), &query, b"\n", &body]);
             head.once = Some(Once { key, scope: digest(&[String::from_iter(scope).as_bytes()]), fingerprint });
         }
         head.headers.push(("content-length".to_owned(), new_body.len().to_string()));
         head.tokens = (0..NEW_TOKENS).map(|_| stand_ins.draw_token()).collect();
-        let undeclared = stand_ins.undeclared.take();
-        warnings
-            .extend(undeclared.map(|name| format!("{name:?} is logged; if it is a password, add it to `passwords`")));
+        warnings.extend(stand_ins.warning.take());
         Ok(Self { head, body: new_body, stand_ins: Some(stand_ins), warnings })
     }
 

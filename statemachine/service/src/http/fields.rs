@@ -43,7 +43,10 @@ impl Format {
             _ if matches!(text.trim_ascii_start().first(), Some(b'{' | b'[')) => {
                 Ok(parse_json().unwrap_or(Self::NearlyJson))
             }
-            "" | "text/plain" | "application/x-www-form-urlencoded" => Ok(Self::UrlEncoded),
+            // A form has only one line. A text with more is a file, which curl sends with a form's type.
+            "" | "text/plain" | "application/x-www-form-urlencoded" if !text.trim_ascii_end().contains(&b'\n') => {
+                Ok(Self::UrlEncoded)
+            }
             _ => Ok(Self::Opaque),
         }
     }

@@ -6,7 +6,7 @@
 //!   such a text is rejected: otherwise a reader of that table could log in.
 //! - A token that a node has drawn begins with `rsmtoken`, so it is found even where the author didn't declare it.
 
-use std::ops::Range;
+use std::{cmp::Reverse, ops::Range};
 
 use super::{
     fields::{Field, Format},
@@ -57,14 +57,14 @@ pub struct StandIns<'a> {
     /// The tokens that the request contains.
     tokens: Vec<Secret>,
     new_tokens: Vec<Secret>,
-    /// The name of a field that looks like a password, but isn't declared as one.
-    pub undeclared: Option<String>,
+    /// Says that a field may be declared wrongly, or not at all.
+    pub warning: Option<String>,
 }
 
 impl<'a> StandIns<'a> {
     pub fn new(settings: &'a RouteSettings, digest: Digest, seed: [u8; 32]) -> Self {
         let (passwords, tokens, new_tokens) = (Vec::new(), Vec::new(), Vec::new());
-        Self { settings, digest, seed, draws: 0, replaced: 0, passwords, tokens, new_tokens, undeclared: None }
+        Self { settings, digest, seed, draws: 0, replaced: 0, passwords, tokens, new_tokens, warning: None }
     }
 
     /// Returns 32 unpredictable bytes in URL-safe base64.
@@ -129,11 +129,11 @@ impl<'a> StandIns<'a> {
     /// If a password can't be replaced, or would remain in another field.
     pub fn add_fields(&mut self, format: &Format, text: &[u8]) -> Result<Vec<Edit>, String> {
         let RouteSettings { passwords, tokens, .. } = self.settings;
-        if *format == Format::NearlyJson {
-            let text = String::from_utf8_lossy(text).to_ascii_lowercase();
-            if let Some(name) = passwords.iter().find(|name| text.contains(&name.to_ascii_lowercase())) {
-                return Err(format!("the body mentions {name:?}, but is no valid JSON"));
-            }
+        let mentioned = || passwords.iter().find(|name| mentions(text, name));
+        if *format == Format::NearlyJson
+            && let Some(name) = mentioned()
+        {
+            return Err(format!("the body mentions {name:?}, but is no valid JSON"));
         }
         let mut edits = Vec::new();
         format.visit(text, |Field { name, value }| {
@@ -142,14 +142,21 @@ impl<'a> StandIns<'a> {
                 let (password, range) = decode().ok_or_else(|| format!("{name:.50} must be a string in UTF-8"))?;
                 edits.push(self.add_password(password, range)?);
             } else if is_listed(tokens, name) && !name.eq_ignore_ascii_case("authorization") {
-                edits.extend(decode().map(|(token, range)| self.add_token(token, range)).transpose()?);
+                let Some((token, range)) = decode() else { return Ok(()) };
+                if (1..SEARCHED_BYTES_MIN).contains(&token.len()) {
+                    self.warning = Some(format!("{name:.50} is among the `tokens`, so its short value is replaced"));
+                }
+                edits.push(self.add_token(token, range)?);
             } else if value.as_ref().is_some_and(|range| !range.is_empty()) && looks_like_password(name) {
-                self.undeclared = Some(name.to_owned());
+                self.warning = Some(format!("{name:?} is logged; if it is a password, add it to `passwords`"));
             }
             Ok::<_, String>(())
         })?;
         if !self.passwords.is_empty() {
             format.visit(text, |field| self.reject_repeated_password(format, text, field))?;
+        } else if let Some(name) = mentioned().filter(|_| self.warning.is_none()) {
+            self.warning =
+                Some(format!("the request mentions {name:?} outside of such a field, and is logged as it is"));
         }
         Ok(edits)
     }
@@ -195,8 +202,21 @@ impl<'a> StandIns<'a> {
                 self.add_token(token.to_owned(), 0..0)?;
             }
         }
+        // Search only the original text, because a token may be a part of another token's stand-in.
         let searched = self.tokens.iter().filter(|token| token.text.len() >= SEARCHED_BYTES_MIN);
-        Ok(searched.fold(text.to_vec(), |text, token| replace(text, &token.text, &token.stand_in, |_, _| true)))
+        let mut found: Vec<_> =
+            searched.flat_map(|token| find_all(text, &token.text).map(move |at| (at, token))).collect();
+        found.sort_by_key(|(at, token)| (*at, Reverse(token.text.len())));
+        let (mut replaced, mut end) = (Vec::with_capacity(text.len()), 0);
+        for (at, token) in found {
+            if at >= end {
+                replaced.extend_from_slice(&text[end..at]);
+                replaced.extend_from_slice(token.stand_in.as_bytes());
+                end = at + token.text.len();
+            }
+        }
+        replaced.extend_from_slice(&text[end..]);
+        Ok(replaced)
     }
 
     /// Turns the stand-ins in a part of the response back into tokens.
@@ -237,8 +257,12 @@ pub fn stand_ins_in(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn looks_like_password(name: &str) -> bool {
-    let mentions = |word: &[u8]| name.as_bytes().windows(word.len()).any(|part| part.eq_ignore_ascii_case(word));
-    name.len() <= 50 && (mentions(b"passw") || mentions(b"passphrase") || mentions(b"pwd"))
+    name.len() <= 50 && ["passw", "passphrase", "pwd"].iter().any(|word| mentions(name.as_bytes(), word))
+}
+
+/// Whether `text` contains `word` in any letter case.
+fn mentions(text: &[u8], word: &str) -> bool {
+    text.windows(word.len().max(1)).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// Decodes the percent escapes and the JSON escapes of ASCII characters.

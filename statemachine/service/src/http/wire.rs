@@ -2,6 +2,7 @@
 //! JSON, and then the body's bytes. Nodes compile this file too.
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 /// The method that takes HTTP requests. It is no identifier, so no method of an author can have this name.
 pub const METHOD: &str = "$routes";
@@ -102,7 +103,7 @@ pub struct Once {
     pub key: String,
     /// A hash of the caller's tokens, which tells apart the callers that only the module knows.
     pub scope: String,
-    /// A hash of what a retry must repeat: the verb, the path, the query and the body, without passwords.
+    /// A hash of what a retry must repeat: the verb, the URL, the cookies and the body, without passwords.
     pub fingerprint: String,
 }
 
@@ -179,13 +180,22 @@ pub fn decode_response(response: &[u8]) -> Option<(Outcome, Vec<u8>)> {
     Some((outcome, body))
 }
 
+/// Parses a response in JSON, for tools and tests. The body of an HTTP response becomes a field of its head.
+pub fn read_response(response: &[u8]) -> Option<Value> {
+    serde_json::from_slice(response).ok().or_else(|| match decode_response(response)? {
+        (Outcome::Ok(head), body) => Some(json!({ "ok": with_body(json!(head), &body) })),
+        (Outcome::Error(head), body) => Some(json!({ "error": with_body(json!(head), &body) })),
+        (needs @ Outcome::Needs(_), _) => Some(json!(needs)),
+    })
+}
+
 /// Describes a webhook as the JSON that modules of release 0.7 and earlier take.
-pub fn webhook_json(head: &RequestHead, body: &[u8]) -> serde_json::Value {
-    with_body(serde_json::json!({ "verb": head.verb, "query": head.query, "headers": head.headers }), body)
+pub fn webhook_json(head: &RequestHead, body: &[u8]) -> Value {
+    with_body(json!({ "verb": head.verb, "query": head.query, "headers": head.headers }), body)
 }
 
 /// Adds `body` to the JSON object `head`: as `body` if it is UTF-8, and otherwise as `body_hex`.
-pub fn with_body(mut head: serde_json::Value, body: &[u8]) -> serde_json::Value {
+pub fn with_body(mut head: Value, body: &[u8]) -> Value {
     match str::from_utf8(body) {
         Ok(text) => head["body"] = text.into(),
         Err(_) => head["body_hex"] = hex(body).into(),

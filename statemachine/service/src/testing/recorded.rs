@@ -1,10 +1,9 @@
 //! Starts a test from a recorded excerpt of a cluster's log.
 
-use serde_json::Value;
 use statemachine::testing;
 
 use super::{Harness, TICK};
-use crate::Service;
+use crate::{Service, http::wire::read_response};
 
 impl<S: Service> Harness<S> {
     /// Creates a service from a recording of `replicator replay --test`. The service takes over the recorded state, and
@@ -16,7 +15,7 @@ impl<S: Service> Harness<S> {
     #[must_use]
     pub fn recorded(recording: &str) -> (Self, String) {
         let (machine, answer) = testing::Harness::recorded(recording);
-        let answer: Value = serde_json::from_slice(&answer).expect("a JSON request has a JSON answer");
+        let answer = read_response(&answer).expect("a JSON request has a JSON answer");
         (Self { machine, events: Vec::new(), to_tick: TICK, route_requests: 0 }, answer.to_string())
     }
 }

@@ -8,6 +8,8 @@ use crate::demo::print_line;
 const FETCHES: &str = "of the module";
 /// Substring of log lines from queries. Only the node that serves the query logs them.
 const QUERIES: &str = " INFO query: ";
+/// Substring of log lines about requests to routes. Only the node that has received the request logs them.
+const ROUTES: &str = "a route's request";
 
 /// Tails the nodes' log files, keeping a read offset for each.
 #[derive(Debug)]
@@ -42,6 +44,7 @@ impl ModuleLog {
 fn is_shown(line: &str, is_first_node: bool) -> bool {
     line.contains(FETCHES)
         || line.contains(QUERIES)
+        || line.contains(ROUTES)
         || is_first_node && (line.contains(" INFO ") || line.contains("the module"))
 }
 
@@ -54,7 +57,8 @@ mod tests {
         let trap = "2026-12-22T10:00:00Z  WARN the module trapped; its effects were rolled back traps=1";
         let fetch = "2026-12-22T10:00:00Z  WARN a request of the module to mail.example has failed: no answer in time";
         let query = "2026-12-22T10:00:00Z  INFO query: hello index=7";
-        assert_eq!([trap, fetch, query].map(|line| is_shown(line, true)), [true, true, true]);
-        assert_eq!([trap, fetch, query].map(|line| is_shown(line, false)), [false, true, true]);
+        let route = "2026-12-22T10:00:00Z  WARN a route's request was undone status=500";
+        assert_eq!([trap, fetch, query, route].map(|line| is_shown(line, true)), [true, true, true, true]);
+        assert_eq!([trap, fetch, query, route].map(|line| is_shown(line, false)), [false, true, true, true]);
     }
 }

@@ -43,7 +43,10 @@ pub fn limits_line(limits: &Limits) -> String {
 /// # Errors
 /// If the answer is neither JSON nor MessagePack.
 pub fn parse_answer(answer: &[u8]) -> Result<Value> {
-    Ok(if answer.starts_with(b"{") { serde_json::from_slice(answer)? } else { rmp_serde::from_slice(answer)? })
+    if answer.starts_with(b"{") {
+        return replicator_routes::wire::read_response(answer).context("the answer is no valid JSON");
+    }
+    Ok(rmp_serde::from_slice(answer)?)
 }
 
 /// Replays the recording in `file` on `module`, and returns the last call's response. Returns `None` if a call faults.

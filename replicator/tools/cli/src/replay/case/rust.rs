@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use replicator_offline::client_response;
 use replicator_terminal::read_text;
-use serde_json::Value;
 
 use super::{Case, complete_answer};
 use crate::Failure;
@@ -96,7 +95,7 @@ impl MachineType {
 
     /// Formats an answer as `Harness::recorded` returns it.
     fn text(&self, answer: &[u8]) -> String {
-        let json = serde_json::from_slice::<Value>(answer).ok().filter(|_| self.is_service);
+        let json = replicator_offline::read_response(answer).filter(|_| self.is_service);
         json.map_or_else(|| answer.escape_ascii().to_string(), |answer| answer.to_string())
     }
 
