@@ -9,7 +9,7 @@ import { Response, contentOf, receivedRequest } from "./globals/web/messages.js"
 import { t } from "./types.js";
 
 /** @typedef {[status: number, headers: string, body: string | Uint8Array | null]} EncodedResponse */
-/** @typedef {Parameters<typeof receivedRequest>} EncodedRequest */
+/** @typedef {Parameters<typeof receivedRequest>[0]} EncodedRequest */
 /** @typedef {import("replicator").Routes} Routes */
 
 const LISTS = ["paths", "passwords", "tokens", "cookies"];
@@ -45,7 +45,7 @@ export function declareRoutes({ fetch }, cx) {
   /** @type {(cx: object, request: EncodedRequest) => EncodedResponse | Promise<EncodedResponse>} */
   const run = (_, request) => {
     try {
-      const response = fetch(/** @type {never} */ (receivedRequest(...request)), routeContext);
+      const response = fetch(/** @type {never} */ (receivedRequest(request)), routeContext);
       return response instanceof Response ? encode(response) : Promise.resolve(response).then(encode, encodeRefusal);
     } catch (error) {
       return encodeRefusal(error);

@@ -40,6 +40,7 @@ export class Headers {
   static {
     setReceived = (headers, lines) => void (headers.#lines = lines);
     linesOf = (headers) => {
+      if (!headers.#parsed) return headers.#lines;
       let lines = "";
       headers.#values.forEach((values, name) => {
         lines += `${name}:${values.join(name === "set-cookie" ? "\nset-cookie:" : ", ")}\n`;

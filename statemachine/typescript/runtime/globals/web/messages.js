@@ -74,8 +74,10 @@ class Message {
     if (body === undefined || body === null) return;
     /** @type {string | undefined} */
     let type;
-    if (typeof body === "string") [this.#content, type] = [body, "text/plain;charset=UTF-8"];
-    else if (body instanceof ArrayBuffer) this.#content = new Uint8Array(body).slice();
+    if (typeof body === "string") {
+      this.#content = body;
+      type = "text/plain;charset=UTF-8";
+    } else if (body instanceof ArrayBuffer) this.#content = new Uint8Array(body).slice();
     else if (ArrayBuffer.isView(body))
       this.#content = new Uint8Array(body.buffer, body.byteOffset, body.byteLength).slice();
     else if (CONTENT in Object(body)) this.#content = Object(body)[CONTENT];
@@ -140,9 +142,9 @@ class Message {
 
 /**
  * Makes a request of what a node has checked and normalised.
- * @type {(method: string, url: string, headerLines: string, content: Uint8Array | null) => Request}
+ * @type {(received: {0: string, 1: string, 2: string, 3: Uint8Array | null}) => Request}
  */
-export function receivedRequest(method, url, headerLines, content) {
+export function receivedRequest({ 0: method, 1: url, 2: headerLines, 3: content }) {
   last = { url, normal: url };
   const request = new Request(url, { method, body: content && { [CONTENT]: content } });
   setReceived(request.headers, headerLines);
@@ -228,7 +230,8 @@ export class Response extends Message {
   /** @type {(value: unknown, options?: object) => Response} */
   static json(value, options) {
     const response = new Response(JSON.stringify(value), options, true);
-    if (!response.headers.has("content-type")) response.headers.set("content-type", "application/json");
+    if (options === undefined) setReceived(response.headers, "content-type:application/json");
+    else if (!response.headers.has("content-type")) response.headers.set("content-type", "application/json");
     return response;
   }
 
