@@ -88,6 +88,7 @@ fn request_is_rejected_if_its_password_would_be_logged() {
         (&[], "password=h%F6rse", 400, "UTF-8"),
         (&[], "password=12345678&confirm=12345678", 400, "confirm equals the password"),
         (&[], &many, 400, "at most 32"),
+        (&[("content-type", "application/x-www-form-urlencoded")], "note=a\nb&password=c", 400, "line break"),
         (&[("content-encoding", "gzip")], "…", 415, "content-encoding"),
         (&[("content-type", FORM)], "--b\r\n\r\nsecret\r\n--b--", 400, "no name"),
     ] {
@@ -112,6 +113,28 @@ fn text_that_only_mentions_a_password_stays_as_it_is_with_a_warning() {
         let exchange = begin(&settings, 1, ("", &[], body)).unwrap();
         assert!(exchange.request().ends_with(body.as_bytes()) && exchange.warnings[0].contains("mentions"), "{body}");
     }
+}
+
+#[test]
+fn secret_that_stays_beside_a_declared_field_causes_a_warning() {
+    for (body, word) in [
+        (r#"{"password": "a", "old": "{\"password\": \"b\"}"}"#, Some("mentions")),
+        (r#"{"sid": ["a"]}"#, Some("no string")),
+        (r#"{"password": "a", "again": "a", "name": "ann"}"#, None),
+    ] {
+        let warnings = begin(&settings(), 1, ("", &[], body)).unwrap().warnings;
+        assert_eq!(warnings.first().map(|it| it.contains(word.unwrap_or_default())), word.map(|_| true), "{body}");
+    }
+}
+
+#[test]
+fn cookie_with_a_stored_stand_in_is_an_error() {
+    let settings = settings();
+    let stored = sent(1, (&format!("sid={TOKEN}"), &[], "")).unwrap().0.query;
+    let head = ResponseHead { headers: vec![("Set-Cookie".into(), stored)], ..ResponseHead::default() };
+    let response = wire::encode_response(&Outcome::Ok(head), b"");
+    assert!(begin(&settings, 1, (&format!("sid={TOKEN}"), &[], "")).unwrap().receive(&response).is_ok());
+    assert_eq!(begin(&settings, 1, ("", &[], "")).unwrap().receive(&response).err().map(|it| it.status), Some(500));
 }
 
 #[test]

@@ -96,12 +96,14 @@ fn api_on_hono_serves_its_clients_and_logs_no_secret() {
     scenario(async |s| {
         let folder = Folder::new(s).await?;
         let cluster = check_cases(s, &folder, &folder.build().await?).await?;
-        // `replicator test` then also runs the test that is recorded here.
         let requests = cluster.replicator(&["log", "requests", "-o", "json"]).await?.exits(0)?.json()?;
         let (entry, endpoint) = (requests["requests"][0]["log_index"].to_string(), &cluster[0].client_address);
         folder
             .run(&replicator(), &["replay", "--endpoints", endpoint, "--until", &entry, "--test", "first.test.ts"])
             .await?;
+        // A recorded test expects another response than the cluster's, until its author removes the `not`.
+        let recorded = folder.0.join("first.test.ts");
+        fs::write(&recorded, fs::read_to_string(&recorded)?.replace(".not.toEqual(", ".toEqual("))?;
         folder.run(&replicator(), &["test"]).await.map(drop)
     });
 }

@@ -179,6 +179,10 @@ impl<'a> Exchange<'a> {
         for (name, value) in &mut head.headers {
             name.make_ascii_lowercase();
             *value = String::from_utf8_lossy(&stand_ins.restore(mem::take(value).into(), name == "set-cookie")).into();
+            // The browser would send this cookie back, and each of its requests would be rejected.
+            if name == "set-cookie" && stand_ins_in(value).next().is_some() {
+                return Err(fault("a cookie has a token's stand-in that the node can't turn back".to_owned()));
+            }
         }
         head.headers.retain(|(name, _)| !CONNECTION_HEADERS.contains(&&**name) && !name.starts_with("access-control-"));
         body = stand_ins.restore(body, false);

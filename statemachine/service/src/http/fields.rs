@@ -13,6 +13,8 @@ pub enum Format {
     /// Begins like JSON, but is invalid. The content type doesn't claim JSON, so this may be any file.
     NearlyJson,
     UrlEncoded,
+    /// Has a form's content type, but several lines. This may be a form, or a file that curl has sent with that type.
+    MultilineForm,
     Multipart(Vec<form::Part>),
     Opaque,
 }
@@ -43,10 +45,10 @@ impl Format {
             _ if matches!(text.trim_ascii_start().first(), Some(b'{' | b'[')) => {
                 Ok(parse_json().unwrap_or(Self::NearlyJson))
             }
-            // A form has only one line. A text with more is a file, which curl sends with a form's type.
             "" | "text/plain" | "application/x-www-form-urlencoded" if !text.trim_ascii_end().contains(&b'\n') => {
                 Ok(Self::UrlEncoded)
             }
+            "application/x-www-form-urlencoded" => Ok(Self::MultilineForm),
             _ => Ok(Self::Opaque),
         }
     }
@@ -58,7 +60,7 @@ impl Format {
     pub fn visit<E>(&self, text: &[u8], mut visit: impl FnMut(Field<'_>) -> Result<(), E>) -> Result<(), E> {
         match self {
             Self::Json => visit_members(text, visit),
-            Self::UrlEncoded => {
+            Self::UrlEncoded | Self::MultilineForm => {
                 form::fields(text).try_for_each(|(name, value)| visit(Field { name: &name, value: Some(value) }))
             }
             Self::Multipart(parts) => (parts.iter().filter(|part| part.file_name.is_none()))
@@ -71,7 +73,7 @@ impl Format {
     pub fn decode(&self, value: &[u8]) -> Option<String> {
         match self {
             Self::Json => decode_string(value),
-            Self::UrlEncoded => String::from_utf8(form::decode(value, b' ')).ok(),
+            Self::UrlEncoded | Self::MultilineForm => String::from_utf8(form::decode(value, b' ')).ok(),
             _ => String::from_utf8(value.to_vec()).ok(),
         }
     }

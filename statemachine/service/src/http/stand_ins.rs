@@ -129,32 +129,45 @@ impl<'a> StandIns<'a> {
     /// If a password can't be replaced, or would remain in another field.
     pub fn add_fields(&mut self, format: &Format, text: &[u8]) -> Result<Vec<Edit>, String> {
         let RouteSettings { passwords, tokens, .. } = self.settings;
-        let mentioned = || passwords.iter().find(|name| mentions(text, name));
+        let mentioned = |text| passwords.iter().find(|name| mentions(text, name));
         if *format == Format::NearlyJson
-            && let Some(name) = mentioned()
+            && let Some(name) = mentioned(text)
         {
             return Err(format!("the body mentions {name:?}, but is no valid JSON"));
         }
-        let mut edits = Vec::new();
+        let (mut edits, mut stray) = (Vec::new(), None);
         format.visit(text, |Field { name, value }| {
             let decode = || value.clone().and_then(|range| Some((format.decode(&text[range.clone()])?, range)));
             if is_listed(passwords, name) {
                 let (password, range) = decode().ok_or_else(|| format!("{name:.50} must be a string in UTF-8"))?;
                 edits.push(self.add_password(password, range)?);
             } else if is_listed(tokens, name) && !name.eq_ignore_ascii_case("authorization") {
-                let Some((token, range)) = decode() else { return Ok(()) };
+                let Some((token, range)) = decode() else {
+                    self.warning = Some(format!("{name:.50} is among the `tokens`, but is no string, so it is logged"));
+                    return Ok(());
+                };
                 if (1..SEARCHED_BYTES_MIN).contains(&token.len()) {
                     self.warning = Some(format!("{name:.50} is among the `tokens`, so its short value is replaced"));
                 }
                 edits.push(self.add_token(token, range)?);
             } else if value.as_ref().is_some_and(|range| !range.is_empty()) && looks_like_password(name) {
                 self.warning = Some(format!("{name:?} is logged; if it is a password, add it to `passwords`"));
+            } else {
+                stray = stray.or_else(|| mentioned(&text[value?]));
             }
             Ok::<_, String>(())
         })?;
+        if *format == Format::MultilineForm && !edits.is_empty() {
+            let advice = "escape it as %0A, or send a file with its own content-type";
+            return Err(format!("the form has a password or a token, and a raw line break: {advice}"));
+        }
         if !self.passwords.is_empty() {
             format.visit(text, |field| self.reject_repeated_password(format, text, field))?;
-        } else if let Some(name) = mentioned().filter(|_| self.warning.is_none()) {
+        }
+        if !edits.iter().any(|edit| edit.is_password) {
+            stray = mentioned(text);
+        }
+        if let Some(name) = stray.filter(|_| self.warning.is_none()) {
             self.warning =
                 Some(format!("the request mentions {name:?} outside of such a field, and is logged as it is"));
         }
