@@ -216,12 +216,10 @@ export class Activation {
   /** @type {(message: Message, receiver: string, value: string) => void} */
   #deliverSignal(message, receiver, value) {
     const { execution } = this;
-    const hasTimeout = execution.waits.get(receiver)?.deadline !== Infinity;
     let hasCalls = false;
     execution.follow(receiver, () => (hasCalls = this.advance(receiver, value).calls.length > 0));
-    const { isSeen = true, wasAwaited } = execution.deliveries.get(execution.step) ?? {};
-    // A handler's signal has made a difference if it has prevented the handler's timeout.
-    if (hasCalls || isSeen || execution.isOver || (hasTimeout && !wasAwaited)) deleteMessage(execution.run.id, message);
+    const { isSeen = true } = execution.deliveries.get(execution.step) ?? {};
+    if (hasCalls || isSeen || execution.isOver) deleteMessage(execution.run.id, message);
     else this.#loans.lend(message);
   }
 

@@ -85,10 +85,10 @@ export class Loans {
     return byHolder.flatMap((loans) => [...Map.groupBy(loans, kindOf).values()]);
   }
 
-  /** Whether code has received the signal, in its step or from a variable, by a wait that hadn't lost. @param {Loan} loan */
+  /** Whether code has received the signal from a wait that hadn't lost, or later from a variable. @param {Loan} loan */
   #isReceived(loan) {
     const delivery = this.#deliveryOf(loan);
-    return !delivery?.wasLost && (this.#activation.execution.resumptions[loan.step - 1] > 0 || delivery?.isTakenLater());
+    return (!delivery?.wasLost && this.#activation.execution.resumptions[loan.step - 1] > 0) || delivery?.isTakenLater();
   }
 
   /** Uses a signal up or, with its `value`, returns it to the queue. @type {(loan: Loan, value?: unknown) => void} */
@@ -140,7 +140,7 @@ export class Loans {
 
     this.#activation.countReplay();
     const runsSameCode = `${without?.resumptions}` === `${real.resumptions}`;
-    const isUnused = isIdle && (delivery?.wasLost || (runsSameCode && !this.#isReceived(loans[0])));
+    const isUnused = isIdle && !this.#isReceived(loans[0]) && (runsSameCode || delivery?.wasLost);
     if (isIdle && !isUnused) this.#reportWaste(loans[0]);
     if (isUnused && !runsSameCode && (!real.isOver || real.nextRound))
       real.warn(`takes the signal ${name} back from a wait that has lost a race, and resets what that has set`);
@@ -171,7 +171,7 @@ export class Loans {
     if (goesOn && !execution.run.is_cancelled && delivery?.wasAwaited === false && !delivery.isTakenLater())
       throw execution.fail(
         `the signal ${loan.name} went to a callback that nothing awaited, and has changed nothing. If that is a handler, ` +
-          "give its cx.waitFor { always: true }. Else await it, by Promise.race or with timeoutMs, and send it again",
+          "give its cx.waitFor { always: true }. Else put the cx.waitFor itself into a Promise.race",
       );
     execution.warn(`has used up the signal ${loan.name} in code that has changed nothing with it`);
   }

@@ -159,7 +159,7 @@ for (const way of Object.keys(racesByHand)) {
   });
 }
 
-for (const name of ["charging", "peeking"]) {
+for (const name of ["charging", "peeking", "polling", "pollingHelper"]) {
   test(`a signal that sets a variable to its value neither comes again nor blocks the next one: ${name}`, async () => {
     const { service, ann } = await begun(name, "10");
     for (const value of [10, 20]) await ann.tell({ value }).then(() => service.advance({ seconds: 70 }));
@@ -290,12 +290,21 @@ test("a signal that has only registered an undo which never runs counts as not t
 });
 
 test("a signal that prevents a handler's timeout is used up", async () => {
-  const { service, ann, pending } = await begun("watching");
+  const { service, ann, pending } = await begun("watching", "always");
   await pending();
   await ann.tell({ value: 7 });
   await service.advance({ ms: 0 });
   await service.advance({ seconds: 9 });
   expect([await ann.notes(), await service.logs()]).toEqual([["missed 2"], []]);
+});
+
+test("a timeout doesn't hide that a signal went to a callback that nothing awaited", async () => {
+  const { service, ann, pending } = await begun("watching");
+  await pending();
+  await ann.tell({ value: 7 });
+  await expect(service.advance({ seconds: 3 })).rejects.toThrow("give its cx.waitFor { always: true }");
+  await ann.cancel();
+  await service.advance({ ms: 0 });
 });
 
 test("a signal that makes its branch throw is used up", async () => {

@@ -220,6 +220,23 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     note(text);
     cx.start(scripted, { name: "peeking", text }, { id: cx.runId });
   },
+  async polling(cx, price) {
+    const change = cx.waitFor(number);
+    for (let polls = 4; polls > 0; polls--) {
+      price = `${await Promise.race([change, price])}`;
+      await cx.sleep(MINUTE_MS / 4);
+    }
+    note(price);
+    cx.start(scripted, { name: "polling", text: price }, { id: cx.runId });
+  },
+  async pollingHelper(cx, price) {
+    const change = cx.waitFor(number).then((value) => void (price = `${value}`));
+    await Promise.race([change, price]);
+    await cx.sleep(MINUTE_MS);
+    await Promise.race([change, price]);
+    note(price);
+    cx.start(scripted, { name: "pollingHelper", text: price }, { id: cx.runId });
+  },
   async payingTwice(cx) {
     cx.undo(async () => note(await cx.waitFor(number, { timeoutMs: 1_000 })));
     const [deposit, balance] = [cx.waitFor(number), cx.waitFor(number)];
@@ -240,9 +257,9 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     await Promise.race([cx.waitFor(number).then((paid) => cx.undo(() => note(`refund ${paid}`))), cx.sleep(1_000)]);
     await cx.sleep(MINUTE_MS);
   },
-  async watching(cx) {
+  async watching(cx, always) {
     for (const round of [1, 2]) {
-      cx.waitFor(number, { timeoutMs: 1_000 }).then((value) => value ?? note(`missed ${round}`));
+      cx.waitFor(number, { timeoutMs: 1_000, always: Boolean(always) }).then((value) => value ?? note(`missed ${round}`));
       await cx.sleep(2_000);
     }
   },
