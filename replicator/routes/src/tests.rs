@@ -119,6 +119,8 @@ fn text_that_only_mentions_a_password_stays_as_it_is_with_a_warning() {
 fn secret_that_stays_beside_a_declared_field_causes_a_warning() {
     for (body, word) in [
         (r#"{"password": "a", "old": "{\"password\": \"b\"}"}"#, Some("mentions")),
+        (r#"{"password": "a", "old": ["{\"password\": \"b\"}"]}"#, Some("mentions")),
+        (r#"{"password": "a", "new_passwd": {"first": "b"}}"#, Some("new_passwd")),
         (r#"{"sid": ["a"]}"#, Some("no string")),
         (r#"{"password": "a", "again": "a", "name": "ann"}"#, None),
     ] {

@@ -181,7 +181,8 @@ impl<'a> Exchange<'a> {
             *value = String::from_utf8_lossy(&stand_ins.restore(mem::take(value).into(), name == "set-cookie")).into();
             // The browser would send this cookie back, and each of its requests would be rejected.
             if name == "set-cookie" && stand_ins_in(value).next().is_some() {
-                return Err(fault("a cookie has a token's stand-in that the node can't turn back".to_owned()));
+                let kept = if is_committed { "; the request's changes are kept" } else { "" };
+                return Err(fault(format!("a cookie has a token's stand-in that the node can't turn back{kept}")));
             }
         }
         head.headers.retain(|(name, _)| !CONNECTION_HEADERS.contains(&&**name) && !name.starts_with("access-control-"));

@@ -129,18 +129,17 @@ impl<'a> StandIns<'a> {
     /// If a password can't be replaced, or would remain in another field.
     pub fn add_fields(&mut self, format: &Format, text: &[u8]) -> Result<Vec<Edit>, String> {
         let RouteSettings { passwords, tokens, .. } = self.settings;
-        let mentioned = |text| passwords.iter().find(|name| mentions(text, name));
-        if *format == Format::NearlyJson
-            && let Some(name) = mentioned(text)
-        {
-            return Err(format!("the body mentions {name:?}, but is no valid JSON"));
-        }
-        let (mut edits, mut stray) = (Vec::new(), None);
+        // How often `text` has each name of `passwords`, apart from the names of the fields that are replaced.
+        let mut mentions: Vec<_> = passwords.iter().map(|name| count_mentions(text, name)).collect();
+        let mut edits = Vec::new();
         format.visit(text, |Field { name, value }| {
             let decode = || value.clone().and_then(|range| Some((format.decode(&text[range.clone()])?, range)));
             if is_listed(passwords, name) {
                 let (password, range) = decode().ok_or_else(|| format!("{name:.50} must be a string in UTF-8"))?;
                 edits.push(self.add_password(password, range)?);
+                for (count, declared) in mentions.iter_mut().zip(passwords) {
+                    *count = count.saturating_sub(count_mentions(name.as_bytes(), declared));
+                }
             } else if is_listed(tokens, name) && !name.eq_ignore_ascii_case("authorization") {
                 let Some((token, range)) = decode() else {
                     self.warning = Some(format!("{name:.50} is among the `tokens`, but is no string, so it is logged"));
@@ -150,26 +149,26 @@ impl<'a> StandIns<'a> {
                     self.warning = Some(format!("{name:.50} is among the `tokens`, so its short value is replaced"));
                 }
                 edits.push(self.add_token(token, range)?);
-            } else if value.as_ref().is_some_and(|range| !range.is_empty()) && looks_like_password(name) {
+            } else if value.as_ref().is_none_or(|range| !range.is_empty()) && looks_like_password(name) {
                 self.warning = Some(format!("{name:?} is logged; if it is a password, add it to `passwords`"));
-            } else {
-                stray = stray.or_else(|| mentioned(&text[value?]));
             }
             Ok::<_, String>(())
         })?;
         if *format == Format::MultilineForm && !edits.is_empty() {
-            let advice = "escape it as %0A, or send a file with its own content-type";
+            let advice = "escape it as %0A, or send a file in a multipart form";
             return Err(format!("the form has a password or a token, and a raw line break: {advice}"));
         }
         if !self.passwords.is_empty() {
             format.visit(text, |field| self.reject_repeated_password(format, text, field))?;
         }
-        if !edits.iter().any(|edit| edit.is_password) {
-            stray = mentioned(text);
-        }
-        if let Some(name) = stray.filter(|_| self.warning.is_none()) {
-            self.warning =
-                Some(format!("the request mentions {name:?} outside of such a field, and is logged as it is"));
+        if let Some((name, _)) = passwords.iter().zip(mentions).find(|(_, count)| *count > 0) {
+            if *format == Format::NearlyJson {
+                return Err(format!(
+                    "the body mentions {name:?}, but is no valid JSON; send a file in a multipart form"
+                ));
+            }
+            let warning = || format!("the request mentions {name:?} outside of such a field, and that text is logged");
+            self.warning.get_or_insert_with(warning);
         }
         Ok(edits)
     }
@@ -270,12 +269,12 @@ pub fn stand_ins_in(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn looks_like_password(name: &str) -> bool {
-    name.len() <= 50 && ["passw", "passphrase", "pwd"].iter().any(|word| mentions(name.as_bytes(), word))
+    name.len() <= 50 && ["passw", "passphrase", "pwd"].iter().any(|word| count_mentions(name.as_bytes(), word) > 0)
 }
 
-/// Whether `text` contains `word` in any letter case.
-fn mentions(text: &[u8], word: &str) -> bool {
-    text.windows(word.len().max(1)).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
+/// Returns how often `text` contains `word`, in any letter case.
+fn count_mentions(text: &[u8], word: &str) -> usize {
+    text.windows(word.len().max(1)).filter(|part| part.eq_ignore_ascii_case(word.as_bytes())).count()
 }
 
 /// Decodes the percent escapes and the JSON escapes of ASCII characters.

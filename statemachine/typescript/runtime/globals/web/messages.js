@@ -229,7 +229,9 @@ export class Response extends Message {
 
   /** @type {(value: unknown, options?: object) => Response} */
   static json(value, options) {
-    const response = new Response(JSON.stringify(value), options, true);
+    const json = JSON.stringify(value);
+    if (json === undefined) throw new TypeError("the value of Response.json() has no JSON");
+    const response = new Response(json, options, true);
     if (options === undefined) setReceived(response.headers, "content-type:application/json");
     else if (!response.headers.has("content-type")) response.headers.set("content-type", "application/json");
     return response;

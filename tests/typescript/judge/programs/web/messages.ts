@@ -30,6 +30,7 @@ export async function responses() {
     await response.text(),
     await outcome(() => response.text()),
     await outcome(() => new Response("a", { status: 204 })),
+    await outcome(() => Response.json(undefined)),
     await outcome(() => new Response(null, { status: 99 })),
   ];
 }
