@@ -87,8 +87,13 @@ export class Loans {
 
   /** Whether code has received the signal from a wait that hadn't lost, or later from a variable. @param {Loan} loan */
   #isReceived(loan) {
-    const delivery = this.#deliveryOf(loan);
-    return (!delivery?.wasLost && this.#activation.execution.resumptions[loan.step - 1] > 0) || delivery?.isTakenLater();
+    const hasResumedCode = this.#activation.execution.resumptions[loan.step - 1] > 0;
+    return (hasResumedCode && !this.#deliveryOf(loan)?.wasLost) || this.#isTakenLater(loan);
+  }
+
+  /** @param {Loan} loan */
+  #isTakenLater(loan) {
+    return this.#deliveryOf(loan)?.isTakenLater() ?? false;
   }
 
   /** Uses a signal up or, with its `value`, returns it to the queue. @type {(loan: Loan, value?: unknown) => void} */
@@ -121,7 +126,7 @@ export class Loans {
     return this.#activation.execution.deliveries.get(step);
   }
 
-  /** Replays the run without these signals, and returns them or uses them up. @param {Loan[]} loans */
+  /** Replays the run without these signals, and returns them or uses them up. @type {(loans: Loan[]) => void} */
   #decide(loans) {
     const { execution: real, journal: realJournal } = this.#activation;
     const [{ id }, journal] = [real.run, realJournal.slice()];
@@ -139,6 +144,9 @@ export class Loans {
     if (isIdle && paths.some((found) => found?.isAwaited)) return;
 
     this.#activation.countReplay();
+    // Without a common holder, one signal may have made the difference, while another was swallowed.
+    if (!isIdle && loans.length > 1 && !delivery?.holder && !loans.every((loan) => this.#isTakenLater(loan)))
+      return loans.forEach((loan) => this.#decide([loan]));
     const runsSameCode = `${without?.resumptions}` === `${real.resumptions}`;
     const isUnused = isIdle && !this.#isReceived(loans[0]) && (runsSameCode || delivery?.wasLost);
     if (isIdle && !isUnused) this.#reportWaste(loans[0]);
@@ -184,17 +192,16 @@ function setRow(id, number, name, value) {
 }
 
 /**
- * Stores a wait again whose signal was taken back. It gets the rest of its timeout only if no code follows it, because
- * that code might act on a timeout although the signal was in time.
+ * Stores a wait again whose signal was taken back, with the rest of its timeout.
  * @type {(execution: Execution, id: string) => void}
  */
 function reopenWait({ run, waits }, id) {
   const wait = waits.get(id);
   if (!wait) return;
-  const { label, message, listener, deadline = Infinity } = wait;
+  const { label, message, deadline = Infinity } = wait;
   // If the signal was delivered in this call, the wait's first timer is still set.
   const { timer: first } = run.waits[id] ?? {};
   if (first) native.cancel(first);
-  const timesOut = deadline < Infinity && !listener?.findPaths().hasCode;
-  run.waits[id] = { label, message, timer: timesOut ? native.after(deadline - Date.now(), wakeCall(run, id)) : null };
+  const timer = deadline < Infinity ? native.after(deadline - Date.now(), wakeCall(run, id)) : null;
+  run.waits[id] = { label, message, timer };
 }

@@ -307,6 +307,29 @@ test("a timeout doesn't hide that a signal went to a callback that nothing await
   await service.advance({ ms: 0 });
 });
 
+test("a signal that has made a difference doesn't hide one that a race by hand has swallowed", async () => {
+  const { service, ann } = await begun("hiding");
+  await service.advance({ seconds: 2 });
+  for (const value of [5, 7]) await ann.tell({ value });
+  await expect(service.advance({ seconds: 20 })).rejects.toThrow("give its cx.waitFor { always: true }");
+  await ann.cancel();
+  await service.advance({ ms: 0 });
+});
+
+test("hundreds of stored waits keep their signals within a call's fuel", async () => {
+  const { service, ann } = await begun("storing", "200");
+  for (let value = 1; value <= 200; value++) await ann.tell({ value });
+  await service.advance({ minutes: 2 });
+  expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 200 }, []]);
+});
+
+test("a wait whose signal has gone to another wait still times out", async () => {
+  const { service, ann } = await begun("reopening");
+  await ann.tell({ value: 7 });
+  await service.advance({ seconds: 6 });
+  expect(await ann.find()).toMatchObject({ result: [7, ","] });
+});
+
 test("a signal that makes its branch throw is used up", async () => {
   const { service, ann } = await begun("choosing");
   await ann.tell({ value: 0 });

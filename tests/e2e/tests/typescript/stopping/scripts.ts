@@ -263,6 +263,24 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
       await cx.sleep(2_000);
     }
   },
+  async hiding(cx) {
+    const attempt = (ms: number) =>
+      new Promise((done) => [cx.waitFor(number).then((value) => done(value)), cx.sleep(ms).then(done)]);
+    await attempt(1_000);
+    note((await Promise.all([attempt(MINUTE_MS), cx.sleep(5_000)]))[0]);
+    note(await cx.waitFor(number, { timeoutMs: 5_000 }));
+  },
+  async storing(cx, count) {
+    const votes = range(count).map(() => cx.waitFor(number, { timeoutMs: MINUTE_MS }));
+    await cx.sleep(MINUTE_MS);
+    return (await Promise.all(votes)).filter(Boolean).length;
+  },
+  async reopening(cx) {
+    const waits = [number, signals.a].map((signal) => cx.waitFor(signal, { timeoutMs: 5_000 }));
+    const both = Promise.all(waits).then(String);
+    await Promise.race([both, cx.sleep(1_000)]);
+    return [await cx.waitFor(number), await both];
+  },
   async choosing(cx) {
     const veto = async () => void ((await cx.waitFor(number)) || refuse("no"));
     await Promise.any([veto(), cx.sleep(1_000)]);
