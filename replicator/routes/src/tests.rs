@@ -122,7 +122,7 @@ fn secret_that_stays_beside_a_declared_field_causes_a_warning() {
         (r#"{"password": "a", "old": ["{\"password\": \"b\"}"]}"#, Some("mentions")),
         (r#"{"password": "a", "new_passwd": {"first": "b"}}"#, Some("new_passwd")),
         (r#"{"sid": ["a"]}"#, Some("no string")),
-        (r#"{"password": "a", "again": "a", "name": "ann"}"#, None),
+        (r#"{"password": "MyPassword1", "again": "a", "name": "ann"}"#, None),
     ] {
         let warnings = begin(&settings(), 1, ("", &[], body)).unwrap().warnings;
         assert_eq!(warnings.first().map(|it| it.contains(word.unwrap_or_default())), word.map(|_| true), "{body}");

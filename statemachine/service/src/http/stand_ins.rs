@@ -129,17 +129,18 @@ impl<'a> StandIns<'a> {
     /// If a password can't be replaced, or would remain in another field.
     pub fn add_fields(&mut self, format: &Format, text: &[u8]) -> Result<Vec<Edit>, String> {
         let RouteSettings { passwords, tokens, .. } = self.settings;
-        // How often `text` has each name of `passwords`, apart from the names of the fields that are replaced.
+        // How often `text` has each name of `passwords`, outside of the fields that are replaced.
         let mut mentions: Vec<_> = passwords.iter().map(|name| count_mentions(text, name)).collect();
         let mut edits = Vec::new();
         format.visit(text, |Field { name, value }| {
             let decode = || value.clone().and_then(|range| Some((format.decode(&text[range.clone()])?, range)));
             if is_listed(passwords, name) {
                 let (password, range) = decode().ok_or_else(|| format!("{name:.50} must be a string in UTF-8"))?;
-                edits.push(self.add_password(password, range)?);
                 for (count, declared) in mentions.iter_mut().zip(passwords) {
-                    *count = count.saturating_sub(count_mentions(name.as_bytes(), declared));
+                    let own = [name.as_bytes(), &text[range.clone()]].map(|part| count_mentions(part, declared));
+                    *count = count.saturating_sub(own.iter().sum());
                 }
+                edits.push(self.add_password(password, range)?);
             } else if is_listed(tokens, name) && !name.eq_ignore_ascii_case("authorization") {
                 let Some((token, range)) = decode() else {
                     self.warning = Some(format!("{name:.50} is among the `tokens`, but is no string, so it is logged"));
