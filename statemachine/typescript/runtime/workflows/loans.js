@@ -26,6 +26,9 @@ import { change, select } from "./tables.js";
  * @property {number} step The step that has delivered the signal.
  */
 
+/** The largest group of loans that is decided one by one. Each costs a replay, and all must fit one call's fuel. */
+const SPLIT_LOANS_MAX = 8;
+
 export class Loans {
   #activation;
   /** The loans by their steps. @type {Map<number, Loan>} */
@@ -145,7 +148,8 @@ export class Loans {
 
     this.#activation.countReplay();
     // Without a common holder, one signal may have made the difference, while another was swallowed.
-    if (!isIdle && loans.length > 1 && !delivery?.holder && !loans.every((loan) => this.#isTakenLater(loan)))
+    const maySplit = !isIdle && !delivery?.holder && loans.length > 1 && loans.length <= SPLIT_LOANS_MAX;
+    if (maySplit && !loans.every((loan) => this.#isTakenLater(loan)))
       return loans.forEach((loan) => this.#decide([loan]));
     const runsSameCode = `${without?.resumptions}` === `${real.resumptions}`;
     const isUnused = isIdle && !this.#isReceived(loans[0]) && (runsSameCode || delivery?.wasLost);

@@ -316,12 +316,14 @@ test("a signal that has made a difference doesn't hide one that a race by hand h
   await service.advance({ ms: 0 });
 });
 
-test("hundreds of stored waits keep their signals within a call's fuel", async () => {
-  const { service, ann } = await begun("storing", "200");
-  for (let value = 1; value <= 200; value++) await ann.tell({ value });
-  await service.advance({ minutes: 2 });
-  expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 200 }, []]);
-});
+for (const name of ["storing", "tallying"]) {
+  test(`hundreds of waits that nothing awaits yet keep their signals within a call's fuel: ${name}`, async () => {
+    const { service, ann } = await begun(name, "200");
+    for (let value = 1; value <= 200; value++) await ann.tell({ value });
+    await service.advance({ minutes: 2 });
+    expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 200 }, []]);
+  });
+}
 
 test("a wait whose signal has gone to another wait still times out", async () => {
   const { service, ann } = await begun("reopening");

@@ -275,6 +275,12 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     await cx.sleep(MINUTE_MS);
     return (await Promise.all(votes)).filter(Boolean).length;
   },
+  async tallying(cx, count) {
+    let votes = 0;
+    range(count).forEach(() => cx.waitFor(number).then(() => void votes++));
+    await cx.sleep(MINUTE_MS);
+    return votes;
+  },
   async reopening(cx) {
     const waits = [number, signals.a].map((signal) => cx.waitFor(signal, { timeoutMs: 5_000 }));
     const both = Promise.all(waits).then(String);
