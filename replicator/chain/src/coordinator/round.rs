@@ -413,9 +413,9 @@ impl Coordinator {
 
     /// True if the attempt should keep waiting for `disk` to confirm the target, given that `copies` replicas have.
     ///
-    /// The replica must be alive, need no image (snapshot), and be within two timeouts: `bound` overall, and
-    /// `idle_timeout` since its log last changed. Arriving entries restart both, except `bound` for a learner that the
-    /// chain can do without (safety rule 10).
+    /// The replica must be alive or needed for writes, need no image (snapshot), and be within two timeouts: `bound`
+    /// overall, and `idle_timeout` since its log last changed. Arriving entries restart both, except `bound` for a
+    /// learner that the chain can do without (safety rule 10).
     fn is_waited_for(&self, round: &Round, disk: DiskId, copies: usize) -> bool {
         let ChainTiming { answer_ticks, alone_ticks, cold_ticks, backoff_max_ticks, .. } = self.timing;
         let is_spare = copies >= self.copies_min() && round.learners.contains(&disk);
@@ -435,7 +435,10 @@ impl Coordinator {
         let idle_timeout = (SLOWDOWN_MAX * took).clamp(answer_ticks, if is_cut_off { cold_ticks } else { bound });
         let last_changed =
             self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref()).map_or(0, |beat| beat.last_changed);
-        !self.is_silent(disk)
+        // Without this learner, writes can't resume, and its failed join would start a backoff. So a lost heartbeat
+        // doesn't end the wait.
+        let is_needed = copies < self.record.least_chain as usize && round.learners.contains(&disk);
+        (!self.is_silent(disk) || is_needed && self.silence(disk) < cold_ticks)
             && !round.answers.get(&disk).is_some_and(|answer| answer.needs_image)
             && self.now - began < bound + allowance
             && self.now - last_changed.max(progressed) < idle_timeout + allowance

@@ -51,6 +51,24 @@ fn silent_member_does_not_wait_for_a_slow_learner() {
     assert_eq!(harness.chain(), ["1.1", "2.1"]);
 }
 
+#[test]
+fn learner_that_writes_need_joins_despite_lost_heartbeats() {
+    let mut harness = Harness::new(&[1]);
+    harness.record.least_chain = 2;
+    harness.isolated = Some(DiskId(1));
+    harness.add(2);
+    (harness.replica(2).last, harness.replica(2).answers) = (Some(Position::new(1, 3)), false);
+    harness.ticks(10);
+    harness.replica(2).answers = true;
+    harness.ticks(1);
+    assert_eq!(harness.coordinator.status().phase, CoordinatorPhase::Equalising);
+    harness.replica(2).is_alive = false;
+    harness.ticks(10);
+    (harness.replica(2).is_alive, harness.isolated) = (true, None);
+    harness.ticks(1);
+    assert_eq!((harness.epoch(), harness.chain().len()), (2, 2));
+}
+
 /// In a young chain a new disk lacks few entries, but they may be purged.
 #[test]
 fn learner_that_copies_an_image_is_not_asked_to_join() {
