@@ -418,10 +418,11 @@ impl Coordinator {
     /// learner that the chain can do without (safety rule 10).
     fn is_waited_for(&self, round: &Round, disk: DiskId, copies: usize) -> bool {
         let ChainTiming { answer_ticks, alone_ticks, cold_ticks, backoff_max_ticks, .. } = self.timing;
-        let is_spare = copies >= self.copies_min() && round.learners.contains(&disk);
-        let bound = match copies {
-            copies if copies < self.record.least_chain as usize => backoff_max_ticks,
-            _ if is_spare => alone_ticks.max(SLOWDOWN_MAX * self.first_response_ticks(round)),
+        let (is_learner, blocks_writes) = (round.learners.contains(&disk), copies < self.record.least_chain as usize);
+        let is_spare = is_learner && copies >= self.copies_min();
+        let bound = match (blocks_writes, is_spare) {
+            (true, _) => backoff_max_ticks,
+            (_, true) => alone_ticks.max(SLOWDOWN_MAX * self.first_response_ticks(round)),
             _ => cold_ticks,
         };
         let (took, last_transfer) =
@@ -435,10 +436,9 @@ impl Coordinator {
         let idle_timeout = (SLOWDOWN_MAX * took).clamp(answer_ticks, if is_cut_off { cold_ticks } else { bound });
         let last_changed =
             self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref()).map_or(0, |beat| beat.last_changed);
-        // Without this learner, writes can't resume, and its failed join would start a backoff. So a lost heartbeat
-        // doesn't end the wait.
-        let is_needed = copies < self.record.least_chain as usize && round.learners.contains(&disk);
-        (!self.is_silent(disk) || is_needed && self.silence(disk) < cold_ticks)
+        // A learner that fails to join is backed off. If the chain is too short for writes, that backoff would prolong
+        // the outage, so a few lost heartbeats don't end the wait for a learner.
+        (!self.is_silent(disk) || is_learner && blocks_writes && self.silence(disk) < cold_ticks)
             && !round.answers.get(&disk).is_some_and(|answer| answer.needs_image)
             && self.now - began < bound + allowance
             && self.now - last_changed.max(progressed) < idle_timeout + allowance
