@@ -87,6 +87,7 @@ fn request_is_rejected_if_its_password_would_be_logged() {
         (&[], r#"{"password": 1234}"#, 400, "must be a string"),
         (&[], "password=h%F6rse", 400, "UTF-8"),
         (&[], "password=12345678&confirm=12345678", 400, "confirm equals the password"),
+        (&[], r#"{"password": "12345678", "old": ["a", "12345678"]}"#, 400, "in a list equals the password"),
         (&[], &many, 400, "at most 32"),
         (&[("content-type", "application/x-www-form-urlencoded")], "note=a\nb&password=c", 400, "line break"),
         (&[("content-encoding", "gzip")], "…", 415, "content-encoding"),

@@ -13,13 +13,13 @@ pub enum Format {
     /// Begins like JSON, but is invalid. The content type doesn't claim JSON, so this may be any file.
     NearlyJson,
     UrlEncoded,
-    /// Has a form's content type, but several lines. This may be a form, or a file that curl has sent with that type.
+    /// A body of several lines with a form's content type: either a form, or a file that curl has sent with that type.
     MultilineForm,
     Multipart(Vec<form::Part>),
     Opaque,
 }
 
-/// A parameter, a field of a form, or a member of a JSON object at any depth.
+/// A parameter, a field of a form, a member of a JSON object at any depth, or a string in a JSON list.
 #[derive(Debug)]
 pub struct Field<'a> {
     pub name: &'a str,
@@ -79,17 +79,21 @@ impl Format {
     }
 }
 
-/// Visits the members in valid JSON, without building a tree: a key is a string that a colon follows.
+/// Visits the fields in valid JSON, without building a tree: a key is a string that a colon follows.
 fn visit_members<E>(json: &[u8], mut visit: impl FnMut(Field<'_>) -> Result<(), E>) -> Result<(), E> {
     let mut at = 0;
     while let Some(key) = next_string(json, at) {
         at = key.end + 1;
-        let Some(value) = json[at..].trim_ascii_start().strip_prefix(b":") else { continue };
+        let Some(value) = json[at..].trim_ascii_start().strip_prefix(b":") else {
+            visit(Field { name: "a string in a list", value: Some(key) })?;
+            continue;
+        };
         let value = match value.trim_ascii_start().first() {
             Some(b'n' | b't' | b'f') => continue,
             Some(b'"') => next_string(json, at),
             _ => None,
         };
+        at = value.as_ref().map_or(at, |string| string.end + 1);
         visit(Field { name: &decode_string(&json[key]).unwrap_or_default(), value })?;
     }
     Ok(())

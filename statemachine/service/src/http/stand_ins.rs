@@ -6,7 +6,7 @@
 //!   such a text is rejected: otherwise a reader of that table could log in.
 //! - A token that a node has drawn begins with `rsmtoken`, so it is found even where the author didn't declare it.
 
-use std::{cmp::Reverse, ops::Range};
+use std::{cmp::Reverse, convert::Infallible, ops::Range};
 
 use super::{
     fields::{Field, Format},
@@ -129,17 +129,11 @@ impl<'a> StandIns<'a> {
     /// If a password can't be replaced, or would remain in another field.
     pub fn add_fields(&mut self, format: &Format, text: &[u8]) -> Result<Vec<Edit>, String> {
         let RouteSettings { passwords, tokens, .. } = self.settings;
-        // How often `text` has each name of `passwords`, outside of the fields that are replaced.
-        let mut mentions: Vec<_> = passwords.iter().map(|name| count_mentions(text, name)).collect();
         let mut edits = Vec::new();
         format.visit(text, |Field { name, value }| {
             let decode = || value.clone().and_then(|range| Some((format.decode(&text[range.clone()])?, range)));
             if is_listed(passwords, name) {
                 let (password, range) = decode().ok_or_else(|| format!("{name:.50} must be a string in UTF-8"))?;
-                for (count, declared) in mentions.iter_mut().zip(passwords) {
-                    let own = [name.as_bytes(), &text[range.clone()]].map(|part| count_mentions(part, declared));
-                    *count = count.saturating_sub(own.iter().sum());
-                }
                 edits.push(self.add_password(password, range)?);
             } else if is_listed(tokens, name) && !name.eq_ignore_ascii_case("authorization") {
                 let Some((token, range)) = decode() else {
@@ -155,6 +149,11 @@ impl<'a> StandIns<'a> {
             }
             Ok::<_, String>(())
         })?;
+        self.check_remainder(format, text, &edits).map(|()| edits)
+    }
+
+    /// Rejects `text`, or sets a warning, if a secret may remain in it after `edits`.
+    fn check_remainder(&mut self, format: &Format, text: &[u8], edits: &[Edit]) -> Result<(), String> {
         if *format == Format::MultilineForm && !edits.is_empty() {
             let advice = "escape it as %0A, or send a file in a multipart form";
             return Err(format!("the form has a password or a token, and a raw line break: {advice}"));
@@ -162,7 +161,7 @@ impl<'a> StandIns<'a> {
         if !self.passwords.is_empty() {
             format.visit(text, |field| self.reject_repeated_password(format, text, field))?;
         }
-        if let Some((name, _)) = passwords.iter().zip(mentions).find(|(_, count)| *count > 0) {
+        if let Some(name) = self.settings.passwords.iter().find(|name| self.has_stray_mention(format, text, name)) {
             if *format == Format::NearlyJson {
                 return Err(format!(
                     "the body mentions {name:?}, but is no valid JSON; send a file in a multipart form"
@@ -171,7 +170,22 @@ impl<'a> StandIns<'a> {
             let warning = || format!("the request mentions {name:?} outside of such a field, and that text is logged");
             self.warning.get_or_insert_with(warning);
         }
-        Ok(edits)
+        Ok(())
+    }
+
+    /// Whether `text` contains `word` outside of the names and values of its password fields.
+    fn has_stray_mention(&self, format: &Format, text: &[u8], word: &str) -> bool {
+        let mut mentions = count_mentions(text, word);
+        if mentions > 0 {
+            let Ok(()) = format.visit(text, |Field { name, value }| {
+                if let Some(range) = value.filter(|_| is_listed(&self.settings.passwords, name)) {
+                    let own = count_mentions(name.as_bytes(), word) + count_mentions(&text[range], word);
+                    mentions = mentions.saturating_sub(own);
+                }
+                Ok::<_, Infallible>(())
+            });
+        }
+        mentions > 0
     }
 
     /// Fails for a field such as `confirm` that has a password's value, but isn't declared.
