@@ -22,8 +22,6 @@ const TARGET_BYTES_MAX: usize = 8 << 10;
 const HASHES_MAX: usize = 4;
 /// The number of tokens that a request can hand out: an access token and a refresh token.
 const NEW_TOKENS: usize = 2;
-/// The common beginning of the names of the node's cookies.
-const OWN_COOKIES: &str = "replicator-log";
 
 /// Why the host responds with an error of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,12 +189,6 @@ impl<'a> Exchange<'a> {
     }
 }
 
-/// Whether a `Set-Cookie` value would set one of the node's cookies. A cookie without a name is sent back as its
-/// value, so the value counts too.
-pub fn sets_own_cookie(set_cookie: &str) -> bool {
-    set_cookie.split(';').next().is_some_and(|pair| pair.to_ascii_lowercase().contains(OWN_COOKIES))
-}
-
 /// Whether a route's request with this verb is a query.
 pub fn is_query(verb: &str) -> bool {
     matches!(verb, "GET" | "HEAD")
@@ -236,7 +228,7 @@ fn declare_headers(
             name if CONNECTION_HEADERS.contains(&name) || name == "proxy-authorization" => continue,
             "authorization" if scheme.eq_ignore_ascii_case("basic") => continue,
             "cookie" => {
-                for pair in value.split(';').filter(|pair| !sets_own_cookie(pair)) {
+                for pair in value.split(';').filter(|pair| !wire::is_own_cookie(pair)) {
                     let (name, value) = pair.trim().split_once('=').unwrap_or_default();
                     if is_listed(&settings.tokens, name) || is_listed(&settings.cookies, name) {
                         cookies.extend([if cookies.is_empty() { "" } else { "; " }, name, "=", value]);

@@ -10,6 +10,10 @@ pub const METHOD: &str = "$routes";
 pub const PREFIX: &[u8] = b"{\"$routes\":";
 /// The prefix of the user as which a node calls a route. No authentication method yields such a name.
 pub const USER_PREFIX: &str = "route:";
+/// The common beginning of the names of the node's cookies.
+const OWN_COOKIES: &str = "replicator-log";
+/// Maximum number of headers in a module's response.
+const HEADERS_MAX: usize = 100;
 
 pub type Headers = Vec<(String, String)>;
 
@@ -138,6 +142,40 @@ pub struct ResponseHead {
     /// The log lines of a call that was rolled back with its output.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub logs: String,
+}
+
+impl ResponseHead {
+    /// Validates the status and the headers. A module does so before it commits, and a node before it sends them.
+    ///
+    /// # Errors
+    /// If the status or a header would break the connection, or a cookie is one of the node's.
+    pub fn check(&self) -> Result<(), String> {
+        let invalid = |what: &str| Err(format!("the method's answer has an invalid {what}"));
+        if !(200..600).contains(&self.status) {
+            return invalid("status");
+        }
+        if self.headers.len() > HEADERS_MAX {
+            return invalid("number of headers");
+        }
+        for (name, value) in &self.headers {
+            // RFC 9110, sections 5.1 and 5.5.
+            let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
+            let is_control = |byte: u8| byte.is_ascii_control() && byte != b'\t';
+            if name.is_empty() || !name.bytes().all(is_token) || value.bytes().any(is_control) {
+                return invalid(&format!("header {name:?}"));
+            }
+            if name.eq_ignore_ascii_case("set-cookie") && value.split(';').next().is_some_and(is_own_cookie) {
+                return invalid("cookie: names with `replicator-log` are the node's");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether `pair`, as in `name=value`, may be one of the node's cookies. A browser sends a cookie without a name back as
+/// its value, so the value counts too.
+pub fn is_own_cookie(pair: &str) -> bool {
+    pair.to_ascii_lowercase().contains(OWN_COOKIES)
 }
 
 /// The JSON with which a module's response begins.

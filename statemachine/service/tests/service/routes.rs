@@ -31,6 +31,7 @@ impl Door {
             "/forgotten" => self.hash = cx.hash_password(&request.field("pin").unwrap_or_default()),
             "/key" => return self.hand_out(cx.new_token()).into(),
             "/mailed" => drop(self.hand_out(cx.new_token())),
+            "/header" => return Response::default().with_header("x-echo", &request.field("echo").unwrap_or_default()),
             _ => {
                 request.parameter("keep").inspect(|_| cx.keep_changes());
                 return Response::new("image/gif", request.body()).with_status(418);
@@ -87,6 +88,14 @@ fn each_caller_has_idempotency_keys_of_its_own() {
 #[should_panic = "among the `passwords`"]
 fn undeclared_password_is_a_fault() {
     Harness::<Door>::new().fetch(None, &post("/forgotten", "pin=1234"));
+}
+
+#[test]
+#[should_panic = "invalid header \"x-echo\""]
+fn response_that_the_node_cannot_send_is_a_fault() {
+    let mut door = Harness::<Door>::new();
+    assert_eq!(door.fetch(None, &post("/header", "echo=%C3%BC%09a")).header("x-echo"), Some("ü\ta"));
+    door.fetch(None, &post("/header", "echo=a%0Ab"));
 }
 
 #[test]

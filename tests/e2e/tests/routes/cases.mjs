@@ -62,7 +62,7 @@ for (const attempt of ["1", "2"]) {
   assert.equal(added.headers.location, "/api/notes/1");
 }
 await expect(400, "POST /notes", { json: { text: "coffee" }, headers: key("17") }, /another request/);
-await expect(500, "POST /notes", { json: { text: "bug" } });
+for (const text of ["bug", "cookie"]) await expect(500, "POST /notes", { json: { text } });
 await expect(400, "POST /notes", { body: "{", headers: { "content-type": "application/json" } }, /no valid JSON/);
 await expect(414, `GET /notes?${"a".repeat(9_000)}`, {}, /at most 8192/);
 await expect(204, "PATCH /notes/1", { json: { text: "milk-and-honey" } });

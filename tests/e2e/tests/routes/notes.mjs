@@ -51,6 +51,7 @@ app.post("/notes", async (c) => {
   const { text } = await c.req.json();
   const id = sql`insert into note (user, text) values (${me(c)}, ${text}) returning id`.one(t.int);
   if (text === "bug") throw new Error("a bug after the write");
+  if (text === "cookie") setCookie(c, "replicator-login", "a");
   return c.json({ id }, 201, { location: `/api/notes/${id}` });
 });
 

@@ -124,6 +124,9 @@ fn add_note(cx: &mut Context, user: i64, text: &str) -> Result {
         cx.log("a bug after the write");
         return fail(500, "a bug");
     }
+    if text == "cookie" {
+        return Ok(Response::default().with_header("set-cookie", "replicator-login=a"));
+    }
     Ok(Response::json(&json!({ "id": id })).with_status(201).with_header("location", &format!("/api/notes/{id}")))
 }
 

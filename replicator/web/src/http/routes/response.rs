@@ -1,14 +1,11 @@
 //! Builds the HTTP response that a route or a webhook has chosen.
 
-use replicator_routes::{
-    exchange::{CONNECTION_HEADERS, sets_own_cookie},
-    wire::ResponseHead,
-};
+use replicator_routes::{exchange::CONNECTION_HEADERS, wire::ResponseHead};
 use tonic::{
     Status,
     codegen::http::{
         HeaderMap, HeaderName, HeaderValue, StatusCode,
-        header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, SET_COOKIE},
+        header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE},
     },
 };
 
@@ -17,29 +14,20 @@ use crate::http::{
     notice::ChosenByApplication,
 };
 
-/// Maximum number of headers in a module's response.
-const HEADERS_MAX: usize = 100;
-
 /// # Errors
 /// If the status or a header would break the connection, or a cookie is one of the node's.
 pub(super) fn of(head: ResponseHead, body: Vec<u8>) -> Result<HttpResponse, HttpError> {
     let invalid = |what: &str| Status::internal(format!("the method's answer has an invalid {what}"));
-    let status = StatusCode::from_u16(head.status).ok().filter(|status| (200..600).contains(&status.as_u16()));
-    if head.headers.len() > HEADERS_MAX {
-        return Err(invalid("number of headers").into());
-    }
+    head.check().map_err(Status::internal)?;
     let mut chosen = HeaderMap::new();
     for (name, text) in &head.headers {
         let header = name.parse::<HeaderName>().ok().zip(HeaderValue::from_bytes(text.as_bytes()).ok());
         let header = header.filter(|(name, _)| !CONNECTION_HEADERS.contains(&name.as_str()));
         let (name, value) = header.ok_or_else(|| invalid(&format!("header {name:?}")))?;
-        if name == SET_COOKIE && sets_own_cookie(text) {
-            return Err(invalid("cookie: names with `replicator-log` are the node's").into());
-        }
         chosen.append(name, value);
     }
     let is_empty = body.is_empty();
-    let mut response = json_answer(status.ok_or_else(|| invalid("status"))?, body);
+    let mut response = json_answer(StatusCode::from_u16(head.status).map_err(|_| invalid("status"))?, body);
     let headers = response.headers_mut();
     match is_empty {
         true => headers.remove(CONTENT_TYPE),
