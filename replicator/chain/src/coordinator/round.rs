@@ -241,7 +241,7 @@ impl Coordinator {
         }
         if urgent.is_none() && promised == 0 {
             let learners = std::mem::take(&mut round.learners);
-            self.record_failures(learners.into_iter());
+            self.record_failures(learners);
             return self.return_to_watching();
         }
         round.learners_first = false;
@@ -255,10 +255,9 @@ impl Coordinator {
     }
 
     /// Records a failed join for each of `learners`, which starts its rejoin delay.
-    fn record_failures(&mut self, learners: impl Iterator<Item = DiskId>) {
-        let members = learners.filter_map(|disk| Some(self.detector.disks.get(&disk)?.member));
-        for member in members.collect::<Vec<_>>() {
-            self.rejoins.record_exclusion(member, true, self.now, &self.timing);
+    fn record_failures(&mut self, learners: BTreeSet<DiskId>) {
+        for disk in learners.iter().filter_map(|disk| self.detector.disks.get(disk)) {
+            self.rejoins.record_exclusion(disk.member, true, self.now, &self.timing);
         }
     }
 
@@ -379,10 +378,15 @@ impl Coordinator {
         }
         let Stage::Equalising(round) = std::mem::take(&mut self.stage) else { return };
         // A learner that hasn't responded to `Seal` may only be slow, so it may rejoin without a backoff. The next
-        // reconfiguration sends `Seal` to that learner before the members.
-        let failed =
-            |disk: &DiskId| round.answers.contains_key(disk) && !chain.iter().any(|member| member.disk == *disk);
-        self.record_failures(round.learners.iter().copied().filter(failed));
+        // reconfiguration sends `Seal` to that learner before the members. Nor do lost heartbeats start a backoff while
+        // the chain is too short for writes, because the backoff would prolong the outage.
+        let blocks_writes = chain.len() < self.record.least_chain as usize;
+        let failed = |disk: &DiskId| {
+            round.answers.contains_key(disk)
+                && !chain.iter().any(|member| member.disk == *disk)
+                && !(blocks_writes && self.is_silent(*disk))
+        };
+        self.record_failures(round.learners.iter().copied().filter(failed).collect());
         for member in &chain {
             let has_confirmed = round.answers.get(&member.disk).is_some_and(|answer| answer.equal);
             let is_whole = !self.is_regressed(member.disk);
@@ -413,16 +417,15 @@ impl Coordinator {
 
     /// True if the attempt should keep waiting for `disk` to confirm the target, given that `copies` replicas have.
     ///
-    /// The replica must be alive or needed for writes, need no image (snapshot), and be within two timeouts: `bound`
-    /// overall, and `idle_timeout` since its log last changed. Arriving entries restart both, except `bound` for a
-    /// learner that the chain can do without (safety rule 10).
+    /// The replica must be alive, need no image (snapshot), and be within two timeouts: `bound` overall, and
+    /// `idle_timeout` since its log last changed. Arriving entries restart both, except `bound` for a learner that the
+    /// chain can do without (safety rule 10).
     fn is_waited_for(&self, round: &Round, disk: DiskId, copies: usize) -> bool {
         let ChainTiming { answer_ticks, alone_ticks, cold_ticks, backoff_max_ticks, .. } = self.timing;
-        let (is_learner, blocks_writes) = (round.learners.contains(&disk), copies < self.record.least_chain as usize);
-        let is_spare = is_learner && copies >= self.copies_min();
-        let bound = match (blocks_writes, is_spare) {
-            (true, _) => backoff_max_ticks,
-            (_, true) => alone_ticks.max(SLOWDOWN_MAX * self.first_response_ticks(round)),
+        let is_spare = copies >= self.copies_min() && round.learners.contains(&disk);
+        let bound = match copies {
+            copies if copies < self.record.least_chain as usize => backoff_max_ticks,
+            _ if is_spare => alone_ticks.max(SLOWDOWN_MAX * self.first_response_ticks(round)),
             _ => cold_ticks,
         };
         let (took, last_transfer) =
@@ -436,9 +439,7 @@ impl Coordinator {
         let idle_timeout = (SLOWDOWN_MAX * took).clamp(answer_ticks, if is_cut_off { cold_ticks } else { bound });
         let last_changed =
             self.detector.disks.get(&disk).and_then(|disk| disk.beat.as_ref()).map_or(0, |beat| beat.last_changed);
-        // A learner that fails to join is backed off. If the chain is too short for writes, that backoff would prolong
-        // the outage, so a few lost heartbeats don't end the wait for a learner.
-        (!self.is_silent(disk) || is_learner && blocks_writes && self.silence(disk) < cold_ticks)
+        !self.is_silent(disk)
             && !round.answers.get(&disk).is_some_and(|answer| answer.needs_image)
             && self.now - began < bound + allowance
             && self.now - last_changed.max(progressed) < idle_timeout + allowance

@@ -52,7 +52,7 @@ fn silent_member_does_not_wait_for_a_slow_learner() {
 }
 
 #[test]
-fn learner_that_writes_need_joins_despite_lost_heartbeats() {
+fn silent_learner_that_writes_need_delays_no_read_and_gets_no_backoff() {
     let mut harness = Harness::new(&[1]);
     harness.record.least_chain = 2;
     harness.isolated = Some(DiskId(1));
@@ -64,9 +64,10 @@ fn learner_that_writes_need_joins_despite_lost_heartbeats() {
     assert_eq!(harness.coordinator.status().phase, CoordinatorPhase::Equalising);
     harness.replica(2).is_alive = false;
     harness.ticks(10);
+    assert_eq!((harness.epoch(), harness.chain().len()), (2, 1), "the member is still sealed");
     (harness.replica(2).is_alive, harness.isolated) = (true, None);
-    harness.ticks(1);
-    assert_eq!((harness.epoch(), harness.chain().len()), (2, 2));
+    assert!(harness.ticks_to(3, 50) <= 2, "the learner was backed off");
+    assert_eq!(harness.chain().len(), 2);
 }
 
 /// In a young chain a new disk lacks few entries, but they may be purged.
