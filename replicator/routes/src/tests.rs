@@ -96,6 +96,7 @@ fn request_is_rejected_if_its_password_would_be_logged() {
         let rejection = sent(1, ("", headers, body)).unwrap_err();
         assert!(rejection.status == status && rejection.why.contains(word), "{body}: {rejection:?}");
     }
+    assert!(sent(1, ("confirm=12345678", &[], "password=12345678")).unwrap_err().why.contains("equals the password"));
     assert_eq!(sent(1, ("", &[], r"{\rtf1 \u252")).unwrap().1, r"{\rtf1 \u252");
 }
 

@@ -188,7 +188,7 @@ function responseStatus(status) {
 }
 
 /**
- * Throws for headers that a node refuses (replicator/web/src/http/webhook/message.rs), so that unit tests notice them.
+ * Throws for headers that a node refuses (`ResponseHead::check`), so that unit tests notice them.
  * @type {(pairs: Pairs) => Record<string, string>}
  */
 function responseHeaders(pairs) {

@@ -81,6 +81,8 @@ impl<'a> Exchange<'a> {
         let query = mem::take(&mut head.query).into_bytes();
         let query_edits = stand_ins.add_fields(&Format::UrlEncoded, &query)?;
         let body_edits = stand_ins.add_fields(&format, body)?;
+        stand_ins.check_remainder(&Format::UrlEncoded, &query, &query_edits)?;
+        stand_ins.check_remainder(&format, body, &body_edits)?;
 
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let mut scope = BTreeSet::new();

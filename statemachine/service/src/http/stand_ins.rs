@@ -126,7 +126,7 @@ impl<'a> StandIns<'a> {
     /// Registers the declared passwords and tokens among the fields of `text`.
     ///
     /// # Errors
-    /// If a password can't be replaced, or would remain in another field.
+    /// If a password can't be replaced, or a limit is exceeded.
     pub fn add_fields(&mut self, format: &Format, text: &[u8]) -> Result<Vec<Edit>, String> {
         let RouteSettings { passwords, tokens, .. } = self.settings;
         let mut edits = Vec::new();
@@ -149,11 +149,14 @@ impl<'a> StandIns<'a> {
             }
             Ok::<_, String>(())
         })?;
-        self.check_remainder(format, text, &edits).map(|()| edits)
+        Ok(edits)
     }
 
-    /// Rejects `text`, or sets a warning, if a secret may remain in it after `edits`.
-    fn check_remainder(&mut self, format: &Format, text: &[u8], edits: &[Edit]) -> Result<(), String> {
+    /// Sets a warning if a secret may remain in `text` after `edits`. All secrets of the request must be registered.
+    ///
+    /// # Errors
+    /// If a password would remain in another field, or the format may hide a secret.
+    pub fn check_remainder(&mut self, format: &Format, text: &[u8], edits: &[Edit]) -> Result<(), String> {
         if *format == Format::MultilineForm && !edits.is_empty() {
             let advice = "escape it as %0A, or send a file in a multipart form";
             return Err(format!("the form has a password or a token, and a raw line break: {advice}"));

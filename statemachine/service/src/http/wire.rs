@@ -14,6 +14,8 @@ pub const USER_PREFIX: &str = "route:";
 const OWN_COOKIES: &str = "replicator-log";
 /// Maximum number of headers in a module's response.
 const HEADERS_MAX: usize = 100;
+/// Maximum length of a header's name in the crate `http`, with which nodes respond.
+const NAME_BYTES_MAX: usize = (64 << 10) - 1;
 
 pub type Headers = Vec<(String, String)>;
 
@@ -161,7 +163,8 @@ impl ResponseHead {
             // RFC 9110, sections 5.1 and 5.5.
             let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
             let is_control = |byte: u8| byte.is_ascii_control() && byte != b'\t';
-            if name.is_empty() || !name.bytes().all(is_token) || value.bytes().any(is_control) {
+            let is_name = (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_token);
+            if !is_name || value.bytes().any(is_control) {
                 return invalid(&format!("header {name:?}"));
             }
             if name.eq_ignore_ascii_case("set-cookie") && value.split(';').next().is_some_and(is_own_cookie) {
@@ -172,10 +175,11 @@ impl ResponseHead {
     }
 }
 
-/// Whether `pair`, as in `name=value`, may be one of the node's cookies. A browser sends a cookie without a name back as
-/// its value, so the value counts too.
+/// Whether `pair`, as in `name=value`, has the name of one of the node's cookies. A browser sends the nameless cookie
+/// `=a=b` back as `a=b`, so its name counts as `a`.
 pub fn is_own_cookie(pair: &str) -> bool {
-    pair.to_ascii_lowercase().contains(OWN_COOKIES)
+    let name = pair.split('=').find(|part| !part.trim().is_empty());
+    name.is_some_and(|name| name.to_ascii_lowercase().contains(OWN_COOKIES))
 }
 
 /// The JSON with which a module's response begins.

@@ -53,7 +53,8 @@ mod tests {
 
     #[tokio::test]
     async fn module_chooses_status_headers_and_body() {
-        let response = of(head(418, &[("Content-Type", "image/gif")]), b"G\xff".to_vec()).unwrap();
+        let headers = [("Content-Type", "image/gif"), ("set-cookie", "next=/blog/replicator-logging")];
+        let response = of(head(418, &headers), b"G\xff".to_vec()).unwrap();
         let response = crate::http::notice::explain(response).await; // As for a browser.
         let types: Vec<_> = response.headers().get_all(CONTENT_TYPE).iter().cloned().collect();
         assert_eq!((response.status().as_u16(), types), (418, vec![HeaderValue::from_static("image/gif")]));
