@@ -26,8 +26,11 @@ import { change, select } from "./tables.js";
  * @property {number} step The step that has delivered the signal.
  */
 
-/** The largest group of loans that is decided one by one. Each costs a replay, and all must fit one call's fuel. */
-const SPLIT_LOANS_MAX = 8;
+// Each decision costs a replay, and all replays must fit one call's fuel.
+/** Maximum number of groups that are decided separately. Beyond it, signals of different names share a group. */
+const GROUPS_MAX = 8;
+/** Maximum number of steps that are replayed to decide the signals of a group one by one. */
+const SPLIT_STEPS_MAX = 600;
 
 export class Loans {
   #activation;
@@ -73,19 +76,26 @@ export class Loans {
    * @param {() => Stretch} execute
    */
   watch(execute) {
-    const watched = this.#groups().map((loans) => ({ loans, isUsed: this.#deliveryOf(loans[0])?.watchHolder() }));
+    const groups = this.isEmpty ? [] : this.#groupByHolder(this.#loans.values());
+    const watched = groups.map((loans) => ({ loans, isUsed: this.#deliveryOf(loans[0])?.watchHolder() }));
     const stretch = execute();
     for (const { loans, isUsed } of watched)
       if (isUsed?.(stretch.calls.length > 0)) loans.forEach((loan) => this.#end(loan));
     return stretch;
   }
 
-  /** Signals that are alike in name, holder and `#isReceived` are decided together, so many of them cost one replay. */
-  #groups() {
-    if (this.isEmpty) return [];
-    const byHolder = [...Map.groupBy(this.#loans.values(), (loan) => this.#deliveryOf(loan)?.holder).values()];
-    const kindOf = (/** @type {Loan} */ loan) => (this.#isReceived(loan) ? `$${loan.name}` : loan.name);
-    return byHolder.flatMap((loans) => [...Map.groupBy(loans, kindOf).values()]);
+  /** @param {Iterable<Loan>} loans */
+  #groupByHolder(loans) {
+    return [...Map.groupBy(loans, (loan) => this.#deliveryOf(loan)?.holder).values()];
+  }
+
+  /**
+   * Groups the loans that are alike in holder, `#isReceived` and `keyOf`. One replay decides a whole group.
+   * @type {(loans: Iterable<Loan>, keyOf: (loan: Loan) => unknown) => Loan[][]}
+   */
+  #group(loans, keyOf) {
+    const kindOf = (/** @type {Loan} */ loan) => `${this.#isReceived(loan)} ${keyOf(loan)}`;
+    return this.#groupByHolder(loans).flatMap((alike) => [...Map.groupBy(alike, kindOf).values()]);
   }
 
   /** Whether code has received the signal from a wait that hadn't lost, or later from a variable. @param {Loan} loan */
@@ -121,7 +131,10 @@ export class Loans {
       const since = Number(receivers.get(name));
       return loans.some(({ step }) => since > step) || (since > 0 && delivery?.hasLost());
     };
-    for (const loans of this.#groups().filter((loans) => execution.isOver || isDue(loans))) this.#decide(loans);
+    const byName = this.#group(this.#loans.values(), ({ name }) => name);
+    const due = execution.isOver ? byName : byName.filter(isDue);
+    const groups = due.length > GROUPS_MAX ? this.#group(due.flat(), (loan) => this.#deliveryOf(loan)?.wasLost) : due;
+    for (const loans of groups) this.#decide(loans);
   }
 
   /** @type {(loan: Loan) => Delivery | undefined} */
@@ -140,24 +153,21 @@ export class Loans {
       journal[step - 1] = { stretch, bytes: stretch.length };
     });
     const without = this.#activation.tryJournal(journal);
-    const [{ name }, delivery] = [loans[0], this.#deliveryOf(loans[0])];
-    const isIdle = without?.describeEffects() === real.describeEffects() && (real.isOver || without.findReceiver(name));
+    const names = [...new Set(loans.map((loan) => loan.name))];
+    const [name, delivery] = [names.join(", "), this.#deliveryOf(loans[0])];
+    const hasSameEffects = without?.describeEffects() === real.describeEffects();
+    const isIdle = hasSameEffects && (real.isOver || names.every((each) => without.findReceiver(each)));
     const paths = lent.map(({ after }) => without?.waits.get(after)?.listener?.findPaths());
     // The run still awaits these waits, so their signals may yet make a difference.
     if (isIdle && paths.some((found) => found?.isAwaited)) return;
 
     this.#activation.countReplay();
-    // Without a common holder, one signal may have made the difference, while another was swallowed.
-    const maySplit = !isIdle && !delivery?.holder && loans.length > 1 && loans.length <= SPLIT_LOANS_MAX;
-    if (maySplit && !loans.every((loan) => this.#isTakenLater(loan)))
-      return loans.forEach((loan) => this.#decide([loan]));
+    if (!isIdle) return this.#split(loans, name);
     const runsSameCode = `${without?.resumptions}` === `${real.resumptions}`;
-    const isUnused = isIdle && !this.#isReceived(loans[0]) && (runsSameCode || delivery?.wasLost);
-    if (isIdle && !isUnused) this.#reportWaste(loans[0]);
+    const isUnused = !this.#isReceived(loans[0]) && (runsSameCode || delivery?.wasLost);
+    if (!isUnused) this.#reportWaste({ ...loans[0], name });
     if (isUnused && !runsSameCode && (!real.isOver || real.nextRound))
       real.warn(`takes the signal ${name} back from a wait that has lost a race, and resets what that has set`);
-    if (!isIdle && !real.isOver && delivery?.wasLost)
-      real.warn(`has used up the signal ${name} in a wait that has lost a race`);
     loans.forEach((loan, at) => this.#end(loan, isUnused ? lent[at].value : undefined));
     if (!isUnused) return;
     // If either of two signals would have been enough, the second must count as used.
@@ -170,6 +180,22 @@ export class Loans {
       if (paths[at]?.isLost === false) real.warn(`takes the signal ${name} back from a wait that nothing awaits`);
     });
     this.#activation.execution = without;
+  }
+
+  /**
+   * Uses up a group of signals that has made a difference. Without a common holder, some of them may still have been
+   * swallowed, as after a quorum. So the newest are decided one by one, as far as the fuel allows.
+   * @type {(loans: Loan[], name: string) => void}
+   */
+  #split(loans, name) {
+    const [{ execution, journal }, delivery] = [this.#activation, this.#deliveryOf(loans[0])];
+    const isAtomic = loans.length === 1 || delivery?.holder || loans.every((loan) => this.#isTakenLater(loan));
+    const count = isAtomic ? 0 : Math.min(loans.length, Math.floor(SPLIT_STEPS_MAX / journal.length));
+    const used = loans.slice(0, loans.length - count);
+    if (used.length > 0 && !execution.isOver && delivery?.wasLost)
+      execution.warn(`has used up the signal ${name} in a wait that has lost a race`);
+    used.forEach((loan) => this.#end(loan));
+    loans.slice(used.length).forEach((loan) => this.#decide([loan]));
   }
 
   /**

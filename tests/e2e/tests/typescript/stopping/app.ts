@@ -4,7 +4,7 @@ import { workflow } from "replicator/workflows";
 import { note, number } from "./effects";
 import { jobs, reportIsDue } from "./jobs";
 import { program } from "./program.mjs";
-import { Script, scripted } from "./scripts";
+import { Script, scripted, voters } from "./scripts";
 import { signalled, signals } from "./signals";
 
 const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, depth }) => {
@@ -32,6 +32,7 @@ export default service({
     }),
     schedule: request({}, (cx) => void cx.at("00:00 UTC", reportIsDue, {})),
     tell: request({ value: t.int }, t.boolean, (cx, { value }) => cx.signal("it", number, value)),
+    vote: request({ voter: t.int }, t.boolean, (cx, { voter }) => cx.signal("it", voters[voter], 1)),
     cancel: request({}, t.boolean, (cx) => cx.cancelRun("it")),
     find: query({}, t.json, (cx) => cx.findRun(scripted, "it")),
     find_other: query({}, t.json, (cx) => cx.findRun(random, "it") ?? refuse("no such run")),

@@ -325,6 +325,21 @@ for (const name of ["storing", "tallying"]) {
   });
 }
 
+test("votes that callbacks swallow after a large quorum make the run fail", async () => {
+  const { service, ann } = await begun("quorum", "50");
+  for (let value = 1; value <= 50; value++) await ann.tell({ value });
+  await expect(service.advance({ minutes: 2 })).rejects.toThrow("give its cx.waitFor { always: true }");
+  await ann.cancel();
+  await service.advance({ ms: 0 });
+});
+
+test("a vote with a signal for each voter times out within a call's fuel", async () => {
+  const { service, ann } = await begun("rollCall");
+  for (let voter = 0; voter < 59; voter++) await ann.vote({ voter });
+  await service.advance({ minutes: 2 });
+  expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 59 }, []]);
+});
+
 test("a wait whose signal has gone to another wait still times out", async () => {
   const { service, ann } = await begun("reopening");
   await ann.tell({ value: 7 });

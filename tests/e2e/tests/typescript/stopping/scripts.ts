@@ -3,7 +3,7 @@
 import pLimit from "p-limit";
 import pTimeout from "p-timeout";
 import { refuse, t } from "replicator";
-import { type WorkflowContext, workflow } from "replicator/workflows";
+import { type WorkflowContext, signal, workflow } from "replicator/workflows";
 
 import { MINUTE_MS, SERVER, note, number, post } from "./effects";
 import { signals } from "./signals";
@@ -13,6 +13,9 @@ const range = (count: string) => Array.from({ length: Number(count) }, (_, at) =
 const mail = (to: number) =>
   post(`mail/${to}`).catch((error) => error.message === "status 404" || Promise.reject(error));
 const child = (cx: WorkflowContext, name: string, text = "", options = {}) => cx.run(scripted, { name, text }, options);
+
+/** One signal for each voter. */
+export const voters = range("60").map((at) => signal(`vote${at}`, t.int));
 
 /** Ways to wait for a signal for at most a second. Each returns a function for one attempt. */
 export const races: Record<string, (next: () => Promise<number>) => () => Promise<unknown>> = {
@@ -280,6 +283,19 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     range(count).forEach(() => cx.waitFor(number).then(() => void votes++));
     await cx.sleep(MINUTE_MS);
     return votes;
+  },
+  async quorum(cx, count) {
+    let votes = 0;
+    const countVote = (resolve: (votes: number) => void) => () => ++votes > Number(count) / 2 && resolve(votes);
+    const quorum = await new Promise((resolve) => range(count).map(() => cx.waitFor(number).then(countVote(resolve))));
+    await cx.sleep(MINUTE_MS);
+    await cx.waitFor(number);
+    return quorum;
+  },
+  async rollCall(cx) {
+    const votes: number[] = [];
+    await Promise.race([Promise.all(voters.map(async (own) => votes.push(await cx.waitFor(own)))), nap(MINUTE_MS)]);
+    return votes.length;
   },
   async reopening(cx) {
     const waits = [number, signals.a].map((signal) => cx.waitFor(signal, { timeoutMs: 5_000 }));
