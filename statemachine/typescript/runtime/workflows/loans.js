@@ -26,11 +26,8 @@ import { change, select } from "./tables.js";
  * @property {number} step The step that has delivered the signal.
  */
 
-// Each decision costs a replay, and all replays must fit one call's fuel.
-/** Maximum number of groups that are decided separately. Beyond it, signals of different names share a group. */
-const GROUPS_MAX = 8;
-/** Maximum number of steps that are replayed to decide the signals of a group one by one. */
-const SPLIT_STEPS_MAX = 600;
+/** Maximum number of signals, or atomic groups of signals, that are decided one by one. Each costs a replay. */
+const DECISIONS_MAX = 8;
 
 export class Loans {
   #activation;
@@ -76,7 +73,7 @@ export class Loans {
    * @param {() => Stretch} execute
    */
   watch(execute) {
-    const groups = this.isEmpty ? [] : this.#groupByHolder(this.#loans.values());
+    const groups = this.#groupByHolder();
     const watched = groups.map((loans) => ({ loans, isUsed: this.#deliveryOf(loans[0])?.watchHolder() }));
     const stretch = execute();
     for (const { loans, isUsed } of watched)
@@ -84,18 +81,8 @@ export class Loans {
     return stretch;
   }
 
-  /** @param {Iterable<Loan>} loans */
-  #groupByHolder(loans) {
-    return [...Map.groupBy(loans, (loan) => this.#deliveryOf(loan)?.holder).values()];
-  }
-
-  /**
-   * Groups the loans that are alike in holder, `#isReceived` and `keyOf`. One replay decides a whole group.
-   * @type {(loans: Iterable<Loan>, keyOf: (loan: Loan) => unknown) => Loan[][]}
-   */
-  #group(loans, keyOf) {
-    const kindOf = (/** @type {Loan} */ loan) => `${this.#isReceived(loan)} ${keyOf(loan)}`;
-    return this.#groupByHolder(loans).flatMap((alike) => [...Map.groupBy(alike, kindOf).values()]);
+  #groupByHolder() {
+    return this.isEmpty ? [] : split([...this.#loans.values()], (loan) => this.#deliveryOf(loan)?.holder);
   }
 
   /** Whether code has received the signal from a wait that hadn't lost, or later from a variable. @param {Loan} loan */
@@ -131,10 +118,13 @@ export class Loans {
       const since = Number(receivers.get(name));
       return loans.some(({ step }) => since > step) || (since > 0 && delivery?.hasLost());
     };
-    const byName = this.#group(this.#loans.values(), ({ name }) => name);
-    const due = execution.isOver ? byName : byName.filter(isDue);
-    const groups = due.length > GROUPS_MAX ? this.#group(due.flat(), (loan) => this.#deliveryOf(loan)?.wasLost) : due;
-    for (const loans of groups) this.#decide(loans);
+    const groups = this.#groupByHolder().flatMap((loans) => split(loans, (it) => `${this.#isReceived(it)} ${it.name}`));
+    const due = execution.isOver ? groups : groups.filter(isDue);
+    const decisions = due.reduce((sum, loans) => sum + (this.#isAtomic(loans) ? 1 : loans.length), 0);
+    if (decisions <= DECISIONS_MAX) return due.forEach((loans) => this.#decide(loans, true));
+    // So many replays would exceed the call's fuel.
+    const kinds = split(due.flat(), (loan) => `${this.#isReceived(loan)} ${this.#deliveryOf(loan)?.wasLost}`);
+    kinds.forEach((loans) => this.#decide(loans, false));
   }
 
   /** @type {(loan: Loan) => Delivery | undefined} */
@@ -142,8 +132,12 @@ export class Loans {
     return this.#activation.execution.deliveries.get(step);
   }
 
-  /** Replays the run without these signals, and returns them or uses them up. @type {(loans: Loan[]) => void} */
-  #decide(loans) {
+  /**
+   * Replays the run without these signals, and returns them or uses them up. If they have made a difference, one of
+   * them may still have been swallowed. With `maySplit`, each then gets a replay of its own. Otherwise that is logged.
+   * @type {(loans: Loan[], maySplit: boolean) => void}
+   */
+  #decide(loans, maySplit) {
     const { execution: real, journal: realJournal } = this.#activation;
     const [{ id }, journal] = [real.run, realJournal.slice()];
     /** @type {Stretch[]} */
@@ -154,20 +148,30 @@ export class Loans {
     });
     const without = this.#activation.tryJournal(journal);
     const names = [...new Set(loans.map((loan) => loan.name))];
-    const [name, delivery] = [names.join(", "), this.#deliveryOf(loans[0])];
+    const [name, delivery] = [names.length > 1 ? `${names[0]} and others` : names[0], this.#deliveryOf(loans[0])];
     const hasSameEffects = without?.describeEffects() === real.describeEffects();
     const isIdle = hasSameEffects && (real.isOver || names.every((each) => without.findReceiver(each)));
     const paths = lent.map(({ after }) => without?.waits.get(after)?.listener?.findPaths());
     // The run still awaits these waits, so their signals may yet make a difference.
-    if (isIdle && paths.some((found) => found?.isAwaited)) return;
+    const awaited = new Set(loans.filter((_, at) => isIdle && paths[at]?.isAwaited).map((loan) => loan.name));
+    if (awaited.size > 0) {
+      const others = loans.filter((loan) => !awaited.has(loan.name));
+      if (others.length > 0) this.#decide(others, maySplit);
+      return;
+    }
 
     this.#activation.countReplay();
-    if (!isIdle) return this.#split(loans, name);
+    if (!isIdle && !this.#isAtomic(loans)) {
+      if (maySplit) return loans.forEach((loan) => this.#decide([loan], false));
+      real.warn(`has used up the signal ${name} too often to check that each has had an effect`);
+    }
     const runsSameCode = `${without?.resumptions}` === `${real.resumptions}`;
-    const isUnused = !this.#isReceived(loans[0]) && (runsSameCode || delivery?.wasLost);
-    if (!isUnused) this.#reportWaste({ ...loans[0], name });
+    const isUnused = isIdle && !this.#isReceived(loans[0]) && (runsSameCode || delivery?.wasLost);
+    if (isIdle && !isUnused) this.#reportWaste({ ...loans[0], name });
     if (isUnused && !runsSameCode && (!real.isOver || real.nextRound))
       real.warn(`takes the signal ${name} back from a wait that has lost a race, and resets what that has set`);
+    if (!isIdle && !real.isOver && delivery?.wasLost)
+      real.warn(`has used up the signal ${name} in a wait that has lost a race`);
     loans.forEach((loan, at) => this.#end(loan, isUnused ? lent[at].value : undefined));
     if (!isUnused) return;
     // If either of two signals would have been enough, the second must count as used.
@@ -182,20 +186,10 @@ export class Loans {
     this.#activation.execution = without;
   }
 
-  /**
-   * Uses up a group of signals that has made a difference. Without a common holder, some of them may still have been
-   * swallowed, as after a quorum. So the newest are decided one by one, as far as the fuel allows.
-   * @type {(loans: Loan[], name: string) => void}
-   */
-  #split(loans, name) {
-    const [{ execution, journal }, delivery] = [this.#activation, this.#deliveryOf(loans[0])];
-    const isAtomic = loans.length === 1 || delivery?.holder || loans.every((loan) => this.#isTakenLater(loan));
-    const count = isAtomic ? 0 : Math.min(loans.length, Math.floor(SPLIT_STEPS_MAX / journal.length));
-    const used = loans.slice(0, loans.length - count);
-    if (used.length > 0 && !execution.isOver && delivery?.wasLost)
-      execution.warn(`has used up the signal ${name} in a wait that has lost a race`);
-    used.forEach((loan) => this.#end(loan));
-    loans.slice(used.length).forEach((loan) => this.#decide([loan]));
+  /** Whether the signals can only have made a difference together. @param {Loan[]} loans */
+  #isAtomic(loans) {
+    const [holder, ...others] = new Set(loans.map((loan) => this.#deliveryOf(loan)?.holder));
+    return loans.length === 1 || (holder && others.length === 0) || loans.every((loan) => this.#isTakenLater(loan));
   }
 
   /**
@@ -213,6 +207,11 @@ export class Loans {
       );
     execution.warn(`has used up the signal ${loan.name} in code that has changed nothing with it`);
   }
+}
+
+/** @type {(loans: Loan[], keyOf: (loan: Loan) => unknown) => Loan[][]} */
+function split(loans, keyOf) {
+  return [...Map.groupBy(loans, keyOf).values()];
 }
 
 /** @type {(id: string, number: number, name: string, value: unknown) => void} */

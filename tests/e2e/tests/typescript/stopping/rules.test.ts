@@ -5,6 +5,7 @@ import { SERVER } from "./effects";
 import { mistakes, races, racesByHand } from "./scripts";
 
 const USED_UP = 'run "it" has used up the signal number in code that has changed nothing with it';
+const UNCHECKED = 'run "it" has used up the signal number too often to check that each has had an effect';
 
 async function begun(name: string, text?: string) {
   const service = start(app);
@@ -316,21 +317,20 @@ test("a signal that has made a difference doesn't hide one that a race by hand h
   await service.advance({ ms: 0 });
 });
 
-for (const name of ["storing", "tallying"]) {
-  test(`hundreds of waits that nothing awaits yet keep their signals within a call's fuel: ${name}`, async () => {
+for (const [name, result, warnings] of [["storing", 200, 0], ["tallying", 200, 1], ["quorum", 101, 1]] as const) {
+  test(`hundreds of waits that nothing awaits yet fit a call's fuel, and swallow nothing unseen: ${name}`, async () => {
     const { service, ann } = await begun(name, "200");
     for (let value = 1; value <= 200; value++) await ann.tell({ value });
     await service.advance({ minutes: 2 });
-    expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 200 }, []]);
+    expect([await ann.find(), await service.logs()]).toMatchObject([{ result }, Array(warnings).fill(UNCHECKED)]);
   });
 }
 
-test("votes that callbacks swallow after a large quorum make the run fail", async () => {
-  const { service, ann } = await begun("quorum", "50");
-  for (let value = 1; value <= 50; value++) await ann.tell({ value });
-  await expect(service.advance({ minutes: 2 })).rejects.toThrow("give its cx.waitFor { always: true }");
-  await ann.cancel();
-  await service.advance({ ms: 0 });
+test("a signal in each of many lost Promise.all stays queued, within a call's fuel", async () => {
+  const { service, ann } = await begun("countersigning", "50");
+  for (let value = 1; value <= 49; value++) await ann.tell({ value });
+  await service.advance({ minutes: 2 });
+  expect([await ann.find(), await service.logs()]).toMatchObject([{ result: (49 * 50) / 2 }, []]);
 });
 
 test("a vote with a signal for each voter times out within a call's fuel", async () => {

@@ -289,8 +289,13 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     const countVote = (resolve: (votes: number) => void) => () => ++votes > Number(count) / 2 && resolve(votes);
     const quorum = await new Promise((resolve) => range(count).map(() => cx.waitFor(number).then(countVote(resolve))));
     await cx.sleep(MINUTE_MS);
-    await cx.waitFor(number);
     return quorum;
+  },
+  async countersigning(cx, count) {
+    const pair = () => Promise.all([cx.waitFor(number), cx.waitFor(signals.a)]);
+    await Promise.all(range(count).map(() => Promise.race([pair(), nap(MINUTE_MS)])));
+    const queued = await Promise.all(range(count).slice(1).map(() => cx.waitFor(number)));
+    return queued.reduce((sum, value) => sum + value);
   },
   async rollCall(cx) {
     const votes: number[] = [];
