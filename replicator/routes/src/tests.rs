@@ -151,7 +151,7 @@ fn token_within_a_stand_in_is_not_replaced_again() {
 #[test]
 fn token_has_one_stand_in_wherever_it_is() {
     let (bearer, cookies) =
-        (format!("Token {TOKEN}"), format!("other=1; sid={TOKEN}; language=de; replicator-login=a"));
+        (format!("Token {TOKEN}"), format!("other=1; sid={TOKEN}; language=de; language=fr, replicator-login=a"));
     let headers = [("authorization", &*bearer), ("cookie", &cookies), ("referer", "http://a/b?c=d")];
     let (head, body) = sent(1, (&format!("sid={TOKEN}"), &headers, &format!(r#"["{TOKEN}"]"#))).unwrap();
     let stand_in = head.query.strip_prefix("sid=").unwrap();

@@ -175,11 +175,10 @@ impl ResponseHead {
     }
 }
 
-/// Whether `pair`, as in `name=value`, has the name of one of the node's cookies. A browser sends the nameless cookie
-/// `=a=b` back as `a=b`, so its name counts as `a`.
+/// Whether `pair`, as in `name=value`, may contain one of the node's cookies. All text before the last `=` counts as a
+/// name, because a browser sends the nameless cookie `=a=b` back as `a=b`, and a proxy may join cookies as `a=b, c=d`.
 pub fn is_own_cookie(pair: &str) -> bool {
-    let name = pair.split('=').find(|part| !part.trim().is_empty());
-    name.is_some_and(|name| name.to_ascii_lowercase().contains(OWN_COOKIES))
+    pair.rsplit_once('=').is_some_and(|(names, _)| names.to_ascii_lowercase().contains(OWN_COOKIES))
 }
 
 /// The JSON with which a module's response begins.
