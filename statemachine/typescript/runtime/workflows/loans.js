@@ -26,8 +26,8 @@ import { change, select } from "./tables.js";
  * @property {number} step The step that has delivered the signal.
  */
 
-/** Maximum number of signals, or atomic groups of signals, that are decided one by one. Each costs a replay. */
-const DECISIONS_MAX = 8;
+/** The number of replays beyond which signals aren't checked one by one, because all must fit one call's fuel. */
+const CHECKS_MAX = 8;
 
 export class Loans {
   #activation;
@@ -118,13 +118,22 @@ export class Loans {
       const since = Number(receivers.get(name));
       return loans.some(({ step }) => since > step) || (since > 0 && delivery?.hasLost());
     };
+    // Signals that are alike in holder, name and `#isReceived` form a group, which one replay decides.
     const groups = this.#groupByHolder().flatMap((loans) => split(loans, (it) => `${this.#isReceived(it)} ${it.name}`));
     const due = execution.isOver ? groups : groups.filter(isDue);
-    const decisions = due.reduce((sum, loans) => sum + (this.#isAtomic(loans) ? 1 : loans.length), 0);
-    if (decisions <= DECISIONS_MAX) return due.forEach((loans) => this.#decide(loans, true));
-    // So many replays would exceed the call's fuel.
-    const kinds = split(due.flat(), (loan) => `${this.#isReceived(loan)} ${this.#deliveryOf(loan)?.wasLost}`);
-    kinds.forEach((loans) => this.#decide(loans, false));
+    const [received, unreceived] = [true, false].map((is) => due.filter(([loan]) => this.#isReceived(loan) === is));
+    // A received signal is used up in any case. Its replay only finds out whether to report it.
+    const checks = received.reduce((sum, loans) => sum + (this.#isAtomic(loans) ? 1 : loans.length), 0);
+    if (checks > CHECKS_MAX) this.#useUpUnchecked(received.flat());
+    if (unreceived.length > CHECKS_MAX) this.#decide(unreceived.flat(), true);
+    for (const loans of due) if (this.has(loans[0].step)) this.#decide(loans);
+  }
+
+  /** @param {Loan[]} loans */
+  #useUpUnchecked(loans) {
+    const { execution } = this.#activation;
+    execution.warn(`has used up too many signals to check that each has had an effect, such as ${loans[0].name}`);
+    loans.forEach((loan) => this.#end(loan));
   }
 
   /** @type {(loan: Loan) => Delivery | undefined} */
@@ -133,11 +142,11 @@ export class Loans {
   }
 
   /**
-   * Replays the run without these signals, and returns them or uses them up. If they have made a difference, one of
-   * them may still have been swallowed. With `maySplit`, each then gets a replay of its own. Otherwise that is logged.
-   * @type {(loans: Loan[], maySplit: boolean) => void}
+   * Replays the run without these signals, and returns them or uses them up. With `areMixed`, they are of several
+   * groups. They are then returned if no code at all has depended on them, and else stay lent.
+   * @type {(loans: Loan[], areMixed?: boolean) => void}
    */
-  #decide(loans, maySplit) {
+  #decide(loans, areMixed = false) {
     const { execution: real, journal: realJournal } = this.#activation;
     const [{ id }, journal] = [real.run, realJournal.slice()];
     /** @type {Stretch[]} */
@@ -147,27 +156,22 @@ export class Loans {
       journal[step - 1] = { stretch, bytes: stretch.length };
     });
     const without = this.#activation.tryJournal(journal);
+    const [{ name }, delivery] = [loans[0], this.#deliveryOf(loans[0])];
     const names = [...new Set(loans.map((loan) => loan.name))];
-    const [name, delivery] = [names.length > 1 ? `${names[0]} and others` : names[0], this.#deliveryOf(loans[0])];
     const hasSameEffects = without?.describeEffects() === real.describeEffects();
     const isIdle = hasSameEffects && (real.isOver || names.every((each) => without.findReceiver(each)));
+    const runsSameCode = `${without?.resumptions}` === `${real.resumptions}`;
+    if (areMixed && !(isIdle && runsSameCode)) return;
     const paths = lent.map(({ after }) => without?.waits.get(after)?.listener?.findPaths());
     // The run still awaits these waits, so their signals may yet make a difference.
-    const awaited = new Set(loans.filter((_, at) => isIdle && paths[at]?.isAwaited).map((loan) => loan.name));
-    if (awaited.size > 0) {
-      const others = loans.filter((loan) => !awaited.has(loan.name));
-      if (others.length > 0) this.#decide(others, maySplit);
-      return;
-    }
+    if (isIdle && paths.some((found) => found?.isAwaited)) return;
 
     this.#activation.countReplay();
-    if (!isIdle && !this.#isAtomic(loans)) {
-      if (maySplit) return loans.forEach((loan) => this.#decide([loan], false));
-      real.warn(`has used up the signal ${name} too often to check that each has had an effect`);
-    }
-    const runsSameCode = `${without?.resumptions}` === `${real.resumptions}`;
+    // One signal may have made the difference, while another was swallowed.
+    if (!isIdle && !this.#isAtomic(loans))
+      return loans.length > CHECKS_MAX ? this.#useUpUnchecked(loans) : loans.forEach((loan) => this.#decide([loan]));
     const isUnused = isIdle && !this.#isReceived(loans[0]) && (runsSameCode || delivery?.wasLost);
-    if (isIdle && !isUnused) this.#reportWaste({ ...loans[0], name });
+    if (isIdle && !isUnused) this.#reportWaste(loans[0]);
     if (isUnused && !runsSameCode && (!real.isOver || real.nextRound))
       real.warn(`takes the signal ${name} back from a wait that has lost a race, and resets what that has set`);
     if (!isIdle && !real.isOver && delivery?.wasLost)
@@ -178,7 +182,7 @@ export class Loans {
     this.#activation.journal = journal;
     if (real.isOver) return;
 
-    loans.forEach(({ step }, at) => {
+    loans.forEach(({ step, name }, at) => {
       change("update rsm_steps set stretch = ? where run = ? and number = ?", journal[step - 1].stretch, id, step);
       reopenWait(without, lent[at].after);
       if (paths[at]?.isLost === false) real.warn(`takes the signal ${name} back from a wait that nothing awaits`);
@@ -186,10 +190,9 @@ export class Loans {
     this.#activation.execution = without;
   }
 
-  /** Whether the signals can only have made a difference together. @param {Loan[]} loans */
+  /** Whether the signals of a group can only have made a difference together. @param {Loan[]} loans */
   #isAtomic(loans) {
-    const [holder, ...others] = new Set(loans.map((loan) => this.#deliveryOf(loan)?.holder));
-    return loans.length === 1 || (holder && others.length === 0) || loans.every((loan) => this.#isTakenLater(loan));
+    return loans.length === 1 || this.#deliveryOf(loans[0])?.holder || loans.every((loan) => this.#isTakenLater(loan));
   }
 
   /**

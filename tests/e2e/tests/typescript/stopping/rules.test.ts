@@ -5,7 +5,7 @@ import { SERVER } from "./effects";
 import { mistakes, races, racesByHand } from "./scripts";
 
 const USED_UP = 'run "it" has used up the signal number in code that has changed nothing with it';
-const UNCHECKED = 'run "it" has used up the signal number too often to check that each has had an effect';
+const UNCHECKED = 'run "it" has used up too many signals to check that each has had an effect, such as number';
 
 async function begun(name: string, text?: string) {
   const service = start(app);
@@ -337,7 +337,15 @@ test("a vote with a signal for each voter times out within a call's fuel", async
   const { service, ann } = await begun("rollCall");
   for (let voter = 0; voter < 59; voter++) await ann.vote({ voter });
   await service.advance({ minutes: 2 });
-  expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 59 }, []]);
+  const warning = UNCHECKED.replace("number", "vote0");
+  expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 59 }, [warning]]);
+});
+
+test("a signal that no code has received stays queued beside many that have had an effect", async () => {
+  const { service, ann } = await begun("teaming");
+  for (let voter = 0; voter < 9; voter++) await ann.vote({ voter });
+  await service.advance({ minutes: 2 });
+  expect([await ann.find(), await service.logs()]).toMatchObject([{ result: [4, 1] }, []]);
 });
 
 test("a wait whose signal has gone to another wait still times out", async () => {

@@ -297,6 +297,12 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     const queued = await Promise.all(range(count).slice(1).map(() => cx.waitFor(number)));
     return queued.reduce((sum, value) => sum + value);
   },
+  async teaming(cx) {
+    let teams = 0;
+    const team = (at: number) => Promise.all(voters.slice(2 * at, 2 * at + 2).map((own) => cx.waitFor(own)));
+    await Promise.all(range("5").map((at) => Promise.race([team(at), nap(MINUTE_MS)]).then((all) => all && teams++)));
+    return [teams, await cx.waitFor(voters[8])];
+  },
   async rollCall(cx) {
     const votes: number[] = [];
     await Promise.race([Promise.all(voters.map(async (own) => votes.push(await cx.waitFor(own)))), nap(MINUTE_MS)]);
