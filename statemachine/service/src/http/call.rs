@@ -166,7 +166,9 @@ impl Context<'_> {
 
     /// Responds to a route's request whose changes stay.
     fn commit_route(&mut self, response: &Response) {
-        self.answer = response.encode_for_commit();
+        let head = response.head();
+        head.check().unwrap_or_else(|why| panic!("{why}")); // The node would respond with 500, so roll back.
+        self.answer = wire::encode_response(&Outcome::Ok(head), response.body());
         let HttpCall { tokens, taken_tokens, hashes, .. } = mem::take(self.http_call());
         if taken_tokens > 0 {
             let text = String::from_utf8_lossy(&self.answer);
@@ -229,7 +231,7 @@ impl Context<'_> {
     pub fn answer_webhook(&mut self, result: Result<impl Into<Response>, impl Into<Response>>) {
         let is_ok = result.is_ok();
         match (Response::of_result(result), is_ok, self.http.is_some()) {
-            (response, true, true) => self.answer = response.encode_for_commit(),
+            (response, true, true) => self.answer = response.encode(Outcome::Ok),
             (response, false, true) => self.reject_http(&response, false),
             (response, true, false) => self.reply(&response),
             (response, false, false) => self.refuse(&response),

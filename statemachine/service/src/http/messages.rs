@@ -232,13 +232,6 @@ impl Response {
         wire::encode_response(&outcome(self.head()), self.body())
     }
 
-    /// Encodes the response of a call that commits. Panics if the node couldn't send it, which rolls the call back.
-    pub(crate) fn encode_for_commit(&self) -> Vec<u8> {
-        let head = self.head();
-        head.check().unwrap_or_else(|why| panic!("{why}"));
-        wire::encode_response(&Outcome::Ok(head), self.body())
-    }
-
     /// Creates a response with a body of this media type, such as `text/xml`.
     #[must_use]
     pub fn new(media_type: &str, body: impl Into<Vec<u8>>) -> Self {
@@ -257,8 +250,8 @@ impl Response {
         Self { status: Some(status), ..self }
     }
 
-    /// Adds a header. If it is invalid, the call is rolled back, and the client gets 500. A webhook's sender also gets
-    /// 500, but after the commit, for a header that belongs to the connection, such as `content-length`.
+    /// Adds a header. The node responds with 500 if the header is invalid, or if a webhook's header belongs to the
+    /// connection, as `content-length` does. A route is then rolled back, but a webhook's changes stay.
     #[must_use]
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));

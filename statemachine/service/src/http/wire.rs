@@ -147,7 +147,7 @@ pub struct ResponseHead {
 }
 
 impl ResponseHead {
-    /// Validates the status and the headers. A module does so before it commits, and a node before it sends them.
+    /// Validates the status and the headers. A route does so before it commits, and a node before it sends them.
     ///
     /// # Errors
     /// If the status or a header would break the connection, or a cookie is one of the node's.
