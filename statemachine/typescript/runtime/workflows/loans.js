@@ -118,14 +118,19 @@ export class Loans {
       const since = Number(receivers.get(name));
       return loans.some(({ step }) => since > step) || (since > 0 && delivery?.hasLost());
     };
-    // Signals that are alike in holder, name and `#isReceived` form a group, which one replay decides.
+    // Signals that are alike in holder, name and `#isReceived` form a group.
     const groups = this.#groupByHolder().flatMap((loans) => split(loans, (it) => `${this.#isReceived(it)} ${it.name}`));
     const due = execution.isOver ? groups : groups.filter(isDue);
     const [received, unreceived] = [true, false].map((is) => due.filter(([loan]) => this.#isReceived(loan) === is));
     // A received signal is used up in any case. Its replay only finds out whether to report it.
     const checks = received.reduce((sum, loans) => sum + (this.#isAtomic(loans) ? 1 : loans.length), 0);
     if (checks > CHECKS_MAX) this.#useUpUnchecked(received.flat());
-    if (unreceived.length > CHECKS_MAX) this.#decide(unreceived.flat(), true);
+    if (unreceived.length > CHECKS_MAX) {
+      const loans = unreceived.flat();
+      this.#decide(loans, true);
+      // After the run's last round, no wait can take a returned signal, so its replay too would only lead to a report.
+      if (execution.isOver && !execution.nextRound && this.has(loans[0].step)) this.#useUpUnchecked(loans);
+    }
     for (const loans of due) if (this.has(loans[0].step)) this.#decide(loans);
   }
 
@@ -167,8 +172,8 @@ export class Loans {
     if (isIdle && paths.some((found) => found?.isAwaited)) return;
 
     this.#activation.countReplay();
-    // One signal may have made the difference, while another was swallowed.
-    if (!isIdle && !this.#isAtomic(loans))
+    // One signal may have made the difference while another was swallowed, and received signals may cancel out.
+    if ((!isIdle || this.#isReceived(loans[0])) && !this.#isAtomic(loans))
       return loans.length > CHECKS_MAX ? this.#useUpUnchecked(loans) : loans.forEach((loan) => this.#decide([loan]));
     const isUnused = isIdle && !this.#isReceived(loans[0]) && (runsSameCode || delivery?.wasLost);
     if (isIdle && !isUnused) this.#reportWaste(loans[0]);
@@ -190,7 +195,7 @@ export class Loans {
     this.#activation.execution = without;
   }
 
-  /** Whether the signals of a group can only have made a difference together. @param {Loan[]} loans */
+  /** Whether a group needs only one check: the run's code gets all its signals at once. @param {Loan[]} loans */
   #isAtomic(loans) {
     return loans.length === 1 || this.#deliveryOf(loans[0])?.holder || loans.every((loan) => this.#isTakenLater(loan));
   }

@@ -341,6 +341,20 @@ test("a vote with a signal for each voter times out within a call's fuel", async
   expect([await ann.find(), await service.logs()]).toMatchObject([{ result: 59 }, [warning]]);
 });
 
+test("votes that cancel out have each had an effect", async () => {
+  const { service, ann } = await begun("tying");
+  for (const value of [1, -1]) await ann.tell({ value });
+  await service.advance({ minutes: 2 });
+  expect([await ann.find(), await service.logs()]).toMatchObject([{ status: "done" }, []]);
+});
+
+test("a run with many completed teams ends within a call's fuel", async () => {
+  const { service, ann } = await begun("signingInTeams");
+  for (let voter = 0; voter < 60; voter++) await ann.vote({ voter });
+  await service.advance({ seconds: 1 });
+  expect(await ann.find()).toMatchObject({ result: 60 });
+});
+
 test("a signal that no code has received stays queued beside many that have had an effect", async () => {
   const { service, ann } = await begun("teaming");
   for (let voter = 0; voter < 9; voter++) await ann.vote({ voter });

@@ -303,6 +303,17 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     await Promise.all(range("5").map((at) => Promise.race([team(at), nap(MINUTE_MS)]).then((all) => all && teams++)));
     return [teams, await cx.waitFor(voters[8])];
   },
+  async tying(cx) {
+    let sum = 0;
+    range("2").forEach(() => cx.waitFor(number).then((value) => void (sum += value)));
+    await cx.sleep(MINUTE_MS);
+    note(sum);
+    return await cx.waitFor(number, { timeoutMs: 1_000 });
+  },
+  async signingInTeams(cx) {
+    const teams = range("20").map((at) => Promise.all(voters.slice(3 * at, 3 * at + 3).map((own) => cx.waitFor(own))));
+    return (await Promise.race([Promise.all(teams), cx.sleep(MINUTE_MS)])).flat().length;
+  },
   async rollCall(cx) {
     const votes: number[] = [];
     await Promise.race([Promise.all(voters.map(async (own) => votes.push(await cx.waitFor(own)))), nap(MINUTE_MS)]);
