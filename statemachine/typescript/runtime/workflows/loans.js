@@ -125,13 +125,24 @@ export class Loans {
     // A received signal is used up in any case. Its replay only finds out whether to report it.
     const checks = received.reduce((sum, loans) => sum + (this.#isAtomic(loans) ? 1 : loans.length), 0);
     if (checks > CHECKS_MAX) this.#useUpUnchecked(received.flat());
-    if (unreceived.length > CHECKS_MAX) {
-      const loans = unreceived.flat();
-      this.#decide(loans, true);
-      // After the run's last round, no wait can take a returned signal, so its replay too would only lead to a report.
-      if (execution.isOver && !execution.nextRound && this.has(loans[0].step)) this.#useUpUnchecked(loans);
-    }
+    if (unreceived.length > CHECKS_MAX) this.#decideMany(unreceived.flat());
     for (const loans of due) if (this.has(loans[0].step)) this.#decide(loans);
+  }
+
+  /**
+   * Returns the unreceived signals of many groups with one replay, if no code has depended on any of them. Otherwise
+   * they stay lent, unless the run has ended for good, where a replay for each group could only keep it from ending.
+   * @param {Loan[]} loans
+   */
+  #decideMany(loans) {
+    const { isOver, nextRound } = this.#activation.execution;
+    this.#decide(loans, true);
+    if (!isOver || nextRound || !this.has(loans[0].step)) return;
+    // The next run with this id gets the returned signals (successors.js), such as those of an incomplete Promise.all.
+    const held = loans.filter((loan) => this.#deliveryOf(loan)?.isHolderPending());
+    if (held.length > 0) this.#decide(held, true);
+    const rest = loans.filter(({ step }) => this.has(step));
+    if (rest.length > 0) this.#useUpUnchecked(rest);
   }
 
   /** @param {Loan[]} loans */

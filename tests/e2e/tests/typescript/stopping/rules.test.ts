@@ -355,6 +355,21 @@ test("a run with many completed teams ends within a call's fuel", async () => {
   expect(await ann.find()).toMatchObject({ result: 60 });
 });
 
+test("the next run gets the signals of incomplete teams, beside many completed teams", async () => {
+  const { service, ann } = await begun("signingInPairs");
+  async function vote(voters: number[]) {
+    for (const voter of voters) {
+      await ann.begin({ name: "signingInPairs", again: true });
+      await ann.vote({ voter });
+    }
+    await service.advance({ seconds: 70 });
+  }
+  const [all, isLate] = [[...Array(60).keys()], (voter: number) => voter > 40 && voter % 2 === 1];
+  await vote(all.filter((voter) => !isLate(voter)));
+  await vote(all.filter(isLate));
+  expect(await ann.notes()).toEqual(["20", "10"]);
+});
+
 test("a signal that no code has received stays queued beside many that have had an effect", async () => {
   const { service, ann } = await begun("teaming");
   for (let voter = 0; voter < 9; voter++) await ann.vote({ voter });

@@ -303,6 +303,11 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     await Promise.all(range("5").map((at) => Promise.race([team(at), nap(MINUTE_MS)]).then((all) => all && teams++)));
     return [teams, await cx.waitFor(voters[8])];
   },
+  signingInPairs(cx) {
+    const pair = (at: number) => Promise.all(voters.slice(2 * at, 2 * at + 2).map((own) => cx.waitFor(own)));
+    const pairs = range("30").map((at) => Promise.race([pair(at), cx.sleep(MINUTE_MS)]));
+    return Promise.all(pairs).then((all) => void note(all.filter(Boolean).length));
+  },
   async tying(cx) {
     let sum = 0;
     range("2").forEach(() => cx.waitFor(number).then((value) => void (sum += value)));
