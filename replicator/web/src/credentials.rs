@@ -25,7 +25,7 @@ use tonic::codegen::http::{
     header::{AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION},
 };
 
-use crate::users::{bearer_in, bearer_token, is_own_cookie, is_token_for, login_secret_in};
+use crate::users::{bearer_in, bearer_token, is_token_for, login_secret_in};
 
 /// Minimum length of a secret that is assumed to be unguessable. Slack's and Twilio's secrets have exactly this length.
 /// A prefix such as `whsec_` counts too: the remaining 26 characters still hold over 100 bits, even in hexadecimal.
@@ -96,7 +96,8 @@ impl<'a> Credentials<'a> {
         if let Some(token) = bearer_token(headers).filter(|_| sender.is_verified()) {
             credentials.add(token);
         }
-        let cookies = headers.get_all(COOKIE).iter().flat_map(cookies).filter(|cookie| is_own_cookie(cookie));
+        let cookies = headers.get_all(COOKIE).iter().flat_map(cookies);
+        let cookies = cookies.flat_map(|part| part.split(|byte| *byte == b',')).filter(|part| has_node_cookie(part));
         let mut logins: Vec<_> =
             cookies.filter_map(|cookie| login_secret_in(str::from_utf8(cookie).ok()?.split_once('=')?.1)).collect();
         if let Some(Configured { providers, secrets }) = configured {
@@ -194,8 +195,8 @@ impl<'a> Credentials<'a> {
     pub(crate) fn empty_in(&self, headers: &HeaderMap) -> HeaderMap {
         let mut headers = headers.clone();
         for (name, value) in &mut headers {
-            if name == COOKIE && cookies(value).any(is_own_cookie) {
-                let others: Vec<_> = cookies(value).filter(|cookie| !is_own_cookie(cookie)).collect();
+            if name == COOKIE && cookies(value).any(has_node_cookie) {
+                let others: Vec<_> = cookies(value).filter(|part| !has_node_cookie(part)).collect();
                 *value = HeaderValue::from_bytes(&others.join(&b"; "[..])).expect("the bytes come from a header");
             }
             if self.is_in_header(name, value) {
@@ -227,7 +228,11 @@ fn bearer_secret(authorization: &HeaderValue) -> Option<&str> {
     login_secret_in(bearer_in(authorization)?)
 }
 
-/// Splits a `Cookie` header into its `NAME=VALUE` pairs.
+fn has_node_cookie(part: &[u8]) -> bool {
+    replicator_routes::wire::has_node_cookie(&String::from_utf8_lossy(part))
+}
+
+/// Splits a `Cookie` header at its semicolons.
 fn cookies(line: &HeaderValue) -> impl Iterator<Item = &[u8]> {
     line.as_bytes().split(|byte| *byte == b';').map(<[u8]>::trim_ascii)
 }

@@ -42,6 +42,7 @@ fn no_module_gets_cookies_or_tokens_that_only_a_node_takes() {
         for (text, line, sender) in [
             (LOGIN, ("Cookie", "a=b; replicator-login="), &STRANGER),
             (LOGIN, ("cookie", "__Host-replicator-login=stored:"), &STRANGER),
+            (LOGIN, ("cookie", "a=b, replicator-login="), &STRANGER),
             (&token(&json!({ "exp": 1 })), ("x-token", ""), &STRANGER),
             ("a-verified-token", ("authorization", "Bearer "), &WebhookSender { user: Some(&user), ..STRANGER }),
         ] {

@@ -56,12 +56,6 @@ fn cookies_in(headers: &HeaderMap) -> impl Iterator<Item = SentCookie<'_>> {
     pairs.map(|(name, value)| SentCookie { name, value }).filter(|cookie| !cookie.value.is_empty())
 }
 
-/// Returns true if the `NAME=VALUE` pair is one of the `replicator-login*` cookies, with any prefix.
-pub(crate) fn is_own_cookie(cookie: &[u8]) -> bool {
-    let name = cookie.strip_prefix(b"__Host-").or_else(|| cookie.strip_prefix(b"__Secure-")).unwrap_or(cookie);
-    name.starts_with(Cookie::Login.name().as_bytes())
-}
-
 impl Cookie {
     pub(super) const fn name(self) -> &'static str {
         match self {

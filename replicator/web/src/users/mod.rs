@@ -25,11 +25,11 @@ use replicator_types::{LoginHash, User};
 use tonic::{Status, codegen::http::HeaderMap};
 
 pub(crate) use self::topics::{Guarded, Verdict};
-pub(crate) use self::{cookie::is_own_cookie, identified::bearer_in, logins::login_secret_in, openid::is_token_for};
 pub use self::{
     identified::AdmittedCaller, identified::bearer_token, identified::user_of, identified::webhook_method,
     rate::WrongSignatures, topics::Subscriber,
 };
+pub(crate) use self::{identified::bearer_in, logins::login_secret_in, openid::is_token_for};
 pub(crate) use self::{
     logins::PresentedLogin, redirect::FailedLogin, redirect::LoginLink, redirect::ProviderAnswer, redirect::form,
 };

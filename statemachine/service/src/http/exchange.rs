@@ -81,8 +81,8 @@ impl<'a> Exchange<'a> {
         let query = mem::take(&mut head.query).into_bytes();
         let query_edits = stand_ins.add_fields(&Format::UrlEncoded, &query)?;
         let body_edits = stand_ins.add_fields(&format, body)?;
-        stand_ins.check_remainder(&Format::UrlEncoded, &query, &query_edits)?;
-        stand_ins.check_remainder(&format, body, &body_edits)?;
+        stand_ins.check_undeclared(&Format::UrlEncoded, &query, &query_edits)?;
+        stand_ins.check_undeclared(&format, body, &body_edits)?;
 
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let mut scope = BTreeSet::new();
@@ -230,7 +230,9 @@ fn declare_headers(
             name if CONNECTION_HEADERS.contains(&name) || name == "proxy-authorization" => continue,
             "authorization" if scheme.eq_ignore_ascii_case("basic") => continue,
             "cookie" => {
-                for pair in value.split(';').filter(|pair| !wire::is_own_cookie(pair)) {
+                // A token that a proxy has joined by a comma would pass as a part of the preceding cookie's value.
+                let hides_token = |pair| wire::cookie_names(pair).skip(1).any(|it| is_listed(&settings.tokens, it));
+                for pair in value.split(';').filter(|pair| !wire::has_node_cookie(pair) && !hides_token(pair)) {
                     let (name, value) = pair.trim().split_once('=').unwrap_or_default();
                     if is_listed(&settings.tokens, name) || is_listed(&settings.cookies, name) {
                         cookies.extend([if cookies.is_empty() { "" } else { "; " }, name, "=", value]);

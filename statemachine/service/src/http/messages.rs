@@ -250,8 +250,9 @@ impl Response {
         Self { status: Some(status), ..self }
     }
 
-    /// Adds a header. The node responds with 500 if the header is invalid, or if a webhook's header belongs to the
-    /// connection, as `content-length` does. A route is then rolled back, but a webhook's changes stay.
+    /// Adds a header. If it is invalid, the client gets 500: a route is rolled back, but a webhook's changes stay.
+    ///
+    /// A header of the connection, such as `content-length`, is invalid for a webhook, and dropped for a route.
     #[must_use]
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));

@@ -152,11 +152,12 @@ impl<'a> StandIns<'a> {
         Ok(edits)
     }
 
-    /// Sets a warning if a secret may remain in `text` after `edits`. All secrets of the request must be registered.
+    /// Searches a query or a body for passwords that `edits` don't cover, and sets `warning` if `text` may have one.
+    /// [`Self::add_fields`] must have seen the query and the body, because each may repeat the other's password.
     ///
     /// # Errors
     /// If a password would remain in another field, or the format may hide a secret.
-    pub fn check_remainder(&mut self, format: &Format, text: &[u8], edits: &[Edit]) -> Result<(), String> {
+    pub fn check_undeclared(&mut self, format: &Format, text: &[u8], edits: &[Edit]) -> Result<(), String> {
         if *format == Format::MultilineForm && !edits.is_empty() {
             let advice = "escape it as %0A, or send a file in a multipart form";
             return Err(format!("the form has a password or a token, and a raw line break: {advice}"));

@@ -10,8 +10,8 @@ pub const METHOD: &str = "$routes";
 pub const PREFIX: &[u8] = b"{\"$routes\":";
 /// The prefix of the user as which a node calls a route. No authentication method yields such a name.
 pub const USER_PREFIX: &str = "route:";
-/// The common beginning of the names of the node's cookies.
-const OWN_COOKIES: &str = "replicator-log";
+/// A text in the name of each cookie that a node sets, such as `__Host-replicator-login` and `replicator-logged-out`.
+const NODE_COOKIE_STEM: &str = "replicator-log";
 /// Maximum number of headers in a module's response.
 const HEADERS_MAX: usize = 100;
 /// Maximum length of a header's name in the crate `http`, with which nodes respond.
@@ -160,14 +160,14 @@ impl ResponseHead {
             return invalid("number of headers");
         }
         for (name, value) in &self.headers {
-            // RFC 9110, sections 5.1 and 5.5.
+            // A header's name is a token, and its value has no control character but tab (RFC 9110, 5.1 and 5.5).
             let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
             let is_control = |byte: u8| byte.is_ascii_control() && byte != b'\t';
             let is_name = (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_token);
             if !is_name || value.bytes().any(is_control) {
                 return invalid(&format!("header {name:?}"));
             }
-            if name.eq_ignore_ascii_case("set-cookie") && value.split(';').next().is_some_and(is_own_cookie) {
+            if name.eq_ignore_ascii_case("set-cookie") && value.split(';').next().is_some_and(has_node_cookie) {
                 return invalid("cookie: names with `replicator-log` are the node's");
             }
         }
@@ -175,10 +175,17 @@ impl ResponseHead {
     }
 }
 
-/// Whether `pair`, as in `name=value`, may contain one of the node's cookies. All text before the last `=` counts as a
-/// name, because a browser sends the nameless cookie `=a=b` back as `a=b`, and a proxy may join cookies as `a=b, c=d`.
-pub fn is_own_cookie(pair: &str) -> bool {
-    pair.rsplit_once('=').is_some_and(|(names, _)| names.to_ascii_lowercase().contains(OWN_COOKIES))
+/// Returns the names in `part`, which is a cookie header's text between two semicolons, such as `a=b`.
+///
+/// There are several names if a proxy has joined headers as `a=b, c=d`. A browser sends the nameless cookie `=a=b` back
+/// as `a=b`, so its name counts as `a`.
+pub fn cookie_names(part: &str) -> impl Iterator<Item = &str> {
+    part.split(',').filter_map(|cookie| Some(cookie.trim_start_matches([' ', '\t', '=']).split_once('=')?.0))
+}
+
+/// Whether one of the [`cookie_names`] in `part` is reserved for the node's cookies.
+pub fn has_node_cookie(part: &str) -> bool {
+    cookie_names(part).any(|name| name.to_ascii_lowercase().contains(NODE_COOKIE_STEM))
 }
 
 /// The JSON with which a module's response begins.

@@ -53,7 +53,7 @@ mod tests {
 
     #[tokio::test]
     async fn module_chooses_status_headers_and_body() {
-        let headers = [("Content-Type", "image/gif"), ("set-cookie", "next=/blog/replicator-logging")];
+        let headers = [("Content-Type", "image/gif"), ("set-cookie", "next=/blog/replicator-logging?page=2")];
         let response = of(head(418, &headers), b"G\xff".to_vec()).unwrap();
         let response = crate::http::notice::explain(response).await; // As for a browser.
         let types: Vec<_> = response.headers().get_all(CONTENT_TYPE).iter().cloned().collect();
