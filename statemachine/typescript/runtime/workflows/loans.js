@@ -10,7 +10,7 @@
 // wait that had lost its race already. It has only borrowed the signal, and keeps it only if a call depends on it.
 
 import { NOTHING, wakeCall } from "./execution.js";
-import { LENT, forgetRows, hasMessages } from "./messages.js";
+import { LENT, NEXT_RUN, forgetRows, hasMessages, readRows } from "./messages.js";
 import { native } from "./native.js";
 import { change, select } from "./tables.js";
 
@@ -135,12 +135,12 @@ export class Loans {
    * @param {Loan[]} loans
    */
   #decideMany(loans) {
-    const { isOver, nextRound } = this.#activation.execution;
+    const { run, isOver, nextRound } = this.#activation.execution;
     this.#decide(loans, true);
     if (!isOver || nextRound || !this.has(loans[0].step)) return;
-    // The next run with this id gets the returned signals (successors.js), such as those of an incomplete Promise.all.
+    // Only a successor (successors.js) can still get a signal. Try to save those whose own Promise.all is incomplete.
     const held = loans.filter((loan) => this.#deliveryOf(loan)?.isHolderPending());
-    if (held.length > 0) this.#decide(held, true);
+    if (held.length > 0 && readRows(run.id, NEXT_RUN).length > 0) this.#decide(held, true);
     const rest = loans.filter(({ step }) => this.has(step));
     if (rest.length > 0) this.#useUpUnchecked(rest);
   }
