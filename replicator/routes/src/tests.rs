@@ -143,7 +143,7 @@ fn cookie_with_a_stored_stand_in_is_an_error() {
 
 #[test]
 fn token_that_is_joined_to_a_cookie_by_a_comma_is_dropped() {
-    let (head, _) = sent(1, ("", &[("cookie", &format!("language=de, sid={TOKEN}; language=en,fr"))], "")).unwrap();
+    let (head, _) = sent(1, ("", &[("cookie", &format!("language=de, sid ={TOKEN}; language=en,fr"))], "")).unwrap();
     assert_eq!(find_header(&head.headers, "cookie"), Some("language=en,fr"));
 }
 

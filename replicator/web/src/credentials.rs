@@ -97,7 +97,8 @@ impl<'a> Credentials<'a> {
             credentials.add(token);
         }
         let cookies = headers.get_all(COOKIE).iter().flat_map(cookies);
-        let cookies = cookies.flat_map(|part| part.split(|byte| *byte == b',')).filter(|part| has_node_cookie(part));
+        let cookies = cookies.flat_map(|part| part.split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
+        let cookies = cookies.filter(|cookie| has_node_cookie(cookie));
         let mut logins: Vec<_> =
             cookies.filter_map(|cookie| login_secret_in(str::from_utf8(cookie).ok()?.split_once('=')?.1)).collect();
         if let Some(Configured { providers, secrets }) = configured {

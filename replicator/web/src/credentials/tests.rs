@@ -101,7 +101,9 @@ fn senders_own_tokens_and_guesses_of_short_secrets_stay() {
         assert_eq!(is_logged(text, ("authorization", "Bearer "), &STRANGER, true), [true; 3], "{text}");
     }
     assert_eq!(is_logged(LOGIN, ("x-signature", ""), &STRANGER, true), [true; 3]);
-    assert_eq!(is_logged("theme=dark", ("cookie", "replicator-login=a; "), &STRANGER, true), [false, true, true]);
+    for cookie in ["theme=dark", "my-replicator-logo=big"] {
+        assert_eq!(is_logged(cookie, ("cookie", "replicator-login=a; "), &STRANGER, true), [false, true, true]);
+    }
     assert_eq!(is_logged("s3cret", ("proxy-authorization", ""), &STRANGER, true), [false, true, true]);
 }
 

@@ -145,6 +145,16 @@ mod tests {
     }
 
     #[test]
+    fn each_name_is_reserved_for_the_node() {
+        for cookie in [Cookie::Login, Cookie::PendingLogin, Cookie::LoginChange, Cookie::LoggedOut] {
+            for prefix in prefixes(&site("https://n1", "/a", false)) {
+                let pair = format!("{prefix}{}=a", cookie.name());
+                assert!(replicator_routes::wire::has_node_cookie(&pair), "{pair}");
+            }
+        }
+    }
+
+    #[test]
     fn other_cookies_may_have_any_bytes() {
         let line = HeaderValue::from_bytes(b"city=Z\xc3\xbcrich; replicator-login=s3cret; town=K\xf6ln").unwrap();
         let headers = HeaderMap::from_iter([(COOKIE, line)]);

@@ -10,8 +10,8 @@ pub const METHOD: &str = "$routes";
 pub const PREFIX: &[u8] = b"{\"$routes\":";
 /// The prefix of the user as which a node calls a route. No authentication method yields such a name.
 pub const USER_PREFIX: &str = "route:";
-/// A text in the name of each cookie that a node sets, such as `__Host-replicator-login` and `replicator-logged-out`.
-const NODE_COOKIE_STEM: &str = "replicator-log";
+/// The beginnings of the names of the node's cookies, after a prefix such as `__Host-`.
+const NODE_COOKIES: [&str; 2] = ["replicator-login", "replicator-logged-out"];
 /// Maximum number of headers in a module's response.
 const HEADERS_MAX: usize = 100;
 /// Maximum length of a header's name in the crate `http`, with which nodes respond.
@@ -168,7 +168,7 @@ impl ResponseHead {
                 return invalid(&format!("header {name:?}"));
             }
             if name.eq_ignore_ascii_case("set-cookie") && value.split(';').next().is_some_and(has_node_cookie) {
-                return invalid("cookie: names with `replicator-log` are the node's");
+                return invalid("cookie: names such as `replicator-login` are the node's");
             }
         }
         Ok(())
@@ -180,12 +180,15 @@ impl ResponseHead {
 /// There are several names if a proxy has joined headers as `a=b, c=d`. A browser sends the nameless cookie `=a=b` back
 /// as `a=b`, so its name counts as `a`.
 pub fn cookie_names(part: &str) -> impl Iterator<Item = &str> {
-    part.split(',').filter_map(|cookie| Some(cookie.trim_start_matches([' ', '\t', '=']).split_once('=')?.0))
+    part.split(',').filter_map(|cookie| Some(cookie.trim_start_matches([' ', '\t', '=']).split_once('=')?.0.trim_end()))
 }
 
 /// Whether one of the [`cookie_names`] in `part` is reserved for the node's cookies.
 pub fn has_node_cookie(part: &str) -> bool {
-    cookie_names(part).any(|name| name.to_ascii_lowercase().contains(NODE_COOKIE_STEM))
+    cookie_names(part).map(str::to_ascii_lowercase).any(|name| {
+        let name = name.trim_start_matches("__host-").trim_start_matches("__secure-");
+        NODE_COOKIES.iter().any(|reserved| name.starts_with(reserved))
+    })
 }
 
 /// The JSON with which a module's response begins.
