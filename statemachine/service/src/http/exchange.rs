@@ -230,7 +230,7 @@ fn declare_headers(
             name if CONNECTION_HEADERS.contains(&name) || name == "proxy-authorization" => continue,
             "authorization" if scheme.eq_ignore_ascii_case("basic") => continue,
             "cookie" => {
-                // A token that a proxy has joined by a comma would pass as a part of the preceding cookie's value.
+                // A proxy may join cookies as `theme=a, sid=TOKEN`. Drop that, or the token is logged in `theme`.
                 let hides_token = |pair| wire::cookie_names(pair).skip(1).any(|it| is_listed(&settings.tokens, it));
                 for pair in value.split(';').filter(|pair| !wire::has_node_cookie(pair) && !hides_token(pair)) {
                     let (name, value) = pair.trim().split_once('=').unwrap_or_default();

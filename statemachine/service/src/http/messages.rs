@@ -252,7 +252,7 @@ impl Response {
 
     /// Adds a header. If it is invalid, the client gets 500: a route is rolled back, but a webhook's changes stay.
     ///
-    /// A header of the connection, such as `content-length`, is invalid for a webhook, and dropped for a route.
+    /// A connection-level header, such as `content-length`, is invalid for a webhook, and dropped for a route.
     #[must_use]
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));

@@ -152,7 +152,7 @@ impl<'a> StandIns<'a> {
         Ok(edits)
     }
 
-    /// Searches a query or a body for passwords that `edits` don't cover, and sets `warning` if `text` may have one.
+    /// Sets `warning` if `text`, a query or a body, may contain a password outside of the declared password fields.
     /// [`Self::add_fields`] must have seen the query and the body, because each may repeat the other's password.
     ///
     /// # Errors

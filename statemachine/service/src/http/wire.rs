@@ -10,7 +10,7 @@ pub const METHOD: &str = "$routes";
 pub const PREFIX: &[u8] = b"{\"$routes\":";
 /// The prefix of the user as which a node calls a route. No authentication method yields such a name.
 pub const USER_PREFIX: &str = "route:";
-/// The beginnings of the names of the node's cookies, after a prefix such as `__Host-`.
+/// Cookie name prefixes that are reserved for the node's logins, also after `__Host-` or `__Secure-`.
 const NODE_COOKIES: [&str; 2] = ["replicator-login", "replicator-logged-out"];
 /// Maximum number of headers in a module's response.
 const HEADERS_MAX: usize = 100;
@@ -160,7 +160,7 @@ impl ResponseHead {
             return invalid("number of headers");
         }
         for (name, value) in &self.headers {
-            // A header's name is a token, and its value has no control character but tab (RFC 9110, 5.1 and 5.5).
+            // RFC 9110, 5.1 and 5.5, restricts a header name's characters, and forbids controls except tab in a value.
             let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
             let is_control = |byte: u8| byte.is_ascii_control() && byte != b'\t';
             let is_name = (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_token);
@@ -175,7 +175,7 @@ impl ResponseHead {
     }
 }
 
-/// Returns the names in `part`, which is a cookie header's text between two semicolons, such as `a=b`.
+/// Returns the cookie names in `part`, one semicolon-delimited segment of a cookie header: `a` for `a=b`.
 ///
 /// There are several names if a proxy has joined headers as `a=b, c=d`. A browser sends the nameless cookie `=a=b` back
 /// as `a=b`, so its name counts as `a`.

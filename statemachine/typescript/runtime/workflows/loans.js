@@ -130,15 +130,15 @@ export class Loans {
   }
 
   /**
-   * Returns the unreceived signals of many groups with one replay, if no code has depended on any of them. Otherwise
-   * they stay lent, unless the run has ended for good, where a replay for each group could only keep it from ending.
+   * Requeues the unreceived signals of many groups after one replay, if no code has depended on any of them. Otherwise
+   * they stay lent. After a run's last round they are used up instead, as a replay for each group may exhaust the fuel.
    * @param {Loan[]} loans
    */
   #decideMany(loans) {
     const { run, isOver, nextRound } = this.#activation.execution;
     this.#decide(loans, true);
     if (!isOver || nextRound || !this.has(loans[0].step)) return;
-    // Only a successor (successors.js) can still get a signal. Try to save those whose own Promise.all is incomplete.
+    // Only a successor (successors.js) can still get a signal. Try to requeue the signals of each pending Promise.all.
     const held = loans.filter((loan) => this.#deliveryOf(loan)?.isHolderPending());
     if (held.length > 0 && readRows(run.id, NEXT_RUN).length > 0) this.#decide(held, true);
     const rest = loans.filter(({ step }) => this.has(step));

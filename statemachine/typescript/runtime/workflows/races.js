@@ -27,7 +27,7 @@ import { native } from "./native.js";
  * @property {boolean} wasAwaited Whether a path reached a root before.
  * @property {boolean} wasLost Whether the wait had lost before.
  * @property {() => boolean} isTakenLater Whether code has awaited or raced a promise after that had got the value.
- * @property {() => boolean} isHolderPending
+ * @property {() => boolean} isHolderPending Whether the holder is still pending, and something follows it.
  * @property {() => boolean} isHolderAwaited Whether the holder is still pending, and a path from it reaches a root.
  * @property {() => boolean} hasLost Whether the wait had lost, or the value is no longer on its way to a root.
  * @property {() => (hasCalls: boolean) => boolean} watchHolder Call it before a step. Afterwards, its result says
