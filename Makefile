@@ -138,7 +138,7 @@ engine: target ## Build the TypeScript engine and the compiler that are embedded
 	@tests/prebuilt.sh record engine
 
 licenses: target ## Collect the licence notices of the programs and modules after a change of dependencies, with Node.js 20
-	node replicator/licenses/collect.mjs
+	node replicator/package/licenses/collect.mjs
 
 reference: small-modules ## Write the manual's lists of commands, metrics and error reasons from the program
 	$(DEV) --bins
@@ -254,7 +254,7 @@ verify: check target api-docs ## Also check the lints of tests, other languages,
 	tests/lint.sh
 	tests/pages.sh
 	@if command -v mdbook-mermaid >/dev/null; then $(MAKE) --no-print-directory manual; else tests/missing.sh mdbook-mermaid; fi
-	@if command -v node >/dev/null; then node replicator/licenses/collect.mjs --check; else tests/missing.sh node; fi
+	@if command -v node >/dev/null; then node replicator/package/licenses/collect.mjs --check; else tests/missing.sh node; fi
 	@if command -v promtool >/dev/null; then \
 	  promtool check rules docs/monitoring/alerts.yml && promtool test rules docs/monitoring/alerts.test.yml; \
 	else tests/missing.sh promtool; fi

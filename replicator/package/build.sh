@@ -15,7 +15,7 @@ install -Dm755 -t "$tree/bin" "$built"/release/{replicator,chat}
 install -Dm644 -t "$tree/share/replicator/modules" "$built"/modules/*.wasm
 install -Dm644 -t "$tree/share/doc/replicator" "$here"/../../{README.md,ARCHITECTURE.md,CONTRIBUTING.md,SECURITY.md,LICENSE-MIT,LICENSE-APACHE}
 # Debian expects this name, and small systems install no other file of this folder.
-install -Dm644 "$here/../licenses/generated/all.txt" "$tree/share/doc/replicator/copyright"
+install -Dm644 "$here/licenses/generated/all.txt" "$tree/share/doc/replicator/copyright"
 # Error messages name pages of the manual.
 cp -r --no-preserve=mode "$here/../../docs" "$tree/share/doc/replicator/"
 if hash python3 mdbook mdbook-mermaid 2>/dev/null; then

@@ -32,11 +32,11 @@ pub(crate) fn run(args: &LicensesArgs) -> Result<(), Failure> {
 
 const fn notices(module: Option<ModuleKind>) -> &'static str {
     match module {
-        None => include_str!("../licenses/generated/all.txt"),
-        Some(ModuleKind::Service) => include_str!("../licenses/generated/service.txt"),
-        Some(ModuleKind::Sql) => include_str!("../licenses/generated/sql.txt"),
-        Some(ModuleKind::Typescript) => include_str!("../licenses/generated/typescript.txt"),
-        Some(ModuleKind::Bytes) => include_str!("../licenses/generated/bytes.txt"),
+        None => include_str!("../package/licenses/generated/all.txt"),
+        Some(ModuleKind::Service) => include_str!("../package/licenses/generated/service.txt"),
+        Some(ModuleKind::Sql) => include_str!("../package/licenses/generated/sql.txt"),
+        Some(ModuleKind::Typescript) => include_str!("../package/licenses/generated/typescript.txt"),
+        Some(ModuleKind::Bytes) => include_str!("../package/licenses/generated/bytes.txt"),
     }
 }
 

@@ -49,7 +49,7 @@ pub fn files(interface: &Interface) -> Vec<(String, String)> {
 /// checkout that contains the crate, or the URL of its Git repository.
 pub fn grpc_files(interface: &Interface, library: &str) -> Vec<(String, String)> {
     let source = match Path::new(library).canonicalize() {
-        Ok(checkout) => format!("path = {:?}", checkout.join("replicator/tools/client").display().to_string()),
+        Ok(checkout) => format!("path = {:?}", checkout.join("replicator/client").display().to_string()),
         Err(_) => format!("git = {library:?}"),
     };
     let manifest = format!(

@@ -16,7 +16,7 @@ use anyhow::Result;
 
 use crate::args::{Command, Global};
 
-const LICENSES: &[u8] = include_bytes!("../../../../../replicator/licenses/generated/chat.txt");
+const LICENSES: &[u8] = include_bytes!("../../../../../replicator/package/licenses/generated/chat.txt");
 
 pub(crate) async fn run(global: &Global, command: Command) -> Result<()> {
     match command {

@@ -7,7 +7,7 @@ import { MIT, checkTexts, crate, fileOf, noticesOf, read } from "./crates.mjs";
 
 /** @typedef {import("./crates.mjs").Notice} Notice */
 
-const TEXTS = "replicator/licenses/texts";
+const TEXTS = "replicator/package/licenses/texts";
 /** Crates in the standard library. Their notices are taken from the versions in our own Cargo.lock. */
 const IN_STD = "addr2line adler2 cfg-if gimli hashbrown libc libm memchr miniz_oxide object rustc-demangle".split(" ");
 /** The other libraries that come with Rust: `standardLibrary` has their notices, or only tests and macros link them. */

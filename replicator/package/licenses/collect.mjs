@@ -37,7 +37,7 @@ const files = {
 };
 
 for (const [name, [subject, notices]] of Object.entries(files)) {
-  const file = `replicator/licenses/generated/${name}.txt`;
+  const file = `replicator/package/licenses/generated/${name}.txt`;
   const text = format(subject, [...everywhere, ...notices]);
   if (!process.argv.includes("--check")) {
     writeFileSync(file, `${text}\n`);

@@ -120,7 +120,7 @@ export function checkTexts(name, license, texts) {
   const words = texts.join(" ").replace(/\s+/g, " ");
   for (const choice of license.replace(/[()]/g, "").split(" AND ")) {
     if (!choice.split(/ OR | ?\/ ?/).some((id) => id in WORDS && words.includes(WORDS[id]))) {
-      throw new Error(`${name} comes without the text of its licence, ${choice}: add it in replicator/licenses`);
+      throw new Error(`${name} comes without the text of its licence, ${choice}: add it in replicator/package/licenses`);
     }
   }
 }
