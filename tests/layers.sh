@@ -29,6 +29,14 @@ without replicator-client wasmtime openraft replicator-machine replicator-storag
 without chat wasmtime openraft replicator-machine replicator-storage replicator
 without statemachine tokio tonic wasmtime prost sha2 # no dependencies: `module new` copies this crate
 without chat-module tokio tonic wasmtime
+# The host shares code with modules only by the crate `statemachine-wire`. The crate `routes` still compiles the guest's
+# side of routes.
+without replicator statemachine service service-macros chat-module
+if git grep -nE '#\[path = ".*statemachine/|include!\(.*statemachine/' -- 'replicator/*.rs' ':!replicator/routes/src/lib.rs' ||
+  git ls-files --stage replicator statemachine | grep '^120000'; then
+  echo "layers: share code by statemachine/wire, and not by #[path], include! or a symlink"
+  failed=1
+fi
 # Checks names that only some folders may use.
 only() { # only PATTERN DESCRIPTION FOLDER...
   local pattern=$1 what=$2
@@ -44,7 +52,7 @@ if git grep -nE '::now\(|\.elapsed\(' -- replicator/{scheduler,steward}/src ':!*
   failed=1
 fi
 # Only some folders may open files. Imports may span several lines: `use std::{fs, …};`.
-may_open='input/src/encoding|storage|tools|src|tls|environment/src/clock_ahead|node/src/config|web/src/users/fetch'
+may_open='storage|client|tools|src|tls|environment/src/clock_ahead|node/src/config|web/src/users/fetch'
 files=$(git ls-files 'replicator/*.rs' | grep -vE "tests|/benches/|^replicator/($may_open)[/.]" | xargs awk '
   FNR == 1 { import = ""; tested = 0 }
   /^mod tests [{]$/ { tested = 1 }
@@ -62,7 +70,7 @@ fi
 # Text that people write goes through replicator-input. So a file that reads input uses the decoder too, unless all that
 # it reads is binary, written by a program, or typed at a terminal. `read_to_string` is never right for such text.
 reads_no_text='^replicator/(input|storage|environment|tools/(cluster|codegen|console|laboratory))/'
-reads_no_text+='|/cli/src/(backup/restore|code_cache|init|new_file|node|recover|import/sqlite|module/(build|losses)|replay/source)[.]rs'
+reads_no_text+='|/cli/src/(backup/restore|code_cache|init|new_file|node|recover|import/sqlite|module/(build|losses|web)|replay/source)[.]rs'
 reads_no_text+='|/(terminal/src/private_file|launcher/src/local_cluster|typescript/src/engine|backup/src/folder)[.]rs'
 reads_no_text+='|^statemachine/chat/cli/src/(device|files|state|talk/(login|terminal))[.]rs'
 reads_no_text+='|/migration_files[.]rs' # Drizzle writes its journal.

@@ -17,7 +17,7 @@ inputs_of_chat() {
   rustc -V
   grep -E '^(MODULE_FLAGS|build_chat) ' Makefile
   sed -n '/^\[profile.release\]/,/^$/p' Cargo.toml
-  hash_files .cargo/module-rustc replicator/tools/dev/generated statemachine/{sdk,service/macros/src/pack.rs} \
+  hash_files .cargo/module-rustc replicator/tools/dev/generated statemachine/{sdk,wire} \
     statemachine/chat/{Cargo.toml,build.rs,src,v1,web/generated} proto/{Cargo.toml,build.rs,chat,src/lib.rs}
   # The dependencies with their versions and features, but without this checkout's path.
   cargo tree --locked --quiet -p chat-module --target wasm32-unknown-unknown --edges normal --prefix none \
@@ -28,7 +28,7 @@ inputs_of_sqlite() {
   grep -A 1 -x 'name = "libsqlite3-sys"' Cargo.lock
 }
 inputs_of_engine() {
-  hash_files .cargo/module-rustc statemachine/{sdk,service,typescript}
+  hash_files .cargo/module-rustc statemachine/{sdk,service,typescript,wire}
   sed -n '/^\[workspace.package\]/,/^$/p' Cargo.toml # What the SDK and `service` inherit.
 }
 

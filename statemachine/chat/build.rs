@@ -3,15 +3,9 @@
 //! The linker copies the custom sections of all objects into the module. So this makes an object with only that
 //! section.
 
-#[allow(dead_code, unreachable_pub, reason = "the file is shared with the crate `replicator-input`")]
-#[path = "../service/macros/src/encoding.rs"]
-mod encoding;
-#[path = "../service/macros/src/pack.rs"]
-mod pack;
-
 use std::{env, error::Error, fs, path::Path};
 
-use encoding::decode;
+use statemachine_wire::pack;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
 /// Name and content of the custom section that marks a wasm file as an object file. The content is the version of the

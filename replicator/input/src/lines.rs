@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Chain, Cursor, Read as _};
 
-use crate::encoding::WideEncoding;
+use statemachine_wire::text::WideEncoding;
 
 /// Length of the longest byte order mark.
 const MARK_BYTES_MAX: usize = 4;

@@ -9,14 +9,14 @@
 
 pub(crate) mod base64;
 mod outline;
-mod shapes;
 mod translation;
 
 use std::{any::TypeId, cell::RefCell};
 
+use statemachine_wire::shapes::{self, BASE64_ARGUMENT, ShapeId, Shapes};
+
 use self::{
     outline::Outline,
-    shapes::{BASE64_ARGUMENT, ShapeId, Shapes},
     translation::{Form, range_in, translate, translate_outline},
 };
 use crate::Service;

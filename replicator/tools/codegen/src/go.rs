@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 
 use replicator_web::interface::{EventType, Interface, Kind, Method};
+use statemachine_wire::shapes::BASE64_ARGUMENT;
 
 use super::{
     comment,
-    shapes::BASE64_ARGUMENT,
     types::{
         Field, NamedTypes, Type, Width, camel, contains, enum_map_value, escape_reserved, format_arguments,
         is_recursive_alias, named_types, parse_type, watch_function_name,

@@ -6,8 +6,6 @@
 pub mod go;
 pub mod python;
 pub mod rust;
-#[path = "../../../../statemachine/service/src/bytes/shapes.rs"]
-mod shapes;
 mod types;
 pub mod typescript;
 
@@ -19,8 +17,7 @@ use std::{
 use anyhow::Context as _;
 use replicator_web::interface::Interface;
 use serde_json::json;
-
-use self::shapes::Shapes;
+use statemachine_wire::shapes::Shapes;
 
 /// Returns an existing file in `dir` that writing `files` would overwrite. `None` if there is no such file, or `dir`
 /// already holds a generated client.

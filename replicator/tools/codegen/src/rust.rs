@@ -3,11 +3,10 @@
 use std::{fmt::Write as _, path::Path};
 
 use replicator_web::interface::{Interface, Kind, Method};
+use statemachine_wire::shapes::Shapes;
 
 use super::{
-    comment,
-    shapes::Shapes,
-    shapes_of, shapes_text,
+    comment, shapes_of, shapes_text,
     types::{
         Field, NamedTypes, Type, Width, camel, enum_map_value, format_arguments, includes, is_plain,
         is_recursive_alias, named_types, parse_type, watch_function_name,
@@ -28,7 +27,7 @@ const BYTES_MODULE: [(&str, &str); 5] = [
     ("src/bytes.rs", include_str!("../libraries/rust/bytes.rs")),
     ("src/bytes/base64.rs", include_str!("../../../../statemachine/service/src/bytes/base64.rs")),
     ("src/bytes/outline.rs", include_str!("../../../../statemachine/service/src/bytes/outline.rs")),
-    ("src/bytes/shapes.rs", include_str!("../../../../statemachine/service/src/bytes/shapes.rs")),
+    ("src/bytes/shapes.rs", include_str!("../../../../statemachine/wire/src/shapes.rs")),
     ("src/bytes/translation.rs", include_str!("../../../../statemachine/service/src/bytes/translation.rs")),
 ];
 const DERIVES: &str = "#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]\n";

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use replicator_web::interface::{Argument, Interface, Method};
 use serde_json::Value;
-
-use crate::shapes::is_bytes;
+use statemachine_wire::shapes::is_bytes;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Type {

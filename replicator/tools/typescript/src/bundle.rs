@@ -15,6 +15,7 @@ use std::{collections::BTreeMap, path::Path};
 use anyhow::{Result, bail};
 use serde::Serialize;
 use serde_json::{Value, json};
+use statemachine_wire::compiler::{Import, ImportKind};
 
 pub(crate) use self::missing::explain_missing;
 use self::{
@@ -22,10 +23,7 @@ use self::{
     graph::{File, Graph, is_json},
     workflows::Workflows,
 };
-use crate::compiler::{
-    Compilation,
-    protocol::{Import, ImportKind},
-};
+use crate::compiler::Compilation;
 
 /// The runtime modules that scripts can import, as `(import specifier, module name in the engine)`.
 const BUILT_IN: [(&str, &str); 3] =

@@ -3,9 +3,6 @@
 //! The compiler is trusted code that no replica runs. So unlike a service's module, it gets neither fuel metering nor
 //! instrumentation, which makes it several times faster to compile.
 
-#[path = "../../../../statemachine/typescript/compiler/src/protocol.rs"]
-pub(crate) mod protocol;
-
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
@@ -17,9 +14,9 @@ use std::{
 use anyhow::{Result, anyhow};
 use replicator_machine::{apply_stack_bytes, with_apply_stack};
 use serde::de::DeserializeOwned;
+use statemachine_wire::compiler::{FileRequest, Request, Resolved, Script, Settings, Source};
 use wasmtime::{Caller, Config, Engine, Extern, Linker, Memory, Module, OptLevel, Store, Trap, TypedFunc};
 
-use self::protocol::{FileRequest, Request, Resolved, Script, Settings, Source};
 use crate::project::read_text;
 
 /// The buffer through which the host and the wasm compiler exchange messages. Holds the latest message.

@@ -12,8 +12,6 @@ mod bundle;
 mod compiler;
 mod engine;
 mod image;
-#[path = "../../../../statemachine/service/macros/src/migration_files.rs"]
-mod migration_files;
 mod page;
 mod project;
 mod testing;

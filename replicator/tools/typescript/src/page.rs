@@ -10,13 +10,11 @@ use std::{
 };
 
 use anyhow::{Result, bail};
+use statemachine_wire::compiler::{Import, ImportKind, Resolved};
 
 use crate::{
     bundle::explain_missing,
-    compiler::{
-        Compilation,
-        protocol::{Import, ImportKind, Resolved},
-    },
+    compiler::Compilation,
     project::{read_text, relative_path},
 };
 

@@ -7,8 +7,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use serde::Serialize;
-
-use crate::migration_files::{self, MigrationFile};
+use statemachine_wire::migration_files::{self, MigrationFile};
 
 /// Default entry file of a service that is specified by its directory.
 pub const MAIN_FILE: &str = "app.ts";

@@ -8,6 +8,7 @@ use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use percent_encoding::percent_decode_str;
 use replicator_environment::HeldMemory;
 use serde_json::Value;
+use statemachine_wire::surrogates::replace_halves;
 use tonic::{
     Status,
     body::Body,
@@ -108,7 +109,7 @@ pub(super) fn arguments_in(bytes: &[u8], has_int128: bool, memory: &HeldMemory) 
         HttpError::invalid(StatusCode::BAD_REQUEST, why)
     };
     let _parsed = hold_parsed(text, memory)?;
-    let text = &*super::surrogates::replace_halves(text);
+    let text = &*replace_halves(text);
     let value: Value = serde_json::from_slice(text).map_err(|error| wanted(&error.to_string()))?;
     match value {
         // An array of positional arguments is accepted too, for backward compatibility.

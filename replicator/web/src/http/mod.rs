@@ -14,8 +14,6 @@ mod notice;
 mod pages;
 mod routes;
 mod sessions;
-#[path = "../../../../statemachine/service/src/sql/surrogates.rs"]
-mod surrogates;
 mod topics;
 mod watch;
 mod webhook;

@@ -13,6 +13,7 @@ use replicator_node::{CurrentState, Node};
 use replicator_proto::replicator::v1::{self as pb, subscribe_response::Item};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use statemachine_wire::surrogates::replace_halves;
 use tonic::{
     Status,
     codegen::http::{
@@ -69,7 +70,7 @@ impl WatchedItems {
     pub(super) fn in_body(body: &[u8], memory: &HeldMemory) -> Result<Self, HttpError> {
         let _parsed = hold_parsed(body, memory)?;
         let wanted = |error| format!("the body must be what the generated client sends: {error}");
-        serde_json::from_slice(&super::surrogates::replace_halves(body))
+        serde_json::from_slice(&replace_halves(body))
             .map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, wanted(error)))
     }
 }

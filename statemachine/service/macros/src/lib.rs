@@ -3,12 +3,8 @@
 
 mod arguments;
 mod calls;
-#[allow(dead_code, unreachable_pub, reason = "the file is shared with the crate `replicator-input`")]
-mod encoding;
 mod methods;
-mod migration_files;
 mod node_calls;
-mod pack;
 mod tables;
 mod web;
 
@@ -19,7 +15,6 @@ use syn::{Ident, ItemImpl, Result, Type, parse_macro_input};
 
 use crate::{
     arguments::Arguments,
-    encoding::decode,
     methods::{Kind, Method, methods},
 };
 

@@ -4,12 +4,11 @@ use std::{env, path::Path};
 
 use proc_macro2::{TokenStream as Tokens, TokenTree};
 use quote::quote;
-use syn::{Error, LitStr, Result};
-
-use crate::{
-    encoding::read_text,
+use statemachine_wire::{
     migration_files::{MigrationFile, list},
+    text::read_text,
 };
+use syn::{Error, LitStr, Result};
 
 /// Generates the constant `TABLES`, and returns whether a migration may contain `-- replicator: in steps`. Editing a
 /// migration triggers a rebuild through `include_bytes!`, but detecting new files takes a build script. `user_ids` is a variant

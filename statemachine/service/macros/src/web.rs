@@ -4,9 +4,8 @@ use std::{env, path::Path};
 
 use proc_macro2::{Literal, TokenStream as Tokens};
 use quote::quote;
+use statemachine_wire::pack::pack;
 use syn::{Error, LitStr, Result};
-
-use crate::pack::pack;
 
 /// Generates the custom section with the files of a folder. The compiler builds the module again when a file changes.
 pub(crate) fn section(folder: &LitStr) -> Result<Tokens> {

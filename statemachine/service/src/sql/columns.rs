@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use serde::Deserialize;
+use statemachine_wire::surrogates::replace_halves;
 
 use super::{Error, Result, with_statement};
 
@@ -74,9 +75,9 @@ pub fn is_similar(one: &str, other: &str) -> bool {
 #[must_use]
 pub fn json_text(value: rusqlite::types::ValueRef<'_>) -> Option<Cow<'_, [u8]>> {
     if let rusqlite::types::ValueRef::Text(text) = value {
-        return Some(super::surrogates::replace_halves(text));
+        return Some(replace_halves(text));
     }
     let (blob, select) = (value.as_blob().ok()?, "select json(?1) where json_valid(?1, 8)");
     let text: String = with_statement(select, |select| Ok(select.query_row([blob], |row| row.get(0))?)).ok()?;
-    Some(super::surrogates::replace_halves(text.as_bytes()).into_owned().into())
+    Some(replace_halves(text.as_bytes()).into_owned().into())
 }

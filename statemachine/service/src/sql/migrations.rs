@@ -4,6 +4,7 @@
 //! that refer to it. [`Orphans`] checks the foreign keys afterwards.
 
 use rusqlite::{Connection, ToSql, config::DbConfig, params};
+use statemachine_wire::trial_use;
 
 use super::{
     Error, Migration, Result, backfills, call,
@@ -16,7 +17,7 @@ use super::{
     quoted_texts::QuotedTexts,
     rules::{Author, Seen},
     runner::{Prepared, Runner, foreign_keys_setting, run_to_end},
-    schema, script, statistics, trial_use,
+    schema, script, statistics,
 };
 
 /// The column `breaks` holds the reason why a migration isn't backward compatible, or null if it is.

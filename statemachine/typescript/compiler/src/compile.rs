@@ -2,6 +2,7 @@
 //!
 //! Only syntax that QuickJS lacks is lowered: types, enums, namespaces and decorators.
 
+use statemachine_wire::compiler::{ImportKind, Script, Settings, Source};
 use swc_common::{BytePos, FileName, GLOBALS, Globals, Mark, SourceFile, SourceMap, Span, Spanned, SyntaxContext};
 use swc_ecma_ast::*;
 use swc_ecma_parser::{EsSyntax, Lexer, Parser, Syntax, TsSyntax};
@@ -12,10 +13,7 @@ use swc_ecma_transforms_base::{
 use swc_ecma_transforms_proposal::{decorator_2023_11::decorator_2023_11, decorators};
 use swc_ecma_transforms_typescript::{Config, typescript};
 
-use crate::{
-    corrections, finalizers, imports, names, parentheses, print,
-    protocol::{ImportKind, Script, Settings, Source},
-};
+use crate::{corrections, finalizers, imports, names, parentheses, print};
 
 /// The file that is being compiled.
 pub(crate) struct File<'a> {

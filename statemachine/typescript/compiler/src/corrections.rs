@@ -1,11 +1,12 @@
 //! Makes swc's output behave like `tsc`'s, with one pass before swc's transforms and one after. The first pass rejects
 //! code that can't be corrected.
 
+use statemachine_wire::compiler::Settings;
 use swc_common::{DUMMY_SP, Span, util::take::Take};
 use swc_ecma_ast::*;
 use swc_ecma_visit::{VisitMut, VisitMutWith};
 
-use crate::{compile::File, decorators, enums, fields, imports::declared_names, names, protocol::Settings};
+use crate::{compile::File, decorators, enums, fields, imports::declared_names, names};
 
 /// The TypeScript features that a file uses.
 #[derive(Default)]

@@ -2,11 +2,12 @@
 //!
 //! *Legacy* decorators are enabled by `experimentalDecorators`. All other decorators are *standard*.
 
+use statemachine_wire::compiler::Settings;
 use swc_common::{DUMMY_SP, util::take::Take};
 use swc_ecma_ast::*;
 use swc_ecma_utils::ExprFactory;
 
-use crate::{corrections::Refusal, protocol::Settings};
+use crate::corrections::Refusal;
 
 /// Returns an error message if `settings` don't allow decorators.
 pub(crate) fn check_settings(settings: &Settings) -> Option<&'static str> {

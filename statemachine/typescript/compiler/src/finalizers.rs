@@ -3,11 +3,12 @@
 //! For example, `try { await send() } finally { unlock() }` never unlocks if its run is cancelled before `send`. The
 //! author can mark the code as intended with the comment `// harmless` next to the `finally`.
 
+use statemachine_wire::compiler::Finalizer;
 use swc_common::{Span, Spanned};
 use swc_ecma_ast::*;
 use swc_ecma_visit::{Visit, VisitWith};
 
-use crate::{compile::File, imports::property_of, protocol::Finalizer};
+use crate::{compile::File, imports::property_of};
 
 /// Returns all `.finally()` calls, and the `finally` blocks and `using` declarations that span an `await`. Skips code
 /// that is marked `// harmless`.

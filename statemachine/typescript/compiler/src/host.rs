@@ -6,8 +6,7 @@ use std::{
 };
 
 use oxc_resolver::{FileMetadata, FileSystem, ResolveError};
-
-use crate::protocol::FileRequest;
+use statemachine_wire::compiler::FileRequest;
 
 // The host has a single buffer, which holds the latest message in either direction.
 #[link(wasm_import_module = "host")]

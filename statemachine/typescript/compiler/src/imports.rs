@@ -1,15 +1,12 @@
 //! Scans a script, after its types are stripped, for the imports, exports and SQL statements that the bundler needs.
 
+use statemachine_wire::compiler::{Import, ImportKind, Script};
 use swc_common::{Span, Spanned};
 use swc_ecma_ast::*;
 use swc_ecma_utils::find_pat_ids;
 use swc_ecma_visit::{VisitMut, VisitMutWith};
 
-use crate::{
-    compile::File,
-    protocol::{Import, ImportKind, Script},
-    statements::Statements,
-};
+use crate::{compile::File, statements::Statements};
 
 struct Scanner<'a> {
     file: &'a File<'a>,

@@ -17,15 +17,15 @@ mod imports;
 mod names;
 mod parentheses;
 mod print;
-mod protocol;
 mod resolve;
 mod statements;
 
 use std::{cell::RefCell, panic};
 
 use serde_json::to_vec;
+use statemachine_wire::compiler::Request;
 
-use crate::{protocol::Request, resolve::Resolvers};
+use crate::resolve::Resolvers;
 
 thread_local! {
     static RESOLVERS: RefCell<Resolvers> = RefCell::new(Resolvers::new(None));

@@ -9,11 +9,9 @@ use oxc_resolver::{
     FileSystem as _, ModuleType, Resolution, ResolveContext, ResolveError, ResolveOptions, ResolverGeneric,
     SideEffects, TsConfig, TsconfigDiscovery,
 };
+use statemachine_wire::compiler::{Resolved, Settings};
 
-use crate::{
-    host::{Files, escape, unescape},
-    protocol::{Resolved, Settings},
-};
+use crate::host::{Files, escape, unescape};
 
 /// Module resolvers for the different kinds of lookup.
 pub(crate) struct Resolvers {

@@ -4,14 +4,11 @@
 //! A row type is recognised only if it is written in the call, or in a top-level constant of the same file. Other
 //! statements and types are checked at run time.
 
+use statemachine_wire::compiler::{RowUse, Statement};
 use swc_common::Spanned;
 use swc_ecma_ast::*;
 
-use crate::{
-    compile::File,
-    imports::property_of,
-    protocol::{RowUse, Statement},
-};
+use crate::{compile::File, imports::property_of};
 
 /// The name of each field, and whether it is certain to be required.
 type Fields = Vec<(String, bool)>;

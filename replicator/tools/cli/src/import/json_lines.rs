@@ -4,11 +4,11 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json, value::RawValue};
+use statemachine_wire::surrogates::replace_halves;
 
 use super::{
     csv::{FieldType, blob, dates, default_of, find_name, insert_into},
     rows::Rows,
-    surrogates::replace_halves,
 };
 use crate::{
     export::COLLECTION,

@@ -10,10 +10,6 @@ pub(crate) mod json_lines;
 mod replacing;
 mod rows;
 mod sqlite;
-#[path = "../../../../../statemachine/service/src/sql/surrogates.rs"]
-mod surrogates;
-#[path = "../../../../../statemachine/service/src/sql/trial_use.rs"]
-mod trial_use;
 mod upload;
 
 use std::path::PathBuf;

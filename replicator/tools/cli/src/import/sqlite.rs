@@ -14,8 +14,8 @@ use rusqlite::{
     Batch, Connection, config::DbConfig, fallible_iterator::FallibleIterator as _, functions::FunctionFlags,
     limits::Limit, params_from_iter,
 };
+use statemachine_wire::trial_use;
 
-use super::trial_use;
 use crate::export::journals_of;
 
 const PAGE_FORMAT: &str = "pragma page_size = 4096; pragma auto_vacuum = none;";

@@ -110,7 +110,7 @@ static SQLITE: [(&str, &[u8]); 3] = [
 ];
 
 /// The crates of the SDK: the folder, the manifest and the source of each.
-static SDK: [(&str, &str, Dir<'_>); 3] = [
+static SDK: [(&str, &str, Dir<'_>); 4] = [
     (
         "",
         include_str!("../../../../../statemachine/sdk/Cargo.toml"),
@@ -125,6 +125,11 @@ static SDK: [(&str, &str, Dir<'_>); 3] = [
         "service/macros",
         include_str!("../../../../../statemachine/service/macros/Cargo.toml"),
         include_dir!("$CARGO_MANIFEST_DIR/../../../statemachine/service/macros/src"),
+    ),
+    (
+        "wire",
+        include_str!("../../../../../statemachine/wire/Cargo.toml"),
+        include_dir!("$CARGO_MANIFEST_DIR/../../../statemachine/wire/src"),
     ),
 ];
 

@@ -1,8 +1,5 @@
 //! `replicator module web`: embeds a web page in a module.
 
-#[path = "../../../../../statemachine/service/macros/src/pack.rs"]
-mod pack;
-
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -10,12 +7,11 @@ use std::{
 
 use anyhow::anyhow;
 use clap::Args;
-use replicator_terminal::decode;
 use replicator_typescript::Builder;
 use replicator_web::page;
 use serde_json::json;
+use statemachine_wire::pack::{self, Packed};
 
-use self::pack::Packed;
 use super::{build::write_module, upload};
 use crate::{Failure, Output, init};
 

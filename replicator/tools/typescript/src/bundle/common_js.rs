@@ -14,12 +14,10 @@ use std::{
 
 use anyhow::Result;
 use serde_json::{Value, json};
+use statemachine_wire::compiler::{Import, ImportKind};
 
 use super::{Bundle, Module, graph::File};
-use crate::{
-    compiler::protocol::{Import, ImportKind},
-    engine::{Engine, Instance},
-};
+use crate::engine::{Engine, Instance};
 
 /// Line number that marks generated code, which error locations omit.
 const NO_LINE: usize = 0;

@@ -12,15 +12,10 @@ use std::{
 use anyhow::{Result, anyhow, bail};
 use serde::de::IgnoredAny;
 use serde_json::Value;
+use statemachine_wire::compiler::{Import, ImportKind, Resolved, Script, Settings};
 
 use super::{BUILT_IN, explain_missing};
-use crate::{
-    compiler::{
-        Compilation,
-        protocol::{Import, ImportKind, Resolved, Script, Settings},
-    },
-    project::relative_path,
-};
+use crate::{compiler::Compilation, project::relative_path};
 
 /// Name of the empty module that replaces a file that a package excludes from browser builds.
 const EMPTY: &str = "<empty>";

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::compiler::protocol::Resolved;
+use statemachine_wire::compiler::Resolved;
 
 /// Space-separated names of Node.js built-in modules, with the suggested replacement for each group.
 const NODE_MODULES: [(&str, &str); 7] = [

@@ -4,15 +4,11 @@ use std::{
     sync::{LazyLock, Mutex, PoisonError},
 };
 
+use statemachine_wire::compiler::Resolved;
 use tempfile::TempDir;
 
 use super::*;
-use crate::{
-    compiler::{Compiler, protocol::Resolved},
-    engine::Engine,
-    page,
-    project::relative_path,
-};
+use crate::{compiler::Compiler, engine::Engine, page, project::relative_path};
 
 const MODERN: &str = r##"{
         "main": "old.js",

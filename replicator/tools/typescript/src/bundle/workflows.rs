@@ -6,8 +6,7 @@
 use std::fmt::Write as _;
 
 use anyhow::{Result, ensure};
-
-use crate::compiler::protocol::{Finalizer, Script};
+use statemachine_wire::compiler::{Finalizer, Script};
 
 /// Module names, in the engine, of the current and the outdated workflow API.
 pub(super) const MODULE: &str = "replicator:/workflows/module.js";

@@ -1,10 +1,10 @@
 //! Repairs lone UTF-16 surrogates in JSON. JavaScript can split a string within an emoji, and encodes the remaining
-//! half as `\ud83d`, which serde rejects. The crates `replicator-web` and `replicator-cli` include this file too.
+//! half as `\ud83d`, which serde rejects.
 
 use std::borrow::Cow;
 
 /// Replaces each escaped lone surrogate in `json` by the escape for U+FFFD.
-pub(super) fn replace_halves(json: &[u8]) -> Cow<'_, [u8]> {
+pub fn replace_halves(json: &[u8]) -> Cow<'_, [u8]> {
     let unit =
         |at: usize| u16::from_str_radix(str::from_utf8(json.get(at..at + 6)?.strip_prefix(b"\\u")?).ok()?, 16).ok();
     let (mut result, mut at) = (Cow::Borrowed(json), if json.contains(&b'\\') { 0 } else { json.len() });

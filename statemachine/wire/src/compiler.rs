@@ -1,4 +1,4 @@
-//! The JSON protocol between the host (`replicator module build`) and the compiler. Both sides include this file.
+//! The JSON protocol between the host (`replicator module build`) and the compiler for TypeScript.
 
 use std::{collections::BTreeMap, ops::Range, path::PathBuf};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A request from the host to the compiler. Each response is a `Result`, whose error is a message for the author.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Request {
+pub enum Request {
     /// Starts a build and clears the cache, since files may have changed. `main` is `None` when building a web page.
     Begin { main: Option<PathBuf> },
     /// Resolves an import. The response is a [`Resolved`].
@@ -18,7 +18,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Resolved {
+pub enum Resolved {
     /// The file's real path.
     File(PathBuf),
     /// The package's `browser` field maps the import to an empty module.
@@ -31,85 +31,85 @@ pub(crate) enum Resolved {
 /// Compiler settings for a file, derived from its path, its package.json and its tsconfig.json.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent options")]
-pub(crate) struct Settings {
-    pub(crate) is_typescript: bool,
+pub struct Settings {
+    pub is_typescript: bool,
     /// Whether the file is in `node_modules`.
-    pub(crate) is_in_package: bool,
+    pub is_in_package: bool,
     /// True if the file extension requires CommonJS, false if it requires an ES module, `None` if the content decides.
-    pub(crate) is_common_js: Option<bool>,
+    pub is_common_js: Option<bool>,
     /// Whether the default import of CommonJS is always `module.exports`, as in Node.js, in spite of `__esModule`.
-    pub(crate) imports_like_node: bool,
+    pub imports_like_node: bool,
     /// Whether package.json has `"sideEffects": false`.
-    pub(crate) is_pure: bool,
+    pub is_pure: bool,
     /// The opposite of `useDefineForClassFields`.
-    pub(crate) assigns_fields: bool,
+    pub assigns_fields: bool,
     /// tsconfig.json's `verbatimModuleSyntax`.
-    pub(crate) keeps_imports: bool,
+    pub keeps_imports: bool,
     /// tsconfig.json's `experimentalDecorators`.
-    pub(crate) has_legacy_decorators: bool,
+    pub has_legacy_decorators: bool,
     /// tsconfig.json's `emitDecoratorMetadata`.
-    pub(crate) wants_metadata: bool,
+    pub wants_metadata: bool,
     /// The tsconfig.json, and the files that it extends.
-    pub(crate) config_files: Vec<PathBuf>,
+    pub config_files: Vec<PathBuf>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Source {
-    pub(crate) text: String,
-    pub(crate) settings: Settings,
+pub struct Source {
+    pub text: String,
+    pub settings: Settings,
     /// Import specifiers to rewrite in a TypeScript file, from old to new.
-    pub(crate) specifiers: BTreeMap<String, String>,
+    pub specifiers: BTreeMap<String, String>,
 }
 
 /// A compiled file.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Script {
-    pub(crate) code: String,
+pub struct Script {
+    pub code: String,
     /// Source map: `(byte offset in code, source line)` pairs, ascending. Empty if `code` has the source's line
     /// numbers.
-    pub(crate) lines: Vec<(usize, usize)>,
-    pub(crate) is_common_js: bool,
+    pub lines: Vec<(usize, usize)>,
+    pub is_common_js: bool,
     /// Whether the file is JavaScript that has nothing but `export … from`.
-    pub(crate) is_barrel: bool,
-    pub(crate) imports: Vec<Import>,
+    pub is_barrel: bool,
+    pub imports: Vec<Import>,
     /// The names that an ES module exports, without those of `export *`.
-    pub(crate) exports: Vec<String>,
+    pub exports: Vec<String>,
     /// Line of the first use of `import.meta.url`, `.dirname` or `.filename`.
-    pub(crate) location_line: Option<usize>,
+    pub location_line: Option<usize>,
     /// Name and line of each call to `fetch` or `setTimeout`, which only workflows may use. Empty in `node_modules`.
-    pub(crate) waiting_calls: Vec<(String, usize)>,
+    pub waiting_calls: Vec<(String, usize)>,
     /// The file's static SQL statements. Empty in `node_modules`.
-    pub(crate) statements: Vec<Statement>,
+    pub statements: Vec<Statement>,
     /// Clean-up code that a stopped workflow would skip. Empty in `node_modules`.
-    pub(crate) finalizers: Vec<Finalizer>,
+    pub finalizers: Vec<Finalizer>,
 }
 
 /// Clean-up code that a stopped workflow would skip, and that the author hasn't marked with `// harmless`.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Finalizer {
-    pub(crate) line: usize,
+pub struct Finalizer {
+    pub line: usize,
     /// `finally` or `using`.
-    pub(crate) keyword: String,
+    pub keyword: String,
     /// Source text of a function that performs the same clean-up.
-    pub(crate) action: String,
+    pub action: String,
 }
 
 /// An import whose specifier is a literal.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Import {
-    pub(crate) specifier: String,
-    pub(crate) line: usize,
+pub struct Import {
+    pub specifier: String,
+    pub line: usize,
     /// Byte range of the import declaration or call in the source.
-    pub(crate) range: Range<usize>,
-    pub(crate) kind: ImportKind,
+    pub range: Range<usize>,
+    pub kind: ImportKind,
     /// The names that the script takes from the module.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// Whether all of the module's exports are accessible, as with `import * as name`.
-    pub(crate) is_whole: bool,
+    pub is_whole: bool,
 }
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ImportKind {
+pub enum ImportKind {
     /// `import … from`
     Declaration,
     /// `export {…} from` or `export * as name from`, with the exported names.
@@ -123,16 +123,16 @@ pub(crate) enum ImportKind {
 
 /// An SQL statement whose full text is known at build time, with a `?` for each parameter.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Statement {
-    pub(crate) sql: String,
-    pub(crate) line: usize,
-    pub(crate) rows: RowUse,
+pub struct Statement {
+    pub sql: String,
+    pub line: usize,
+    pub rows: RowUse,
 }
 
 /// How a statement's result rows are read. Mirrors `RowUse` in the crate `service`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum RowUse {
+pub enum RowUse {
     Unknown,
     AllColumns,
     /// Each field's name, and whether it is required.
@@ -141,7 +141,7 @@ pub(crate) enum RowUse {
 
 /// A file system request from the compiler to the host. The response is a string, or absent on error.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum FileRequest {
+pub enum FileRequest {
     Read,
     /// The response is `file` or `folder`. It can be `link` if `follows_links` is false.
     Kind {

@@ -1,7 +1,6 @@
 //! Reduces a service's JSON schemas to *shapes*, which have only what is needed to find the bytes in a value.
 //!
-//! The generator of clients compiles this file too, and writes the shapes into each client as JSON. Generated Rust
-//! clients contain a copy of this file.
+//! The generator of clients writes the shapes into each client as JSON. Generated Rust clients contain a copy of this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,38 +8,38 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 /// The argument by which a call asks for base64 in its result.
-pub(crate) const BASE64_ARGUMENT: &str = "$base64";
+pub const BASE64_ARGUMENT: &str = "$base64";
 
 /// An index into [`Shapes::table`].
-pub(crate) type ShapeId = usize;
+pub type ShapeId = usize;
 
 /// The shapes of the methods and events that have bytes.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Shapes {
-    pub(crate) table: Vec<Shape>,
-    pub(crate) methods: BTreeMap<String, MethodShapes>,
+pub struct Shapes {
+    pub table: Vec<Shape>,
+    pub methods: BTreeMap<String, MethodShapes>,
     /// The shape of any event: `{"TYPE": …}`.
-    pub(crate) event: ShapeId,
+    pub event: ShapeId,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct MethodShapes {
-    pub(crate) arguments: ShapeId,
-    pub(crate) result: ShapeId,
-    pub(crate) error: ShapeId,
+pub struct MethodShapes {
+    pub arguments: ShapeId,
+    pub result: ShapeId,
+    pub error: ShapeId,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Shape {
+pub struct Shape {
     /// Whether a value can contain bytes, at any depth.
-    pub(crate) has_bytes: bool,
+    pub has_bytes: bool,
     /// What a value can be, apart from null, a boolean or a number. Only unions have several variants.
-    pub(crate) variants: Vec<Variant>,
+    pub variants: Vec<Variant>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
-pub(crate) enum Variant {
+pub enum Variant {
     Bytes,
     /// One of the `words`, or any string if there are none.
     Text {
@@ -60,13 +59,13 @@ pub(crate) enum Variant {
 }
 
 /// Whether `schema` is a list of bytes for which the module also takes base64.
-pub(crate) fn is_bytes(schema: &Value) -> bool {
+pub fn is_bytes(schema: &Value) -> bool {
     schema["contentEncoding"] == "base64" && schema["items"]["format"] == "uint8"
 }
 
 impl Shapes {
     /// Computes the shapes of an interface (docs/reference/guest-abi.md). None if no method or event has bytes.
-    pub(crate) fn of(interface: &str) -> Option<Self> {
+    pub fn of(interface: &str) -> Option<Self> {
         if !interface.contains("contentEncoding") {
             return None;
         }

@@ -1,7 +1,4 @@
 //! Decodes text files in UTF-8, and in the other encodings that editors and shells on Windows and macOS use.
-//!
-//! The crate `service-macros` has a symlink to this file, and `module new` copies it, so it may use only the standard
-//! library.
 
 use std::{borrow::Cow, error::Error, fmt, fs, io, path::Path};
 
@@ -83,7 +80,7 @@ pub fn marked_encoding(bytes: &[u8]) -> Option<&'static str> {
 
 /// An encoding whose code units have several bytes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum WideEncoding {
+pub enum WideEncoding {
     Utf16Little,
     Utf16Big,
     Utf32Little,
@@ -91,7 +88,7 @@ pub(crate) enum WideEncoding {
 }
 
 impl WideEncoding {
-    pub(crate) const fn from_mark(bytes: &[u8]) -> Option<Self> {
+    pub const fn from_mark(bytes: &[u8]) -> Option<Self> {
         match bytes {
             [0xff, 0xfe, 0, 0, ..] => Some(Self::Utf32Little),
             [0, 0, 0xfe, 0xff, ..] => Some(Self::Utf32Big),
@@ -103,7 +100,7 @@ impl WideEncoding {
 
     /// Detects UTF-16 without a byte order mark by its ASCII characters, whose upper byte is 0. Nearly every text has
     /// some, such as spaces, digits or line ends. Far fewer characters have 0 as their lower byte.
-    pub(crate) fn from_zeros(bytes: &[u8]) -> Option<Self> {
+    pub fn from_zeros(bytes: &[u8]) -> Option<Self> {
         // UTF-8 with a stray zero is mostly valid UTF-16 too, and would become Chinese characters.
         let controls = bytes.iter().filter(|byte| byte.is_ascii_control() && !b"\r\n".contains(byte)).count();
         if controls < bytes.len() / 8 && std::str::from_utf8(bytes).is_ok() {
@@ -125,7 +122,7 @@ impl WideEncoding {
     }
 
     /// The code unit that ends a line.
-    pub(crate) const fn line_feed(self) -> &'static [u8] {
+    pub const fn line_feed(self) -> &'static [u8] {
         match self {
             Self::Utf16Little => b"\n\0",
             Self::Utf16Big => b"\0\n",
@@ -134,7 +131,7 @@ impl WideEncoding {
         }
     }
 
-    pub(crate) fn decode(self, bytes: &[u8]) -> Result<String, NotText> {
+    pub fn decode(self, bytes: &[u8]) -> Result<String, NotText> {
         let text = match self {
             Self::Utf16Little => utf16(bytes, u16::from_le_bytes),
             Self::Utf16Big => utf16(bytes, u16::from_be_bytes),

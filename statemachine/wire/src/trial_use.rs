@@ -1,13 +1,12 @@
 //! Finds the errors of views and triggers, which SQLite reports only when they are used.
 //!
-//! For example, `create view v as select nme from user` succeeds, but `select * from v` can't be prepared. The command
-//! `import` includes this file too.
+//! For example, `create view v as select nme from user` succeeds, but `select * from v` can't be prepared.
 
 use rusqlite::{Connection, Error};
 
 /// Prepares a select, insert, update and delete for the table or view `name`. Returns the first error, ignoring errors
 /// for read-only objects.
-pub(super) fn find_error(connection: &Connection, name: &str) -> Option<Error> {
+pub fn find_error(connection: &Connection, name: &str) -> Option<Error> {
     let select = r#"select format('"%w"', ?1), group_concat(format('"%w" = null', name)) from pragma_table_info(?1)"#;
     let (table, set): (String, String) = match connection.query_row(select, [name], |row| row.try_into()) {
         Ok(parts) => parts,

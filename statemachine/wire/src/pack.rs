@@ -1,5 +1,4 @@
 //! Packs a folder of built web files into the content of a module's custom section `rsm_web` (docs/reference/guest-abi.md).
-//! `replicator module web` includes this file too.
 
 use std::{
     fs,
@@ -9,7 +8,7 @@ use std::{
 
 use flate2::{Compression, write::GzEncoder};
 
-use super::decode;
+use crate::text::decode;
 
 /// Format version: the first byte of the content.
 const FORMAT: u8 = 1;
@@ -17,18 +16,18 @@ const FORMAT: u8 = 1;
 const DEPTH_MAX: usize = 32;
 
 /// A packed folder.
-pub(crate) struct Packed {
+pub struct Packed {
     /// The content of the custom section `rsm_web`.
-    pub(crate) bytes: Vec<u8>,
+    pub bytes: Vec<u8>,
     /// The source paths of the packed files.
-    pub(crate) files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
 }
 
 /// Packs a folder. Equal files produce equal bytes.
 ///
 /// # Errors
 /// If the folder has no index page, or a file can't be read.
-pub(crate) fn pack(folder: &Path) -> Result<Packed, String> {
+pub fn pack(folder: &Path) -> Result<Packed, String> {
     if !folder.join("index.html").is_file() {
         return Err(format!(
             "{} has no index.html: build the page first, or name the folder with its files",

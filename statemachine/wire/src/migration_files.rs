@@ -1,7 +1,7 @@
 //! Lists the migrations in a folder, as goose, dbmate, golang-migrate, sqlx, Flyway, Prisma, Drizzle and Diesel name them.
 //!
 //! An unrecognised file that may be a migration is an error, because skipping it would silently produce a different
-//! schema. The TypeScript service builder includes this source file too, so it may use only the standard library.
+//! schema.
 
 use std::{
     fs,
@@ -16,16 +16,16 @@ const IGNORED_WITHOUT_NUMBER: [&str; 9] = [".txt", ".json", ".go", ".rs", ".js",
 const JOURNAL: &str = "meta/_journal.json";
 
 #[derive(Debug)]
-pub(crate) struct MigrationFile {
+pub struct MigrationFile {
     /// Identifies the migration in a database: its version number, or a hash of a multi-part version such as `V1.2`.
-    pub(crate) number: u64,
+    pub number: u64,
     /// The path within the folder.
-    pub(crate) name: String,
-    pub(crate) path: PathBuf,
+    pub name: String,
+    pub path: PathBuf,
 }
 
 /// Returns the migrations in the order in which they run.
-pub(crate) fn list(folder: &Path) -> Result<Vec<MigrationFile>, String> {
+pub fn list(folder: &Path) -> Result<Vec<MigrationFile>, String> {
     let mut found = Vec::new();
     for entry in names(folder)? {
         let name = match folder.join(&entry).is_dir() {

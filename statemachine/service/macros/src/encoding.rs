@@ -1,1 +1,0 @@
-../../../../replicator/input/src/encoding.rs
