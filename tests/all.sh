@@ -90,7 +90,7 @@ step_package() {
   DPKG_DEB_COMPRESSOR_TYPE=none make --no-print-directory --assume-old={modules,build} package &&
     tests/package.sh "$target"/packages/*.deb
 }
-step_interface() { tests/released/interface.sh tests/released/last ${RELEASED:+"$RELEASED"/*/}; }
+step_interface() { tests/released/interface.sh; }
 step_stored() { printf '%s\n' tests/released/stored/*.tar.xz | tests/share.sh | xargs -r -L 1 tests/released/open.sh; }
 step_released() { tests/released.sh ${RELEASED:+"$RELEASED"}; } # Includes the steps `interface` and `stored`.
 

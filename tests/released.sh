@@ -31,28 +31,22 @@ start() { # start COMMAND…: starts the command in the background, as soon as a
   "$@" &
 }
 check() { start run "$@"; }
-for_each_release() { # for_each_release SCRIPT: runs a script of the folder for one release after the other
+open_each_release() { # Checks the folder's stored data, one release after the other.
   local release
-  for release in "$folder"/*/; do run "$folder/$1" "$replicator" "$(basename "$release")"; done
+  for release in "$folder"/*/; do run "$folder/check.sh" "$replicator" "$(basename "$release")"; done
 }
 
 if [ -z "$folder" ]; then
   $here/build.sh
-  check $here/interface.sh $here/last
 else
   # The folder's scripts have fixed ports. Under this condition, each of them runs in a network of its own.
   is_apart() { command -v ip && unshare -n true; } &>/dev/null
   # check.sh also has fixed paths, so its runs can't overlap. It takes longest.
-  start for_each_release check.sh
+  start open_each_release
   is_apart || wait
-  start for_each_release rolling.sh
-  check $here/upgrade.sh majority "$folder/dc0fdca"
-  check $here/upgrade.sh chain "$folder/3ba8a200"
-  check $here/upgrade.sh majority "$folder/8d513a82"
-  check $here/upgrade.sh chain "$folder/14767d05"
-  check $here/upgrade.sh majority "$folder/7dceafa0"
-  check $here/interface.sh $here/last "$folder"/*/
+  check "$folder/rolling.sh" "$replicator"
 fi
+check $here/interface.sh
 for mode in chain majority; do check $here/upgrade.sh $mode ${folder:+"$folder/$last"}; done
 check $here/accounts.sh ${folder:+"$folder/$last"}
 for archive in "$here"/stored/*.tar.xz; do check $here/open.sh "$archive"; done

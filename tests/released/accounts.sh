@@ -5,27 +5,17 @@
 set -euo pipefail
 folder=${1:+$(realpath "$1")}
 cd "$(dirname "$0")/../.."
-commit=$(basename "${folder:-$(<tests/released/last/commit)}")
+commit=$(<tests/released/last/commit)
 . tests/released/cluster.sh "accounts of $commit"
-old=$target/released/$commit/replicator
-if [ -n "$folder" ]; then
-  old=$dir/old
-  xz -dc "$folder/replicator.xz" >"$old"
-  chmod +x "$old"
-fi
+find_old_program "$folder"
 
 export XDG_STATE_HOME=$dir/state
-mkdir "$dir/app"
-cat >"$dir/app/app.ts" <<'SOURCE'
-import { query, service, t } from "replicator";
-export default service({ app: "club", accounts: true, methods: { me: query({}, t.string, (cx) => cx.user ?? "") } });
-SOURCE
+cp -R tests/released/club "$dir/app"
 "$old" module build "$dir/app" --out "$dir/old.wasm" >/dev/null
 "$replicator" module build "$dir/app" --out "$dir/new.wasm" >/dev/null
 configure majority n1
 create "$replicator" "$dir/old.wasm"
 
-members() { node tests/released/members.mjs "${address[n1]}" "$@" || fail "members.mjs $*"; }
 count=0
 for version in new old new; do
   # Only the first batch is large, so that the figures of all three swaps are comparable.
@@ -36,7 +26,7 @@ for version in new old new; do
   [[ $swap =~ \"losses\":\ *\[\] ]] || fail "the swap lists losses: $swap"
   [[ $swap =~ \"paused_us\":\ *([0-9]+) ]] || fail "the swap has no pause: $swap"
   echo "$title: $count accounts, a pause of $((BASH_REMATCH[1] / 1000)) ms for the $version module"
-  members check 0 $count
+  members are-logged-in 0 $count
 done
 rows=$("$replicator" sql --format jsonl 'select count(*) as n from rsm_accounts join rsm_logins using (user)')
 [ "$rows" = "{\"n\":$count}" ] || fail "the tables have $rows logins of accounts, and not $count"

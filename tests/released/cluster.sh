@@ -99,10 +99,21 @@ create() { # create PROGRAM MODULE: starts all nodes, and makes them a cluster
   wait_until_ready "${nodes[@]}"
 }
 
+find_old_program() { # find_old_program [FOLDER]: sets $old to the last release's program, from FOLDER or from build.sh
+  old=$target/released/$(<tests/released/last/commit)/replicator
+  if [ -n "${1:-}" ]; then
+    old=$dir/old
+    xz -dc "$1/replicator.xz" >"$old"
+    chmod +x "$old"
+  fi
+  [ -x "$old" ] || fail "there is no $old; tests/released/build.sh builds it"
+}
+
+members() { node tests/released/members.mjs "${address[n1]}" "$@" || fail "members.mjs $*"; } # members ACTION FIRST END
+
 has_level() { [[ $("$replicator" limits -o json) =~ \"feature_level\":\ *$1[^0-9] ]]; }
 
 source_level() { # source_level [COMMIT]: prints the feature level of the commit, or of the work tree
-  [ "${1:-}" != dc0fdca ] || { echo 1; return; } # Release 0.2 is older than the constant.
   git grep -hoP 'const FEATURE_LEVEL: u8 = \K\d+' "$@" -- replicator ||
     fail "git finds no FEATURE_LEVEL in ${1:-the work tree}; a shallow clone needs git fetch --unshallow"
 }

@@ -1,16 +1,21 @@
 #!/usr/bin/env bash
-# Checks that this build has all commands, flags and protos of releases: interface.sh FOLDER…, each like last/.
+# Checks that this build has all commands, flags and protos of the last release, except those in breaks.txt.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+export LC_ALL=C
+here=tests/released
+gone=$(for program in chat replicator; do
+  $here/flags.sh "${CARGO_TARGET_DIR:-target}/${PROGRAMS:-release}/$program" | comm -23 $here/last/$program.flags - |
+    sed "s/^/$program /"
+done)
+# The flags of a command that is gone aren't listed.
+gone=$(awk 'NF && !(command && index($0, command " ") == 1) { print; command = /--/ ? "" : $0 }' <<<"$gone")
+
 failed=0
-for program in replicator chat; do
-  flags=$(tests/released/flags.sh "${CARGO_TARGET_DIR:-target}/${PROGRAMS:-release}/$program")
-  for release; do
-    gone=$(LC_ALL=C comm -23 "$release/$program.flags" - <<<"$flags")
-    [ -z "$gone" ] || { echo "FAIL $release: $program no longer has:"; echo "$gone"; failed=1; }
-  done
-done
+diff --unchanged-line-format= --old-line-format="FAIL: gone, but not in breaks.txt: %L" \
+  --new-line-format="FAIL: in breaks.txt, but not gone: %L" <(sort <<<"$gone" | grep .) <(grep '^[^#]' $here/breaks.txt | sort) ||
+  failed=1
 buf=tests/tools/node_modules/.bin/buf
 [ -x $buf ] || npm ci --silent --prefix tests/tools
-for release; do $buf breaking proto --against "$release/proto" || failed=1; done
+$buf breaking proto --against $here/last/proto || failed=1
 exit $failed

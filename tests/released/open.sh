@@ -5,6 +5,7 @@ archive=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 name=$(basename "$archive" .tar.xz)
 kind=${name##*-}
+[ "$kind" != accounts ] || exec tests/released/open_accounts.sh "$archive"
 . tests/released/cluster.sh "$name"
 . tests/released/applications.sh
 . tests/released/backup.sh
@@ -28,19 +29,24 @@ done
 [ "$(add --session "$dir/log.session")" = $(($(<"$dir/log.answer") + 1)) ] || fail "the session doesn't continue"
 [[ $("$replicator" fetches -o json) =~ \"held\":\ *false ]] || fail "fetches are held, though the log releases them"
 asks_for_rebuild() { [[ $("$replicator" status -o json) = *"rebuild the module"* ]]; }
-# The TypeScript engines of these releases have known bugs.
+# The modules of these releases don't name their SDK.
 if has_tables && [[ $name = 14767d05-* || $name = 7dceafa0-* ]]; then
-  eventually asks_for_rebuild || fail "status doesn't know the bugs of the stored TypeScript engine"
+  eventually asks_for_rebuild || fail "status doesn't ask to rebuild an outdated module"
 else
-  ! asks_for_rebuild || fail "status asks to rebuild a module without known bugs"
+  ! asks_for_rebuild || fail "status asks to rebuild a current module"
 fi
 if [ "$kind" = workflows ]; then
   # Reviews 1 and 2 are in the image, and 3 and 4 only in the log.
   end_reviews 1 3
-  (cd "$dir/notes" && "$replicator" module build) &>"$dir/build.log" ||
-    fail "the stored source doesn't build: $(<"$dir/build.log")"
+  build() { (cd "$dir/notes" && "$replicator" module build) &>"$dir/build.log"; }
+  if [[ $name = 7dceafa0-* ]]; then # This source imports `workflow` from "replicator". Its runs go on under the moved source.
+    ! build || fail "a source with the workflows of 0.6 builds"
+    grep -q replicator/workflows "$dir/build.log" || fail "the build doesn't name the remedy: $(<"$dir/build.log")"
+    cp tests/released/notes/app.ts "$dir/notes"
+  fi
+  build || fail "the source doesn't build: $(<"$dir/build.log")"
   XDG_STATE_HOME=$dir "$replicator" module activate "$dir"/notes/target/*.wasm &>"$dir/activate.log" </dev/null ||
-    fail "a new build of the stored source is refused: $(<"$dir/activate.log")"
+    fail "a new build of the source is refused: $(<"$dir/activate.log")"
   end_reviews 4 2
   ! asks_for_rebuild || fail "status asks to rebuild a new module"
 fi

@@ -14,9 +14,8 @@ kind=$2
 . tests/released/applications.sh
 . tests/released/backup.sh
 [[ $commit =~ ^[0-9a-f]{7,8}$ ]] || fail "name the commit by the first eight digits of its hash"
-# Early releases don't name their commit.
 version=$("$replicator" --version)
-[[ $version = *"-$commit"* || $version = *" 0.1.0" ]] || fail "$replicator is another build: $version"
+[[ $version = *"-$commit"* ]] || fail "$replicator is another build: $version"
 level=$(source_level "$commit")
 archive=tests/released/stored/$commit-$kind.tar.xz
 [ ! -e "$archive" ] || fail "$archive exists already"
@@ -46,9 +45,9 @@ case $kind in
   majority | chain)
     configure "$kind"
     # Otherwise nodes delete the log and the image before an erasure.
-    [ "$level" -lt 6 ] || printf '[images]\nhistory = "1d"\n' | tee -a "$dir"/n?.toml >/dev/null
+    printf '[images]\nhistory = "1d"\n' | tee -a "$dir"/n?.toml >/dev/null
     create "$replicator" "$target/modules/counter.wasm"
-    [[ $level -lt 6 || $kind = chain ]] || restore_with_held_fetches
+    [ "$kind" = chain ] || restore_with_held_fetches
     for n in {1..200}; do echo "add counter$((n % 37)) $n"; done | "$replicator" call --stdin >/dev/null ;;
   tables | workflows)
     cp -R tests/released/notes "$dir"
@@ -58,7 +57,7 @@ case $kind in
     for _ in {1..20}; do add >/dev/null; done ;;
   *) fail "there is no such kind" ;;
 esac
-[ "$level" = 1 ] || eventually has_level "$level" || fail "the cluster doesn't reach feature level $level"
+eventually has_level "$level" || fail "the cluster doesn't reach feature level $level"
 
 record_session() { # record_session NAME: keeps a session file as it was before its last request, and the answer
   add --session "$dir/$1.used" >/dev/null
@@ -82,13 +81,13 @@ for node in "${nodes[@]}"; do [[ $node = w* ]] || "$replicator" snapshot take "$
 "$replicator" snapshot save --newest --node n1 "$dir/saved.snapshot" >/dev/null
 
 # After the image, the log gets an entry of each version: 3, 4, 5, 6 and 2.
-[ "$level" -lt 2 ] || "$replicator" limits --sessions 70000 >/dev/null
-[ "$level" -lt 3 ] || "$replicator" logout openid:https://id.example#7 >/dev/null
-if [[ $level -ge 5 && $kind = chain ]]; then # Only in one kind, as an erasure drops the image's stored answers.
+"$replicator" limits --sessions 70000 >/dev/null
+"$replicator" logout openid:https://id.example#7 >/dev/null
+if [ "$kind" = chain ]; then # Only in one kind, as an erasure drops the image's stored answers.
   "$replicator" erase >/dev/null
   rm "$dir/image.session"
 fi
-[[ $level -lt 6 || $kind != majority ]] || "$replicator" fetches --release >/dev/null
+[ "$kind" != majority ] || "$replicator" fetches --release >/dev/null
 [ "$kind" != workflows ] || start_reviews 3 4
 record_session log
 if [ "$kind" = workflows ]; then

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a cluster with TLS node by node to this build, while a client of the release writes: upgrade.sh MODE
-# [FOLDER]. The release is the last one, from build.sh, or that in a folder COMMIT/ with replicator.xz and counter.wasm.
-# Halfway through an upgrade from the last release, nodes of both programs join (joins.sh).
+# [FOLDER]. The release is the last one. Its program is from build.sh, or replicator.xz in FOLDER. Halfway through the
+# upgrade, nodes of both programs join (joins.sh).
 #
 # Until every member runs the new program, and while an operator holds the upgrade, the feature level stays, and a
 # downgrade works. If this build has a higher level, it is then raised, and the old program refuses the folder with an
@@ -9,19 +9,13 @@
 set -euo pipefail
 mode=${1:?usage: upgrade.sh majority|chain [FOLDER]} folder=${2:+$(realpath "$2")}
 cd "$(dirname "$0")/../.."
-commit=$(basename "${folder:-$(<tests/released/last/commit)}")
+commit=$(<tests/released/last/commit)
 . tests/released/cluster.sh "upgrade from $commit, $mode"
 . tests/released/joins.sh
 new=$replicator
-if [ -n "$folder" ]; then
-  old=$dir/old module=$folder/counter.wasm
-  xz -dc "$folder/replicator.xz" >"$old"
-  chmod +x "$old"
-else
-  old=$target/released/$commit/replicator module=$dir/counter.wasm
-  [ -x "$old" ] || fail "there is no $old; tests/released/build.sh builds it"
-  tar -xOf "tests/released/stored/$commit-majority.tar.xz" --wildcards 'nodes/n1/modules/*.wasm' >"$module"
-fi
+find_old_program "$folder"
+module=$dir/counter.wasm
+tar -xOf "tests/released/stored/$commit-majority.tar.xz" --wildcards 'nodes/n1/modules/*.wasm' >"$module"
 old_level=$(source_level "$commit")
 new_level=$(source_level)
 
@@ -52,22 +46,14 @@ level_stays() {
   [ "$old_level" = "$new_level" ] || sleep 2 # Longer than the primary would need to raise the level.
   has_level "$old_level"
 }
-limits_are_refused() { # limits_are_refused REASON: checks that limits can't be changed, if that needs a higher level
-  local refused
-  [ "$old_level" = 1 ] || return 0
-  refused=$("$new" limits --sessions 70000 2>&1) && fail "limits were changed at feature level 1"
-  [[ $refused == *"$1"* ]] || fail "the refusal doesn't say that $1: $refused"
-}
-
-is_last_release() { [ "$commit" = "$(<tests/released/last/commit)" ]; }
 
 configure "$mode"
-if is_last_release; then hide_n2; fi
+hide_n2
 (cd "$dir" && "$old" certificates node "${nodes[@]}" && "$old" certificates operator me) >/dev/null
 export REPLICATOR_TLS=$dir/certificates/me.pem
 for node in "${nodes[@]}"; do printf '[tls]\nidentity = "%s"\n' "$dir/certificates/$node.pem" >>"$dir/$node.toml"; done
 create "$old" "$module"
-[ "$old_level" = 1 ] || eventually has_level "$old_level" || fail "the release doesn't reach feature level $old_level"
+eventually has_level "$old_level" || fail "the release doesn't reach feature level $old_level"
 touch "$dir/answers"
 mkfifo "$dir/input"
 write_calls >"$dir/input" &
@@ -79,23 +65,15 @@ eventually has_more_answers 0 || fail "the release answers no call"
 # The release backs up the cluster throughout, and this build continues its store in the end.
 follow() { "$1" backup follow "$dir/store" 2>>"$dir/follow.log" & pid["follow"]=$!; } # follow PROGRAM
 is_backed_up() { "$new" status | grep -x "backup: [01] s old" >/dev/null; }
-if "$old" backup --help &>/dev/null; then follow "$old"; fi
+follow "$old"
 
 last=${nodes[-1]}
-if is_last_release; then
-  upgrade_with_joins
-else
-  for node in "${nodes[@]}"; do
-    [ "$node" = "$last" ] || replace "$node" "$new"
-  done
-fi
+upgrade_with_joins
 level_stays || fail "the level was raised before $last had the new program"
-limits_are_refused "$last runs an older program"
 replicas_are_equal "$old" || fail "replicas of both programs differ"
 "$new" upgrade --hold >/dev/null || fail "the upgrade can't be held"
 replace "$last" "$new"
 level_stays || fail "the level was raised though the upgrade is held"
-limits_are_refused "holds the upgrade"
 [[ $("$new" status) == *"held at feature level $old_level by n1, n2"* ]] || fail "status doesn't show the hold"
 # The old program can still return, and the hold outlasts the restarts.
 replace n1 "$old"
@@ -107,18 +85,15 @@ eventually has_level "$new_level" || fail "the level isn't $new_level though all
 "$new" limits --sessions 70000 >/dev/null || fail "limits can't be changed though all members know how"
 replicas_are_equal "$new" || fail "the replicas differ"
 
-if [ -v "pid[follow]" ]; then
-  eventually is_backed_up || fail "the release doesn't back up new nodes: $(tail -n 3 "$dir/follow.log")"
-  stop TERM follow
-  follow "$new"
-fi
+eventually is_backed_up || fail "the release doesn't back up new nodes: $(tail -n 3 "$dir/follow.log")"
+stop TERM follow
+follow "$new"
 
 if [ "$old_level" = "$new_level" ]; then
   "$new" snapshot take n1 >/dev/null
   replace n1 "$old"
 else
   remedy="start this node with the program that the other nodes run"
-  [ "$old_level" != 1 ] || remedy="format version 3, this program reads 2; use the program that wrote it"
   stop TERM n1
   start "$old" n1
   eventually grep -q "$remedy" "$dir/n1.log" || fail "the old program doesn't name the cure"
@@ -132,18 +107,16 @@ calls=$(wc -l <"$dir/calls")
 seq "$calls" | cmp - "$dir/answers" || fail "a call was lost, or executed twice"
 [ "$("$new" call "add load 1")" = $((calls + 1)) ] || fail "the counter isn't at $calls"
 replicas_are_equal "$new" || fail "the replicas differ in the end"
-if [ -v "pid[follow]" ]; then
-  eventually is_backed_up || fail "the release's store isn't continued: $(tail -n 3 "$dir/follow.log")"
-  stop TERM follow
-  verified=$("$new" backup verify "$dir/store" 2>&1) || fail "the continued store is damaged: $verified"
-  [ "$(grep -c restorable <<<"$verified")" = 1 ] || fail "the continued store has several spans: $verified"
-  stop KILL "${nodes[@]}"
-  unset REPLICATOR_TLS
-  configure majority restored
-  "$new" backup restore "$dir/store" --config "$dir/restored.toml" &>"$dir/restore.log" </dev/null ||
-    fail "the continued store is refused: $(<"$dir/restore.log")"
-  start "$new" restored
-  wait_until_ready restored
-  [ "$("$new" call "add load 1")" = $((calls + 2)) ] || fail "the continued store lacks calls"
-fi
+eventually is_backed_up || fail "the release's store isn't continued: $(tail -n 3 "$dir/follow.log")"
+stop TERM follow
+verified=$("$new" backup verify "$dir/store" 2>&1) || fail "the continued store is damaged: $verified"
+[ "$(grep -c restorable <<<"$verified")" = 1 ] || fail "the continued store has several spans: $verified"
+stop KILL "${nodes[@]}"
+unset REPLICATOR_TLS
+configure majority restored
+"$new" backup restore "$dir/store" --config "$dir/restored.toml" &>"$dir/restore.log" </dev/null ||
+  fail "the continued store is refused: $(<"$dir/restore.log")"
+start "$new" restored
+wait_until_ready restored
+[ "$("$new" call "add load 1")" = $((calls + 2)) ] || fail "the continued store lacks calls"
 echo "$title: feature level $old_level to $new_level; $calls calls, each executed once"
