@@ -65,7 +65,7 @@ step_faults() { # A share cuts transfers at fewer offsets, and each share at oth
 }
 step_torture() {
   printf '%s\n' "--mode "{majority,chain}" --rounds "{"10 --wipe --full-disk","10 --swap --limits","5 --tables --swap"} |
-    tests/share.sh | xargs -r -L 1 "$programs/replicator" torture --seed "$CHOICE"
+    tests/share.sh | xargs -r -L 1 "$programs/laboratory" torture --seed "$CHOICE"
 }
 step_one_torture() { SHARES=1000 step_torture; } # With more shares than runs, a share is a single run.
 step_fuzz() { seq 5 | tests/share.sh | xargs -r -I {} env FUZZ_TARGET=loader FUZZ_SEED={} FUZZ_CASES=60 "${test[@]}" --test fuzz; }

@@ -15,7 +15,7 @@ hash_files() { # hash_files PATH…: prints a hash of each file. Tests, and what
 
 inputs_of_chat() {
   rustc -V
-  grep -E '^(MODULE_FLAGS|build_chat) ' Makefile
+  grep -E '^(MODULE_FLAGS|build_chat) ' replicator/package/build.mk
   sed -n '/^\[profile.release\]/,/^$/p' Cargo.toml
   hash_files .cargo/module-rustc replicator/tools/dev/generated statemachine/{sdk,wire} \
     statemachine/chat/{Cargo.toml,build.rs,src,v1,web/generated} proto/{Cargo.toml,build.rs,chat,src/lib.rs}

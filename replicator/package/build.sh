@@ -12,7 +12,8 @@ trap 'rm -rf "$root"' EXIT
 tree=$root/$name
 
 install -Dm755 -t "$tree/bin" "$built"/release/{replicator,chat}
-install -Dm644 -t "$tree/share/replicator/modules" "$built"/modules/*.wasm
+# The chat and the examples, but not the modules of tests.
+install -Dm644 -t "$tree/share/replicator/modules" "$built"/modules/{chat,chat-v1,echo,counter,tally,hall,auction,shop,shop-tables}.wasm
 install -Dm644 -t "$tree/share/doc/replicator" "$here"/../../{README.md,ARCHITECTURE.md,CONTRIBUTING.md,SECURITY.md,LICENSE-MIT,LICENSE-APACHE}
 # Debian expects this name, and small systems install no other file of this folder.
 install -Dm644 "$here/licenses/generated/all.txt" "$tree/share/doc/replicator/copyright"

@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The title and the commands of each group.
-pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
-    ("write an application", &["demo", "dev", "test", "module", "replay"]),
+pub(crate) const GROUPS: [(&str, &[&str]); 5] = [
+    ("write an application", &["demo", "dev", "test", "module", "replay", "bench"]),
     (
         "use an application and its data",
         &["call", "query", "listen", "sql", "export", "import", "timers", "workflows", "fetches", "logout", "erase"],
@@ -19,7 +19,6 @@ pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
         "operate a cluster",
         &["status", "console", "metrics", "log", "member", "limits", "backup", "snapshot", "upgrade", "recover"],
     ),
-    ("measure and test replicator", &["bench", "torture"]),
     ("get help", &["completions", "licenses", "help"]),
 ];
 

@@ -20,9 +20,8 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use replicator_cli::{Failure, code_cache, failure, interface};
-use replicator_environment::{Environment, build_runtime};
+use replicator_environment::{Environment, build_main_runtime};
 use replicator_terminal::with_plain_variables;
-use tokio::runtime::{Builder, Runtime};
 
 /// Version, commit time and commit of this program, such as `0.6.0-20260102030405-3ba8a200`. Only the version if it was
 /// built without git.
@@ -40,8 +39,9 @@ struct Cli {
 enum Command {
     #[command(flatten)]
     Develop(replicator_dev::Command),
-    #[command(flatten)]
-    Measure(replicator_laboratory::Command),
+    /// Measure the throughput and latency of your module or cluster
+    #[command(display_order = 100)]
+    Bench(Box<replicator_bench::BenchArgs>),
     /// Run the tests of a service in TypeScript, without a cluster
     Test(replicator_cli::module::test::TestArgs),
     #[command(flatten)]
@@ -74,7 +74,7 @@ pub fn main(environment: Environment) -> ExitCode {
         Err(error) => {
             let exit_code = failure::report_usage_error(&error, as_json);
             if error.kind() == ErrorKind::DisplayHelp
-                && let Ok(runtime) = runtime()
+                && let Ok(runtime) = build_main_runtime()
             {
                 let arguments = env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
                 runtime.block_on(interface::add_method_help(arguments));
@@ -82,7 +82,7 @@ pub fn main(environment: Environment) -> ExitCode {
             return exit_code;
         }
     };
-    let runtime = match runtime() {
+    let runtime = match build_main_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
             let _ = writeln!(std::io::stderr(), "error: can't start: {error}");
@@ -94,7 +94,7 @@ pub fn main(environment: Environment) -> ExitCode {
     let done = runtime.block_on(async {
         match cli.command {
             Command::Develop(command) => command.run().await,
-            Command::Measure(command) => command.run(replicator_dev::EMBEDDED_MODULES).await,
+            Command::Bench(args) => replicator_bench::run(*args).await,
             Command::Test(args) => replicator_cli::module::test::run(&args),
             Command::Operate(command) => command.run(environment).await,
             Command::Console(args) => replicator_console::run(args).await,
@@ -131,17 +131,6 @@ fn parse(line: Vec<OsString>, variable: fn(&OsStr) -> Option<OsString>) -> Resul
     })
 }
 
-/// Builds the tokio runtime with half of the cores, because replication and the state machine have their own threads.
-/// For a single worker, the current-thread scheduler is faster: tasks that wake up together all run before their
-/// connection's task, which then sends their output in one write.
-fn runtime() -> std::io::Result<Runtime> {
-    let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get() / 2);
-    match workers {
-        0 | 1 => build_runtime(&mut Builder::new_current_thread()),
-        workers => build_runtime(Builder::new_multi_thread().worker_threads(workers)),
-    }
-}
-
 /// Prints the completion script for a shell.
 fn completions(shell: clap_complete::Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
@@ -167,7 +156,18 @@ mod tests {
     fn completions_exist_for_every_shell() {
         use clap::ValueEnum as _;
         for shell in clap_complete::Shell::value_variants() {
-            clap_complete::generate(*shell, &mut Cli::command(), "replicator", &mut Vec::new());
+            let mut script = Vec::new();
+            clap_complete::generate(*shell, &mut Cli::command(), "replicator", &mut script);
+            let script = String::from_utf8(script).unwrap();
+            assert!(script.contains("status") && script.contains("endpoints"), "{shell}: {script}");
+        }
+    }
+
+    #[test]
+    fn commands_and_flags_of_the_laboratory_are_usage_errors() {
+        for line in ["replicator torture", "replicator bench tables", "replicator bench --against etcd"] {
+            let error = parse(line.split(' ').map(OsString::from).collect(), |_| None).unwrap_err();
+            assert_eq!(error.exit_code(), 2, "{line}: {error}");
         }
     }
 

@@ -90,10 +90,6 @@ fn flag_rows(program: &Command, path: &str, flags: &str) -> Vec<String> {
 fn section(command: &Command, level: &str, shared: &[FlagGroup]) -> String {
     let name = command.get_bin_name().expect("the program is built");
     let about = prose(command.get_long_about().or(command.get_about()));
-    if matches!(name, "replicator bench" | "replicator torture") {
-        // These commands measure and test replicator itself, so few readers need their many flags.
-        return format!("\n{level} {name}\n\n{about}\n\n`{name} --help` lists its flags.\n");
-    }
     let usage = command.clone().render_usage().to_string();
     // Further lines of the usage are for subcommands, which get sections of their own.
     let usage = usage.lines().next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A wall clock that `replicator torture` moves ahead through a file, to test nodes whose clocks are wrong.
+//! A wall clock that `laboratory torture` moves ahead through a file, to test nodes whose clocks are wrong.
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 

@@ -53,7 +53,7 @@ pub use self::{
     listener::{TcpNetwork, bind},
     outside::ConnectError,
     panics::{EndsOnPanic, Panicked, catch_panic, contain_panics},
-    runtime::build_runtime,
+    runtime::{build_main_runtime, build_runtime},
 };
 
 /// The clock that timestamps log entries. Timeouts use tokio's timers instead.

@@ -48,6 +48,22 @@ pub fn build_runtime(builder: &mut Builder) -> io::Result<Runtime> {
     Ok(runtime)
 }
 
+/// Builds the runtime of a program's `main`. It gets half of the cores, because replication and the state machine have
+/// their own threads.
+///
+/// For a single worker, the current-thread scheduler is faster: tasks that wake up together all run before their
+/// connection's task, which then sends their output in one write.
+///
+/// # Errors
+/// If the system can't start a thread now.
+pub fn build_main_runtime() -> io::Result<Runtime> {
+    let workers = thread::available_parallelism().map_or(1, |cores| cores.get() / 2);
+    match workers {
+        0 | 1 => build_runtime(&mut Builder::new_current_thread()),
+        workers => build_runtime(Builder::new_multi_thread().worker_threads(workers)),
+    }
+}
+
 /// Runs `body` on a thread built by `thread`. If spawning fails, a task on the current tokio runtime keeps retrying.
 ///
 /// # Errors

@@ -4,7 +4,7 @@ use std::{env, fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use forgetful::{Disk, PowerLoss, Unsynced};
-use replicator_cluster::copy_folder;
+use test_harness::copy_folder;
 
 use crate::{Cluster, Scenario};
 

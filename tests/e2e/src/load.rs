@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_cluster::load::{self, Application};
+use test_harness::load::{self, Application};
 use tokio::task::JoinHandle;
 
 use crate::{Cluster, wait_until};

@@ -34,6 +34,10 @@ pub fn chat() -> PathBuf {
     program("chat")
 }
 
+pub fn laboratory() -> PathBuf {
+    program("laboratory")
+}
+
 /// The program `wrong-replicator`, which is `replicator` with planted faults.
 pub fn wrong_replicator() -> PathBuf {
     program("wrong-replicator")

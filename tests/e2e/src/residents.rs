@@ -17,7 +17,7 @@ use replicator_client::{
     Consistency, ErrorReason,
     proto::{QueryRequest, replicator_service_client::ReplicatorServiceClient},
 };
-use replicator_cluster::load::{self, Application, Load};
+use test_harness::load::{self, Application, Load};
 use tokio::task::JoinSet;
 use tonic::{Code, Status, transport::Channel};
 

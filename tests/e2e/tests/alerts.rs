@@ -10,11 +10,11 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use replicator_cluster::copy_folder;
 use replicator_tests::{
     Cluster, Requests as _, find_program, free_ports, module, replicator, run, scenario, source, wait_until,
 };
 use serde_json::json;
+use test_harness::copy_folder;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,

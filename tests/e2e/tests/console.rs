@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use replicator_cluster::copy_folder;
 use replicator_tests::{
     Browser, CommandOutput, Scenario, Tab, module, replicator, run, scenario, source, wait_until_within,
 };
 use serde_json::{Value, json};
+use test_harness::copy_folder;
 
 use crate::commands::Demo;
 

@@ -91,7 +91,7 @@ enum Full {
 }
 
 fn small_disks(cluster: &Cluster) -> Result<Vec<SmallDisk>> {
-    cluster.replicas().map(|index| Ok(cluster.mount_small_disk(index, DISK_BYTES)?)).collect()
+    cluster.replicas().map(|index| Ok(SmallDisk::mount_for(&cluster[index], DISK_BYTES)?)).collect()
 }
 
 /// Continues to write with full disks. Whether writes are acknowledged or refused, reads continue wherever they can.

@@ -1,4 +1,4 @@
-// The bank of src/lib.rs in TypeScript, with the same tables and statements. `replicator bench --against postgres`
+// The bank of src/lib.rs in TypeScript, with the same tables and statements. `laboratory compare --against postgres`
 // contains this file, and builds it.
 import { SqlError, query, refuse, request, service, sql, t } from "replicator";
 

@@ -1,4 +1,4 @@
-// The service of `replicator bench tables`, which contains the files of this folder, and builds them.
+// The service of `laboratory tables`, which contains the files of this folder, and builds them.
 import { query, request, service, sql, t } from "replicator";
 
 const Order = t.object("Order", {

@@ -1,4 +1,4 @@
-// The look-up of app.ts through Drizzle. `replicator bench tables` adds the manual's driver as db.ts.
+// The look-up of app.ts through Drizzle. `laboratory tables` adds the manual's driver as db.ts.
 import { eq } from "drizzle-orm";
 import { integer, sqliteTable } from "drizzle-orm/sqlite-core";
 import { query, service, t } from "replicator";

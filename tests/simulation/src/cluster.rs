@@ -3,9 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use replicator_cluster::progress::Replication;
 use replicator_replication::{Member, Strategy};
 use replicator_types::DiskId;
+use test_harness::progress::Replication;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{

@@ -10,9 +10,9 @@ use std::{
     time::Duration,
 };
 
-use replicator_cluster::progress::{MemberCondition, must_make_progress};
 use replicator_replication::{ChainView, Member};
 use replicator_types::DiskId;
+use test_harness::progress::{MemberCondition, must_make_progress};
 
 use crate::{
     events::{count, fail},

@@ -3,7 +3,7 @@
 use std::{env, panic, thread, time::Duration};
 
 use replicator_chain::PersistOrder;
-use replicator_cluster::progress::Replication;
+use test_harness::progress::Replication;
 
 use crate::{
     bugs, calm, clients,

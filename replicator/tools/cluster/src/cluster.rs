@@ -19,8 +19,7 @@ use replicator_client::{
 use replicator_tls::{Authority, Role};
 
 use crate::{
-    DEFAULT_TIMEOUT, NodeProcess, Proxy, SmallDisk, free_ports, links::Links, ports::stable_ports, wait_until,
-    wait_until_within,
+    DEFAULT_TIMEOUT, NodeProcess, Proxy, free_ports, links::Links, ports::stable_ports, wait_until, wait_until_within,
 };
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -179,17 +178,6 @@ impl Cluster {
         self.iter().filter_map(NodeProcess::pid).collect()
     }
 
-    /// Mounts a tmpfs of size `bytes`, and symlinks the node's data directory into it. The data directory must not
-    /// exist yet.
-    pub fn mount_small_disk(&self, index: usize, bytes: u64) -> io::Result<SmallDisk> {
-        let node = &self[index];
-        let disk = SmallDisk::mount(self.dir.join(format!("disk-of-{}", node.name)), bytes)?;
-        let folder = disk.path().join("data");
-        fs::create_dir(&folder)?;
-        std::os::unix::fs::symlink(folder, &node.data_dir)?;
-        Ok(disk)
-    }
-
     /// Starts all nodes, and waits until each responds to status requests. Fails immediately if a node exits.
     pub async fn start_all(&mut self) -> Result<()> {
         for node in &mut self.nodes {
@@ -232,7 +220,7 @@ impl Cluster {
     /// Empties the data directory of a stopped node, to simulate a disk replacement.
     pub fn wipe(&self, index: usize) -> Result<()> {
         let node = &self[index];
-        ensure!(node.pid().is_none(), "{} runs on the folder that shall be deleted", node.name);
+        ensure!(node.pid().is_none(), "{} still runs on the data directory that is to be emptied", node.name);
         // Resolve the path first, because it may be a symlink into a tmpfs.
         let dir = node.data_dir.canonicalize()?;
         let emptied = fs::remove_dir_all(&dir).and_then(|()| fs::create_dir(&dir));

@@ -1,22 +1,18 @@
-//! A local cluster of real node processes, and a workload that verifies their responses. Used by `demo`, `bench`,
-//! `torture` and the end-to-end tests.
+//! A local cluster of real node processes, with proxies that inject faults into their links. Used by `demo`, `dev`,
+//! `bench`, the laboratory and the end-to-end tests.
 //!
 //! The nodes listen on free ports of 127.0.0.1, and exit with this process, even if it crashes. This crate only spawns
 //! the node binary and calls its gRPC services, so dependents don't have to compile the node.
 
 mod cluster;
-mod disk;
 mod links;
-pub mod load;
 mod node;
 mod ports;
-pub mod progress;
 mod proxy;
 mod wait;
 
 pub use self::{
     cluster::Cluster,
-    disk::{SmallDisk, copy_folder},
     links::LinkFault,
     node::NodeProcess,
     ports::free_ports,

@@ -19,11 +19,6 @@ use clap::Args;
 use futures::future::join_all;
 use replicator_cli::{Failure, module::upload};
 use replicator_cluster::{Cluster, clear_environment};
-use replicator_launcher::{
-    cluster_layout::ClusterLayout,
-    local_cluster::{self, ClusterRunResult, temporary_dir},
-    node_settings,
-};
 use tokio::process::Command;
 
 use self::{
@@ -33,8 +28,11 @@ use self::{
     steps::Steps,
     update::{check_module, update},
 };
-use crate::demo::{
-    Settings, print_console_address, print_fault, print_introduction, print_line, print_page_address, step,
+use crate::{
+    cluster_layout::ClusterLayout,
+    demo::{Settings, print_console_address, print_fault, print_introduction, print_line, print_page_address, step},
+    local_cluster::{self, ClusterRunResult, temporary_dir},
+    node_settings,
 };
 
 /// Interval at which the source files and the nodes' logs are checked.
@@ -60,7 +58,7 @@ pub struct DevArgs {
     /// The folder of a Rust crate, or a service in TypeScript: its main file, or a folder with app.ts
     #[arg(default_value = ".", value_name = "FOLDER|FILE.ts")]
     source: PathBuf,
-    /// Keep the nodes' data in this folder, and go on with it at the next start. Default: a temporary folder, which is
+    /// Keep the nodes' data in this directory, and go on with it at the next start. Default: a temporary one, which is
     /// removed at the end
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -74,7 +72,7 @@ pub struct DevArgs {
 pub(crate) async fn run(args: DevArgs) -> Result<(), Failure> {
     let source = Source::open(&args.source)?;
     if let Some(dir) = args.data_dir.as_deref().filter(|dir| has_sources(dir, source.folder())) {
-        let told = format!("{} has source files: give --data-dir a folder of its own, such as data", dir.display());
+        let told = format!("{} has source files: give --data-dir a directory of its own, such as data", dir.display());
         return Err(Failure::Usage(told));
     }
     let dir = args.data_dir.clone().unwrap_or_else(|| temporary_dir(None, "dev"));

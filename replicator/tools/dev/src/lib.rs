@@ -1,15 +1,19 @@
 //! The commands for trying replicator and for developing a module: `demo` and `dev`.
+//!
+//! `bench` and the laboratory configure and bootstrap their clusters with [`local_cluster`] too.
 
 #![warn(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the output is closed")]
 
+pub mod cluster_layout;
 mod demo;
 mod dev;
+pub mod local_cluster;
+mod node_settings;
 
 use bytes::Bytes;
 use clap::Subcommand;
 use futures::future::LocalBoxFuture;
 use replicator_cli::Failure;
-use replicator_launcher::local_cluster::{EmbeddedModules, bundled_module_or};
 
 /// Commands that run a cluster on this machine.
 #[derive(Debug, Subcommand)]
@@ -33,10 +37,10 @@ impl Command {
 }
 
 /// Wasm modules embedded in the binary, so that the demo needs no module files. `make embed-chat` updates them.
-pub static EMBEDDED_MODULES: EmbeddedModules =
-    &[("chat", include_bytes!("../generated/chat.wasm")), ("chat-v1", include_bytes!("../generated/chat-v1.wasm"))];
+static EMBEDDED_MODULES: [(&str, &[u8]); 2] =
+    [("chat", include_bytes!("../generated/chat.wasm")), ("chat-v1", include_bytes!("../generated/chat-v1.wasm"))];
 
 /// Returns the chat module `name`. A file bundled next to the executable takes precedence over the embedded copy.
 fn chat_module(name: &str) -> anyhow::Result<Bytes> {
-    bundled_module_or(name, EMBEDDED_MODULES)
+    local_cluster::bundled_module(name)
 }

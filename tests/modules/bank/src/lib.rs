@@ -1,4 +1,4 @@
-//! Accounts in a table, for benchmarks and tests of SQL. `tests/modules/transfers` has them in a `BTreeMap`.
+//! Accounts in a table, for benchmarks and tests of SQL.
 #![forbid(unsafe_code)]
 
 use schemars::JsonSchema;

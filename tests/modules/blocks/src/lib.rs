@@ -1,4 +1,4 @@
-//! Blocks of 4 KiB: an example module with a state of any size. `replicator bench` uses it to measure images.
+//! Blocks of 4 KiB: an example module with a state of any size. The laboratory uses it to measure images.
 //!
 //! A request is a line of text, and so is the answer:
 //!

@@ -1,4 +1,4 @@
-//! A journal of numbered requests: an example module, and the load of `replicator torture`.
+//! A journal of numbered requests: an example module, and the load of `laboratory torture`.
 //!
 //! Each writer numbers its requests. The journal stores which numbers it has executed, and counts repetitions, so that
 //! a test can find lost and doubled requests afterwards. A request is a line of text, and so is the answer:

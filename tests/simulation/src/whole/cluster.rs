@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use replicator_cluster::progress::Replication;
+use test_harness::progress::Replication;
 
 use super::{
     clients, disk,

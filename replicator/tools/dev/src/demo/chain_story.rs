@@ -7,7 +7,6 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use replicator_cli::chain;
 use replicator_cluster::{Cluster, DEFAULT_TIMEOUT};
-use replicator_launcher::local_cluster::{found_cluster, survey};
 use replicator_proto::replicator::v1::NodeState;
 
 use super::{
@@ -16,7 +15,10 @@ use super::{
     swap,
     talk::{Chat, Conversation},
 };
-use crate::chat_module;
+use crate::{
+    chat_module,
+    local_cluster::{found_cluster, survey},
+};
 
 /// Chat messages sent in each phase of the script. Nodes are killed after a third are acknowledged.
 const MESSAGES: usize = 60;

@@ -28,11 +28,6 @@ use replicator_cli::{
 };
 use replicator_cluster::Cluster;
 use replicator_console::{Console, ConsoleSettings, FaultCall};
-use replicator_launcher::{
-    cluster_layout::ModeFlags,
-    local_cluster::{self, ClusterRunResult, survey, temporary_dir},
-    node_settings,
-};
 use replicator_terminal::read_text;
 use tokio::sync::mpsc;
 
@@ -40,7 +35,12 @@ use self::{
     faults::FaultControl,
     talk::{Chat, GUEST, PEOPLE},
 };
-use crate::chat_module;
+use crate::{
+    chat_module,
+    cluster_layout::ModeFlags,
+    local_cluster::{self, ClusterRunResult, survey, temporary_dir},
+    node_settings,
+};
 
 #[derive(Debug, Args)]
 pub struct DemoArgs {

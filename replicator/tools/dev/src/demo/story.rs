@@ -7,13 +7,15 @@ use anyhow::{bail, ensure};
 use bytes::Bytes;
 use replicator_cli::status::{self, ReplicaComparison};
 use replicator_cluster::{Cluster, DEFAULT_TIMEOUT, wait_until};
-use replicator_launcher::local_cluster::{found_cluster, survey};
 
 use super::{
     print_fault, print_line, step, swap,
     talk::{Chat, Conversation, DeliveryReport, number},
 };
-use crate::chat_module;
+use crate::{
+    chat_module,
+    local_cluster::{found_cluster, survey},
+};
 
 /// Version of the chat module at the start of a demo script.
 pub(super) const FIRST: &str = "chat-v1";

@@ -1,4 +1,4 @@
-//! The journal of numbered requests as a service with tables: the load of `replicator torture --tables`.
+//! The journal of numbered requests as a service with tables: the load of `laboratory torture --tables`.
 #![forbid(unsafe_code)]
 
 use std::collections::BTreeMap;
