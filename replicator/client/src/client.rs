@@ -19,7 +19,6 @@ use replicator_tls::Tls;
 use replicator_types::{Lineage, LogIndex, SessionId};
 use tokio::time::Instant;
 use tonic::{
-    Code,
     body::Body,
     client::GrpcService,
     transport::{Channel, Endpoint},
@@ -345,12 +344,11 @@ impl Client {
         })
     }
 
-    /// Records the lineage and log index of a query's response. `lineage` is the fallback for nodes of older releases,
-    /// which don't report their lineage.
+    /// Records the lineage and log index of a query's response. `lineage` is the client's or session's lineage when it
+    /// built `query`.
     pub(crate) fn saw_answer(&self, query: &pb::QueryRequest, lineage: Lineage, answer: &Result<pb::QueryResponse>) {
         match answer {
-            Ok(answer) if answer.lineage != 0 => self.saw(Lineage(answer.lineage), LogIndex(answer.log_index), true),
-            Ok(answer) => self.saw(lineage, LogIndex(answer.log_index), query.lineage != 0),
+            Ok(answer) => self.saw(Lineage(answer.lineage), LogIndex(answer.log_index), true),
             // The recorded log index is from before a restore or recovery. Forget it, so that the caller gets this
             // error only once, and the next read without a session accepts the new lineage.
             Err(Error::LineageMismatch { .. }) if query.session_id.is_empty() => {
@@ -363,7 +361,7 @@ impl Client {
         }
     }
 
-    /// Builds a query request. Also returns the lineage to assume if the response doesn't report one.
+    /// Builds a query request. Also returns the lineage of `session`, or else the last lineage that the client has seen.
     pub(crate) fn query_request(
         &self,
         request: Bytes,
@@ -433,18 +431,14 @@ impl Client {
             .unwrap_or_else(|_| Err(unavailable(tonic::Status::deadline_exceeded("no answer in time"))))
     }
 
-    /// The service description of the application's module, in JSON. Empty if the module has none, or the node is of an
-    /// older release.
+    /// The service description of the application's module, in JSON. Empty if the module has none.
     ///
     /// # Errors
     /// [`Error::Unavailable`] at the deadline.
     pub async fn describe_application(&self) -> Result<String> {
         let request = pb::DescribeApplicationRequest {};
-        match call(self, None, |channel| async move { service(channel).describe_application(request).await }).await {
-            Ok(described) => Ok(described.interface),
-            Err(Error::Rpc(status)) if status.code() == Code::Unimplemented => Ok(String::new()),
-            Err(error) => Err(error),
-        }
+        let describe = |channel| async move { service(channel).describe_application(request).await };
+        Ok(call(self, None, describe).await?.interface)
     }
 
     /// Connects to the admin gRPC service of the node at `endpoint`.
@@ -569,7 +563,6 @@ mod tests {
         assert_eq!(next_after(answer(7, 1_000)), (7, 1_000));
         assert_eq!(next_after(Err(Error::LineageMismatch { message: String::new() })), (0, 0));
         assert_eq!(next_after(answer(8, 900)), (8, 900));
-        assert_eq!(next_after(answer(0, 901)), (8, 901), "a node of an older release doesn't say");
     }
 
     #[test]

@@ -273,8 +273,7 @@ impl Session {
         self.opened.window
     }
 
-    /// Size limit of a request in bytes, or 0 if it isn't known because an earlier version of this library saved the
-    /// session.
+    /// Size limit of a request in bytes, or 0 if the session was resumed from a [`SavedSession`] without this limit.
     #[must_use]
     pub fn request_bytes_max(&self) -> u64 {
         self.opened.request_bytes_max

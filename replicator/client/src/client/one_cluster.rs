@@ -39,8 +39,7 @@ impl Client {
         Err(Error::SeveralClusters { clusters })
     }
 
-    /// Returns the lineage of the node at `address`. `None` if the node isn't serving clients, times out, or is of an
-    /// older release.
+    /// Returns the lineage of the node at `address`. `None` if the node isn't serving clients, or times out.
     async fn lineage_at(&self, address: &str) -> Option<u64> {
         let ask = async {
             let mut node = self.node(address).await.ok()?;

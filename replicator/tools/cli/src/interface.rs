@@ -21,8 +21,7 @@ pub(super) async fn run(cluster: &ClusterArgs) -> Result<(), Failure> {
     })
 }
 
-/// Returns the description of the application's methods. None if the module has none, or the nodes run an older
-/// release.
+/// Returns the description of the application's methods. None if the module has none.
 pub async fn fetch_interface(client: &Client) -> anyhow::Result<Option<Interface>> {
     Interface::read(&client.describe_application().await?)
 }

@@ -184,8 +184,7 @@ impl ClusterArgs {
         Ok((client, nodes))
     }
 
-    /// Tries `call` on each replica in turn. Moves on after `Unavailable` or `Unimplemented`, because another replica
-    /// may reach a primary, or run a newer release.
+    /// Tries `call` on each replica in turn. Moves on after `Unavailable`, because another replica may reach a primary.
     async fn call_any_replica<T>(
         &self,
         call: impl AsyncFn(module::nodes::Admin) -> Result<tonic::Response<T>, tonic::Status>,
@@ -194,9 +193,7 @@ impl ClusterArgs {
         let mut refused = None;
         for (endpoint, _) in status::answers(&nodes).filter(|(_, status)| !status.witness) {
             match call(client.admin(endpoint).await?).await {
-                Err(status) if matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unimplemented) => {
-                    refused = Some(status);
-                }
+                Err(status) if status.code() == tonic::Code::Unavailable => refused = Some(status),
                 answer => return Ok(answer?.into_inner()),
             }
         }

@@ -9,7 +9,7 @@ use replicator_machine::limits::{Limit, Limits, memory_advice, names_memory_max}
 use replicator_proto::replicator::v1 as pb;
 use replicator_terminal::size;
 use serde_json::json;
-use tonic::{Code, Request};
+use tonic::Request;
 
 use super::{
     ClusterArgs, Failure,
@@ -49,20 +49,10 @@ pub(super) struct ChangeFlags {
 
 pub(super) async fn run(args: LimitsArgs) -> Result<(), Failure> {
     let (client, nodes) = args.cluster.find_nodes(None).await?;
-    let mut found = None;
-    for (endpoint, status) in answers(&nodes).filter(|(_, status)| !status.witness) {
-        let mut admin = client.admin(endpoint).await?;
-        match admin.list_limits(pb::ListLimitsRequest {}).await {
-            // During a rolling upgrade some nodes run an older program.
-            Err(status) if status.code() == Code::Unimplemented => {}
-            listed => {
-                found = Some((admin, listed?.into_inner()));
-                warn_if_old(status, args.cluster.format());
-                break;
-            }
-        }
-    }
-    let (mut admin, mut told) = found.context("no replica answers whose program can tell its limits")?;
+    let (endpoint, status) = answers(&nodes).find(|(_, status)| !status.witness).context("no replica answers")?;
+    let mut admin = client.admin(endpoint).await?;
+    let mut told = admin.list_limits(pb::ListLimitsRequest {}).await?.into_inner();
+    warn_if_old(status, args.cluster.format());
     let limits = args.changes.limit_values()?;
     let pages = limits.iter().find(|limit| limit.name == Limit::MemoryPages.name()).map(|limit| limit.value);
     let mut changed = None;

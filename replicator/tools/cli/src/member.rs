@@ -11,7 +11,7 @@ use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
 use serde_json::json;
 use tonic::{Code, Status};
 
-use self::asking::{AttemptError, CHANGE_TIMEOUT, ChangeSubmitter, POLL, participants, request, serves};
+use self::asking::{AttemptError, CHANGE_TIMEOUT, ChangeSubmitter, POLL, participants, request};
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
     init::new_member,
@@ -146,7 +146,7 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
     let (submitter, began) = (ChangeSubmitter::new(cluster, *timeout)?, Instant::now());
     let client = &submitter.client;
     let new = newcomer(client, address).await?;
-    let (name, cluster_id, mode) = (new.node_id.clone(), new.cluster_id.clone(), new.mode.clone());
+    let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
     let member = new_member(new, address);
     let (mut obstacle, mut printed, mut print_at) = (String::new(), String::new(), began + PROGRESS_PERIOD);
     loop {
@@ -155,13 +155,6 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         if !cluster_id.is_empty() && cluster_id != status.cluster_id {
             let theirs = output::hex(&cluster_id);
             bail!("{name} at {address} belongs to cluster {theirs}; only a node without a cluster can join");
-        }
-        // Nodes up to release 0.7 don't check the mode of a node that they add.
-        if mode != status.mode {
-            bail!(
-                "{name} runs in mode {mode}: write mode = {:?} into its configuration, and start it again",
-                status.mode
-            );
         }
         let known = status.members.iter().find(|known| known.disk_id == member.disk_id);
         if let Some(known) = known {
@@ -227,25 +220,12 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
         match admin.remove_node(request(pb::RemoveNodeRequest { node_id: node.to_owned() })).await {
             // The contacted node doesn't know the member, but the most up-to-date node does. Retry with fresh statuses.
             Err(status) if status.code() == Code::InvalidArgument && is_member => Err(AttemptError::WrongNode(status)),
-            Err(status) if status.message().starts_with("it is the primary;") => {
-                depose(admin, node, statuses).await?;
-                Err(AttemptError::WrongNode(status))
-            }
             answer => Ok(answer.map(|_| left)?),
         }
     };
     // Contact `node` itself last, because its audit record of the removal would leave the cluster with it.
     let left = ChangeSubmitter::new(cluster, CHANGE_TIMEOUT)?.ask(Some(node), remove).await;
     left.map_err(|error| explain_refusal(error, &format!("{node} can't be removed")))
-}
-
-/// Transfers leadership away from `primary`. Up to release 0.6, a primary doesn't do that by itself when it is removed.
-async fn depose(mut admin: Admin, primary: &str, statuses: &[&StatusResponse]) -> Result<(), Status> {
-    let votes = |name: &str| statuses[0].members.iter().any(|member| member.node_id == name && member.voter);
-    let Some(next) = statuses.iter().find(|it| serves(it) && it.node_id != primary && votes(&it.node_id)) else {
-        return Err(Status::failed_precondition("no other node can be the primary now"));
-    };
-    admin.transfer_primary(pb::TransferPrimaryRequest { node_id: next.node_id.clone() }).await.map(drop)
 }
 
 async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {

@@ -11,7 +11,7 @@ mod survey;
 mod work;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     time::{Duration, Instant},
 };
 
@@ -20,7 +20,6 @@ use clap::{Args, ValueEnum};
 use futures::future::join_all;
 use replicator_client::{Client, Error};
 use replicator_proto::replicator::v1::{self as pb, StatusResponse};
-use replicator_types::FEATURE_LEVEL;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -179,21 +178,11 @@ fn is_final(error: &Error) -> bool {
 /// Returns why a node isn't ready, as it reports itself. None if it is ready.
 pub(super) fn not_ready(status: &StatusResponse) -> Option<String> {
     let word = state_word(status);
-    match &status.unready {
-        Some(why) if why.is_empty() => None,
+    match status.unready.as_deref() {
+        Some("") => None,
         Some(why) => Some(format!("{word}: {why}")),
-        None => not_ready_in_old_release(status, word),
+        None => Some(word),
     }
-}
-
-/// Infers why a node of an older release, which doesn't report its readiness, isn't ready. None if it is ready.
-fn not_ready_in_old_release(status: &StatusResponse, word: String) -> Option<String> {
-    use pb::NodeState::{Follower, Primary, Witness};
-    if !status.witness && !status.refusal.is_empty() {
-        return Some(format!("{word}, {}", status.refusal));
-    }
-    let has_part = matches!(status.state(), Primary | Follower | Witness) && !status.starting;
-    (!has_part || status.primary_node_id.is_empty()).then_some(word)
 }
 
 /// Maps client addresses to members' names, since a node that doesn't answer can't report its own.
@@ -248,7 +237,6 @@ fn text(nodes: &[NodeSurvey]) -> String {
         .chain(backup::health::lines(answers(nodes).map(|(_, status)| status)))
         .chain(describe_fetches(nodes))
         .chain(describe_held_upgrade(nodes))
-        .chain(describe_blocked_upgrade(nodes))
         .chain(describe_nodes_without_tls(nodes))
         .map(|line| line + "\n");
     output::table_text(&mut table) + &lines.collect::<String>() + &output::remarks(remarks)
@@ -308,10 +296,7 @@ fn module_lines(nodes: &[NodeSurvey]) -> Vec<String> {
 
 /// Lists the nodes' program builds. If they differ, adds which nodes run each build.
 fn program_lines(nodes: &[NodeSurvey]) -> Vec<String> {
-    group_nodes(answers(nodes).map(|(_, status)| {
-        let build = if status.build.is_empty() { &status.version } else { &status.build };
-        (format!("program {build}"), status)
-    }))
+    group_nodes(answers(nodes).map(|(_, status)| (format!("program {}", status.build), status)))
 }
 
 /// Deduplicates per-node lines. If they differ, appends to each line the names of its nodes.
@@ -344,18 +329,6 @@ fn describe_held_upgrade(nodes: &[NodeSurvey]) -> Option<String> {
             holding.join(", ")
         )
     })
-}
-
-/// Returns a line that names the unreachable members that keep the cluster's feature level below this program's.
-fn describe_blocked_upgrade(nodes: &[NodeSurvey]) -> Option<String> {
-    let (_, newest) = answers(nodes).max_by_key(|(_, status)| (status.feature_level, status.applied_log_index))?;
-    let mut silent: BTreeSet<&str> = newest.members.iter().map(|member| member.node_id.as_str()).collect();
-    for (_, status) in answers(nodes) {
-        silent.retain(|name| *name != status.node_id && status.round_trips.iter().all(|trip| trip.node_id != *name));
-    }
-    let (level, silent) = (newest.feature_level, Vec::from_iter(silent).join(", "));
-    let is_blocked = (1..u32::from(FEATURE_LEVEL)).contains(&level) && !silent.is_empty();
-    is_blocked.then(|| format!("the feature level can't rise above {level} without an answer from {silent}"))
 }
 
 /// Returns a warning that names the nodes without TLS, which accept any client.
@@ -481,19 +454,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_that_nobody_reaches_is_named_while_the_level_is_old() {
-        let told = |feature_level| {
-            let members =
-                ["n1", "n2", "n3"].map(|name| pb::Member { node_id: name.into(), ..Default::default() }).to_vec();
-            let round_trips = vec![pb::RoundTrip { node_id: "n2".into(), round_trip_us: 1 }];
-            let n1 = StatusResponse { node_id: "n1".into(), feature_level, members, round_trips, ..Default::default() };
-            describe_blocked_upgrade(&[NodeSurvey { endpoint: "at-n1".into(), status: Ok(n1) }])
-        };
-        assert_eq!(told(1).as_deref(), Some("the feature level can't rise above 1 without an answer from n3"));
-        assert_eq!([told(0), told(u32::from(FEATURE_LEVEL))], [None, None]);
-    }
-
-    #[test]
     fn only_permanent_errors_end_the_wait() {
         let error = |code| Error::Rpc(Box::new(tonic::Status::new(code, "")));
         assert!([Code::Unimplemented, Code::Unauthenticated, Code::PermissionDenied].map(error).iter().all(is_final));
@@ -501,27 +461,13 @@ mod tests {
     }
 
     #[test]
-    fn readiness_depends_on_state_and_primary() {
-        let told = |state: pb::NodeState, starting, primary: &str, refusal: &str| {
-            not_ready(&StatusResponse {
-                state: state.into(),
-                starting,
-                primary_node_id: primary.into(),
-                refusal: refusal.into(),
-                witness: state == pb::NodeState::Witness,
-                ..StatusResponse::default()
-            })
+    fn node_is_ready_only_if_it_says_so() {
+        let why = |unready: Option<&str>| {
+            let (state, unready) = (pb::NodeState::Follower.into(), unready.map(str::to_owned));
+            not_ready(&StatusResponse { state, unready, primary_node_id: "n1".into(), ..StatusResponse::default() })
         };
-        use pb::NodeState::{Blank, Follower, Learner, Primary, Witness};
-        let new = |unready: &str| StatusResponse { unready: Some(unready.into()), ..StatusResponse::default() };
-        assert_eq!(not_ready(&new("")), None);
-        assert!(not_ready(&new("it has no vote yet")).is_some_and(|why| why.ends_with("it has no vote yet")));
-        // A node of an older release doesn't report whether it is ready, so its other fields decide.
-        assert_eq!(told(Follower, false, "n1", ""), None);
-        assert_eq!(told(Witness, false, "n1", "is a witness"), None);
-        assert_eq!(told(Primary, true, "n1", "").as_deref(), Some("starting"));
-        assert_eq!(told(Follower, false, "", "").as_deref(), Some("follower"));
-        assert_eq!(told(Follower, false, "n1", "gone").as_deref(), Some("follower, gone"));
-        assert!([Blank, Learner].into_iter().all(|state| told(state, false, "n1", "").is_some()));
+        assert_eq!(why(Some("")), None);
+        assert_eq!(why(Some("it has no vote yet")).as_deref(), Some("follower: it has no vote yet"));
+        assert_eq!(why(None).as_deref(), Some("follower"));
     }
 }

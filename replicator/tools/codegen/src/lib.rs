@@ -22,13 +22,12 @@ use statemachine_wire::shapes::Shapes;
 /// Returns an existing file in `dir` that writing `files` would overwrite. `None` if there is no such file, or `dir`
 /// already holds a generated client.
 ///
-/// A client is recognised by the marker text in `files[0]`, by the files of an earlier release, or by its runtime
-/// library. The library is `files[1]`, except in a gRPC client, which has none.
+/// A client is recognised by the marker text in `files[0]`, or by its runtime library. The library is `files[1]`,
+/// except in a gRPC client, which has none.
 pub fn foreign_file(dir: &Path, files: &[(String, String)]) -> Option<PathBuf> {
     let is_there = |name: &str| dir.join(name).exists();
     let has_library = files[1].0 != "Cargo.toml" && is_there(&files[1].0);
-    let is_client =
-        has_library || is_generated(&dir.join(&files[0].0)) || typescript::OUTDATED.into_iter().all(is_there);
+    let is_client = has_library || is_generated(&dir.join(&files[0].0));
     files.iter().find(|(name, _)| is_there(name)).filter(|_| !is_client).map(|(name, _)| dir.join(name))
 }
 
@@ -48,21 +47,7 @@ pub fn write(dir: &Path, files: &[(String, String)]) -> anyhow::Result<()> {
         };
         write().with_context(|| format!("can't write {}", path.display()))?;
     }
-    for outdated in outdated_files(dir, &files[0].0) {
-        fs::remove_file(&outdated).with_context(|| format!("can't remove {}", outdated.display()))?;
-    }
     Ok(())
-}
-
-/// Returns the files in `dir` that an earlier release generated, and that would be used instead of the new files or
-/// confused with them. `first` is the client's first file.
-fn outdated_files(dir: &Path, first: &str) -> Vec<PathBuf> {
-    if first == "index.d.ts" {
-        return typescript::OUTDATED.map(|name| dir.join(name)).into_iter().filter(|file| file.exists()).collect();
-    }
-    // Earlier releases generated one Python file instead of a package. A file of that name may also be the user's own.
-    let module = first.strip_suffix("/__init__.py").map(|package| dir.join(format!("{package}.py")));
-    module.into_iter().filter(|file| is_generated(file)).collect()
 }
 
 fn is_generated(file: &Path) -> bool {
@@ -79,7 +64,7 @@ pub fn of_page(interface: &Interface) -> Vec<(String, String)> {
     typescript::files(interface)
 }
 
-/// Returns the shapes by which a client finds the bytes in values. None if the module takes no base64, as those of 0.7.
+/// Returns the shapes by which a client finds the bytes in values. None if the module takes no base64.
 fn shapes_of(interface: &Interface) -> Option<Shapes> {
     Shapes::of(&serde_json::to_string(interface).expect("an interface is JSON"))
 }
@@ -427,32 +412,5 @@ mod tests {
                 write(folder.path(), &files).unwrap();
             }
         }
-    }
-
-    #[test]
-    fn python_package_replaces_the_module_of_an_earlier_version() {
-        let (folder, files) = (tempfile::tempdir().unwrap(), python::files(&interface()));
-        let module = folder.path().join("my_app.py");
-        for (text, remains) in
-            [("print(\"a program\")", true), ("\"\"\"my-app\n\nMade by `replicator module client`", false)]
-        {
-            fs::write(&module, text).unwrap();
-            write(folder.path(), &files).unwrap();
-            assert_eq!(module.exists(), remains, "{text}");
-            assert!(folder.path().join("my_app/py.typed").exists());
-        }
-    }
-
-    #[test]
-    fn generated_client_of_an_earlier_version_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let outdated = typescript::OUTDATED.map(|name| folder.path().join(name));
-        for file in outdated.iter().chain([&folder.path().join("package.json")]) {
-            fs::write(file, "old").unwrap();
-        }
-        let files = typescript::files(&interface());
-        assert!(foreign_file(folder.path(), &files).is_none());
-        write(folder.path(), &files).unwrap();
-        assert!(!outdated.iter().any(|file| file.exists()) && folder.path().join("index.d.ts").exists());
     }
 }

@@ -25,9 +25,6 @@ const LIBRARY: [(&str, &str); 13] = [
     ("subscriptions.js", include_str!("../libraries/typescript/subscriptions.js")),
     ("tabs.js", include_str!("../libraries/typescript/tabs.js")),
 ];
-/// Files that earlier releases generated. They must be deleted, because TypeScript would prefer them to the `.d.ts`
-/// files.
-pub(super) const OUTDATED: [&str; 2] = ["index.ts", "replicator.ts"];
 
 pub fn files(interface: &Interface) -> Vec<(String, String)> {
     let app = &interface.app;

@@ -114,7 +114,7 @@ pub(crate) struct State {
     pub(crate) members: Vec<pb::Member>,
     /// How often nodes were asked for their status.
     pub(crate) statuses: usize,
-    /// None for nodes of an older release, which describe nothing.
+    /// How the nodes respond to `DescribeApplication`. `None` makes that RPC fail.
     pub(crate) health: Option<Health>,
     /// The lineage that a node describes in place of [`LINEAGE`], by node.
     pub(crate) lineages: HashMap<usize, u64>,

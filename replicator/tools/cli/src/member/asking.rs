@@ -1,8 +1,7 @@
 //! Submits a membership change or a leadership transfer, and waits for the result.
 //!
 //! Any node forwards the change to the steward, the component that decides about planned changes, and returns its
-//! result: done, rejected, or pending. A pending change, for example while a member catches up, is retried. Nodes up to
-//! release 0.6 don't forward, so the command tries the next node instead.
+//! result: done, rejected, or pending. A pending change, for example while a member catches up, is retried.
 
 use std::{
     cmp::Reverse,
@@ -48,7 +47,7 @@ pub(super) fn participants(nodes: &[NodeSurvey]) -> anyhow::Result<Vec<(&str, &S
     Ok(found)
 }
 
-pub(super) fn serves(status: &StatusResponse) -> bool {
+fn serves(status: &StatusResponse) -> bool {
     !status.witness && not_ready(status).is_none()
 }
 
@@ -128,13 +127,12 @@ pub(super) enum AttemptError {
 }
 
 impl From<Status> for AttemptError {
-    /// Classifies a node's error. Up to release 0.6, "pending" and "not the primary" show only in the message text.
     fn from(status: Status) -> Self {
         let is_unreachable = status.source().is_some();
         let is_not_running = status.code() == Code::Unavailable && !status.details().is_empty();
-        if status.metadata().contains_key(WAITING_KEY) || status.message().ends_with("is in progress") {
+        if status.metadata().contains_key(WAITING_KEY) {
             Self::Waiting(status)
-        } else if is_unreachable || is_not_running || status.message().starts_with("this node isn't the primary") {
+        } else if is_unreachable || is_not_running {
             Self::WrongNode(status)
         } else {
             Self::Final(status)

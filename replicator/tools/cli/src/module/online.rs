@@ -100,10 +100,8 @@ impl Replica {
     }
 
     async fn download_from_image(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
-        // Also set `newest` for older nodes, which ignore `oldest`. They would otherwise take a new image, and then
-        // purge more of their log.
         let request = pb::SaveSnapshotRequest {
-            newest: true,
+            newest: reach == Reach::NewestImage,
             oldest: reach != Reach::NewestImage,
             latest_log_index: if let Reach::Index(index) = reach { Some(index.0) } else { None },
             latest_time_us: if let Reach::Time(time_us) = reach { Some(time_us) } else { None },

@@ -31,23 +31,13 @@ fn find_refusal(nodes: &[NodeSurvey]) -> Option<String> {
         return Some("no replica answers".to_owned());
     };
     // Consider only the newest epoch: a stale replica may not know yet that the cluster accepts writes again.
-    if let Some(why) = replicas.clone().filter(|status| status.epoch == newest).find_map(write_refusal) {
-        return Some(why);
+    if let Some(status) = replicas.clone().find(|status| status.epoch == newest && !status.write_refusal.is_empty()) {
+        return Some(status.write_refusal.clone());
     }
     let is_primary = |status: &&StatusResponse| status.state() == NodeState::Primary;
     let first = replicas.clone().max_by_key(|status| (is_primary(status), status.epoch))?;
     let refused = replicas.clone().all(|status| !status.refusal.is_empty());
     refused.then(|| format!("{}: {}", first.node_id, first.refusal))
-}
-
-/// Returns why the whole cluster rejects writes, as far as the node with this `status` knows.
-fn write_refusal(status: &StatusResponse) -> Option<String> {
-    // Nodes of older releases report only a full disk.
-    let is_full = status.state() == NodeState::Primary && status.disk_full;
-    match status.write_refusal.as_str() {
-        "" => is_full.then(|| format!("the disk of {}, the primary, is full", status.node_id)),
-        why => Some(why.to_owned()),
-    }
 }
 
 #[cfg(test)]
@@ -99,8 +89,6 @@ mod tests {
     #[test]
     fn reason_that_concerns_the_whole_cluster_needs_only_one_node() {
         use NodeState::{Follower, Primary};
-        let full = with(node(Primary, ""), |status| status.disk_full = true);
-        assert!(why_no_writes(&[full, node(Follower, "")]).is_some_and(|why| why.contains("full")));
         let short = |epoch| {
             with(node(Follower, ""), |status| {
                 (status.write_refusal, status.epoch) = ("the chain is too short".into(), epoch);

@@ -6,16 +6,9 @@ use serde_json::{Value, json};
 use super::{NodeSurvey, answers, describe_mixed_clusters, describe_two_primaries, names, why_no_writes};
 use crate::backup::health;
 
-/// Returns a node's faults. Older releases don't separate advice from faults, so their whole `detail` counts as a
-/// fault.
-fn faults(status: &StatusResponse) -> &[String] {
-    let is_older = status.faults.is_empty() && status.advice.is_empty() && !status.detail.is_empty();
-    if is_older { std::slice::from_ref(&status.detail) } else { &status.faults }
-}
-
 /// Returns a line for each fault of a node, and then for each piece of advice.
 pub(crate) fn problem_lines(status: &StatusResponse) -> impl Iterator<Item = String> {
-    faults(status).iter().cloned().chain(status.advice.iter().map(|advice| format!("advice: {advice}")))
+    status.faults.iter().cloned().chain(status.advice.iter().map(|advice| format!("advice: {advice}")))
 }
 
 /// Returns the cluster-wide fault that makes `status` fail: two primaries, mixed clusters, or unavailable writes.
@@ -31,7 +24,7 @@ pub(super) fn problems_json(nodes: &[NodeSurvey]) -> Value {
     let mut found: Vec<Value> = find_cluster_fault(nodes).iter().map(|fault| problem(None, fault)).collect();
     for NodeSurvey { endpoint, status } in nodes {
         match status {
-            Ok(status) => found.extend(faults(status).iter().map(|fault| problem(Some(&status.node_id), fault))),
+            Ok(status) => found.extend(status.faults.iter().map(|fault| problem(Some(&status.node_id), fault))),
             Err(error) => found.push(problem(names.get(endpoint), &format!("{endpoint} is unreachable: {error}"))),
         }
     }
@@ -54,14 +47,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advice_is_no_fault_but_silence_and_the_text_of_an_older_release_are() {
-        let older = StatusResponse { node_id: "n1".into(), detail: "it is slow".into(), ..Default::default() };
-        let slow = StatusResponse { advice: vec!["it is slow".into()], ..older.clone() };
+    fn advice_is_no_fault_but_an_unreachable_node_is() {
+        let node = StatusResponse { node_id: "n1".into(), ..Default::default() };
+        let slow = StatusResponse { advice: vec!["it is slow".into()], ..node.clone() };
+        let faulty = StatusResponse { faults: vec!["it is slow".into()], ..node };
         assert!(problem_lines(&slow).eq(["advice: it is slow"]));
         let found = |status| problems_json(&[NodeSurvey { endpoint: "h:1".into(), status }]);
         let listed = json!([{ "node_id": "n1", "message": "it is slow" }]);
         assert_eq!(found(Ok(slow)), json!({ "faults": [], "advice": listed }));
-        assert_eq!(found(Ok(older)), json!({ "faults": listed, "advice": [] }));
+        assert_eq!(found(Ok(faulty)), json!({ "faults": listed, "advice": [] }));
         assert_eq!(found(Err("down".into()))["faults"][1]["message"], "h:1 is unreachable: down");
     }
 }

@@ -5,7 +5,6 @@ use anyhow::anyhow;
 use replicator_client::Client;
 use replicator_proto::replicator::v1::{HoldUpgradeRequest, NodeState};
 use serde_json::json;
-use tonic::Code;
 
 use crate::{
     ClusterArgs, Failure, failure, output,
@@ -31,7 +30,7 @@ pub(super) async fn run(cluster: &ClusterArgs, hold: bool) -> Result<(), Failure
     }
     let missing = silent.join("; ");
     if hold && told.is_empty() {
-        let why = if missing.is_empty() { "no node's program can do this" } else { &missing };
+        let why = if missing.is_empty() { "none of the nodes belongs to a cluster" } else { &missing };
         return Err(anyhow!("the upgrade isn't held: {why}").into());
     }
     if !hold && !silent.is_empty() {
@@ -50,7 +49,7 @@ pub(super) async fn run(cluster: &ClusterArgs, hold: bool) -> Result<(), Failure
     })
 }
 
-/// Sends `hold` to one node, and returns its name. None if it has no cluster, or runs a release without this RPC.
+/// Sends `hold` to one node, and returns its name. None if it has no cluster.
 async fn tell(
     client: &Client,
     NodeSurvey { endpoint, status }: &NodeSurvey,
@@ -60,8 +59,6 @@ async fn tell(
     if status.state() == NodeState::Blank {
         return Ok(None);
     }
-    match client.admin(endpoint).await?.hold_upgrade(HoldUpgradeRequest { hold }).await {
-        Err(refused) if refused.code() == Code::Unimplemented => Ok(None),
-        answer => Ok(answer.map(|_| Some(status.node_id.clone()))?),
-    }
+    client.admin(endpoint).await?.hold_upgrade(HoldUpgradeRequest { hold }).await?;
+    Ok(Some(status.node_id.clone()))
 }

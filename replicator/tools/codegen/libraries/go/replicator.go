@@ -34,7 +34,7 @@ var silence = 3 * time.Second
 
 const (
 	keptSilence   = time.Minute     // how long a silent request may stay open: no node works longer on a call
-	streamSilence = 8 * time.Second // how long a stream may be silent: nodes of earlier releases send every 5 seconds
+	streamSilence = 8 * time.Second // how long a stream may be silent: nodes send a heartbeat every 3 seconds
 	slowestLine   = 16_000          // bytes per second of the slowest line that isn't taken for a silent node
 	pause         = 50 * time.Millisecond
 	longest       = 10 * time.Second // maximum delay between attempts to open a stream

@@ -39,7 +39,7 @@ from typing import Any, Generic, TypeVar, cast
 T = TypeVar("T")
 
 SILENCE_SECONDS = 3  # how long a node may be silent, before the next one is tried
-STREAM_SILENCE_SECONDS = 8  # the same for a stream: nodes of earlier releases send a message every 5 seconds
+STREAM_SILENCE_SECONDS = 8  # the same for a stream: nodes send a heartbeat every 3 seconds
 KEPT_SECONDS = 60  # how long a silent request may stay open: no node works longer on a call
 SLOWEST_LINE = 16_000  # bytes per second of the slowest line that isn't taken for a silent node
 IDLE_SECONDS = 50  # how long an unused connection is kept: many proxies close it after 60 seconds

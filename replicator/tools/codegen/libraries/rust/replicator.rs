@@ -34,7 +34,7 @@ use ureq::{
 const SILENCE: Duration = Duration::from_secs(3);
 /// How long a silent request may stay open. No node works longer on a call.
 const KEPT_SILENCE: Duration = Duration::from_secs(60);
-/// How long a stream may be silent. Nodes of earlier releases send something every 5 seconds.
+/// How long a stream may be silent. Nodes send a heartbeat every 3 seconds.
 const STREAM_SILENCE: Duration = Duration::from_secs(8);
 /// Bytes per second of the slowest line that isn't taken for a silent node.
 const SLOWEST_LINE: f64 = 16_000.0;

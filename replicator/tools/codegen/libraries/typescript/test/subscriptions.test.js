@@ -35,18 +35,6 @@ test("refused topic ends alone", async (t) => {
   assert.equal(requests.length, 1);
 });
 
-test("released node refuses the whole stream, and the client opens it without the topic", async (t) => {
-  const { response, send } = openResponse();
-  const requests = answerWith(t, ({ body }) =>
-    body.topics.includes("private") ? new Response(JSON.stringify(REFUSED), { status: 403 }) : response,
-  );
-  const got = await watch(t);
-  await settle();
-  await send(event("topic", { topic: "public", event: 1 }, "7/5/0"));
-  assert.deepEqual(requests[1].body.topics, ["public"]);
-  assert.deepEqual(got, { results: [], errors: [], public: [1], private: [REFUSED.failed.message] });
-});
-
 test("refusal by a proxy shows its status and its text", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   answerWith(t, () => new Response('{"message":"Forbidden"}', { status: 403 }));

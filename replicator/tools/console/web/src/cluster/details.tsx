@@ -63,7 +63,7 @@ export function Details({ node, style, close }: { node: AgreedNode; style: Recor
 const OF_REPLICAS = ["Log", "Newest image", "Memory", "Sessions", "Module", "Requests", "Queries"];
 
 function Facts({ node }: { node: NodeStatus }) {
-  const trouble = node.advice.length > 0 ? node.faults.join("; ") : node.detail;
+  const trouble = node.faults.join("; ");
   const facts: [string, string][] = [
     ["Its own view", stateOf(node) + (trouble && `: ${trouble}`)],
     ["Advice", node.advice.join("; ")],

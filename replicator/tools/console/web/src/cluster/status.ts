@@ -35,7 +35,7 @@ export interface NodeStatus {
   lineage: number | bigint | string;
   mode: "majority" | "chain";
   state: string;
-  /** The faults and the advice as one text. An older release reports only this. */
+  /** The faults and the advice as one text. */
   detail: string;
   faults: string[];
   advice: string[];
