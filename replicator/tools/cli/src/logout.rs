@@ -50,6 +50,6 @@ async fn end_account_logins(cluster: &ClusterArgs, user: &str) -> Result<u64, Fa
     let request = pb::ExecuteAsRequest { user: OPERATOR.to_owned(), request };
     let answer = cluster.call_any_replica(async |mut admin| admin.execute_as(request.clone()).await).await?.response;
     let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-    let too_old = "the module can't end logins: build it again with this release, and activate it";
+    let too_old = "the module's SDK is too old to end logins; rebuild the module, and activate it";
     answer["ok"].as_u64().ok_or_else(|| anyhow!("{}", answer["error"].as_str().unwrap_or(too_old)).into())
 }

@@ -113,7 +113,7 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     if let Some(verdict) = &verdict {
         json["verified"] = verdict.json();
     }
-    let notes = ModuleNotes::ask(&args.cluster, &client, &nodes, None).await;
+    let notes = ModuleNotes::ask(&args.cluster, &client, &nodes).await;
     notes.add_to(&mut json);
     let silent = nodes.len() - answers(&nodes).count();
     let text = text(&nodes) + &notes.text();

@@ -115,8 +115,7 @@ pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) 
     })
 }
 
-/// Maps each timer in `ids` that waits for an HTTP response to its call. A module built with release 0.6 or earlier
-/// ignores `ids`, so only its first 1,000 timers are searched.
+/// Maps each timer in `ids` that waits for an HTTP response to its call.
 pub(crate) async fn find_waiting(
     admin: &mut Admin,
     ids: &[u64],
@@ -175,7 +174,7 @@ pub(crate) fn read<T: DeserializeOwned>(answer: &[u8]) -> anyhow::Result<T> {
     match serde_json::from_slice(answer) {
         Ok(OkResponse { ok }) => Ok(ok),
         Err(_) if json.get("invalid").is_some() => {
-            bail!("the module doesn't show its timers; build it with the SDK of release 0.5 or later, and activate it")
+            bail!("the module's SDK is too old to list timers; rebuild the module, and activate it")
         }
         Err(_) => bail!("only services list their timers; this module takes bytes, and manages its timers itself"),
     }
@@ -229,7 +228,7 @@ mod tests {
     #[test]
     fn module_of_an_earlier_sdk_gets_advice() {
         let error = read::<TimerList>(br#"{"invalid":"there is no method \"$timers\""}"#).unwrap_err();
-        assert!(error.to_string().contains("SDK of release 0.5"), "{error}");
+        assert!(error.to_string().contains("rebuild the module"), "{error}");
     }
 
     #[test]

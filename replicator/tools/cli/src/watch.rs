@@ -38,7 +38,7 @@ async fn watch(client: &Client, period: Duration, cluster: &ClusterArgs) -> Resu
         let nodes = surveyor.survey(client, &asked).await;
         // Keep asking every node that was ever seen, even if no other node names it any more.
         asked = nodes.iter().map(|node| node.endpoint.clone()).collect();
-        let notes = ModuleNotes::ask(cluster, client, &nodes, before.as_ref().map(|before| &before.notes)).await;
+        let notes = ModuleNotes::ask(cluster, client, &nodes).await;
         let sample = Sample { notes, ..Sample::after(before.as_ref(), nodes, began) };
         match cluster.output.output {
             Format::Json => output::print_json_line(&sample.json())?,

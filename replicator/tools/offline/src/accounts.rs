@@ -40,13 +40,9 @@ impl Accounts {
         if self.are_missing || !user.as_str().starts_with("login:") {
             return Ok(None);
         }
-        if let Some(account) = query_ok(machine, user, USER_QUERY)? {
-            return Ok(account.as_str().map(str::to_owned));
-        }
-        // Modules built with earlier releases only support the query for the account's name.
-        let name = query_ok(machine, user, ACCOUNT_QUERY)?;
-        self.are_missing = name.is_none();
-        Ok(name.and_then(|name| Some(format!("account:{}", name.as_str()?))))
+        let account = query_ok(machine, user, USER_QUERY)?;
+        self.are_missing = account.is_none();
+        Ok(account.as_ref().and_then(Value::as_str).map(str::to_owned))
     }
 }
 

@@ -1,15 +1,15 @@
 //! Collects warnings for `status` that the nodes don't report themselves: unfinished backfills, workflow journals that
-//! are filling up, and known bugs of the module's SDK.
+//! are filling up, and an outdated SDK in the module.
 //!
 //! All queries go to the primary concurrently, under one timeout. A query that fails, for example because the caller is
 //! no operator, produces no note.
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use replicator_client::Client;
-use replicator_offline::{BuiltWith, WORKFLOWS_USER, has_workflows};
-use replicator_proto::replicator::v1::{DownloadModuleRequest, NodeState, QueryAsRequest, StatusResponse};
+use replicator_machine::description::word;
+use replicator_offline::{REBUILD_ADVICE, WORKFLOWS_USER, has_outdated_sdk, has_workflows};
+use replicator_proto::replicator::v1::{NodeState, QueryAsRequest, StatusResponse};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -25,8 +25,7 @@ pub(crate) struct ModuleNotes {
     pub(crate) backfills: Vec<String>,
     /// The workflow runs whose journals are closest to their size limit.
     large_runs: Vec<LargeRun>,
-    /// The hash of the module, and the libraries in it.
-    built_with: Option<(Bytes, BuiltWith)>,
+    needs_rebuild: bool,
 }
 
 #[derive(Deserialize)]
@@ -37,28 +36,18 @@ struct LargeRun {
 }
 
 impl ModuleNotes {
-    /// Queries the primary. If the module hasn't changed since the `earlier` notes, it isn't downloaded again.
-    pub(crate) async fn ask(
-        cluster: &ClusterArgs,
-        client: &Client,
-        nodes: &[NodeSurvey],
-        earlier: Option<&Self>,
-    ) -> Self {
+    /// Queries the primary.
+    pub(crate) async fn ask(cluster: &ClusterArgs, client: &Client, nodes: &[NodeSurvey]) -> Self {
         let mut notes = Self::default();
         let mut ready = answers(nodes).filter(|(_, status)| not_ready(status).is_none());
         let Some((endpoint, status)) = ready.find(|(_, status)| status.state() == NodeState::Primary) else {
             return notes;
         };
-        let (primary, hash) = (Primary { client, endpoint, status }, &status.module_sha256);
-        notes.built_with = earlier.and_then(|earlier| earlier.built_with.clone()).filter(|(known, _)| known == hash);
+        let primary = Primary { client, endpoint, status };
         let questions = futures::future::join3(
             primary.list_backfills(cluster, &mut notes.backfills),
             async { notes.large_runs = primary.list_large_runs().await.unwrap_or_default() },
-            async {
-                if notes.built_with.is_none() {
-                    notes.built_with = primary.recognise_module().await.map(|found| (hash.clone(), found));
-                }
-            },
+            async { notes.needs_rebuild = primary.needs_rebuild().await },
         );
         let _ = tokio::time::timeout(QUERY_TIMEOUT, Box::pin(questions)).await;
         notes
@@ -71,7 +60,7 @@ impl ModuleNotes {
                  let it begin anew, or move parts into children"
             )
         });
-        journals.chain(self.built_with.as_ref().and_then(|(_, built_with)| built_with.advice()))
+        journals.chain(self.needs_rebuild.then(|| REBUILD_ADVICE.to_owned()))
     }
 
     pub(crate) fn text(&self) -> String {
@@ -116,20 +105,10 @@ impl Primary<'_> {
         timers::read(&answer.into_inner().response).ok()
     }
 
-    /// Identifies the libraries in the active module, downloading only as much of it as necessary.
-    async fn recognise_module(&self) -> Option<BuiltWith> {
-        let (description, mut file) = (&self.status.module_description, Vec::new());
-        if let Some(named) = BuiltWith::recognise(description, &file) {
-            return Some(named);
-        }
-        let request = DownloadModuleRequest { sha256: self.status.module_sha256.clone() };
-        let mut parts = self.client.admin(self.endpoint).await.ok()?.download_module(request).await.ok()?.into_inner();
-        while let Some(part) = parts.message().await.ok()? {
-            file.extend_from_slice(&part.chunk);
-            if let Some(found) = BuiltWith::recognise(description, &file) {
-                return Some(found);
-            }
-        }
-        Some(BuiltWith::default())
+    async fn needs_rebuild(&self) -> bool {
+        let description = &self.status.module_description;
+        // The first condition saves `--watch` the download of a current module's interface at each update.
+        word(description, "sdk").is_none()
+            && self.client.describe_application().await.is_ok_and(|interface| has_outdated_sdk(description, &interface))
     }
 }

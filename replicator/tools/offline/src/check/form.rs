@@ -11,7 +11,6 @@ use replicator_machine::{
 use wasmparser::{Parser, Payload};
 
 use super::{Finding, Report, floats, join_some};
-use crate::BuiltWith;
 
 /// Maximum number of names that a report message lists.
 const SHOWN: usize = 8;
@@ -50,9 +49,6 @@ pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) -> 
             let told = format!("checked, instrumented and compiled in {:.0} ms", took.as_secs_f64() * 1e3);
             report.add("compile", Finding::Ok, told);
             report.add("description", Finding::Ok, info.description.clone());
-            if let Some(advice) = BuiltWith::recognise(&info.description, module).and_then(BuiltWith::advice) {
-                report.add("sdk", Finding::Warn, advice);
-            }
             report.info = Some(info);
         }
     }

@@ -138,6 +138,9 @@ fn run_checks(
     let Some(compiled) = form::check(module, lists_floats, &mut report) else { return Ok(report) };
     // If the module fails to describe its interface, treat the interface as empty.
     let interface = &compiled.interface().unwrap_or_default();
+    if crate::has_outdated_sdk(&compiled.info().description, interface) {
+        report.add("sdk", Finding::Warn, crate::REBUILD_ADVICE);
+    }
     if let Workload::Log(history) = workload {
         tables::check_migrations(module, interface, *history, progress, &mut report)?;
         if report.has(Finding::Refused) {

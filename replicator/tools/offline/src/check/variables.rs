@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use replicator_machine::{Machine, QueryOutcome, RequestResult};
+use replicator_machine::Machine;
 use replicator_types::User;
 use serde::Deserialize;
 use serde_json::Value;
@@ -18,9 +18,6 @@ use crate::{OfflineError, Replay, client_response};
 const OPERATOR: &str = "operator:long:variables";
 /// First feature level at which [`OPERATOR`] gets a fuel limit that grows with the module's memory.
 const LONG_WORK_LEVEL: u8 = 6;
-/// The user for the `$variables` query of older TypeScript engines, which returns the top-level variables changed since
-/// startup.
-const OLD_OPERATOR: &str = "operator:variables";
 const VARIABLES_CALL: &[u8] = br#"{"$variables": {}}"#;
 const NAMES_SHOWN: usize = 8;
 
@@ -44,15 +41,14 @@ struct Changes {
 /// languages.
 pub(super) fn check<'h>(
     interface: &str,
-    machine: &mut Machine,
+    machine: &Machine,
     start_replay: impl FnOnce() -> Result<Replay<'h>, OfflineError>,
     report: &mut Report,
 ) -> Result<(), OfflineError> {
-    let (changes, subject) = match ask_old_engine(machine) {
-        Some(variables) => (Changes { variables, ..Changes::default() }, "top-level variable"),
-        None if is_typescript(interface) => (watch(start_replay()?, machine.level())?, "variable"),
-        None => return Ok(()),
-    };
+    if !is_typescript(interface) {
+        return Ok(());
+    }
+    let changes = watch(start_replay()?, machine.level())?;
     // Drop the float warning: it lists functions of the TypeScript engine, not of the author's script.
     report.results.retain(|result| result.name != "floats");
     report.floats.clear();
@@ -60,11 +56,11 @@ pub(super) fn check<'h>(
         [changes.variables, changes.packages].map(|names| join_some(&Vec::from_iter(names), NAMES_SHOWN));
     let (finding, mut text) = if !variables.is_empty() {
         let why = "Live queries that read them go stale, and the next version begins without the changes";
-        (Finding::Warn, format!("requests change {subject}s: {variables}. {why}, so keep the state in tables"))
+        (Finding::Warn, format!("requests change variables: {variables}. {why}, so keep the state in tables"))
     } else if let Some(why) = changes.failure {
         (Finding::Warn, format!("can't tell whether requests change variables: {why}"))
     } else {
-        (Finding::Ok, format!("no request has changed a {subject} of the service"))
+        (Finding::Ok, "no request has changed a variable of the service".to_owned())
     };
     if !packages.is_empty() {
         text = format!("{text}. These packages keep values of their own, on which no answer may depend: {packages}");
@@ -75,16 +71,6 @@ pub(super) fn check<'h>(
 
 fn is_typescript(interface: &str) -> bool {
     serde_json::from_str::<Value>(interface).is_ok_and(|interface| interface["language"] == "typescript")
-}
-
-fn user(name: &str) -> User {
-    User::try_from(name.to_owned()).expect("the name is short")
-}
-
-fn ask_old_engine(machine: &mut Machine) -> Option<BTreeSet<String>> {
-    let outcome = machine.query_as(Some(&user(OLD_OPERATOR)), None, VARIABLES_CALL);
-    let Ok(QueryOutcome::Answered { result: RequestResult::Reply(reply), .. }) = outcome else { return None };
-    serde_json::from_slice(&reply).ok().map(|OkResponse { ok }| ok)
 }
 
 /// Replays the history, whose final feature level is `last_level`, and collects the changed variables. Samples at
@@ -109,8 +95,9 @@ fn watch(mut replay: Replay<'_>, last_level: Option<u8>) -> Result<Changes, Offl
 impl Changes {
     /// Sends a `$variables` request, and merges the reported changes into `self`.
     fn ask(&mut self, machine: &mut Machine) -> Result<(), OfflineError> {
+        let operator = User::try_from(OPERATOR.to_owned()).expect("the name is short");
         let result =
-            machine.try_request(&user(OPERATOR), &Bytes::from_static(VARIABLES_CALL)).map_err(OfflineError::Query)?;
+            machine.try_request(&operator, &Bytes::from_static(VARIABLES_CALL)).map_err(OfflineError::Query)?;
         let read = |reply: &[u8]| {
             serde_json::from_slice::<OkResponse<Self>>(reply).map_err(|_| String::from_utf8_lossy(reply).into_owned())
         };

@@ -39,6 +39,26 @@ fn wrong(report: &Report) -> Vec<(&'static str, Finding)> {
 }
 
 #[test]
+fn module_with_an_interface_but_no_sdk_gets_the_advice_to_rebuild() {
+    let has_advice = |interface: &str, more_words: &str| {
+        let description = format!("app=heap version=1 schema=1 accepts_from=1{more_words}");
+        let (described, length) = (description.len(), interface.len());
+        let exports = format!(
+            r#"(data (i32.const 512) "{description}") (data (i32.const 768) "{interface}")
+            (func (export "rsm_interface") (result i64) (i64.const 0x300_{length:08x}))
+            (func (export "rsm_describe") (result i64) (i64.const 0x200_{described:08x}))"#
+        );
+        let text = include_str!("hazards.wat")
+            .replace(r#"(func (export "rsm_describe") (result i64) (i64.const 0x000002000000002a))"#, &exports);
+        let text = text.replace("{key}", "(i32.const 0)").replace("{snapshot}", "").replace("{restore}", "");
+        wrong(&checked(&wat::parse_str(text).unwrap().into())).contains(&("sdk", Finding::Warn))
+    };
+    assert!(has_advice("{}", ""));
+    assert!(!has_advice("{}", " sdk=none"));
+    assert!(!has_advice("", ""));
+}
+
+#[test]
 fn good_module_passes_every_check() {
     let report = checked(&hazards("(i32.const 0)", "", ""));
     assert_eq!(wrong(&report), [], "{report:#?}");
