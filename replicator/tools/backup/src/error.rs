@@ -48,7 +48,7 @@ pub(crate) fn fault_of<T>(result: Result<T, impl Into<anyhow::Error>>) -> anyhow
 pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
     match (replicator_terminal::status(error), error.source()) {
         (Some(status), _) if status.code() == tonic::Code::Unimplemented => {
-            "continuous backups need the client address of a node of release 0.6 or later".to_owned()
+            "this isn't a node's client address, which continuous backups need".to_owned()
         }
         (Some(status), _) => status.message().to_owned(),
         (None, Some(cause)) => describe(cause),

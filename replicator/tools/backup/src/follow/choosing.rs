@@ -170,7 +170,7 @@ async fn judge(job: &Job, history: HistoryId, offers: &Offers) -> anyhow::Result
         let includes_end = |last: Moment| end == last || end.log_index < last.log_index && end.time_us <= last.time_us;
         job.ledger.last_vouched().is_some_and(includes_end)
     } else {
-        likeness == Likeness::SameDigest // Release 0.6 kept no record of its stores.
+        likeness == Likeness::SameDigest // The cluster has no record of the end of this history.
     };
     Ok(if is_own && likeness != Likeness::Other { Likeness::Same } else { likeness })
 }

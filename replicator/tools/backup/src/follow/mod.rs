@@ -265,9 +265,8 @@ impl Follower {
     fn record_progress(&mut self, reached: u64, offers: &Offers) {
         let Some((tail, _)) = &self.tail else { return };
         self.bases.record_stored(tail.end.log_index);
-        // Nodes of release 0.6 don't display faults. So let the reported lag grow while a required base snapshot is
-        // missing.
-        if self.job.ledger.has_fault(FaultKind::Base) || tail.base.name.engine != engine_id(&offers.best().engine) {
+        // After a change of the wasm engine, new writes can't be restored until a base snapshot of that engine is stored.
+        if tail.base.name.engine != engine_id(&offers.best().engine) {
             return;
         }
         for (at, index) in

@@ -267,7 +267,7 @@ impl Replicas {
 async fn ask(cluster: Arc<dyn Cluster>, endpoint: String, request: pb::ReportBackupRequest) -> Result<Offer, String> {
     let asking = async {
         let log = cluster.report(&endpoint, request).await?;
-        let stores: BackupStores = codec::decode(&log.stores).unwrap_or_default(); // Release 0.6 sends no stores.
+        let stores: BackupStores = codec::decode(&log.stores)?;
         let stores = stores.with_verifications(&log.verifications);
         let history = HistoryId { cluster: log.cluster_id[..].try_into()?, lineage: Lineage(log.lineage) };
         anyhow::Ok(Offer { endpoint: endpoint.clone(), log, stores, history })

@@ -10,17 +10,11 @@ use crate::output::{count, escape, utc};
 
 /// Merges the replicas' reports, and returns the most recent report for each backup store.
 pub(crate) fn stores<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> Vec<BackupStore> {
-    let statuses = Vec::from_iter(statuses);
-    let mut all = Vec::from_iter(statuses.iter().flat_map(|status| status.backup_stores.clone()));
-    if all.is_empty() {
-        // Nodes of release 0.6 report only the backup's age.
-        let ages = statuses.iter().filter_map(|status| status.backup).map(|backup| backup.age_ms);
-        all.extend(ages.map(|age_ms| BackupStore { age_ms, ..BackupStore::default() }));
-    }
+    let mut all = Vec::from_iter(statuses.flat_map(|status| status.backup_stores.clone()));
     all.sort_by_key(|store| (store.revision, store.age_ms.map(Reverse), store.faults.len()));
     let mut newest = BTreeMap::from_iter(all.iter().map(|store| (&store.name, store.clone())));
     for store in newest.values_mut() {
-        // Replicas of release 0.7 know no verifications, and a replica that was down may have missed the last pass.
+        // A replica that was down may have missed the last pass.
         let same = all.iter().filter(|other| other.name == store.name && other.history == store.history);
         store.verification = same.filter_map(|other| other.verification).max_by_key(|it| it.age_ms.map(Reverse));
     }
@@ -58,14 +52,11 @@ pub(crate) fn lines<'a>(statuses: impl Iterator<Item = &'a StatusResponse>) -> V
 
 /// Describes the backups of a cluster that has no continuous backup.
 fn describe_snapshots(statuses: &[&StatusResponse]) -> String {
-    let saved_us = statuses.iter().map(|status| status.saved_snapshot_time_us);
-    match (saved_us.clone().min(), saved_us.flatten().max()) {
-        (None, _) => "unknown".to_owned(),
+    match statuses.iter().filter_map(|status| status.saved_snapshot_time_us).max() {
+        None => "unknown".to_owned(),
         // The nodes can't tell a saved snapshot from the base of a forgotten store.
-        (_, Some(us @ 1..)) => format!("none that is continuous; the state was last saved at {}", utc(us)),
-        // Nodes of release 0.7 don't report their saved snapshots.
-        (Some(None), _) => "none that is continuous".to_owned(),
-        _ => "none".to_owned(),
+        Some(us @ 1..) => format!("none that is continuous; the state was last saved at {}", utc(us)),
+        Some(_) => "none".to_owned(),
     }
 }
 
@@ -102,9 +93,8 @@ mod tests {
     fn cluster_without_a_store_has_a_line_too() {
         let saved = |saved_snapshot_time_us| StatusResponse { saved_snapshot_time_us, ..Default::default() };
         assert_eq!(lines([saved(Some(0))].iter()), ["backup: none"]);
-        assert_eq!(lines([saved(Some(0)), saved(None)].iter()), ["backup: none that is continuous"]);
         let expected = "backup: none that is continuous; the state was last saved at 1970-01-01 00:00:00 UTC";
-        assert_eq!(lines([saved(Some(1))].iter()), [expected]);
+        assert_eq!(lines([saved(Some(0)), saved(Some(1))].iter()), [expected]);
     }
 
     #[test]

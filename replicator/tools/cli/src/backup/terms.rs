@@ -63,7 +63,8 @@ impl ClusterRecords {
     }
 
     /// Returns the store named by `given`, or else by `REPLICATOR_BACKUP_NAME` or `REPLICATOR_BACKUP_STORE`. None means
-    /// all stores. Stores of release 0.6 have no name, so the variables are ignored if no store has one.
+    /// all stores. The variables are ignored if no store has a name: a restored cluster expects a backup in an unnamed
+    /// store until a `follow` reports, and a plain `backup forget` must end that.
     fn select(&self, given: Option<&String>) -> Result<Option<&StoreRecord>, Failure> {
         let variables = ["REPLICATOR_BACKUP_NAME", "REPLICATOR_BACKUP_STORE"].into_iter().flat_map(env::var);
         let default = variables.map(|name| name.trim().to_owned()).find(|name| !name.is_empty());
