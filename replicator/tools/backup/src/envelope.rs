@@ -43,9 +43,11 @@ impl Key {
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let text: String = text.split_whitespace().collect();
-        let bytes = match text.chars().map(|digit| digit.to_digit(16)).collect::<Option<Vec<u32>>>() {
-            Some(digits) if digits.len() == 64 => digits.chunks(2).map(|pair| (16 * pair[0] + pair[1]) as u8).collect(),
-            _ => BASE64_STANDARD.decode(text).ok()?,
+        // A key has 64 hexadecimal digits, or 44 characters of base64.
+        let bytes = if text.len() == 64 {
+            base16ct::mixed::decode_vec(text).ok()?
+        } else {
+            BASE64_STANDARD.decode(text).ok()?
         };
         bytes.try_into().ok().map(Self)
     }

@@ -5,6 +5,7 @@
 
 use std::fmt::Write as _;
 
+use base16ct::lower::encode_string as hex;
 use bytes::Bytes;
 use replicator_machine::{AppliedEntry, Machine, Outcome, RecordedCall, RequestResult};
 use replicator_types::{LogIndex, Position, User};
@@ -127,11 +128,4 @@ fn field(bytes: &[u8]) -> String {
         Ok(text) if !text.contains(char::is_control) && !text.starts_with(HEX) => text.to_owned(),
         _ => format!("{HEX}{}", hex(bytes)),
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

@@ -75,9 +75,7 @@ pub async fn run(command: ModuleCommand) -> Result<(), Failure> {
 
 /// Quotes a path for the shell, if necessary.
 pub fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+,:@%=".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    shlex::try_quote(&path.to_string_lossy()).expect("a path from the system has no zero byte").into_owned()
 }
 
 #[cfg(test)]
@@ -89,7 +87,7 @@ mod tests {
         for (path, expected) in [
             ("/a/my-app_1.0", "/a/my-app_1.0"),
             ("/My Projects/a", "'/My Projects/a'"),
-            ("it's", r"'it'\''s'"),
+            ("it's", r#""it's""#),
             ("~", "'~'"),
         ] {
             assert_eq!(quoted(Path::new(path)), expected);

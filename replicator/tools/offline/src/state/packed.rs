@@ -196,7 +196,7 @@ impl<'a> Packed<'a> {
     pub fn to_text(self) -> Cow<'a, str> {
         match self.token() {
             Token::Text(text) => String::from_utf8_lossy(text),
-            Token::Bytes(bytes) => bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
+            Token::Bytes(bytes) => base16ct::lower::encode_string(bytes).into(),
             _ => serde_json::to_string(&self).expect("all keys are text").into(),
         }
     }
