@@ -333,7 +333,8 @@ tests:
   - name: the continuous backup reaches only one node, and dies after twenty minutes
     interval: 1m
     input_series:
-      - { series: 'replicator_backup_timestamp_seconds{job="replicator-a", instance="n1"}', values: 0+60x20 1200+0x20 }
+      - { series: 'replicator_backup_store_timestamp_seconds{job="replicator-a", instance="n1", store="a"}', values: 0+60x20 1200+0x20 }
+      - { series: 'replicator_backup_store_interval_seconds{job="replicator-a", instance="n1", store="a"}', values: 1+0x40 }
       - { series: 'replicator_backup_timestamp_seconds{job="replicator-a", instance="n2"}', values: -1+0x40 }
       - { series: 'replicator_backup_timestamp_seconds{job="replicator-b", instance="n3"}', values: -1+0x40 }
     promql_expr_test:

@@ -90,11 +90,8 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "the last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old" }
       - alert: ReplicatorBackupBehind
-        # The second half is for nodes of release 0.6, which know no stores.
         expr: >-
           time() - max by (job, store) (replicator_backup_store_timestamp_seconds + replicator_backup_store_interval_seconds) > 300
-          or (time() - max by (job) (replicator_backup_timestamp_seconds >= 0) > 300
-          unless on (job) replicator_backup_store_timestamp_seconds)
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "the continuous backup of {{ $labels.job }}{{ with $labels.store }} in {{ . }}{{ end }} has stopped, can't keep up, or hasn't begun" }
