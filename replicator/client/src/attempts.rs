@@ -213,7 +213,7 @@ impl<'a> Attempts<'a> {
     /// connection. An attempt cut short by the call's deadline proves nothing about the connection.
     pub(crate) fn timed_out(&mut self, Target { node, link }: &Target, whole: bool) {
         self.timeout_count += 1;
-        let status = Status::deadline_exceeded(format!("{} did not answer in time", self.pool.address(*node)));
+        let status = Status::deadline_exceeded(format!("{} did not respond in time", self.pool.address(*node)));
         self.record_failure(*node, whole.then_some(link), status);
     }
 
@@ -298,7 +298,7 @@ fn jitter(max: Duration) -> Duration {
 /// Builds [`Error::OutcomeUnknown`] for a request whose retry was rejected, while an earlier attempt may still execute
 /// it.
 pub(crate) fn unknown_despite(refusal: &Error, sequence: u64, began: Instant) -> Error {
-    let cause = Status::unavailable(format!("an attempt had no answer, and a later one was refused: {refusal}"));
+    let cause = Status::unavailable(format!("an attempt had no response, and a later one was rejected: {refusal}"));
     Error::OutcomeUnknown { sequence: Sequence(sequence), waited: began.elapsed(), cause: Box::new(cause) }
 }
 

@@ -428,7 +428,7 @@ impl Client {
         };
         tokio::time::timeout(self.deadline, ask)
             .await
-            .unwrap_or_else(|_| Err(unavailable(tonic::Status::deadline_exceeded("no answer in time"))))
+            .unwrap_or_else(|_| Err(unavailable(tonic::Status::deadline_exceeded("no response in time"))))
     }
 
     /// The service description of the application's module, in JSON. Empty if the module has none.

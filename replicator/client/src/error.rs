@@ -57,7 +57,7 @@ pub enum Error {
     /// The request was sent, but no response arrived before the deadline: it may have been executed, or may be executed
     /// later. The session resends it with the same sequence number before the next request. [`crate::Session::resolve`]
     /// resends it immediately and returns its outcome.
-    #[error("{} may or may not have been executed: no answer within {waited:.1?}: {}", request_name(*sequence), message_of(.cause))]
+    #[error("{} may or may not have been executed: no response within {waited:.1?}: {}", request_name(*sequence), message_of(.cause))]
     OutcomeUnknown {
         /// The request's sequence number; 0 for an unnumbered call, which can't be resolved.
         sequence: Sequence,
@@ -157,7 +157,7 @@ pub enum Error {
     },
     /// An earlier request of the pipeline was rejected, so this request is never executed. Open a new session, because
     /// the rejection left a gap in the sequence numbers.
-    #[error("an earlier request of the pipeline was refused, so this one was not executed; open a new session")]
+    #[error("an earlier request of the pipeline was rejected, so this one was not executed; open a new session")]
     PipelineBroken,
     /// The node's response violates the protocol.
     #[error("the node at the other end does not speak this protocol: {message}")]

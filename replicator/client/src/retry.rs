@@ -36,7 +36,7 @@ pub(crate) fn of_call_failure(failure: CallFailure, sequence: u64) -> Result<Ret
             Err(Error::Protocol { message: "a result is neither a response nor an error".into() })
         }
         CallFailure::Ended { end, sent } => of_ended(end, sent),
-        CallFailure::TimedOut { sent } => again(sent, Status::deadline_exceeded("no answer in time")),
+        CallFailure::TimedOut { sent } => again(sent, Status::deadline_exceeded("no response in time")),
         CallFailure::KeyInUse => again(false, Status::already_exists("another request has this number on the stream")),
     }
 }

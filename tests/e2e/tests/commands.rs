@@ -130,7 +130,8 @@ fn status_is_json_for_programs_and_plain_text_in_pipes() {
             wait_until("two nodes take writes", async || cluster.replicator(&["status"]).await?.exits(0)).await?;
         ensure!(table.stdout.contains("unreachable") && !table.stdout.contains('\u{1b}'), "{}", table.stdout);
         cluster.kill(&[0, 1])?;
-        let none = cluster.replicator(&["status"]).await?.exits(1)?.complains_of(&["none of the endpoints answers"])?;
+        let none =
+            cluster.replicator(&["status"]).await?.exits(1)?.complains_of(&["none of the endpoints responds"])?;
         ensure!(!none.stderr.contains('\u{1b}'), "escape codes in a pipe: {:?}", none.stderr);
         cluster.replicator(&["status", "--verify"]).await?.exits(1)?;
         Ok(())

@@ -20,7 +20,7 @@ const STATE_MAX: Duration = Duration::from_secs(60);
 const WORKS: &str = "The service works";
 const GOES_ON: &str = "The service goes on";
 const NO_WRITES: &str = "The service takes no writes";
-const SILENT: &str = "The cluster doesn't answer";
+const SILENT: &str = "The cluster doesn't respond";
 
 /// The console of a demo, in a browser.
 struct Page {

@@ -461,7 +461,7 @@ fn new_node_without_peers_waits_and_refuses_calls() {
         let refused = cluster.node(0).await?.query(QueryRequest::default()).await.expect_err("it answered a query");
         ensure!(reason(&refused) == Some(ErrorReason::NotReady), "{refused:?}");
         // A cluster can be created only when all of its nodes answer.
-        cluster.try_init(&module("counter"), &[]).await?.exits(1)?.complains_of(&["doesn't answer"])?;
+        cluster.try_init(&module("counter"), &[]).await?.exits(1)?.complains_of(&["doesn't respond"])?;
         cluster[1].start(&[])?;
         cluster[2].start(&[])?;
         cluster.wait_answers(1).await?;

@@ -175,7 +175,7 @@ fn damaged_image_is_replaced_by_an_older_one_or_a_peers() {
             flip_a_byte(image_files(&cluster, 2)?.last().context("there is an image")?)?;
             let data_dir = cluster[2].data_dir.display().to_string();
             let verified = run(&replicator(), &["log", "verify", "--data-dir", &data_dir], &[]).await?.exits(3)?;
-            verified.complains_of(&["1 damage"])?;
+            verified.complains_of(&["1 corruption"])?;
             let since = cluster[2].log_bytes();
             cluster.restart(2).await?;
             ensure!(

@@ -149,7 +149,7 @@ async fn check_recorded_run(s: &Scenario, folder: &str, at: &str, Writes { writt
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     let damaged = text(&s.file("damaged.fixture", bytes)?);
-    command(&["replay", &damaged]).await?.exits(3)?.complains_of(&["damaged at byte"])?;
+    command(&["replay", &damaged]).await?.exits(3)?.complains_of(&["corrupt at byte"])?;
     Ok(())
 }
 

@@ -447,7 +447,7 @@ fn invalid_restore_arguments_are_refused_without_changes() {
         let saved_offline = match offline(&["-o", "json"]).await? {
             none if none.code == Some(1) => {
                 // This node has never taken an image.
-                none.complains_of(&["there is no image in this folder"])?;
+                none.complains_of(&["there is no image in this data directory"])?;
                 old.restart(1).await?;
                 old.replicator(&["snapshot", "take", "n2"]).await?.exits(0)?;
                 old.kill(&[1])?;

@@ -41,7 +41,7 @@ pub fn lines(nodes: &[NodeSurvey]) -> Vec<String> {
             }
             (_, NodeState::Learner) => {
                 let behind = head.saturating_sub(status.durable_log_index);
-                lines.push(format!("  {} is on its way back: {behind} entries behind", status.node_id));
+                lines.push(format!("  {} is catching up: {behind} entries behind", status.node_id));
             }
             (_, NodeState::Candidate) => lines.push(format!(
                 "  {} has sealed epoch {}: it waits for the next one",
@@ -64,7 +64,7 @@ fn link_line(status: &StatusResponse, link: &pb::ChainLink) -> String {
     );
     if Duration::from_millis(*silent_ms) >= STUCK_AFTER + 2 * status::longest_round_trip(status) {
         line.push_str(&format!(
-            "; silent for {silent_ms} ms. Look at {node_id}'s log and disk, and whether {from} can reach its peer address; if it stays so, the \
+            "; no response for {silent_ms} ms. Look at {node_id}'s log and disk, and whether {from} can reach its peer address; if it stays so, the \
              chain goes on without it"
         ));
     }

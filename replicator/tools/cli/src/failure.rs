@@ -121,7 +121,8 @@ fn text(cause: &(dyn std::error::Error + 'static)) -> String {
     match status(cause) {
         Some(status) if !status.message().is_empty() => status.message().to_owned(),
         Some(status) if status.code() == Code::Unimplemented => {
-            "what answers there doesn't know this call: it is an older program, or the address is the one for other nodes".to_owned()
+            "the server there doesn't know this RPC: it runs an older program, or this is a node's peer address"
+                .to_owned()
         }
         Some(status) => status.code().to_string(),
         None => cause.to_string(),
@@ -153,7 +154,7 @@ mod tests {
     #[test]
     fn peer_port_is_recognised_and_named() {
         let told = join_messages(&Error::Rpc(Box::new(Status::new(Code::Unimplemented, ""))).into());
-        assert!(told.starts_with("what answers there") && told.ends_with("the one for other nodes"), "{told}");
+        assert!(told.starts_with("the server there") && told.ends_with("peer address"), "{told}");
     }
 
     #[test]

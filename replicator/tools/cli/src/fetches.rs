@@ -22,8 +22,8 @@ const UNREPEATABLE_NOTE: &str = "at most once: it isn't sent again, and ends wit
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The cluster repeats a request until the server answers, or the request's time is over. If you give a request up, the module gets an \
-error as the answer. The server may have received the request before.")]
+The cluster repeats a request until the server responds, or the request's time is over. If you give a request up, the module gets an \
+error as the response. The server may have received the request before.")]
 pub struct FetchesArgs {
     /// End these requests, by the ids in the list
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
@@ -45,7 +45,7 @@ pub(super) async fn run(
     // Only the primary knows why attempts have failed.
     let mut replicas: Vec<_> = answers(&nodes).filter(|(_, status)| !status.witness).collect();
     replicas.sort_by_key(|(_, status)| (not_ready(status).is_some(), status.state() != NodeState::Primary));
-    let (endpoint, status) = replicas.first().context("no replica answers")?;
+    let (endpoint, status) = replicas.first().context("no replica responds")?;
     warn_if_old(status, cluster.format());
     let mut admin = client.admin(endpoint).await?;
     if release {
@@ -83,7 +83,7 @@ pub(super) async fn run(
     cluster.print(json!({ "fetches": rows }), || {
         let line = |(id, given_up): &(String, bool)| match given_up {
             true => format!("{id} is given up\n"),
-            false => format!("{id} has an answer already, or never existed\n"),
+            false => format!("{id} has a response already, or never existed\n"),
         };
         ended.iter().map(line).collect()
     })
@@ -123,7 +123,7 @@ fn describe_blocked(fetches: &[pb::Fetch]) -> String {
 
 fn table(fetches: &[pb::Fetch], calls: &HashMap<u64, String>) -> String {
     if fetches.is_empty() {
-        return "no request is waiting for an answer\n".to_owned();
+        return "no request is waiting for a response\n".to_owned();
     }
     let mut table = output::table(&["id", "log index", "age", "request", "failed", "last failure"]);
     for fetch in fetches {

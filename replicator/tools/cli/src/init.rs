@@ -263,8 +263,8 @@ pub async fn make_cluster(
     let (mut members, mut modes) = (Vec::new(), BTreeMap::<String, Vec<String>>::new());
     let mut founded = None;
     for endpoint in &client.endpoints() {
-        let answer = run_with_notice(tell, &format!("{endpoint} to answer"), status(client, endpoint)).await;
-        let status = answer.with_context(|| format!("{endpoint} doesn't answer"))?;
+        let answer = run_with_notice(tell, &format!("{endpoint} to respond"), status(client, endpoint)).await;
+        let status = answer.with_context(|| format!("{endpoint} doesn't respond"))?;
         if !status.module_sha256.is_empty() {
             bail!(
                 "{} at {endpoint} belongs to cluster {} already; `init` makes new clusters only, of blank nodes",

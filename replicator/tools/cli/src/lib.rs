@@ -94,7 +94,7 @@ pub enum Command {
     Erase(erase::EraseArgs),
     /// Log a user out in all browsers
     Logout(logout::LogoutArgs),
-    /// List the module's requests to other servers that have no answer yet, give some up, or release held ones
+    /// List the module's requests to other servers that have no response yet, give some up, or release held ones
     Fetches(fetches::FetchesArgs),
     /// List the timers of a service, with their failures, or end one
     Timers(timers::TimersArgs),
@@ -108,8 +108,8 @@ pub enum Command {
     /// Create and list images of a node's state, save one as a snapshot file, and restore it into a new cluster
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
-    /// List what users have asked for and who has changed the cluster, check a stopped node's folder for damage, or print
-    /// its log
+    /// List what users have asked for and who has changed the cluster, check a stopped node's data directory for
+    /// corruption, or print its log
     #[command(subcommand)]
     Log(log::LogCommand),
     /// Replay a log offline: show the state at any index, find out why an answer was wrong, and make a test of it
@@ -117,7 +117,7 @@ pub enum Command {
     /// Create and revoke certificates for nodes, operators and clients
     #[command(subcommand)]
     Certificates(certificates::CertificatesCommand),
-    /// Recover a cluster from one node's folder after too many other nodes are lost. Writes that this folder lacks are
+    /// Recover a cluster from one node's data directory after too many other nodes are lost. Writes that it lacks are
     /// lost
     Recover(recover::RecoverArgs),
 }
@@ -139,7 +139,7 @@ pub struct ClusterArgs {
 /// A stopped node's folder, and the output format.
 #[derive(Debug, Args)]
 pub struct FolderArgs {
-    /// The node's data folder
+    /// The node's data directory
     #[arg(long, env = "REPLICATOR_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
     #[command(flatten)]
@@ -197,7 +197,7 @@ impl ClusterArgs {
                 answer => return Ok(answer?.into_inner()),
             }
         }
-        Err(refused.map_or_else(|| anyhow::anyhow!("no replica answers").into(), Failure::from))
+        Err(refused.map_or_else(|| anyhow::anyhow!("no replica responds").into(), Failure::from))
     }
 
     pub const fn format(&self) -> Format {

@@ -28,7 +28,7 @@ same log index: all of them, or none. A limit can't be lowered below the current
 oldest are dropped. Changing --request-bytes takes as long as `module activate`, because the module needs a new input buffer.
 
 If a host doesn't have the memory that the module needs, its replica halts, and the others continue. So first give all hosts two \
-and a half times the memory of --memory-pages, which also leaves room to activate another module.")]
+and a half times the memory of --memory-pages, which also leaves enough to activate another module.")]
 pub struct LimitsArgs {
     #[command(flatten)]
     changes: ChangeFlags,
@@ -49,7 +49,7 @@ pub(super) struct ChangeFlags {
 
 pub(super) async fn run(args: LimitsArgs) -> Result<(), Failure> {
     let (client, nodes) = args.cluster.find_nodes(None).await?;
-    let (endpoint, status) = answers(&nodes).find(|(_, status)| !status.witness).context("no replica answers")?;
+    let (endpoint, status) = answers(&nodes).find(|(_, status)| !status.witness).context("no replica responds")?;
     let mut admin = client.admin(endpoint).await?;
     let mut told = admin.list_limits(pb::ListLimitsRequest {}).await?.into_inner();
     warn_if_old(status, args.cluster.format());
@@ -84,7 +84,7 @@ fn too_little_memory(status: &pb::StatusResponse, pages: u64) -> Option<String> 
     let fitting = Limits { memory_pages: u32::MAX, ..Limits::default() }.within(host).memory_pages;
     (pages > fitting.into()).then(|| {
         format!(
-            "the container of {} has {}, which is enough for {fitting} pages. If the module uses more, activations may be refused, and \
+            "the container of {} has {}, which is enough for {fitting} pages. If the module uses more, activations may be rejected, and \
              later the node halts; give it more memory first",
             status.node_id,
             output::bytes(host)

@@ -20,7 +20,7 @@ use super::{
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {
     /// Read every byte of a stopped node's folder and report all damage in logs, meta files, modules and snapshots.
-    /// Changes nothing. Exit code 3 if there is damage
+    /// Changes nothing. Exit code 3 if there is corruption
     Verify(FolderArgs),
     /// Print the records of a stopped node's log
     Dump(DumpArgs),
@@ -60,8 +60,8 @@ fn verify(args: &FolderArgs) -> Result<(), Failure> {
     match report.damages().count() {
         0 => Ok(()),
         n => Err(Failure::Damage(anyhow!(
-            "{} found in {}. Start the node: it repairs everything that its peers still have. If it reports that it can't, and other nodes have the data, start it with --rejoin, which fetches the state from them and keeps the folder's content",
-            output::count(n, "damage"),
+            "{} found in {}. Start the node: it repairs everything that its peers still have. If it reports that it can't, and other nodes have the data, start it with --rejoin, which fetches the state from them and keeps the data directory's content",
+            output::count(n, "corruption"),
             args.data_dir.display()
         ))),
     }
@@ -74,7 +74,7 @@ fn name(path: &Path) -> String {
 fn report_text(report: &NodeReport) -> String {
     let mut text = String::new();
     if let Ok(meta) = &report.meta {
-        text += &format!("node {}, disk {}, started {} times\n", meta.node, meta.disk, meta.incarnation.0);
+        text += &format!("node {}, replica id {}, started {} times\n", meta.node, meta.disk, meta.incarnation.0);
     }
     let mut table = output::table(&["file", "holds", "bytes", "first", "last"]);
     let at = |position: Option<replicator_types::Position>| position.map_or("-".to_owned(), |at| at.to_string());
@@ -103,7 +103,7 @@ fn report_text(report: &NodeReport) -> String {
         text += &format!("{}: ends at {}, durable to {}{purged}\n", name(&log.path), at(log.last), at(log.durable));
         if let Some(tail) = &log.torn_tail {
             text += &format!(
-                "{}: torn tail in {} at byte {}: {} bytes, {} whole records; nobody was told of them\n",
+                "{}: torn tail in {} at byte {}: {} bytes, {} whole records; none of them was acknowledged\n",
                 name(&log.path),
                 tail.file.display(),
                 tail.offset,
@@ -114,12 +114,12 @@ fn report_text(report: &NodeReport) -> String {
     }
     let red = output::paint(anstyle::AnsiColor::Red);
     for damage in report.damages() {
-        text += &format!("{red}damage:{red:#} {damage}\n");
+        text += &format!("{red}corruption:{red:#} {damage}\n");
     }
     for repair in &report.repairs {
         let (seconds, what) = repair.split_once(' ').unwrap_or(("", repair));
         let at = output::utc(seconds.parse().unwrap_or(0_i64).saturating_mul(1_000_000));
-        text += &format!("mended before, {at}: {what}\n");
+        text += &format!("repaired before, {at}: {what}\n");
     }
     if report.is_whole() {
         text += "everything is as it was written\n";
@@ -181,7 +181,7 @@ fn dump(args: &DumpArgs) -> Result<(), Failure> {
         }
     }
     if damages > 0 {
-        let why = "see `replicator log verify` for whether it is damage or a torn tail";
+        let why = "see `replicator log verify` for whether it is corruption or a torn tail";
         return Err(Failure::Damage(anyhow!("{} can't be read; {why}", output::count(damages, "place"))));
     }
     Ok(())
@@ -211,7 +211,7 @@ fn describe_record(record: &DumpedRecord, framed: bool) -> String {
     let payload = match (framed, record.payload.split_first()) {
         (false, _) => &record.payload[..],
         (true, Some((1, rest))) => rest,
-        (true, Some((0, _))) => return "blank: a primary begins its term".into(),
+        (true, Some((0, _))) => return "no-op: a primary begins its term".into(),
         (true, Some((2, _))) => return "members".into(),
         (true, _) => return "unknown".into(),
     };

@@ -41,7 +41,7 @@ pub enum MemberCommand {
         #[command(flatten)]
         by: NewNode,
     },
-    /// Transfer the primary role to another voter, without losing a request
+    /// Make another voter the primary, without losing a request
     Transfer(NodeNameArgs),
 }
 
@@ -121,7 +121,7 @@ async fn list(cluster: &ClusterArgs) -> Result<(), Failure> {
     let (_, status) = participants(&nodes)?[0];
     warn_if_old(status, cluster.format());
     cluster.print(json!({ "members": status.members }), || {
-        let mut table = output::table(&["node", "part", "clients", "peers", "disk"]);
+        let mut table = output::table(&["node", "role", "clients", "peers", "replica id"]);
         for member in &status.members {
             let part = match (member.voter, member.witness) {
                 (false, _) if member.never_votes => "replica without a vote",
@@ -138,7 +138,7 @@ async fn list(cluster: &ClusterArgs) -> Result<(), Failure> {
 }
 
 async fn newcomer(client: &Client, address: &str) -> anyhow::Result<StatusResponse> {
-    client.status(address, false).await.with_context(|| format!("{address} doesn't answer"))
+    client.status(address, false).await.with_context(|| format!("{address} doesn't respond"))
 }
 
 /// Adds a node, and waits until it is ready, so that the member that it replaces can be removed safely.
@@ -163,7 +163,7 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
                 Ok((None, _)) => {}
                 Ok((Some(why), NodeState::Halted | NodeState::Quarantined)) if known.voter || known.never_votes => {
                     let stage = if known.voter { "votes" } else { "is a member" };
-                    bail!("{name} {stage}, but can't answer clients: {why}");
+                    bail!("{name} {stage}, but can't serve clients: {why}");
                 }
                 Ok((Some(why), _)) => obstacle = why,
                 Err(error) => obstacle = error.to_string(),
@@ -260,7 +260,7 @@ fn preferred_primary_warning(members: &[pb::Member], primary: &str) -> Option<St
     let preferred = members.iter().filter(|member| member.prefer_primary);
     let preferred: Vec<&str> = preferred.map(|member| member.node_id.as_str()).collect();
     (!preferred.is_empty() && !preferred.contains(&primary))
-        .then(|| format!("the role will return to {}, because of `prefer_primary`", preferred.join(" or ")))
+        .then(|| format!("leadership will return to {}, because of `prefer_primary`", preferred.join(" or ")))
 }
 
 #[cfg(test)]

@@ -142,8 +142,8 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
     let starting = async {
         if args.flags.rejoin {
             match set_folder_aside(&config, &environment).await? {
-                Some(aside) => tracing::warn!(to = %aside.display(), "moved the data folder's content aside"),
-                None => tracing::info!("nothing to move aside: the data folder is empty"),
+                Some(aside) => tracing::warn!(to = %aside.display(), "moved the data directory's content aside"),
+                None => tracing::info!("nothing to move aside: the data directory is empty"),
             }
         }
         replicator_server::start(config, environment).await

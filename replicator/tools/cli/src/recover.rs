@@ -21,13 +21,13 @@ use super::{
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Use this only if so many nodes are lost for ever that the others have no majority. Otherwise start them again. If several \
-folders are left, recover the one with the most entries: the command first prints what a folder has, and without --dead it \
+data directories are left, recover the one with the most entries: the command first prints what it has, and without --dead it \
 changes nothing.
 
 The node becomes the only voter of a new history (lineage) of the same cluster, with all entries of its log. The other nodes \
-stay members without a vote, until they return with --rejoin or an empty folder. None of them may continue with its old folder.")]
+stay members without a vote, until they return with --rejoin or an empty data directory. None of them may continue with its old data.")]
 pub struct RecoverArgs {
-    /// The stopped node's data folder
+    /// The stopped node's data directory
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// The other members, including witnesses, by name: you confirm that they are lost, or will only be started with
@@ -47,9 +47,10 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
     let recovery = Recovery::open(&args.data_dir, &Environment::real())?;
     let account = recovery.account().cloned();
     match &account {
-        None => {
-            output::print_remark(format, "continuing an unfinished recovery of this folder, which was confirmed before")
-        }
+        None => output::print_remark(
+            format,
+            "continuing an unfinished recovery of this data directory, which was confirmed before",
+        ),
         Some(account) => {
             if format == Format::Table {
                 print(account)?;
@@ -88,9 +89,9 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
             }
         };
         format!(
-            "\n{node} is the only voter of lineage {lineage} now, as disk {disk}. Next:\n{}{learners}\
+            "\n{node} is the only voter of lineage {lineage} now, with replica id {disk}. Next:\n{}{learners}\
              - clients with an older session, event cursor or log index get LINEAGE_MISMATCH: they open a new session and read the state again. \
-             Only by reading can they find out whether a request without an answer was executed",
+             Only by reading can they find out whether a request without a response was executed",
             next(&recovered, joining)
         )
     })
@@ -101,14 +102,14 @@ fn confirm_lost_members(account: &FolderSummary, args: &RecoverArgs) -> Result<(
     let (strangers, missing) = account.unattested(&args.dead);
     if !strangers.is_empty() {
         let why = format!(
-            "--dead names {}: this folder's cluster has no other member with such a name",
+            "--dead names {}: this data directory's cluster has no other member with such a name",
             strangers.join(", ")
         );
         return Err(Failure::Usage(why));
     }
     if !missing.is_empty() {
         return Err(Failure::Usage(format!(
-            "--dead doesn't name {}. Nothing was changed. If one of these can still be started with its folder, start it instead; if all of them are \
+            "--dead doesn't name {}. Nothing was changed. If one of these can still be started with its data directory, start it instead; if all of them are \
              lost for ever, name each",
             missing.join(", ")
         )));
@@ -141,7 +142,7 @@ fn is_confirmed(input: &mut impl BufRead, account: &FolderSummary) -> io::Result
 fn print(account: &FolderSummary) -> io::Result<()> {
     let mut out = anstream::stdout().lock();
     let cluster = account.cluster.map_or_else(|| "none".to_owned(), |cluster| cluster.to_string());
-    writeln!(out, "node        {}, disk {}", account.node, account.disk)?;
+    writeln!(out, "node        {}, replica id {}", account.node, account.disk)?;
     writeln!(out, "cluster     {cluster}, lineage {}, {} mode", account.lineage, account.mode)?;
     writeln!(out, "log         ends at entry {} of epoch {}", account.last.index, account.last.epoch)?;
     match account.committed {
@@ -149,9 +150,9 @@ fn print(account: &FolderSummary) -> io::Result<()> {
         None => writeln!(out, "committed   not known")?,
     }
     if let Some(peers) = account.peers_durable {
-        writeln!(out, "others      had entry {peers} durably when they last told")?;
+        writeln!(out, "others      had entry {peers} durably at their last report")?;
     }
-    let own = account.own.as_ref().map_or_else(|| format!("not this disk of {}", account.node), member_words);
+    let own = account.own.as_ref().map_or_else(|| format!("not this replica of {}", account.node), member_words);
     let members: Vec<String> = [own].into_iter().chain(account.others.iter().map(member_words)).collect();
     writeln!(out, "members     {}", members.join("; "))?;
     if let Some(chain) = &account.chain {
@@ -159,7 +160,7 @@ fn print(account: &FolderSummary) -> io::Result<()> {
             chain.start.map_or_else(|| "on empty logs".to_owned(), |start| format!("after entry {}", start.index));
         writeln!(out, "chain       epoch {}: {}, begun {start}", chain.epoch, chain.members.join(" → "))?;
     }
-    writeln!(out, "\nWhat a recovery of this folder means:")?;
+    writeln!(out, "\nWhat a recovery of this data directory means:")?;
     account.losses.iter().cloned().chain(backup_advice(account)).try_for_each(|line| writeln!(out, "- {line}"))
 }
 
@@ -168,7 +169,7 @@ fn backup_advice(account: &FolderSummary) -> impl Iterator<Item = String> {
     account.backup_stores.iter().map(|(name, history)| {
         let place = if name.is_empty() { "its store".to_owned() } else { output::escape(name) };
         format!(
-            "the cluster's backup in {place} may have newer writes than this folder. Compare first: if `replicator \
+            "the cluster's backup in {place} may have newer writes than this data directory. Compare first: if `replicator \
              backup list STORE --lineage {history}` shows an entry after {}, restore that history instead",
             account.last.index
         )
@@ -181,7 +182,7 @@ fn member_words(member: &Member) -> String {
         (false, true) => "",
         (false, false) => " (no voter)",
     };
-    format!("{}{part} on disk {}", member.node, member.disk)
+    format!("{}{part} with replica id {}", member.node, member.disk)
 }
 
 /// Formats the next steps after a recovery or restore. `joining` says how to start

@@ -44,7 +44,7 @@ const STATUS_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit code 0: a replica takes writes, or the nodes are blank. 1: none does, none answers, the nodes belong to several clusters, or an epoch has two primaries."
+    after_help = "Exit code 0: a replica takes writes, or the nodes are blank. 1: none does, none responds, the nodes belong to several clusters, or an epoch has two primaries."
 )]
 pub struct StatusArgs {
     /// Hash the whole state of every replica and compare them at the same log index; exit code 3 if they differ
@@ -71,7 +71,7 @@ pub struct StatusArgs {
 /// A condition for `--wait`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum WaitCondition {
-    /// Each node can answer clients and is no learner, or is a witness that votes
+    /// Each node can serve clients and is no learner, or is a witness that votes
     Ready,
 }
 
@@ -119,7 +119,7 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     let text = text(&nodes) + &notes.text();
     args.cluster.print(json, || match &verdict {
         Some(verdict @ ReplicaComparison::Equal { .. }) if silent == 0 => format!("{text}{verdict}"),
-        Some(verdict @ ReplicaComparison::Equal { .. }) => format!("{text}{verdict}; {silent} did not answer"),
+        Some(verdict @ ReplicaComparison::Equal { .. }) => format!("{text}{verdict}; {silent} did not respond"),
         _ => text,
     })?;
     // Two primaries are the cause of whatever `--verify` has found.
@@ -128,7 +128,7 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
         Some(ReplicaComparison::Differ(what)) => Err(Failure::Damage(anyhow!("the replicas differ: {what}"))),
         Some(ReplicaComparison::Unknown(why)) => Err(anyhow!("the replicas could not be compared: {why}").into()),
         _ if silent == nodes.len() => {
-            Err(anyhow!("none of the endpoints answers; is the cluster running, and are these client addresses?")
+            Err(anyhow!("none of the endpoints responds; is the cluster running, and are these client addresses?")
                 .into())
         }
         _ => problems::find_cluster_fault(&nodes).map_or(Ok(()), |fault| Err(anyhow!(fault).into())),
@@ -218,7 +218,7 @@ fn text(nodes: &[NodeSurvey]) -> String {
                 let repaired = status.restart.iter().flat_map(|restart| &restart.repaired);
                 let told = status.restart.as_ref().filter(|_| !status.excluded).and_then(catching_up).into_iter();
                 let told =
-                    told.chain(repaired.map(|repaired| format!("mended {repaired}"))).chain(problem_lines(status));
+                    told.chain(repaired.map(|repaired| format!("repaired {repaired}"))).chain(problem_lines(status));
                 remarks.extend(told.map(|remark| (status.node_id.as_str(), remark)));
             }
             Err(error) => {
@@ -315,7 +315,9 @@ fn group_nodes<'a>(lines: impl Iterator<Item = (String, &'a StatusResponse)>) ->
 /// Returns a line with the number of the module's pending outbound HTTP requests. None if there are none.
 fn describe_fetches(nodes: &[NodeSurvey]) -> Option<String> {
     let pending = answers(nodes).map(|(_, status)| status.pending_fetches).max().filter(|pending| *pending > 0)?;
-    Some(format!("{pending} requests of the module wait for answers of other servers; `replicator fetches` lists them"))
+    Some(format!(
+        "{pending} requests of the module wait for responses of other servers; `replicator fetches` lists them"
+    ))
 }
 
 /// Returns a line that names the nodes on which `upgrade --hold` pins the feature level. None if there are none.
@@ -406,7 +408,7 @@ pub async fn verify(client: &Client, nodes: &[NodeSurvey]) -> ReplicaComparison 
         let why = match answers.collect::<Result<Vec<StatusResponse>, _>>() {
             Ok(answers) if answers.len() < 2 => {
                 return ReplicaComparison::Unknown(format!(
-                    "{} replicas answer; a comparison needs two",
+                    "{} replicas respond; a comparison needs two",
                     answers.len()
                 ));
             }

@@ -25,7 +25,7 @@ pub(crate) enum StoppedError {
     #[error(transparent)]
     Offline(#[from] OfflineError),
     /// The membership in the newest image can't be decoded.
-    #[error("the folder's newest image can't be read: {0}")]
+    #[error("the data directory's newest image can't be read: {0}")]
     Image(codec::CodecError),
     /// The data directory has no application state, for example because it belongs to a witness.
     #[error("{0}")]
@@ -52,9 +52,12 @@ impl StoppedError {
 pub(crate) fn open(path: &Path) -> Result<Folder, StoppedError> {
     let node = StoppedNode::open(path)?;
     let no_state = |why: &str| {
-        StoppedError::NoState(format!("{} holds no state: {why}. Name the folder of another node", node.meta().node))
+        StoppedError::NoState(format!(
+            "{} holds no state: {why}. Name the data directory of another node",
+            node.meta().node
+        ))
     };
-    let Some(part) = node.meta().mode else { return Err(no_state("it never took part in a cluster")) };
+    let Some(part) = node.meta().mode else { return Err(no_state("it was never a member of a cluster")) };
     if !node.meta().logs().any(|name| name == LOG) {
         return Err(no_state("it has no log of the application, as a witness hasn't"));
     }

@@ -20,7 +20,7 @@ use super::{
 #[derive(Debug, Args)]
 #[command(
     after_help = "Run this with the new program while all nodes run the old one. At the barrier every replica takes an image and stops applying
-entries. Then stop all nodes, and start the new program with their folders. Clients aren't served in between. Every replica must
+entries. Then stop all nodes, and start the new program with their data directories. Clients aren't served in between. Every replica must
 be running: one that is down has no image of the barrier, and has to join again (--rejoin). If the wasm engines are equal, there is
 no barrier, and the nodes can be restarted one after the other."
 )]
@@ -98,7 +98,7 @@ fn check_all_answer(nodes: &[NodeSurvey]) -> anyhow::Result<()> {
     let silent: Vec<&str> = silent.collect();
     if !silent.is_empty() {
         bail!(
-            "{} doesn't answer: an upgrade needs all nodes, because a missing one would have to join again. Nothing was changed",
+            "{} doesn't respond: an upgrade needs all nodes, because a missing one would have to join again. Nothing was changed",
             silent.join(", ")
         );
     }
@@ -112,7 +112,7 @@ fn current_engine(nodes: &[NodeSurvey]) -> anyhow::Result<(&str, &str)> {
     if let Some((_, status)) = replicas.clone().find(|(_, status)| !status.awaited_engine.is_empty()) {
         bail!("{} stands at an engine barrier already, and awaits {:?}", status.node_id, status.awaited_engine);
     }
-    let (endpoint, first) = replicas.clone().next().context("no replica answers")?;
+    let (endpoint, first) = replicas.clone().next().context("no replica responds")?;
     let engines: BTreeSet<&str> = replicas.map(|(_, status)| status.engine.as_str()).collect();
     if engines.len() > 1 {
         let engines: Vec<&str> = engines.into_iter().collect();

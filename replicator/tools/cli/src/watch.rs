@@ -180,7 +180,7 @@ impl Sample {
         let up = self.answers().count();
         let of = output::count(self.rows.len(), "node");
         let head = format!(
-            "{primary}; {up} of {of} answer; committed {}; +{:.1} s",
+            "{primary}; {up} of {of} respond; committed {}; +{:.1} s",
             self.committed(),
             self.since.as_secs_f64()
         );
@@ -237,7 +237,7 @@ mod tests {
     }
 
     fn gone(name: &str) -> NodeSurvey {
-        NodeSurvey { endpoint: format!("{name}:1"), status: Err("no answer in time".to_owned()) }
+        NodeSurvey { endpoint: format!("{name}:1"), status: Err("no response in time".to_owned()) }
     }
 
     #[test]
@@ -253,8 +253,8 @@ mod tests {
         let between = second.rows[0].applied.unwrap().1 - first.rows[0].applied.unwrap().1;
         assert!((rate * between.as_secs_f64() - 100.0).abs() < 0.001, "{rate} in {between:?}");
         let text = second.text();
-        assert!(text.contains("1 of 2 nodes answer") && text.contains("b     unreachable"), "{text}");
-        assert_eq!(second.json()["nodes"][1]["error"], "no answer in time");
+        assert!(text.contains("1 of 2 nodes respond") && text.contains("b     unreachable"), "{text}");
+        assert_eq!(second.json()["nodes"][1]["error"], "no response in time");
     }
 
     #[test]

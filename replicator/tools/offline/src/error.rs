@@ -40,7 +40,7 @@ pub enum OfflineError {
     Empty,
     /// The log begins after the wanted index, and no image at or below it can be used.
     #[error(
-        "index {wanted} can't be reached: the log begins after entry {purged}, and {}; give an index from {purged} on, or another node's folder",
+        "index {wanted} can't be reached: the log begins after entry {purged}, and {}; give an index from {purged} on, or another node's data directory",
         images(*first_image)
     )]
     Unreachable {
@@ -65,7 +65,7 @@ pub enum OfflineError {
     #[error("after entry {0}, the replay has another state than the cluster had")]
     Differs(LogIndex),
     /// The cluster would reject a swap to this module.
-    #[error("the module would be refused if it were activated: {0}")]
+    #[error("the module would be rejected if it were activated: {0}")]
     ModuleRefused(ActivationRefusal),
     /// The candidate module is already the active module.
     #[error("module {0} is the one that runs: there is nothing to compare")]
@@ -78,7 +78,7 @@ pub enum OfflineError {
     Runs(String),
     /// A module that the history needs is missing.
     #[error(
-        "module {0} is not in the folder; start the node, which fetches it from its peers, or take another node's folder"
+        "module {0} is not in the data directory; start the node, which fetches it from its peers, or take another node's data directory"
     )]
     NoModule(ModuleHash),
 }

@@ -98,7 +98,7 @@ fn status_watch_shows_rates_and_dead_nodes_and_exits_on_interrupt() {
             times.windows(3).any(|three| three.windows(2).all(|pair| pair[1] - pair[0] < 3_000))
         })
         .await?;
-        let told = text.until("the text shows them too", |told| told.contains("1 of 3 nodes answer")).await?;
+        let told = text.until("the text shows them too", |told| told.contains("1 of 3 nodes respond")).await?;
         ensure!(told.contains("unreachable") && told.contains("ENTRIES/S") && !told.contains('\u{1b}'), "{told}");
         cluster[still].resume()?;
         text.interrupt().await?;

@@ -272,6 +272,6 @@ async fn ask(cluster: Arc<dyn Cluster>, endpoint: String, request: pb::ReportBac
         let history = HistoryId { cluster: log.cluster_id[..].try_into()?, lineage: Lineage(log.lineage) };
         anyhow::Ok(Offer { endpoint: endpoint.clone(), log, stores, history })
     };
-    let answer = timeout(REPORT_TIMEOUT, asking).await.map_err(|_| format!("{endpoint}: no answer in time"))?;
+    let answer = timeout(REPORT_TIMEOUT, asking).await.map_err(|_| format!("{endpoint}: no response in time"))?;
     answer.map_err(|error| format!("{endpoint}: {}", describe(&*error)))
 }

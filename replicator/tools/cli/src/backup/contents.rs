@@ -70,7 +70,7 @@ pub(super) async fn verify(VerifyArgs { contents, endpoints, tls, settings }: Ve
     if let Some(passed) = passed.filter(|_| has_cluster)
         && let Err(error) = report_verification(&cluster, &name, keep, passed).await
     {
-        output::print_remark(cluster.format(), &format!("the cluster isn't told of the result: {error:#}"));
+        output::print_remark(cluster.format(), &format!("the result wasn't reported to the cluster: {error:#}"));
     }
     verified.map(drop)
 }

@@ -23,7 +23,7 @@ pub enum BackupCommand {
     /// Show which times can be restored from a store, and any gap
     List(contents::ContentsArgs),
     /// Replay the times of a store that --keep covers, and compare them with the digests that the cluster had; exit
-    /// code 3 for damage
+    /// code 3 for corruption
     Verify(contents::VerifyArgs),
     /// Create the first node of a new cluster from a store
     Restore(Box<restore::RestoreArgs>),

@@ -21,8 +21,8 @@ use crate::{
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Use the same options as for starting the node, or its configuration file. Its folder must be empty. The log is replayed on this \
-computer, and compared with the digests that the cluster had. TMPDIR needs room for three copies of the compressed state, and the \
+Use the same options as for starting the node, or its configuration file. Its data directory must be empty. The log is replayed on this \
+computer, and compared with the digests that the cluster had. TMPDIR needs free space for three copies of the compressed state, and the \
 log since the last base.")]
 pub struct RestoreArgs {
     /// s3://BUCKET/PATH, or a folder

@@ -40,7 +40,7 @@ struct ClusterRecords {
 impl ClusterRecords {
     async fn ask(cluster: &ClusterArgs) -> anyhow::Result<Self> {
         let (client, nodes) = cluster.survey().await?;
-        ensure!(answers(&nodes).next().is_some(), "none of the endpoints answers");
+        ensure!(answers(&nodes).next().is_some(), "none of the endpoints responds");
         let (mut all, mut failure) = (Vec::new(), None);
         for (endpoint, _) in answers(&nodes).filter(|(_, status)| !status.backup_stores.is_empty()) {
             match client.admin(endpoint).await?.report_backup(pb::ReportBackupRequest::default()).await {
@@ -129,7 +129,7 @@ pub(super) async fn forget(TermsArgs { store, cluster }: &TermsArgs) -> Result<(
         String::new()
     };
     if let Some(silent) = nodes.iter().find(|node| node.status.is_err()) {
-        return Err(anyhow!("{} doesn't answer; repeat the command when it is back", silent.endpoint).into());
+        return Err(anyhow!("{} doesn't respond; repeat the command when it is back", silent.endpoint).into());
     }
     let told = answers(nodes).filter(|(_, status)| status.backup.is_some()).map(|(_, status)| &status.node_id);
     let json = json!({ "node_ids": Vec::from_iter(told) });
@@ -153,7 +153,7 @@ pub(super) async fn report_verification(
     let mut record = known.find(name).map_err(anyhow::Error::msg)?.clone();
     let (promised, advice) = (record.terms.keep.unwrap_or(keep), "Run `verify` without --keep");
     ensure!(passed.is_err() || keep >= promised, "`follow` keeps more times than were verified. {advice}");
-    ensure!(passed.is_ok() || keep <= promised, "the damage may be older than the --keep of `follow`. {advice}");
+    ensure!(passed.is_ok() || keep <= promised, "the corruption may be older than the --keep of `follow`. {advice}");
     if let (Ok(verified), Some((own, _))) = (&passed, &record.terms.history) {
         ensure!(verified.iter().any(|history| history.to_string() == *own), "its history {own} wasn't verified");
     }

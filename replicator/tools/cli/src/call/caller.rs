@@ -82,7 +82,7 @@ impl Caller {
                 // either.
                 Err(error) if refused_without_effect(&error) && left > 1 => {
                     return Err(anyhow::Error::new(error).context(format!(
-                        "request {sequence}, interrupted earlier, is refused, so the {} after it will never be executed; {}",
+                        "request {sequence}, interrupted earlier, is rejected, so the {} after it will never be executed; {}",
                         output::count(left - 1, "request"),
                         self.new_session_hint()
                     )));

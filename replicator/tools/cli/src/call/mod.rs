@@ -155,11 +155,11 @@ async fn execute_by_vote(caller: &mut Caller, request: Bytes) -> Result<(), Fail
 fn explain(error: Error, kept: bool) -> anyhow::Error {
     match error {
         Error::OutcomeUnknown { .. } if kept => anyhow::Error::new(error).context(
-            "no node answered in time, so this may or may not have been executed; give the same command again to find out: it has \
+            "no node responded in time, so this may or may not have been executed; give the same command again to find out: it has \
              the same number, and is executed once",
         ),
         Error::OutcomeUnknown { .. } => anyhow::Error::new(error).context(
-            "no node answered in time, so this may or may not have been executed; with --session FILE you could ask again",
+            "no node responded in time, so this may or may not have been executed; with --session FILE you could ask again",
         ),
         Error::ModuleTrapped { log_index, .. } => {
             anyhow::Error::new(error).context(format!("executed at log index {log_index}"))

@@ -212,7 +212,7 @@ async fn address(client: &Client, node: String) -> Result<String, Failure> {
         Ok(status) => status.members.iter().find(|m| m.node_id == node).map(|m| m.client_address.clone()),
         Err(_) => None,
     });
-    let unknown = || anyhow!("no node that answers knows of a node {node:?}; `replicator status` lists them");
+    let unknown = || anyhow!("no node that responds knows of a node {node:?}; `replicator status` lists them");
     Ok(found.ok_or_else(unknown)?)
 }
 

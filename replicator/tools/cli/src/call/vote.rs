@@ -51,7 +51,7 @@ pub(super) fn print_vote<T: PartialEq>(
             "no majority of the replicas agrees: DISAGREE; the answer that is shown is only the first"
         ))),
         verdict @ Verdict::Unconfirmed { .. } => {
-            Err(Failure::Failed(anyhow!("fewer than a majority of the replicas answered: {verdict}")))
+            Err(Failure::Failed(anyhow!("fewer than a majority of the replicas responded: {verdict}")))
         }
     }
 }

@@ -146,5 +146,5 @@ impl RowWriter {
 
 /// Returns the warning about a column whose values wouldn't survive a round trip through `import`.
 pub(crate) fn inexact_remark(column: &str) -> String {
-    format!("{column} has values that an import of this file would change or refuse; a SQLite file keeps all values")
+    format!("{column} has values that an import of this file would change or reject; a SQLite file keeps all values")
 }

@@ -25,7 +25,7 @@ use crate::{
 /// Whose state is read, and of which moment.
 #[derive(Debug, Default, Args)]
 pub(crate) struct StateArgs {
-    /// Read a backup's store, a saved snapshot, a stopped node's data folder or a fixture, instead of a running cluster
+    /// Read a backup's store, a saved snapshot, a stopped node's data directory or a fixture, instead of a running cluster
     #[arg(long, value_name = "STORE|DIR|FILE", conflicts_with_all = ["node", "before_activation"])]
     from: Option<PathBuf>,
     /// The running node to read from. Default: a replica that isn't the primary

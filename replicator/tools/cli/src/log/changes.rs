@@ -37,7 +37,7 @@ impl Gap {
 
     fn of_silence(node_id: String, endpoint: &str, error: &anyhow::Error) -> Self {
         let why = join_messages(error);
-        let message = format!("no answer at {endpoint}: {why}. Changes that this node has carried out are missing");
+        let message = format!("no response at {endpoint}: {why}. Changes that this node has carried out are missing");
         Self { node_id, reason: "no_answer", before_us: None, message }
     }
 

@@ -55,7 +55,7 @@ pub struct RequestsArgs {
     /// Maximum number of requests. The latest ones are listed
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     limit: usize,
-    /// Read the log from a stopped node's data folder, or from a fixture
+    /// Read the log from a stopped node's data directory, or from a fixture
     #[arg(long, value_name = "DIR|FILE", conflicts_with = "node")]
     data_dir: Option<PathBuf>,
     /// Include the entries at the end of the log that aren't known to be committed

@@ -41,7 +41,7 @@ pub(super) fn participants(nodes: &[NodeSurvey]) -> anyhow::Result<Vec<(&str, &S
         |status: &StatusResponse| matches!(status.state(), Primary | Follower | Witness | Candidate | Quarantined);
     let mut found: Vec<_> = answers(nodes).filter(|(_, status)| takes_part(status)).collect();
     if found.is_empty() {
-        bail!("none of the endpoints leads to a node that takes part; `replicator status` tells more");
+        bail!("none of the endpoints leads to an active member; `replicator status` shows the nodes' states");
     }
     found.sort_by_key(|(_, it)| Reverse((serves(it), it.epoch, it.state() == Primary, it.round_trips.len())));
     Ok(found)

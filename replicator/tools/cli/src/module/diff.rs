@@ -40,7 +40,7 @@ use crate::{
     after_help = "The new module takes over the logical state as in an activation, and gets the same entries as the active one. Prints the
 requests with different results: another response, a trap, or other pushes. Requests that only the new version supports are
 among them, and are no errors. Also names the data that an activation would lose, and the waiting runs that it would strand.
-Exit code 0 even if there are differences or losses, and 1 if the module would be refused.
+Exit code 0 even if there are differences or losses, and 1 if the module would be rejected.
 
 In a running cluster only one replica is read, preferably not the primary. This uses at most a tenth of one of its cores.
 
@@ -52,7 +52,7 @@ pub struct DiffArgs {
     /// The new module
     #[arg(value_name = "FILE.wasm")]
     module: PathBuf,
-    /// A stopped node's data folder, a saved snapshot, or a fixture
+    /// A stopped node's data directory, a saved snapshot, or a fixture
     #[arg(long, value_name = "DIR|FILE", conflicts_with = "node")]
     data_dir: Option<PathBuf>,
     /// With --endpoints: the node to read from. Default: a replica that isn't the primary

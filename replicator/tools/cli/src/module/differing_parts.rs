@@ -90,7 +90,7 @@ fn outcome_bytes(applied: &AppliedEntry) -> Cow<'_, [u8]> {
             Ok(response) => return response.into(),
             Err(trap) => format!("trapped: {trap}"),
         },
-        Outcome::Refused(refusal) => format!("refused by the node: {refusal}"),
+        Outcome::Refused(refusal) => format!("rejected by the node: {refusal}"),
         other => format!("{other:?}"),
     };
     text.into_bytes().into()

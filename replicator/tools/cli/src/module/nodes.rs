@@ -151,7 +151,8 @@ impl Nodes {
                         if status.details().is_empty()
                             && matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded) =>
                     {
-                        let why = format!("{endpoint} did not answer in time, but may still do it; repeat the command");
+                        let why =
+                            format!("{endpoint} did not respond in time, but may still do it; repeat the command");
                         last = Some(anyhow!(why));
                     }
                     Err(status) => last = Some(anyhow::Error::new(status).context(endpoint)),
@@ -161,7 +162,7 @@ impl Nodes {
                 }
             }
             if self.time_left() <= RETRY_BACKOFF {
-                let nobody = || anyhow!("no replica answers; is the cluster running, and are these client addresses?");
+                let nobody = || anyhow!("no replica responds; is the cluster running, and are these client addresses?");
                 return Err(last.unwrap_or_else(nobody));
             }
             tokio::time::sleep(RETRY_BACKOFF).await;
@@ -234,7 +235,7 @@ impl Nodes {
         match (found.next(), found.next()) {
             (Some(module), None) => Ok(module.sha256.clone()),
             (None, _) => {
-                bail!("no replica that answers has a module {digits}…; `replicator module list` shows those there are")
+                bail!("no replica that responds has a module {digits}…; `replicator module list` shows those there are")
             }
             (Some(_), Some(_)) => bail!("several modules begin with {digits}; give more of the digits"),
         }

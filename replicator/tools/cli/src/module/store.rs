@@ -32,8 +32,8 @@ pub struct DownloadArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "A replica refuses while it needs the module: if it is the active or the previous one, or if the remaining log or an image
-needs it. Replicas that are down keep it. Exit code 0: no replica that answers has it any more."
+    after_help = "A replica rejects this while it needs the module: if it is the active or the previous one, or if the remaining log or an image
+needs it. Replicas that are down keep it. Exit code 0: no replica that responds has it any more."
 )]
 pub struct RemoveArgs {
     /// The first digits of the module's hash
@@ -119,7 +119,7 @@ pub(super) async fn remove(RemoveArgs { module, cluster }: RemoveArgs) -> Result
                 told.push((status.node_id, removed));
             }
             Ok(_) => {}
-            Err(_) => told.push((node.endpoint, Ok("doesn't answer, and keeps it"))),
+            Err(_) => told.push((node.endpoint, Ok("doesn't respond, and keeps it"))),
         }
     }
     let json = |(node, told): &(String, Result<&str, String>)| json!({ "node_id": node, "result": told.as_ref().ok(), "refused": told.as_ref().err() });

@@ -30,7 +30,7 @@ const SLOWEST_BYTES_PER_SEC: u64 = 16_000;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit code 0: a majority of the voters is ready to run the module, and none refuses it. Replicas that are down fetch it later."
+    after_help = "Exit code 0: a majority of the voters is ready to run the module, and none rejects it. Replicas that are down fetch it later."
 )]
 pub struct UploadArgs {
     /// The module
@@ -69,7 +69,7 @@ fn voters(module: &pb::Module) -> impl Iterator<Item = &pb::NodeModule> {
 /// Fails if a replica has rejected the module, or if it isn't ready on a majority of the voters.
 pub fn judge(module: &pb::Module) -> anyhow::Result<()> {
     if let Some(node) = module.nodes.iter().find(|node| node.state() == pb::ModuleState::Refused) {
-        bail!("{} refuses the module: {}", node.node_id, node.detail);
+        bail!("{} rejects the module: {}", node.node_id, node.detail);
     }
     let ready = voters(module).filter(|node| node.state() == pb::ModuleState::Ready).count();
     let all = voters(module).count();

@@ -95,7 +95,7 @@ pub(super) fn run(args: &ReplayArgs, history: &dyn History, until: LogIndex, fil
         let answer = match &query {
             Some(query) => match machine.query_as(args.user.as_ref(), None, query).map_err(OfflineError::Query)? {
                 QueryOutcome::Answered { result, .. } => result,
-                QueryOutcome::Refused(refusal) => return Err(anyhow!("the query is refused: {refusal}").into()),
+                QueryOutcome::Refused(refusal) => return Err(anyhow!("the query is rejected: {refusal}").into()),
             },
             None => recording.result_at(until).cloned().ok_or_else(|| {
                 Failure::Usage(format!(

@@ -53,7 +53,7 @@ Examples:
   replicator replay tests/run.fixture --module target/modules/counter.wasm"
 )]
 pub struct ReplayArgs {
-    /// A stopped node's data folder, a saved snapshot, or a fixture written by --export, which is also compared with
+    /// A stopped node's data directory, a saved snapshot, or a fixture written by --export, which is also compared with
     /// its recorded outcomes. Default: the log of a running cluster, as far back as a node has it
     #[arg(value_name = "DIR|FILE")]
     path: Option<PathBuf>,
@@ -134,12 +134,12 @@ pub(super) async fn run(args: &ReplayArgs) -> Result<(), Failure> {
         && args.test.is_none()
         && !args.state;
     let wrong = match &args.module {
-        Some(_) if !is_fixture => "--module runs a fixture by another module; for a folder, use --against",
+        Some(_) if !is_fixture => "--module runs a fixture by another module; for a data directory, use --against",
         Some(_) if !whole => {
             "--module runs all of a fixture by another module; leave --until, --query, --diff and --against out"
         }
         _ if is_fixture && args.export.is_some() => {
-            "this is a fixture already; --export writes one of a stopped node's folder"
+            "this is a fixture already; --export writes one of a stopped node's data directory"
         }
         _ => "",
     };

@@ -186,6 +186,6 @@ pub(super) fn answer_text(outcome: &QueryOutcome) -> String {
             Ok(response) => readable(response, false),
             Err(trap) => output::escape_lines(&format!("the module trapped: {trap}")),
         },
-        QueryOutcome::Refused(refusal) => format!("refused: {refusal}"),
+        QueryOutcome::Refused(refusal) => format!("rejected: {refusal}"),
     }
 }

@@ -14,7 +14,7 @@ pub struct InspectArgs {
     /// A saved snapshot. With --data-dir, the log index of an image instead. Default: the newest image
     #[arg(value_name = "FILE|INDEX")]
     what: Option<String>,
-    /// A stopped node's data folder
+    /// A stopped node's data directory
     #[arg(long, env = "REPLICATOR_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -54,7 +54,7 @@ pub(super) fn list(args: &FolderArgs) -> Result<(), Failure> {
         None => Ok(()),
         Some(first) => Err(Failure::Damage(anyhow!(
             "{} of images: {first}. The node takes another one, or fetches it from a peer, when it starts",
-            output::count(damages.len(), "damage")
+            output::count(damages.len(), "corruption")
         ))),
     }
 }
@@ -64,7 +64,9 @@ pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     let json = match (&args.what, &args.data_dir) {
         (Some(what), data_dir) if index.is_none() || data_dir.is_none() => describe_file(Path::new(what))?,
         (_, Some(data_dir)) => describe_folder(data_dir, index)?,
-        (_, None) => return Err(Failure::Usage("name a saved file, or a stopped node's folder by --data-dir".into())),
+        (_, None) => {
+            return Err(Failure::Usage("name a saved file, or a stopped node's data directory by --data-dir".into()));
+        }
     };
     let text = fields(&json);
     output::print(args.output.output, json, || text)
@@ -103,7 +105,7 @@ fn describe_folder(data_dir: &Path, index: Option<u64>) -> Result<Value, Failure
         Some(index) if !there.is_empty() => {
             format!("there is no image of index {index}; there are: {}", there.join(", "))
         }
-        _ => "there is no image in this folder".to_owned(),
+        _ => "there is no image in this data directory".to_owned(),
     })?;
     Ok(manifest_json(&image.manifest?))
 }

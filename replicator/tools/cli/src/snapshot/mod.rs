@@ -17,11 +17,11 @@ use super::{Failure, FolderArgs, NodeNameArgs, output};
 pub enum SnapshotCommand {
     /// Make a running node take an image now. The log before its previous image is then deleted
     Take(NodeNameArgs),
-    /// List and verify the images in a stopped node's folder
+    /// List and verify the images in a stopped node's data directory
     List(FolderArgs),
-    /// Show and verify a saved snapshot, or one image in a stopped node's folder
+    /// Show and verify a saved snapshot, or one image in a stopped node's data directory
     Inspect(images::InspectArgs),
-    /// Save the whole state to a file, from a running node or a stopped node's folder
+    /// Save the whole state to a file, from a running node or a stopped node's data directory
     Save(save::SaveArgs),
     /// Create the first node of a new cluster from a saved snapshot
     Restore(Box<restore::RestoreArgs>),

@@ -101,11 +101,13 @@ pub(super) fn candidates<'a>(nodes: &'a [NodeSurvey], named: Option<&str>) -> an
     let all = answers(nodes).map(|(endpoint, status)| Candidate { endpoint, status });
     if let Some(name) = named {
         let found = all.into_iter().find(|node| node.status.node_id == name);
-        return Ok(vec![found.with_context(|| format!("no node called {name:?} answers"))?]);
+        return Ok(vec![found.with_context(|| format!("no node called {name:?} responds"))?]);
     }
     let replicas: Vec<_> = all.filter(|node| !node.status.module_sha256.is_empty() && !node.status.witness).collect();
     match replicas.is_empty() {
-        true => Err(anyhow!("no replica of a cluster answers; from a stopped node's folder, save with --data-dir")),
+        true => {
+            Err(anyhow!("no replica of a cluster responds; from a stopped node's data directory, save with --data-dir"))
+        }
         false => Ok(replicas),
     }
 }

@@ -37,9 +37,9 @@ const OLD_LOGINS: &str = "the service's accounts have the passwords and logins o
 #[command(after_help = "\
 Use the same options as for starting the node, or its configuration file. The node becomes the first one of a new cluster, with \
 a new id and history, and possibly another mode. The saved cluster isn't affected. The configuration's other nodes join by \
-themselves when they are started with new folders.
+themselves when they are started with new data directories.
 
-If the command is interrupted, no node starts with the folder. The same command then continues.")]
+If the command is interrupted, no node starts with the data directory. The same command then continues.")]
 pub struct RestoreArgs {
     /// The saved snapshot
     #[arg(value_name = "FILE")]
@@ -80,7 +80,9 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
 impl NewNodeArgs {
     fn config(&self) -> Result<NodeConfig, Failure> {
         if self.flags.rejoin {
-            return Err(Failure::Usage("--rejoin is for `replicator node`: restore into an empty folder".into()));
+            return Err(Failure::Usage(
+                "--rejoin is for `replicator node`: restore into an empty data directory".into(),
+            ));
         }
         NodeConfig::load(&self.flags, false).map_err(|error| Failure::Usage(error.to_string()))
     }
@@ -150,7 +152,7 @@ impl NewNodeArgs {
             Format::Json => None,
         };
         if sends.is_none() && !holds_unasked {
-            let advice = "that may repeat a payment or a mail. To look at each request first, don't start the node: empty its folder, and restore with --hold-fetches";
+            let advice = "that may repeat a payment or a mail. To look at each request first, don't start the node: empty its data directory, and restore with --hold-fetches";
             output::print_remark(format, advice);
         }
         Ok(sends.map_or(holds_unasked, |sends| !sends))
@@ -190,9 +192,12 @@ fn print(
         } else {
             ""
         };
-        let joining = ["with new folders: they join by themselves", "with `replicator witness`, with new folders too"];
+        let joining = [
+            "with new data directories: they join by themselves",
+            "with `replicator witness`, with new data directories too",
+        ];
         format!(
-            "{node} is the first node of the new cluster {cluster}, lineage {lineage}, as disk {disk}, with all of {} up to entry {}. Next:\n{}\
+            "{node} is the first node of the new cluster {cluster}, lineage {lineage}, with replica id {disk} and all of {} up to entry {}. Next:\n{}\
              - clients with a session, an event cursor or a log index of the old cluster get LINEAGE_MISMATCH here: they open a new session, and read \
              the state again{held}",
             old.cluster,
@@ -213,7 +218,7 @@ async fn old_cluster(config: &NodeConfig) -> Option<String> {
     let (_, cluster) = peers.first()?;
     let names: Vec<&str> = peers.iter().map(|(node, _)| node.as_str()).collect();
     Some(format!(
-        "{} of the configuration's peers still run, and belong to cluster {cluster}. Stop them before you start {}, and give the new nodes other folders: the old ones may have writes that the backup lacks. Otherwise there \
+        "{} of the configuration's peers still run, and belong to cluster {cluster}. Stop them before you start {}, and give the new nodes other data directories: the old ones may have writes that the backup lacks. Otherwise there \
          are two clusters, and clients may write to either",
         names.join(", "),
         config.name

@@ -37,7 +37,7 @@ const PIECE_BYTES: usize = 1 << 20;
 #[command(
     mut_arg("endpoints", |arg| arg.required(false).required_unless_present("data_dir")),
     after_help = "\
-The file has all data of the clients and the ids of their sessions, so protect it like the nodes' folders. It is written under a \
+The file has all data of the clients and the ids of their sessions, so protect it like the nodes' data directories. It is written under a \
 temporary name in the same folder, checked, and then renamed. For standard output or a pipe it is written to TMPDIR first."
 )]
 pub struct SaveArgs {
@@ -50,7 +50,7 @@ pub struct SaveArgs {
     /// Save the node's newest existing image instead of taking a new one
     #[arg(long, conflicts_with = "data_dir")]
     newest: bool,
-    /// Save an image from this folder of a stopped node, instead of asking a running one
+    /// Save an image from a stopped node's data directory, instead of asking a running node
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// With --data-dir: the log index of the image to save. Default: the newest image
@@ -115,7 +115,7 @@ fn from_folder(folder: &Path, index: Option<LogIndex>, file: &Path) -> Result<Sa
     let source = source.with_context(|| match index {
         Some(index) => format!("there is no image of index {index}; `replicator snapshot list` shows those there are"),
         None => {
-            "there is no image in this folder: the whole state is in its log, and only a running node can take an image. Start the node, and save \
+            "there is no image in this data directory: the whole state is in its log, and only a running node can take an image. Start the node, and save \
              from it"
                 .to_owned()
         }

@@ -22,13 +22,13 @@ pub(crate) fn why_no_writes(nodes: &[NodeSurvey]) -> Option<String> {
 
 fn find_refusal(nodes: &[NodeSurvey]) -> Option<String> {
     if answers(nodes).next().is_none() {
-        return Some("no node answers".to_owned());
+        return Some("no node responds".to_owned());
     }
     let members = answers(nodes).map(|(_, status)| status).filter(|status| status.state() != NodeState::Blank);
     members.clone().next()?;
     let replicas = members.filter(|status| !status.witness);
     let Some(newest) = replicas.clone().map(|status| status.epoch).max() else {
-        return Some("no replica answers".to_owned());
+        return Some("no replica responds".to_owned());
     };
     // Consider only the newest epoch: a stale replica may not know yet that the cluster accepts writes again.
     if let Some(status) = replicas.clone().find(|status| status.epoch == newest && !status.write_refusal.is_empty()) {
@@ -70,8 +70,8 @@ mod tests {
         assert_eq!(why_no_writes(&[node(Primary, ""), node(Follower, "cut off"), down()]), None);
         assert_eq!(why_no_writes(&[node(Blank, "no cluster"), node(Blank, "no cluster")]), None);
         assert_eq!(why_no_writes(&[node(Candidate, "cut off"), down()]).as_deref(), Some("n: cut off"));
-        assert_eq!(why_no_writes(&[node(Witness, "a witness"), down()]).as_deref(), Some("no replica answers"));
-        assert_eq!(why_no_writes(&[down(), down()]).as_deref(), Some("no node answers"));
+        assert_eq!(why_no_writes(&[node(Witness, "a witness"), down()]).as_deref(), Some("no replica responds"));
+        assert_eq!(why_no_writes(&[down(), down()]).as_deref(), Some("no node responds"));
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(crate) fn describe_two_primaries<'a>(nodes: impl Iterator<Item = (&'a str, &
     let scope = epoch.map_or_else(|| "the cluster".to_owned(), |epoch| format!("epoch {epoch}"));
     Some(format!(
         "{scope} has {} primaries, so reads may be stale and writes may be lost: {}. Stop the node that runs on an \
-         old copy of its folder now: usually its members are out of date. Then start it with --rejoin",
+         old copy of its data directory now: usually its members are out of date. Then start it with --rejoin",
         primaries.len(),
         Vec::from_iter(primaries.into_values()).join(" and "),
     ))

@@ -120,7 +120,7 @@ impl Surveyor {
         }
         nodes.extend(awaited.into_iter().map(|(endpoint, asked_at)| NodeSurvey {
             endpoint,
-            status: Err(format!("no answer in time ({:.1} s)", asked_at.elapsed().as_secs_f64())),
+            status: Err(format!("no response in time ({:.1} s)", asked_at.elapsed().as_secs_f64())),
         }));
         if answers(&nodes).next().is_none() {
             self.took.clear(); // Our own link may have become slower.

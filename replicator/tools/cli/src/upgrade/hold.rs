@@ -34,10 +34,10 @@ pub(super) async fn run(cluster: &ClusterArgs, hold: bool) -> Result<(), Failure
         return Err(anyhow!("the upgrade isn't held: {why}").into());
     }
     if !hold && !silent.is_empty() {
-        return Err(anyhow!("these nodes may still hold the upgrade; repeat this once they answer: {missing}").into());
+        return Err(anyhow!("these nodes may still hold the upgrade; repeat this once they respond: {missing}").into());
     }
     if !silent.is_empty() {
-        output::print_remark(cluster.output.output, &format!("not all nodes answer, which does no harm: {missing}"));
+        output::print_remark(cluster.output.output, &format!("not all nodes respond, which does no harm: {missing}"));
     }
     let level = answers(&nodes).map(|(_, status)| status.feature_level).max().unwrap_or_default();
     let json = json!({ "held": hold, "feature_level": level, "node_ids": told });

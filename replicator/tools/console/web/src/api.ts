@@ -93,7 +93,7 @@ export const changeFaults = (change: FaultChange) => post<Faults>("api/faults", 
 async function send(path: string, init?: RequestInit) {
   const answer = await fetch(path, init).catch((error: unknown) => {
     if (init?.signal?.aborted) throw error;
-    throw new CommandError("The console doesn't answer. Has `replicator console` ended?");
+    throw new CommandError("The console doesn't respond. Has `replicator console` ended?");
   });
   if (answer.ok) return answer;
   const text = await answer.text();
@@ -103,7 +103,7 @@ async function send(path: string, init?: RequestInit) {
   } catch {
     // The text is the message.
   }
-  throw new CommandError(message || `The console answers with status ${answer.status}.`, USAGE);
+  throw new CommandError(message || `The console responds with status ${answer.status}.`, USAGE);
 }
 
 async function* linesOf(answer: Response) {

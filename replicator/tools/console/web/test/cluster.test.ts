@@ -33,7 +33,7 @@ test("a primary of an earlier epoch is no primary, whatever it says", () => {
     "n2 is the primary",
     "Writes go on, after a pause of less than 1 second",
     "n1 is cut off from the others",
-    "n1 takes part again",
+    "n1 is active again",
   ]);
 });
 
@@ -47,11 +47,11 @@ test("a primary without a majority takes no writes, and the pause is measured", 
   const alone = sample([node("n1", "n1", 2, 10, ALONE), silent("n2"), silent("n3")], "n1: no majority has answered for 2 s");
   const all = follow([healthy(), ...repeat(11, alone)]);
   equal(summary(all.at(-1)!), "stopped: no majority, unreachable, unreachable");
-  deepEqual(titles(all), ["Too few nodes are connected", "No answer: n2 and n3"]);
+  deepEqual(titles(all), ["Too few nodes are connected", "No response: n2 and n3"]);
   deepEqual(events(follow([healthy(), ...repeat(11, alone), healthy("n1", 2, 11)])).slice(2), [
     "Writes have stopped",
-    "n2 takes part again",
-    "n3 takes part again",
+    "n2 is active again",
+    "n3 is active again",
     "Writes go on, after a pause of about 6 seconds",
   ]);
 });

@@ -13,7 +13,7 @@ export interface ClusterEvent {
 const NO_CONTACT = "cut off from the others";
 /** What a node has become, by its new condition. */
 const SETBACKS: Record<string, string> = {
-  unreachable: "doesn't answer any more",
+  unreachable: "doesn't respond any more",
   killed: "was killed",
   frozen: "was frozen",
   disconnected: `is ${NO_CONTACT}`,
@@ -52,7 +52,7 @@ export class ChangeLog {
         this.away.set(node.name, kindOf(node));
         yield [`${node.name} ${setback}`, true];
       } else if (takesPart(node) && node.doubtedSince === undefined && this.away.delete(node.name)) {
-        yield [`${node.name} takes part again`, false];
+        yield [`${node.name} is active again`, false];
       }
     }
   }
@@ -76,7 +76,7 @@ export class ChangeLog {
     if (!takesWrites(now) || now.isStuck) {
       this.wasInterrupted ||= !takesWrites(now);
       const isOutage = now.service === "stopped" || now.service === "silent";
-      if (isOutage && !this.isOutageTold) yield [now.service === "silent" ? "No member answers" : "Writes have stopped", true];
+      if (isOutage && !this.isOutageTold) yield [now.service === "silent" ? "No member responds" : "Writes have stopped", true];
       this.isOutageTold ||= isOutage;
       return;
     }
@@ -86,7 +86,7 @@ export class ChangeLog {
       const ms = now.time - last.time;
       // A pause that no sample has seen was shorter than the time between two samples.
       const pause = last === this.before ? `less than ${span(Math.ceil(ms / 1_000) * 1_000)}` : `about ${span(Math.max(1_000, ms))}`;
-      yield [this.before?.service === "silent" ? `The service answers again, after ${pause}` : `Writes go on, after a pause of ${pause}`, false];
+      yield [this.before?.service === "silent" ? `The service responds again, after ${pause}` : `Writes go on, after a pause of ${pause}`, false];
     } else if (this.isOutageTold) {
       yield ["Writes go on", false];
     }

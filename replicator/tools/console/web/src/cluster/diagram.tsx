@@ -142,7 +142,7 @@ function Card({ node, now, style }: { node: AgreedNode; now: Agreement; style: R
   );
 }
 
-const ROLES: Record<string, string> = { unreachable: "no answer", disconnected: "cut off", learner: "catching up", refused: "removed" };
+const ROLES: Record<string, string> = { unreachable: "no response", disconnected: "cut off", learner: "catching up", refused: "removed" };
 
 function roleOf({ name, condition }: AgreedNode, { isChain, replicas }: Agreement) {
   if (condition === "follower" && isChain) return replicas.at(-1) === name ? "tail" : "replica";

@@ -35,7 +35,7 @@ const HEADLINES: Record<Service, [tone: string, title: string]> = {
   electing: ["waiting", "The nodes choose a new primary…"],
   stalled: ["waiting", "Writes are waiting…"],
   stopped: ["bad", "The service takes no writes"],
-  silent: ["bad", "The cluster doesn't answer"],
+  silent: ["bad", "The cluster doesn't respond"],
   blank: ["waiting", "The nodes are blank"],
   mixed: ["bad", "These nodes belong to several clusters"],
   split: ["bad", "The cluster has two primaries"],
@@ -62,16 +62,16 @@ function summarize(now: Agreement) {
   if (!takesWrites(now)) {
     const answering = members.filter(({ status }) => status).length;
     const state = service === "silent" ? "The nodes are down, or this computer doesn't reach them." : service === "mixed" || service === "split" ? "" : "Acknowledged writes are safe, and new ones wait.";
-    return `${share(answering, answering === 1 ? "answers" : "answer")}. ${state}`;
+    return `${share(answering, answering === 1 ? "responds" : "respond")}. ${state}`;
   }
   const active = members.filter(takesPart).length;
   const how =
     replicas.length === 1
-      ? `Each write is on the disk of ${primary} before its client gets the answer.`
+      ? `Each write is on the disk of ${primary} before its client gets the response.`
       : isChain
-        ? "Each write is on the disk of every node in the chain before its client gets the answer."
-        : `${primary} orders all writes. Each is on the disks of a majority before its client gets the answer.`;
-  return `${share(active, active === 1 ? "takes part" : "take part")}. ${how}`;
+        ? "Each write is on the disk of every node in the chain before its client gets the response."
+        : `${primary} orders all writes. Each is on the disks of a majority before its client gets the response.`;
+  return `${share(active, active === 1 ? "is active" : "are active")}. ${how}`;
 }
 
 const LOAD_MAX = 2_000;

@@ -36,5 +36,5 @@ export function explainRate(rates: Rate[], now: Agreement, { load, nodes }: Faul
   if (rate > load) return "The chart also counts the writes of other clients, and the entries that keep their sessions.";
   const slowed = Object.keys(nodes).filter((name) => nodes[name]!.delay_ms > 0);
   const cause = slowed.length > 0 ? `the messages of ${listed(slowed)} are delayed` : "all nodes share this computer's cores and disk";
-  return `Only ${count(rate)} requests a second get through: each of the demo's clients waits for its answer, and ${cause}.`;
+  return `Only ${count(rate)} requests a second get through: each of the demo's clients waits for its response, and ${cause}.`;
 }

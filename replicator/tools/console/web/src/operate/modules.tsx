@@ -145,7 +145,7 @@ function describeSavedState(result: unknown) {
 }
 
 function describe({ from_log_index, to_log_index, differing, state, state_differences: values, swap_us, new: next }: Comparison) {
-  if (state.refused) return `The module would be refused: ${state.refused}`;
+  if (state.refused) return `The module would be rejected: ${state.refused}`;
   const run = `Both modules have executed the log from entry ${count(from_log_index)} to ${count(to_log_index)}. `;
   const results = differing === 0 ? "All results were equal. " : `${count(differing)} results differed${next.traps ? `, and the new module trapped ${next.traps} times` : ""}. `;
   const some = values?.first.slice(0, 3).map(({ path }) => path).join(", ");

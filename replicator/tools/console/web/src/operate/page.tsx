@@ -85,14 +85,14 @@ function Users() {
       </form>
       {pending.length > 0 && (
         <>
-          <h3>Requests to other servers without an answer</h3>
+          <h3>Requests to other servers without a response</h3>
           <ul class="list">
             {pending.map(({ fetch_id: id, method, url, body, timer_call: call, failure }) => (
               <li key={id}>
                 <span class="grows">
                   {method} {url} <small>{[call, body, failure].filter(Boolean).join(" · ")}</small>
                 </span>
-                <button type="button" onClick={() => propose({ title: "Give the request up", command: ["fetches", "--give-up", id], text: "The module gets an error as the answer.", isDangerous: true, done: fetches.reload })}>
+                <button type="button" onClick={() => propose({ title: "Give the request up", command: ["fetches", "--give-up", id], text: "The module gets an error as the response.", isDangerous: true, done: fetches.reload })}>
                   Give up…
                 </button>
               </li>

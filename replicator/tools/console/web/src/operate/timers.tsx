@@ -44,6 +44,6 @@ export function Timers() {
 }
 
 function describe({ due_us, every_us, schedule, failure }: Timer) {
-  const due = due_us === null ? "waits for an answer" : due_us === 0 ? "due now" : `due ${when(Math.min(Number(due_us) / 1_000, DATE_MS_MAX))}`;
+  const due = due_us === null ? "waits for a response" : due_us === 0 ? "due now" : `due ${when(Math.min(Number(due_us) / 1_000, DATE_MS_MAX))}`;
   return [schedule, every_us && `every ${span(Number(every_us) / 1_000)}`, due, failure].filter(Boolean).join(" · ");
 }
