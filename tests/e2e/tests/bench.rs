@@ -1,7 +1,7 @@
 //! Tests `replicator bench`: its output and exit codes.
 
 use anyhow::ensure;
-use replicator_tests::{module, replicator, run, scenario};
+use replicator_tests::{free_ports, module, replicator, run, scenario};
 use serde_json::Value;
 
 use crate::laboratory::{above_zero, assert_fields, check_refused, run_in_test_dir};
@@ -87,7 +87,8 @@ fn impossible_arguments_are_refused_with_a_reason() {
         check_refused(&replicator(), &["bench", "--consistency", "local"], &["--query"]).await?;
         check_refused(&replicator(), &["bench", "--clients", "0"], &["--clients"]).await?;
         check_refused(&replicator(), &["bench", "--clients", "4", "images"], &["images"]).await?;
-        let nobody = run(&replicator(), ["bench", "--endpoints", "127.0.0.1:1", "--seconds", "1"], &[]).await?;
+        let unused = format!("127.0.0.1:{}", free_ports(1)?[0]);
+        let nobody = run(&replicator(), ["bench", "--endpoints", &unused, "--seconds", "1"], &[]).await?;
         nobody.exits(1)?.complains_of(&["no primary is known"])?;
         Ok(())
     });
