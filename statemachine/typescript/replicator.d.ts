@@ -316,31 +316,6 @@ declare module "replicator" {
     again?: boolean;
   }
 
-  /** What an outdated workflow can do. The module "replicator/workflows" has the current type. */
-  export interface WorkflowContext extends Context {
-    readonly runId: string;
-    /** Whether somebody has cancelled the run, or its function has thrown while this branch was waiting. */
-    readonly isCancelled: boolean;
-    sleep(ms: number): Promise<void>;
-    /** Returns the next value of a signal, or undefined after the timeout. */
-    waitFor<T>(signal: Signal<T>): Promise<T>;
-    waitFor<T>(signal: Signal<T>, options: { timeoutMs?: number }): Promise<T | undefined>;
-    /** Starts a run with a journal of its own. Returns its result, or throws its `Refusal` or `Cancelled`. */
-    run<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>): Promise<R>;
-  }
-
-  /** @deprecated A cancellation doesn't stop its requests. Import `workflow` from "replicator/workflows". */
-  export function workflow<F extends Fields, R>(
-    args: F,
-    returns: Type<R>,
-    run: (cx: WorkflowContext, args: Shape<F>) => Returned<NoInfer<R>>,
-  ): Workflow<Shape<F>, R>;
-  /** @deprecated A cancellation doesn't stop its requests. Import `workflow` from "replicator/workflows". */
-  export function workflow<F extends Fields>(
-    args: F,
-    run: (cx: WorkflowContext, args: Shape<F>) => void,
-  ): Workflow<Shape<F>, void>;
-
   export type Run<R> = { user: string | null } & (
     { status: "waiting" | "cancelled" } | { status: "done"; result: R } | { status: "refused"; error: Json }
   );

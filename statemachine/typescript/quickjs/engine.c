@@ -133,11 +133,6 @@ bool engine_is_template(JSValue value) {
     return !object->extensible && find_own_property1(object, JS_ATOM_raw);
 }
 
-// Returns the flag that says whether the running code is marked. hooks/marks.patch
-bool *engine_mark(JSRuntime *rt) {
-    return &rt->is_marked;
-}
-
 // Calls a function as if no other were running, so that the stacks of its errors end with it.
 JSValue engine_call_alone(JSContext *ctx, JSValue function) {
     JSStackFrame *callers = ctx->rt->current_stack_frame;

@@ -36,7 +36,6 @@
  * @property {() => string} newToken
  * @property {() => void} keepChanges
  * @property {(workflows: Named[], cx: object) => {functions: Named[], cx: object}} [declareWorkflows] workflows/index.js
- * @property {import("./workflows/form.js").Form} [outdatedForm] workflows/outdated/index.js
  */
 
 /**

@@ -11,9 +11,6 @@ import { asType, t } from "./types.js";
 
 /** A function of the service. It gets its name from `service()`. */
 export class Declaration {
-  /** The rules of a workflow. @type {import("./workflows/form.js").Form | undefined} */
-  form;
-
   /**
    * @param {string} role One of `Role` in src/definition.rs, or `workflow`.
    * @param {Fields} args
@@ -71,17 +68,6 @@ export function webhook(run, options = {}) {
   checkOptions("a webhook", options, ["unsigned"]);
   return new Declaration(options.unsigned ? "unsigned_webhook" : "webhook", {}, t.void, run && withWebhook(run));
 }
-
-/** @type {(args: Fields, returns: unknown, run?: Run) => Declaration} */
-export function workflow(args, returns, run) {
-  // The build loads ./workflows/outdated only for this import, and before the packages that need its globals.
-  if (!engine.outdatedForm) throw new TypeError('import it by name: import { workflow } from "replicator/workflows"');
-  return declareWorkflow(engine.outdatedForm, args, returns, run);
-}
-
-/** @type {(form: Declaration["form"], args: Fields, returns: unknown, run: unknown) => Declaration} */
-export const declareWorkflow = (form, args, returns, run) =>
-  Object.assign(new Declaration("workflow", args, run ? returns : t.void, run ?? returns), { form });
 
 /** The types of signals, by their names. @type {Map<string, Type>} */
 export const signalTypes = new Map();

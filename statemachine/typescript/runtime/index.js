@@ -11,7 +11,7 @@ import { sqlError } from "./sql.js";
 import { changedVariables } from "./variables.js";
 
 export { Cancelled, Refusal, SqlError, refuse } from "./errors.js";
-export { onAnswer, query, request, signal, timer, webhook, workflow } from "./functions.js";
+export { onAnswer, query, request, signal, timer, webhook } from "./functions.js";
 export { configuration, service } from "./service.js";
 export { sql } from "./sql.js";
 export { t } from "./types.js";

@@ -34,7 +34,7 @@ const TIMERS: &[Role] = &[Role::Timer, Role::Answer];
 /// The service's persistent state, apart from its tables. The script's variables aren't included.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Script {
-    /// The accounts are in the tables. This field exchanges them with modules that were built with 0.7 or earlier.
+    /// The accounts are in the tables. A stored state of an earlier module may have them in this field instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     accounts: Option<RefCell<Accounts>>,
 }
@@ -67,9 +67,6 @@ impl Script {
         let arguments = [definition.context.clone(), first, second];
         let result = call::lend(cx, self.accounts.as_ref(), || {
             let result = run_to_end(|| function.run.call(&arguments))?;
-            if workflows::take_new_runs() {
-                run_to_end(|| runtime::call_hook("beginRuns", &[]))?;
-            }
             lacks::log_delayed();
             Ok(result)
         });

@@ -16,7 +16,7 @@ use crate::{
     literals,
     quickjs::{
         JS_PromiseResult, JS_PromiseState, JSPromiseStateEnum_JS_PROMISE_FULFILLED,
-        JSPromiseStateEnum_JS_PROMISE_REJECTED, engine_call_alone, engine_followers, engine_is_followed, engine_mark,
+        JSPromiseStateEnum_JS_PROMISE_REJECTED, engine_call_alone, engine_followers, engine_is_followed,
         engine_set_cleaning_up,
     },
     runtime,
@@ -31,8 +31,6 @@ struct Stretch {
 
 thread_local! {
     static STRETCH: RefCell<Option<Stretch>> = const { RefCell::new(None) };
-    /// Whether the current call has started workflow runs. They begin executing after the call's function has returned.
-    static HAS_NEW_RUNS: Cell<bool> = const { Cell::new(false) };
     /// Whether the current call has executed or replayed any code of a workflow.
     static HAS_STRETCHES: Cell<bool> = const { Cell::new(false) };
     /// The ids of the runs that the current call has looked up, each with a fault if it has only named other workflows.
@@ -45,13 +43,10 @@ pub(crate) fn install(native: &Value) {
         &[
             (c"enterStretch", enter_stretch),
             (c"leaveStretch", |_| {
-                mark().set(false);
                 set_cleaning_up(false);
                 runtime::forget_match();
                 Ok(STRETCH.take().map(|stretch| stretch.drawn_bytes as f64).into())
             }),
-            (c"mark", |_| Ok(mark().replace(true).into())),
-            (c"isMarked", |_| Ok(mark().get().into())),
             (c"enterCleanUp", |_| {
                 set_cleaning_up(true);
                 Ok(Value::UNDEFINED)
@@ -75,7 +70,6 @@ pub(crate) fn install(native: &Value) {
                 Ok(unsafe { engine_is_followed(given.get(0).raw(), given.get(1).is_true()) }.into())
             }),
             (c"takeUnhandled", |_| Ok(Value::array(runtime::take_unhandled()))),
-            (c"noteNewRuns", |_| Ok(HAS_NEW_RUNS.replace(true).into())),
             (c"joinSchemes", |_| Ok(literals::JOINS_SCHEMES.replace(true).into())),
             (c"answerBytes", |_| with_context(|cx| cx.fetched().unwrap_or_default().into())),
             (c"answerKey", |_| with_context(|cx| cx.fetched_key().as_deref().into())),
@@ -147,12 +141,6 @@ fn set_cleaning_up(is_cleaning_up: bool) {
     unsafe { engine_set_cleaning_up(runtime::runtime(), is_cleaning_up) }
 }
 
-/// Returns QuickJS's flag that is set while an outdated workflow's clean-up code runs (quickjs/hooks/marks.patch).
-fn mark() -> &'static Cell<bool> {
-    // SAFETY: the runtime is never freed, there is one thread, and a `Cell` has the layout of its content.
-    unsafe { &*engine_mark(runtime::runtime()).cast() }
-}
-
 pub(crate) fn time_us() -> Option<i64> {
     STRETCH.with_borrow(|stretch| Some(stretch.as_ref()?.time_us))
 }
@@ -170,10 +158,6 @@ pub(crate) fn draw(bytes: &mut [u8]) -> bool {
         stretch.random.fill_bytes(bytes);
         true
     })
-}
-
-pub(crate) fn take_new_runs() -> bool {
-    HAS_NEW_RUNS.get() && HAS_NEW_RUNS.take()
 }
 
 /// Returns whether the current call has executed a workflow's code, and resets the flag.

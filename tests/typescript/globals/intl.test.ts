@@ -59,7 +59,7 @@ test("zones keep their names, and weeks their minimal days", () => {
   expect(["en-US", "de"].map((tag) => weekOf(tag).minimalDays)).toEqual([1, 4]);
 });
 
-test("a request has fuel for as many dates as with release 0.6", async () => {
+test("a request has fuel for 4,700 dates", async () => {
   const code = "for (let day = 0; day < 4700; day++) new Date(day * 864e5).toLocaleDateString('en-GB')";
   expect(await start(app).anonymous.write({ code })).toBe("13/11/1982");
 });

@@ -53,50 +53,25 @@ struct Batch {
     /// Id of the batch's last run, the cursor for the next batch. `None` if the batch is empty.
     last: Option<String>,
     faults: Vec<String>,
-    /// None from a module that was built with release 0.6.
-    changes: Option<Vec<Change>>,
+    /// Absent from the response of a stored module that doesn't compare values.
+    #[serde(default)]
+    changes: Vec<Change>,
 }
 
 /// The suspended workflow runs, listed before a module swap.
 pub(crate) struct WaitingRuns {
     pub(crate) all: StrandedRuns,
-    unbegun: StrandedRuns,
 }
 
 impl WaitingRuns {
     pub(crate) fn list(machine: &mut Machine) -> Result<Self, OfflineError> {
-        let all = StrandedRuns::all_waiting(machine)?;
-        let query = json!({ "$unbegun_runs": { "limit": EXAMPLES_MAX } });
-        let may_have_unbegun = all.count > 0 && knows_unbegun_runs(machine)?;
-        let runs: Vec<Value> = if may_have_unbegun { ask(machine, &query)? } else { Vec::new() };
-        let describe = |run: &Value| {
-            format!(
-                "run {} awaits its first step, which needs a module built after 0.6; try again, or cancel it",
-                run["id"]
-            )
-        };
-        let count = runs.first().and_then(|run| run["total"].as_u64()).unwrap_or(0) as usize;
-        Ok(Self {
-            all,
-            unbegun: StrandedRuns { count, examples: runs.iter().map(describe).collect(), ..Default::default() },
-        })
+        Ok(Self { all: StrandedRuns::all_waiting(machine)? })
     }
 
     /// After the swap, returns the runs that the new module on `machine` can't resume.
     pub(crate) fn check(self, machine: &mut Machine) -> Result<StrandedRuns, OfflineError> {
-        if !has_workflows(&machine.stats().module_description) {
-            return Ok(self.all);
-        }
-        let stranded = if knows_unbegun_runs(machine)? { StrandedRuns::default() } else { self.unbegun };
-        StrandedRuns::find(machine, stranded)
+        if has_workflows(&machine.stats().module_description) { StrandedRuns::find(machine) } else { Ok(self.all) }
     }
-}
-
-/// Returns true if the module supports workflow runs that haven't executed their first step. Modules built with release
-/// 0.6 don't.
-fn knows_unbegun_runs(machine: &mut Machine) -> Result<bool, OfflineError> {
-    let batch: Batch = ask(machine, &json!({ "$check_runs": { "after": "", "limit": 0, "replays": false } }))?;
-    Ok(batch.changes.is_some())
 }
 
 impl StrandedRuns {
@@ -123,9 +98,9 @@ impl StrandedRuns {
         }
     }
 
-    /// Replays all waiting runs with the machine's module, and adds the findings to `stranded`.
-    fn find(machine: &mut Machine, mut stranded: Self) -> Result<Self, OfflineError> {
-        let (mut after, mut limit) = (String::new(), BATCH_RUNS);
+    /// Replays all waiting runs with the machine's module, and returns the findings.
+    fn find(machine: &mut Machine) -> Result<Self, OfflineError> {
+        let (mut stranded, mut after, mut limit) = (Self::default(), String::new(), BATCH_RUNS);
         loop {
             let query =
                 |replays: bool| json!({ "$check_runs": { "after": after, "limit": limit, "replays": replays } });
@@ -138,14 +113,16 @@ impl StrandedRuns {
                 }
                 Err(OfflineError::Runs(why)) => {
                     let Batch { last, .. } = ask(machine, &query(false))?;
-                    Batch { faults: vec![format!("run {}: {why}", json!(last))], last, changes: None }
+                    Batch { faults: vec![format!("run {}: {why}", json!(last))], last, changes: Vec::new() }
                 }
                 batch => batch?,
             };
             stranded.count += faults.len();
             stranded.examples.extend(faults);
             stranded.examples.truncate(EXAMPLES_MAX);
-            changes.iter().flatten().for_each(|change| stranded.add_change(change));
+            for change in &changes {
+                stranded.add_change(change);
+            }
             let Some(last) = last else { return Ok(stranded) };
             let FuelUse { used, limit: fuel } = FuelUse::of(machine.last_call_fuel(), machine);
             // Grow the batch by one run if another average run would fit in the fuel limit.

@@ -124,7 +124,7 @@ impl Engine {
 
 impl Instance {
     pub(crate) fn register(&mut self, bundle: &Bundle) -> Result<()> {
-        for module in bundle.workflows.modules() {
+        if let Some(module) = bundle.workflows.module() {
             self.command::<Value>(&json!({ "run": module }))?;
         }
         bundle.commands().try_for_each(|command| self.command(&command))

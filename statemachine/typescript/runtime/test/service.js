@@ -31,7 +31,7 @@ export function start(definition, { config, time, recording } = {}) {
   const configText = config === undefined ? "" : t.json.stringify(config);
   const service = startService({ app: definition.app, config: configText, time_ms: time?.getTime(), recording });
   let logins = 0;
-  const beginsRunsByTimers = Object.values(definition.workflows ?? {}).some((one) => !Object(one).form.beginInCall);
+  const hasWorkflows = Object.keys(definition.workflows ?? {}).length > 0;
   /** @param {object | string} action */
   const act = (action) => ask({ act: { service, action } });
 
@@ -135,7 +135,8 @@ export function start(definition, { config, time, recording } = {}) {
     },
 
     async fetches() {
-      if (beginsRunsByTimers) await act({ advance: 0 });
+      // A timer executes the first step of a run.
+      if (hasWorkflows) await act({ advance: 0 });
       return /** @type {{ id: string, request: number[] }[]} */ (await act("fetches")).map(toFetch);
     },
 

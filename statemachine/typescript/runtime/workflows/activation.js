@@ -22,7 +22,7 @@ import {
   store,
 } from "./messages.js";
 import { native } from "./native.js";
-import { beginAnew, end, formOf, inheritCancellation, workflows } from "./runs.js";
+import { beginAnew, end, inheritCancellation, workflows } from "./runs.js";
 import { change, findRun, journalOf, select } from "./tables.js";
 
 /** @import { Stretch, Trigger } from "./execution.js" */
@@ -94,7 +94,7 @@ export class Activation {
     /** The stretches so far, with those of this call. */
     this.journal = journal;
     this.#loans = new Loans(this, journal.length > 0 ? run.id : undefined);
-    this.execution = new Execution(run, workflow, formOf(workflow), createContext);
+    this.execution = new Execution(run, workflow, createContext);
     this.execution.changes = changes;
     this.#replay(this.execution, journal, false);
     this.execution.waits.forEach(({ label }, id) => {
@@ -115,9 +115,9 @@ export class Activation {
 
   /** Replays another journal of the run. Undefined if the code doesn't fit it. @param {Journal} journal */
   tryJournal(journal) {
-    const { run, workflow, form, isOver } = this.execution;
+    const { run, workflow, isOver } = this.execution;
     try {
-      return this.#replay(new Execution(run, workflow, form, createContext), journal, isOver);
+      return this.#replay(new Execution(run, workflow, createContext), journal, isOver);
     } catch {
       return undefined;
     }
@@ -150,7 +150,8 @@ export class Activation {
     if (execution.isOver) return stretch;
     execution.countStretch(bytes);
     const { run, journalShare } = execution;
-    if (journalShare > execution.stopping.journalRoom) {
+    // A run at the limit must still be able to stop and clean up.
+    if (journalShare > 1 && execution.stopping.phase === "running") {
       throw execution.fail(
         "the journal is too long: it may have 4 MiB, and 10,000 rows or statements. " +
           "Move parts into children with cx.run(), or return after cx.start(itself, args, { id: cx.runId })",
@@ -230,7 +231,7 @@ export class Activation {
    */
   #lendToLoser(message, loser, value) {
     const { execution } = this;
-    const [{ run, workflow, form }, site] = [execution, execution.waits.get(loser)?.site];
+    const [{ run, workflow }, site] = [execution, execution.waits.get(loser)?.site];
     const stretch = { time: Date.now(), after: loser, value, calls: [] };
     try {
       // As a replay, the stretch can have no effect.
@@ -243,7 +244,7 @@ export class Activation {
       return this.#loans.lend(message);
     }
     this.countReplay();
-    this.execution = this.#replay(new Execution(run, workflow, form, createContext), this.journal, false);
+    this.execution = this.#replay(new Execution(run, workflow, createContext), this.journal, false);
     store(run.id, WITHHELD, `${message.name} ${site}`);
     const advice = "If that wait is a handler, give it { always: true }";
     execution.warn(`keeps the signal ${message.name} from a wait that has lost a race. ${advice}`);
@@ -255,8 +256,8 @@ export class Activation {
     const { execution } = this;
     const { run, outcome, waits, workflow } = execution;
     if (outcome && execution.isOver) {
-      execution.stopping.onEnded?.();
-      if ("value" in outcome && execution.nextRound) return beginAnew(run, execution.nextRound, this.delivered);
+      execution.stopping.onEnded();
+      if ("value" in outcome && execution.nextRound) return beginAnew(run, execution.nextRound);
       if (execution.nextRound) execution.warn("has thrown, so it doesn't begin anew");
       if ("value" in outcome)
         return end(run, "done", workflow.returns === t.void ? null : workflow.returns.stringify(outcome.value));

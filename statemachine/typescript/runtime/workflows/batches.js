@@ -3,11 +3,9 @@
 // Each wake-up replays the whole run, so a wake-up for each result would cost the square of their number. Instead, the
 // results wait as messages until all have arrived, or for a delay that is proportional to the cost of a replay.
 //
-// The batch is step 0 of the journal. Engines up to release 0.7 can't replay that step, so a rollback to them names the
-// run. They would drop collected results and lent signals, so an empty batch stays while the run has such rows.
+// The batch is stored as step 0 of the journal.
 
 import { wakeCall } from "./execution.js";
-import { LENT } from "./messages.js";
 import { native } from "./native.js";
 import { change, select } from "./tables.js";
 
@@ -39,7 +37,7 @@ export function findBatch(id) {
   return row && JSON.parse(row.stretch).batch;
 }
 
-/** @type {(id: string, batch: Batch | undefined) => void} */
+/** @type {(id: string, batch: Batch) => void} */
 function storeBatch(id, batch) {
   const stretch = JSON.stringify({ time: 0, after: "batch", calls: [], batch });
   change("insert into rsm_steps values (?1, 0, ?2) on conflict do update set stretch = ?2", id, stretch);
@@ -67,15 +65,12 @@ export function renewBatch({ run, waits }, { hadRows, hasResult, hasError }) {
   if (!hadRows && Object.keys(run.waits).length < RESULTS_MIN) return;
   let awaited = 0;
   waits.forEach(({ kind }) => (awaited += Number(kind === "child" || kind === "read" || kind === "write")));
-  const count = (/** @type {string} */ condition) =>
-    select(`select 1 from rsm_messages where run = ? and (${condition})`, run.id).length;
   const old = awaited >= RESULTS_MIN && findBatch(run.id);
   if (old || (hasResult && awaited >= RESULTS_MIN)) {
-    const missing = awaited - count(`${IS_RESULT} or name glob '${SINGLE}*'`);
+    const arrived = `select 1 from rsm_messages where run = ? and (${IS_RESULT} or name glob '${SINGLE}*')`;
+    const missing = awaited - select(arrived, run.id).length;
     const takesErrors = hasError || Boolean(old && old.takesErrors);
     storeBatch(run.id, { missing, delayMs: awaited * DELAY_MS_PER_RESULT, takesErrors });
-  } else if (count(`name = '${LENT}' or name glob '${ANSWER}*' or name glob '${SINGLE}*'`) > 0) {
-    storeBatch(run.id, undefined);
   } else {
     change("delete from rsm_steps where run = ? and number = 0", run.id);
   }

@@ -1,19 +1,20 @@
 // What workflows add to the `cx` of all calls, and the `cx` of a run, whose calls go through its journal.
 
-import { Cancelled, Refusal, checkOptions } from "../errors.js";
+import { checkOptions } from "../errors.js";
 import { t } from "../types.js";
-import { CHILD } from "./batches.js";
+import { runChild } from "./children.js";
 import { wakeCall } from "./execution.js";
 import { hashOf } from "./hashes.js";
 import { CANCEL_MESSAGE, send } from "./messages.js";
 import { native } from "./native.js";
-import { formOf, nameOf, start, workflows } from "./runs.js";
+import { Listener } from "./races.js";
+import { checkStart, nameOf, resultOf, start, workflows } from "./runs.js";
 import { noteSignal } from "./successors.js";
 import { findRun, hasMessage } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
 /** @import { Execution, Wait } from "./execution.js" */
-/** @import { Form, StartOptions } from "./form.js" */
+/** @import { StartOptions } from "./runs.js" */
 /** @typedef {{name: string, type: import("../types.js").Type}} Signal */
 
 /** How much later a `waitFor` times out if its signal has come while nobody awaited it. */
@@ -25,8 +26,8 @@ const ARGUMENTS_MAX = {
   ...{ start: 3, signal: 3, cancelRun: 1, findRun: 2, run: 3, sleep: 1, waitFor: 2, undo: 1, atEnd: 1 },
 };
 const EXECUTION = Symbol("execution");
-/** The prototype of a run's `cx` in each form. @type {Map<Form, object>} */
-const runPrototypes = new Map();
+/** The prototype of a run's `cx`. `withRuns` adds its members. */
+const runPrototype = {};
 /**
  * Lets `{ ...cx }` copy the members of the prototype. Own properties would slow each step.
  * @type {ProxyHandler<object>}
@@ -56,13 +57,9 @@ function asSignal(signal) {
   return signal;
 }
 
-/** @type {(workflow: Declaration, json: string | null) => unknown} */
-const resultOf = (workflow, json) =>
-  workflow.returns === t.void ? undefined : workflow.returns.parse(json ?? "null", "result");
-
 /** @type {(user: string | null, workflow: Declaration, args: unknown, options?: StartOptions) => string} */
 function startAs(user, workflow, args, options = {}) {
-  formOf(workflow).checkStart("cx.start()", workflow, args, options);
+  checkStart("cx.start()", workflow, args, options);
   return start(workflow, args, { id: options.id ?? native.id(), again: options.again, user });
 }
 
@@ -70,14 +67,12 @@ function startAs(user, workflow, args, options = {}) {
 function startFromRun(execution, workflow, args, options) {
   const { id, user } = execution.run;
   if (options?.id !== id) {
-    // A source that moves to the current form gains the option `again`, which doesn't change its past.
+    // `again` isn't hashed, so a new version may add it to a past call.
     const hash = hashOf([workflow, args, options && { ...options, again: undefined }]);
     return execution.call("cx.start", hash, () => startAs(user, workflow, args, options));
   }
-  if (execution.form.isStrict) {
-    execution.form.checkStart("cx.start()", workflow, args, options);
-    if (options.again === false) throw new TypeError("a run that gives its own id begins anew: drop `again: false`");
-  }
+  checkStart("cx.start()", workflow, args, options);
+  if (options.again === false) throw new TypeError("a run that gives its own id begins anew: drop `again: false`");
   if (execution.step === 1)
     throw new TypeError(
       "a run begins anew only after a wait: await cx.sleep(0), or give its successor an id of its own",
@@ -137,11 +132,9 @@ export function withRuns(plain) {
     /** @type {(workflow: Declaration, id: string) => object | null} */
     findRun: (workflow, id) => describeRun(workflow, readRun(workflow, id)),
   };
-  const forms = [...new Set(workflows.values().map(formOf))];
-  if (!native.outdatedForm)
-    for (const [name, member] of Object.entries(more)) Reflect.set(more, name, withoutExtras(name, member));
+  for (const [name, member] of Object.entries(more)) Reflect.set(more, name, withoutExtras(name, member));
   const cx = Object.freeze(Object.defineProperties(more, Object.getOwnPropertyDescriptors(plain)));
-  for (const form of forms) runPrototypes.set(form, Object.defineProperties({}, propertiesOfRun(cx, form)));
+  Object.defineProperties(runPrototype, propertiesOfRun(cx));
   return cx;
 }
 
@@ -158,22 +151,21 @@ function waitAtMost(execution, wait, ms) {
 
 /** @type {(execution: Execution, ms: number) => Promise<unknown>} */
 function sleep(execution, ms) {
-  const { promise, resolve, reject } = Promise.withResolvers();
-  waitAtMost(execution, { kind: "sleep", label: "cx.sleep", end: resolve, interrupt: reject }, ms);
+  const { promise, resolve } = Promise.withResolvers();
+  waitAtMost(execution, { kind: "sleep", label: "cx.sleep", end: resolve }, ms);
   return promise;
 }
 
 /** @type {(execution: Execution, signal: Signal, options?: {timeoutMs?: number, always?: boolean}) => Promise<unknown>} */
 function waitFor(execution, signal, options = {}) {
-  checkOptions("the second argument of cx.waitFor()", options, execution.form.waitOptions);
+  checkOptions("the second argument of cx.waitFor()", options, ["timeoutMs", "always"]);
   const [{ name, type }, { run }] = [asSignal(signal), execution];
-  const { promise, resolve, reject } = Promise.withResolvers();
+  const { promise, resolve } = Promise.withResolvers();
   /** @type {Wait} */
   const wait = {
     kind: "signal",
     label: `cx.waitFor ${name}`,
     message: name,
-    interrupt: reject,
     end: (json) => resolve(json === undefined ? undefined : type.parse(json, name)),
     take() {
       if (!hasMessage(run.id, name)) return { value: undefined };
@@ -181,54 +173,20 @@ function waitFor(execution, signal, options = {}) {
       return undefined;
     },
   };
-  wait.takesSignal = options.always ? () => true : execution.form.watchSignal(execution, promise, wait);
+  if (!options.always) wait.listener = new Listener(promise, execution.stopping.roots);
+  wait.takesSignal = () => wait.listener?.takesSignal() ?? true;
   const id = waitAtMost(execution, wait, options.timeoutMs ?? Infinity);
   return promise;
 }
 
-/**
- * @typedef {object} Child
- * @property {Declaration} workflow
- * @property {unknown} args
- * @property {() => string} begin Starts the run, and returns its id.
- * @property {(result: unknown) => void} resolve
- * @property {(refusal: Error) => void} reject
- * @property {(error: Error) => void} onCancelled
- */
-
-/** @type {(execution: Execution, child: Child) => void} */
-export function awaitChild(execution, { workflow, args, begin, resolve, reject, onCancelled }) {
-  const name = nameOf(workflow);
-  const id = execution.call(`cx.start ${name}`, hashOf([workflow, args]), begin);
-  if (execution.hasChanged) throw execution.fail(`the code gives ${name} other arguments than the run did`);
-  /** @type {Wait} */
-  const wait = {
-    kind: "child",
-    label: `cx.run ${id}`,
-    message: CHILD + id,
-    child: name,
-    hadEffect: (/** @type {string} */ json) => json.startsWith('["done"'),
-    end(json) {
-      const [status, result] = JSON.parse(json);
-      if (status === "done") resolve(resultOf(workflow, result));
-      else if (status === "refused") reject(new Refusal(t.json.parse(result)));
-      else onCancelled(new Cancelled());
-    },
-  };
-  execution.wait(wait, 0, () => null);
-}
-
 /** Returns the `cx` of a run. @type {(execution: Execution) => object} */
 export function createContext(execution) {
-  const cx = Object.create(runPrototypes.get(execution.form) ?? null);
+  const cx = Object.create(runPrototype);
   return new Proxy(Object.defineProperty(cx, EXECUTION, { value: execution }), AS_OWN);
 }
 
-/**
- * Derives the properties of a run's `cx` from that of other calls.
- * @type {(cx: object, form: Form) => PropertyDescriptorMap}
- */
-function propertiesOfRun(cx, form) {
+/** Derives the properties of a run's `cx` from that of other calls. @type {(cx: object) => PropertyDescriptorMap} */
+function propertiesOfRun(cx) {
   /** @type {(execution: Execution, label: string, perform: (...args: never[]) => unknown) => unknown} */
   const journalled =
     (execution, label, perform) =>
@@ -241,7 +199,9 @@ function propertiesOfRun(cx, form) {
     user: ({ run }) => run.user,
     caller: () => null,
     runId: ({ run }) => run.id,
-    ...form.members,
+    undo: (execution) => (/** @type {unknown} */ action) => execution.stopping.addCleanUp("cx.undo()", action),
+    atEnd: (execution) => (/** @type {unknown} */ action) => execution.stopping.addCleanUp("cx.atEnd()", action),
+    run: (execution) => runChild.bind(null, execution),
     start: (execution) => startFromRun.bind(null, execution),
     findRun: (execution) => findFromRun.bind(null, execution),
     sleep: (execution) => sleep.bind(null, execution),
@@ -262,12 +222,11 @@ function propertiesOfRun(cx, form) {
       enumerable: true,
       configurable: true,
       get() {
-        const member = read(Reflect.get(this, EXECUTION));
-        return form.isStrict ? withoutExtras(name, member) : member;
+        return withoutExtras(name, read(Reflect.get(this, EXECUTION)));
       },
     };
   }
-  properties.isCancelled ??= {
+  properties.isCancelled = {
     configurable: true,
     get() {
       throw new TypeError("there is no cx.isCancelled, as a cancelled run stops by itself. Clean up in cx.undo()");

@@ -12,6 +12,7 @@ import { ANSWER } from "./batches.js";
 import { textOf } from "./migrated.js";
 import { native } from "./native.js";
 import { Replay } from "./replay.js";
+import { Stopping } from "./stopping.js";
 import { pack, packError, unpack, unpackError } from "./values.js";
 
 /**
@@ -37,9 +38,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  *   GET or a HEAD. A deadline is the timer of `AbortSignal.timeout`.
  * @property {string} label
  * @property {(value: never) => void} end Gets the event's value.
- * @property {(error: Error) => void} [interrupt] Makes a sleep or a wait for a signal throw.
  * @property {(value: never) => boolean} [hadEffect] Whether the event's value shows that something may have changed.
- * @property {number} [delay] The milliseconds of a timeout.
  * @property {string} [message] The name of the message that ends the wait.
  * @property {() => boolean} [takesSignal] Only for waits for a signal.
  * @property {string} [child] The workflow of the child that is awaited.
@@ -152,15 +151,12 @@ export class Execution {
   /**
    * @param {import("./tables.js").Run} run
    * @param {import("../functions.js").Declaration} workflow
-   * @param {import("./form.js").Form} form
    * @param {(execution: Execution) => object} createContext
    */
-  constructor(run, workflow, form, createContext) {
+  constructor(run, workflow, createContext) {
     this.run = run;
     this.workflow = workflow;
-    this.form = form;
-    /** @type {import("./form.js").StoppingRules} */
-    this.stopping = new form.Stopping(this);
+    this.stopping = new Stopping(this);
     this.cx = createContext(this);
   }
 
@@ -270,7 +266,7 @@ export class Execution {
     const errors = native.takeUnhandled();
     if (errors.length === 0) return;
     if (!errors.every(isEnding)) this.stopping.onError(errors.find((error) => !isEnding(error)));
-    else errors.forEach((ending) => this.stopping.onStrayEnding?.(ending));
+    else errors.forEach((ending) => this.stopping.onStrayEnding(ending));
   }
 
   /** Throws unless this execution's code is running. */
@@ -377,7 +373,6 @@ export class Execution {
     const id = this.#lastId;
     if (this.hasChanged && this.changes && id in this.run.waits)
       this.changes.add(`${native.location() ?? this.workflow.place}: ${wait.label}`);
-    this.stopping.onWaitBegun?.(wait);
     wait.step = this.step;
     if (wait.message && !this.#receivers.get(wait.message)?.push(id)) this.#receivers.set(wait.message, [id]);
     this.waits.set(id, wait);

@@ -41,7 +41,7 @@ export function fetch(execution, input, options) {
     reject(error);
   };
   try {
-    if (options && !execution.replaying && execution.form.isStrict) checkSpelling(execution, options);
+    if (options && !execution.replaying) checkSpelling(execution, options);
     begin(execution, new Request(input, options), resolve, fail);
   } catch (error) {
     fail(error);
@@ -127,7 +127,7 @@ function begin(execution, request, resolve, reject) {
     /** @param {Answer} answer */
     end(answer) {
       const { status, error, mayHaveArrived, headers, body } = answer;
-      if (isWithdrawn(answer)) return execution.stopping.onWithdrawn?.();
+      if (isWithdrawn(answer)) return execution.stopping.onWithdrawn();
       if (key && leavesDoubt(answer, true)) execution.doubts.set(key, firstSent);
       if (status) {
         const response = new Response(unpack(body), { status }, true);

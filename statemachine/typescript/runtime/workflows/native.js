@@ -4,8 +4,6 @@
  * @typedef {object} Native
  * @property {(timeMs: number, seed: string, isReplay: boolean) => void} enterStretch A replay writes no log lines.
  * @property {() => number} leaveStretch Returns how many random bytes were drawn.
- * @property {() => void} mark Marks the running branch. quickjs/hooks/marks.patch
- * @property {() => boolean} isMarked
  * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups.
  *   quickjs/hooks/clean-up.patch
  * @property {(promise: unknown) => Follower[]} followers quickjs/promises.c, like the next.
@@ -16,7 +14,6 @@
  * @property {(part: () => void) => void} callAlone Keeps the callers out of the stacks of errors.
  * @property {() => number} runJobs Runs the jobs of promises until none is left. Returns how many of them ran code.
  * @property {() => unknown[]} takeUnhandled The errors of promises that have no handler so far.
- * @property {() => void} noteNewRuns Makes the engine call the hook `beginRuns` at the end of this call.
  * @property {() => void} joinSchemes Lets `"Bearer " + literal` count as a literal. src/literals.rs
  * @property {() => Uint8Array} answerBytes The answer of the running timer, as in docs/reference/guest-abi.md.
  * @property {() => string | null} answerKey The idempotency key that the cluster gave the running timer's request.

@@ -5,7 +5,7 @@ import { Declaration, signalTypes } from "../functions.js";
 import { asType, t } from "../types.js";
 import { Activation } from "./activation.js";
 import { START } from "./execution.js";
-import { CANCEL_MESSAGE, LARGE, NEXT_RUN, NOTE, cancelChildren, readRows, send, store } from "./messages.js";
+import { CANCEL_MESSAGE, LARGE, NOTE, cancelChildren, readRows, send, store } from "./messages.js";
 import { native } from "./native.js";
 import { end, phaseOf, workflows } from "./runs.js";
 import { change, findRun, journalOf, select, selectRuns } from "./tables.js";
@@ -71,16 +71,6 @@ function listLargeRuns({ limit }) {
   return select(`${large} where name = ? order by percent desc limit ?`, LARGE, limit);
 }
 
-/**
- * Returns the runs that haven't begun, which an engine of release 0.6 can't begin.
- * @type {(args: {limit: number}) => object}
- */
-function listUnbegunRuns({ limit }) {
-  const first = `select id from rsm_runs where ended_ms is null and waits glob '{"${START}"*'`;
-  const next = `select run from rsm_messages where name = '${NEXT_RUN}' and value ->> 'isCertain'`;
-  return select(`select id, count(*) over () total from (${first} union ${next}) limit ?`, limit);
-}
-
 /** Throws if a run's pending signals or arguments don't fit their declarations. @type {(run: Run) => void} */
 function checkPending({ id, workflow, waits }) {
   const args = waits[START]?.args;
@@ -141,7 +131,6 @@ export const operatorFunctions = Object.entries({
   $runs: forOperators("query", { limit: t.int, first: asType(t.list(t.string).optional()) }, listRuns),
   $steps: forOperators("query", { id: t.string }, listSteps),
   $large_runs: forOperators("query", { limit: t.int }, listLargeRuns),
-  $unbegun_runs: forOperators("query", { limit: t.int }, listUnbegunRuns),
   $check_runs: forOperators("query", { after: t.string, limit: t.int, replays: t.boolean }, checkRuns),
   $cancel_run: forOperators("request", { id: t.string }, (/** @type {{id: string}} */ { id }) =>
     send(id, CANCEL_MESSAGE, ""),

@@ -1,5 +1,7 @@
 // Starts runs and ends them. activation.js executes their steps in between.
 
+import { checkOptions } from "../errors.js";
+import { t } from "../types.js";
 import { ANSWER, CHILD, SINGLE } from "./batches.js";
 import { START, wakeCall } from "./execution.js";
 import {
@@ -15,12 +17,13 @@ import {
   unreadSignals,
 } from "./messages.js";
 import { native } from "./native.js";
-import { decideSuccessor, noteBeginning } from "./successors.js";
+import { askForSuccessor, decideSuccessor, noteBeginning } from "./successors.js";
 import { change, findRun, select } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
-/** @import { Form, NewRun } from "./form.js" */
 /** @import { Run } from "./tables.js" */
+/** @typedef {{id?: string, again?: boolean}} StartOptions */
+/** @typedef {{workflow: string, user: string | null, args: string, again?: boolean}} NewRun */
 
 const ID_BYTES_MAX = 200;
 const HOUR_MS = 3_600_000;
@@ -38,17 +41,29 @@ export function nameOf(workflow) {
   throw new TypeError("the workflow must be among the `workflows` of service()");
 }
 
-/** @type {(workflow: Declaration) => Form} */
-export function formOf(workflow) {
-  if (!workflow?.form) throw new TypeError("the workflow must be among the `workflows` of service()");
-  return workflow.form;
-}
+/** @type {(workflow: Declaration, json: string | null) => unknown} */
+export const resultOf = (workflow, json) =>
+  workflow.returns === t.void ? undefined : workflow.returns.parse(json ?? "null", "result");
 
 /** @type {(run: Run) => import("./tables.js").Phase | undefined} */
 export const phaseOf = (run) => Object.values(run.waits)[0]?.phase;
 
 /** Whether a waiting run was cancelled, or its function has ended. @type {(run: Run) => boolean} */
-export const hasStopped = (run) => run.is_cancelled === 1 || phaseOf(run) !== undefined;
+const hasStopped = (run) => run.is_cancelled === 1 || phaseOf(run) !== undefined;
+
+/**
+ * Throws at an unknown option or argument of `call`, which starts a run.
+ * @type {(call: string, workflow: Declaration, args: unknown, options: StartOptions) => void}
+ */
+export function checkStart(call, workflow, args, options) {
+  const name = nameOf(workflow);
+  checkOptions(call, options, ["id", "again"]);
+  if (options.again !== undefined && (typeof options.again !== "boolean" || options.id === undefined))
+    throw new TypeError(`the option \`again\` of ${call} is true or false, and needs an \`id\``);
+  const { fields = {} } = workflow.args.description;
+  const unknown = Object.keys(args ?? {}).find((field) => !Object.hasOwn(fields, field));
+  if (unknown !== undefined) throw new TypeError(`the workflow ${name} has no argument ${unknown}`);
+}
 
 /**
  * @type {(declaration: Declaration, args: unknown,
@@ -65,12 +80,27 @@ export function start(declaration, args, { id, user, parent, again }) {
   if (existing) {
     const isFree = again && (existing.status !== "waiting" || hasStopped(existing));
     if (existing.workflow !== workflow && !isFree) throw new TypeError(`a run of ${existing.workflow} has this id`);
-    if (!formOf(declaration).replaces(existing, wanted)) return id;
+    if (!replaces(existing, wanted)) return id;
     deleteRows(id, NOTE);
     native.noteLookUp(id, "");
   }
   create(id, wanted, parent ?? null);
   return id;
+}
+
+/**
+ * Returns whether a new run takes the id of an existing run now. If that still waits, the new run may follow it later.
+ * @type {(existing: Run, wanted: NewRun) => boolean}
+ */
+function replaces(existing, wanted) {
+  const isWaiting = existing.status === "waiting";
+  if (wanted.again === undefined && (!isWaiting || hasStopped(existing)))
+    throw new TypeError(
+      `the run ${JSON.stringify(existing.id)} ${isWaiting ? "has stopped" : "has ended"}. Say what its id means: ` +
+        "{ id, again: true } for one run at a time, or { id, again: false } for only one",
+    );
+  if (wanted.again && isWaiting) askForSuccessor(existing.id, wanted, hasStopped(existing));
+  return wanted.again === true && !isWaiting;
 }
 
 /**
@@ -81,7 +111,7 @@ function create(id, { workflow, user, args }, parent) {
   const started_ms = Date.now();
   /** @type {Run} */
   const run = { id, workflow, status: "waiting", user, parent, started_ms, result: null, waits: {}, is_cancelled: 0 };
-  scheduleFirstStep(run, args, 0);
+  scheduleFirstStep(run, args);
   change(
     `insert into rsm_runs values (?1, ?2, 'waiting', ?3, ?4, ?5, null, null, ?6, 0) on conflict do update
        set (workflow, status, user, parent, started_ms, ended_ms, result, waits, is_cancelled)
@@ -95,18 +125,16 @@ function create(id, { workflow, user, args }, parent) {
   );
 }
 
-/** @type {(run: Run, args: string, delivered: number) => void} */
-function scheduleFirstStep(run, args, delivered) {
-  const beginInCall = workflows.get(run.workflow)?.form?.beginInCall;
-  if (beginInCall) beginInCall(run, args, delivered);
-  else run.waits[START] = { label: "its first step", timer: native.after(0, wakeCall(run, START)), args };
+/** @type {(run: Run, args: string) => void} */
+function scheduleFirstStep(run, args) {
+  run.waits[START] = { label: "its first step", timer: native.after(0, wakeCall(run, START)), args };
 }
 
 /**
- * Keeps only a run's id, parent and messages, and begins its next round. `delivered` counts this call's messages.
- * @type {(run: Run, round: {workflow: string, args: string}, delivered: number) => void}
+ * Keeps only a run's id, parent and messages, and begins its next round.
+ * @type {(run: Run, round: {workflow: string, args: string}) => void}
  */
-export function beginAnew(run, { workflow, args }, delivered) {
+export function beginAnew(run, { workflow, args }) {
   // The run may have cancelled itself in this call.
   /** @type {Run} */
   const next = { ...run, workflow, waits: {}, is_cancelled: findRun(run.id)?.is_cancelled ?? 0 };
@@ -118,7 +146,7 @@ export function beginAnew(run, { workflow, args }, delivered) {
     deleteRows(run.id, NOTE);
     noteBeginning(run.id, "round");
   }
-  scheduleFirstStep(next, args, delivered);
+  scheduleFirstStep(next, args);
   const update = "update rsm_runs set workflow = ?, waits = ? where id = ? and status = 'waiting'";
   change(update, workflow, JSON.stringify(next.waits), run.id);
 }
@@ -140,7 +168,7 @@ export function inheritCancellation(run) {
   for (let child = run; cancelled.length > 0 && child.parent !== null;) {
     const [parent, message] = [findRun(child.parent), CHILD + child.id];
     const wait = Object.values(parent?.waits ?? {}).find((wait) => wait.message === message);
-    if (!parent || !wait || wait.phase || workflows.get(parent.workflow)?.form === native.outdatedForm) break;
+    if (!parent || !wait || wait.phase) break;
     if (cancelled.some((ancestor) => ancestor.run === parent.id)) return send(run.id, CANCEL_MESSAGE, "");
     child = parent;
   }

@@ -56,23 +56,25 @@ export class Stopping {
     this.#execution = execution;
   }
 
+  /** Whether the run has nothing left to do. */
   get isOver() {
     return this.#hasCleanUpBegun && this.phase === "stopping" && this.#execution.waits.size === 0;
   }
 
+  /** Whether a cancellation would change anything. */
   get takesCancellation() {
     return !this.#isCancelled && !this.#hasCleanUpBegun;
   }
 
-  /** A cancellation turns the errors of the function into notes, so only a clean-up can keep failing then. */
+  /**
+   * Whether a rejected request is sent again if its step keeps failing. A cancellation turns the errors of the function
+   * into notes, so only a clean-up can keep failing then.
+   */
   get resendsRequests() {
     return !this.#isCancelled || this.#hasCleanUpBegun;
   }
 
-  get journalRoom() {
-    return this.phase === "running" ? 1 : Infinity;
-  }
-
+  /** The phase that other calls see. Undefined until the run stops. */
   get storedPhase() {
     return this.#hasCleanUpBegun ? "cleaning up" : this.phase === "running" ? undefined : this.phase;
   }
@@ -81,7 +83,10 @@ export class Stopping {
     return "value" in Object(this.#execution.outcome);
   }
 
-  /** @type {(call: () => Promise<unknown>, isCancelled: boolean) => void} */
+  /**
+   * Calls the workflow's function, and sets the execution's outcome at its end.
+   * @type {(call: () => Promise<unknown>, isCancelled: boolean) => void}
+   */
   begin(call, isCancelled) {
     const execution = this.#execution;
     const { returns } = execution.workflow;
@@ -120,7 +125,7 @@ export class Stopping {
     this.#withoutUndo.splice(isAfterAll ? this.#awaitedSince + 1 : step);
   }
 
-  /** @type {(kind: Wait["kind"], label: string) => boolean} */
+  /** Whether a wait may begin. Otherwise it never ends. @type {(kind: Wait["kind"], label: string) => boolean} */
   admits(kind, label) {
     if (this.phase !== "stopping") return true;
     // Libraries set a timeout beside each request.
@@ -150,7 +155,7 @@ export class Stopping {
 
   /** A refusal that nobody awaits may be meant to end the run, or to be caught later. @param {unknown} ending */
   onStrayEnding(ending) {
-    // The outdated form has ignored it, so it may be in the journal of a run whose source has moved.
+    // A stored journal may have such a refusal, as an earlier module may have ignored it.
     if (!(ending instanceof Refusal) || this.#execution.replaying) return;
     const [description] = native.describeError(ending).split("\n");
     if (this.storedPhase === "stopping") this.#note(`has ignored a refusal after it had stopped: ${description}`);

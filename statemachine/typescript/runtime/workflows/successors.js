@@ -8,7 +8,7 @@ import { change, select } from "./tables.js";
 
 /**
  * @typedef {object} Successor
- * @property {import("./form.js").NewRun} run
+ * @property {import("./runs.js").NewRun} run
  * @property {number} time When it was last asked for.
  * @property {boolean} isCertain Whether the old run had stopped by then.
  * @property {[name: string, number: number][]} signals The last message of each name that came with a start. If one

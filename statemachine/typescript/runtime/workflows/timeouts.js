@@ -12,8 +12,7 @@ const beginWait = (execution, wait, delay) => execution.wait(wait, delay, (call)
 
 /** @type {(execution: Execution, end: () => void, ms?: number) => number} */
 export function setTimeout(execution, end, ms) {
-  const delay = asDelay(ms);
-  return execution.timeouts.push(beginWait(execution, { kind: "timeout", label: "setTimeout", end, delay }, delay));
+  return execution.timeouts.push(beginWait(execution, { kind: "timeout", label: "setTimeout", end }, asDelay(ms)));
 }
 
 /**

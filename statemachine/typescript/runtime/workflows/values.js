@@ -47,7 +47,7 @@ export function unpack(packed) {
 }
 
 /**
- * Only a `SqlError` has a `code`, and not in journals of 0.7 or earlier.
+ * Only a `SqlError` has a `code`, and a stored journal may lack it.
  * @typedef {[name: string, message: string, detail: unknown, stack: string, code?: string]} PackedError
  */
 

@@ -1,4 +1,4 @@
-//! Tests both forms of workflows: beside Node.js, while they stop, and across versions.
+//! Tests workflows: beside Node.js, while they stop, and across versions.
 
 mod checkout;
 
@@ -66,21 +66,18 @@ fn waiting_run_outlasts_a_crash_and_executes_each_step_once() {
     });
 }
 
-/// Runs the tests in a folder, with the events that its `expected.mjs` records in Node.js.
-async fn run_tests(s: &Scenario, folder: &str) -> Result<()> {
+/// Copies a service with its tests from the folder beside this file.
+async fn copy_service(s: &Scenario, folder: &str) -> Result<Folder> {
     let app = Folder::new(s, folder).await?;
     fs::remove_file(app.0.join("app.test.ts"))?;
     app.copy_in(folder).await?;
-    symlink(source().join("tests/tools/node_modules"), app.0.join("node_modules"))?;
-    let arguments = [app.0.join("expected.mjs").display().to_string(), setting("WORKFLOW_SEEDS", 20)?.to_string()];
-    app.write("expected.json", run(&find_program("node")?, arguments, &[]).await?.exits(0)?.stdout)?;
-    app.run("test").await?.exits(0).map(drop)
+    Ok(app)
 }
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
-fn outdated_runs_keep_their_rules() {
-    scenario(async |s| run_tests(s, "workflows").await);
+fn replays_repeat_the_past_and_name_what_differs() {
+    scenario(async |s| copy_service(s, "workflows").await?.run("test").await?.exits(0).map(drop));
 }
 
 #[test]
@@ -89,8 +86,8 @@ fn no_version_strands_a_run_unasked() {
     scenario(async |s| {
         let app = Folder::new(s, "versions").await?;
         let plain = build(&app, "plain", &app.read("app.ts")?).await?;
-        let code = r#"import { request, service, signal, sql, t, workflow } from "replicator";
-            const go = signal("go", t.int);
+        let code = r#"import { request, service, sql, t } from "replicator";
+            import { signal, workflow } from "replicator/workflows"; const go = signal("go", t.int);
             const job = workflow({}, t.int, async (cx) => { /* past */ return (await cx.waitFor(go)) /* future */; });
             const begin = request({ id: t.string }, (cx, { id }) => void cx.start(job, {}, { id }));
             const tell = request({ id: t.string }, (cx, { id }) => void cx.signal(id, go, 1));
@@ -105,6 +102,7 @@ fn no_version_strands_a_run_unasked() {
         command(&cluster, &format!("export --file {empty}")).await?.exits(0)?;
         for id in ["a", "b", "c"] {
             command(&cluster, &format!("call begin {id}")).await?.exits(0)?;
+            wait_for_status(&cluster, id, "waiting").await?;
         }
         command(&cluster, "module rollback --yes")
             .await?
@@ -234,16 +232,25 @@ fn cancelled_mailing_sends_no_queued_request() {
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
 fn stopped_runs_begin_nothing_and_clean_up() {
-    scenario(async |s| run_tests(s, "stopping").await);
+    scenario(async |s| {
+        let app = copy_service(s, "stopping").await?;
+        symlink(source().join("tests/tools/node_modules"), app.0.join("node_modules"))?;
+        // The random tests repeat the events that this script records in Node.js.
+        let script = app.0.join("expected.mjs").display().to_string();
+        let recorded = run(&find_program("node")?, [script, setting("WORKFLOW_SEEDS", 20)?.to_string()], &[]).await?;
+        app.write("expected.json", recorded.exits(0)?.stdout)?;
+        app.run("test").await?.exits(0).map(drop)
+    });
 }
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
-fn run_outlasts_the_move_of_its_source_and_operators_see_its_changes_and_its_size() {
+fn run_gets_a_new_clean_up_and_operators_see_its_changes_and_its_size() {
     scenario(async |s| {
-        let app = Folder::new(s, "moving").await?;
-        let code = r#"import { request, service, signal, sql, t } from "replicator"; import { workflow } from 'replicator';
+        let app = Folder::new(s, "growing").await?;
+        let code = r#"import { request, service, sql, t } from "replicator";
             const add = (amount: number) => sql`update counter set value = value + ${amount}`.run();
+            import { signal, workflow } from "replicator/workflows";
             const go = signal("go", t.int);
             const job = workflow({}, async (cx) => {
               add(1900); /* undo */
@@ -254,15 +261,16 @@ fn run_outlasts_the_move_of_its_source_and_operators_see_its_changes_and_its_siz
             const heavy = workflow({}, async (cx) => { for (;;) { for (let i = 0; i < 5e5; i++); await cx.sleep(0); } });
             const begin = request({}, (cx) => void cx.start(job, {}, { id: "a" }));
             const grow = request({}, (cx) => void [cx.signal("a", go, 1), cx.start(heavy, {})]);
-            export default service({ app: "moving", methods: { begin, grow }, workflows: { job, heavy } });"#;
-        let moved =
-            code.replace("'replicator'", "'replicator/workflows'").replace("/* undo */", "cx.undo(() => add(-7));");
+            export default service({ app: "growing", methods: { begin, grow }, workflows: { job, heavy } });"#;
+        let undoing = code.replace("/* undo */", "cx.undo(() => add(-7));");
         let cluster = s.cluster(1, Path::new(&build(&app, "old", code).await?)).await?;
         command(&cluster, "call begin").await?.exits(0)?;
-        let dearer = build(&app, "dearer", &moved.replace("1900", "2400")).await?;
+        wait_for_status(&cluster, "a", "waiting").await?;
+        let dearer = build(&app, "dearer", &undoing.replace("1900", "2400")).await?;
         let named = command(&cluster, &format!("module activate {dearer}")).await?.exits(0)?;
         named.complains_of(&["job: app.ts:2: update counter, in 1 run: a", "changes the past"])?;
-        let activated = json_of(&cluster, &format!("module activate {}", build(&app, "moved", &moved).await?)).await?;
+        let activated =
+            json_of(&cluster, &format!("module activate {}", build(&app, "undoing", &undoing).await?)).await?;
         ensure!(activated["stranded_runs"]["changed_calls"] == json!({}), "{activated}");
 
         let prints = async |line: &str, words: &str| {

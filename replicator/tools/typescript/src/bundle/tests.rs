@@ -292,8 +292,8 @@ fn calls_that_wait_are_named_unless_the_service_has_workflows() {
 #[test]
 fn clean_up_that_a_stopped_run_would_skip_is_refused_unless_it_is_marked() {
     let project = Files::new(&[("app/app.ts", ""), ("node_modules/a/index.js", "a().finally(b)")]);
-    let check = |from: &str, body: &str| {
-        project.write("app/app.ts", format!("export {{ workflow }} from '{from}'; import 'a'; import './own';"));
+    let check = |body: &str| {
+        project.write("app/app.ts", "export { workflow } from 'replicator/workflows'; import 'a'; import './own';");
         project.write("app/own.ts", format!("export async function* job() {{\n{body}\n}}"));
         project.collect().unwrap().workflows.check().map_err(|error| error.to_string())
     };
@@ -307,7 +307,7 @@ fn clean_up_that_a_stopped_run_would_skip_is_refused_unless_it_is_marked() {
         ("using lock = a(); await b()", "() => lock[Symbol.dispose]()"),
         ("await using lock = a()", "() => lock[Symbol.asyncDispose]()"),
     ] {
-        let error = check("replicator/workflows", body).unwrap_err();
+        let error = check(body).unwrap_err();
         assert!(error.starts_with("own.ts:2: ") && error.contains(&format!("cx.atEnd({action});")), "{error}");
     }
     for body in [
@@ -317,8 +317,17 @@ fn clean_up_that_a_stopped_run_would_skip_is_refused_unless_it_is_marked() {
         "await a(); try { b(async () => await c()) } finally { free() }",
         "using lock = await a(); b()",
     ] {
-        assert_eq!(check("replicator/workflows", body), Ok(vec![]), "{body}");
+        assert_eq!(check(body), Ok(vec![]), "{body}");
     }
-    let warnings = check("replicator", "await a().finally(free)").unwrap();
-    assert!(warnings.concat().starts_with("app.ts:1: this `workflow` is outdated"), "{warnings:?}");
+}
+
+#[test]
+fn workflow_from_the_main_module_is_rejected_with_the_remedy() {
+    for source in ["import { workflow } from 'replicator'; workflow()", "import * as r from 'replicator'; r.workflow()"]
+    {
+        let project = Files::new(&[("app/app.ts", source)]);
+        let error = project.collect().unwrap().workflows.check().unwrap_err().to_string();
+        assert!(error.starts_with("app.ts:1: import `workflow` from \"replicator/workflows\""), "{error}");
+        assert!(error.contains("cx.undo()"), "{error}");
+    }
 }

@@ -1,24 +1,23 @@
-//! Detects which workflow API a service imports, the current or the outdated one, and lints its code accordingly.
+//! Detects whether a service uses workflows, and lints its code accordingly.
 //!
 //! For example, a service that imports "replicator/workflows" gets that part of the runtime, and must not have a
 //! `finally` around an `await`. A service without workflows doesn't evaluate the workflow runtime.
 
 use std::fmt::Write as _;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use statemachine_wire::compiler::{Finalizer, Script};
 
-/// Module names, in the engine, of the current and the outdated workflow API.
+/// The name of "replicator/workflows" in the engine.
 pub(super) const MODULE: &str = "replicator:/workflows/module.js";
-const OUTDATED_MODULE: &str = "replicator:/workflows/outdated/index.js";
 
-const OUTDATED: &str = "this `workflow` is outdated: a cancellation doesn't stop its requests, and its children \
-    outlive it. Import it from \"replicator/workflows\", and move the clean-up from `catch` to cx.undo(), and from \
-    `finally` to cx.atEnd(). Waiting runs go on. docs/reference/workflows.md has the steps";
+const OUTDATED: &str = "import `workflow` from \"replicator/workflows\". There, a cancellation throws nothing: move the \
+    clean-up from `catch` to cx.undo(), and from `finally` to cx.atEnd(). Waiting runs go on. docs/changelog.md has \
+    the steps";
 
 #[derive(Debug, Default)]
 pub(crate) struct Workflows {
-    has_current_form: bool,
+    is_imported: bool,
     /// File and line of the first import of `workflow` from "replicator".
     outdated_import: Option<String>,
     /// The author's calls of globals that work only in workflows, as `FILE:LINE: NAME()`.
@@ -30,7 +29,7 @@ pub(crate) struct Workflows {
 impl Workflows {
     pub(super) fn add(&mut self, file: &str, script: &Script) {
         for import in &script.imports {
-            self.has_current_form |= import.specifier == "replicator/workflows";
+            self.is_imported |= import.specifier == "replicator/workflows";
             if import.specifier == "replicator" && import.names.iter().any(|name| name == "workflow") {
                 self.outdated_import.get_or_insert_with(|| format!("{file}:{}", import.line));
             }
@@ -45,25 +44,27 @@ impl Workflows {
         }
     }
 
-    /// Returns the runtime modules of the workflow APIs in use. They must be evaluated before the author's files.
-    pub(crate) fn modules(&self) -> impl Iterator<Item = &'static str> {
-        let outdated = self.outdated_import.is_some().then_some(OUTDATED_MODULE);
-        self.has_current_form.then_some(MODULE).into_iter().chain(outdated)
+    /// Returns the workflow runtime's module if the service needs it. It must be evaluated before the author's files.
+    pub(crate) fn module(&self) -> Option<&'static str> {
+        self.is_imported.then_some(MODULE)
     }
 
-    /// Fails if a stopped workflow run could skip cleanup code. Otherwise returns the lint warnings.
+    /// Fails at code that can't work in a workflow run. Otherwise returns the lint warnings.
     pub(crate) fn check(&self) -> Result<Vec<String>> {
+        if let Some(place) = &self.outdated_import {
+            bail!("{place}: {OUTDATED}");
+        }
         ensure!(
-            !self.has_current_form || self.finalizers.is_empty(),
+            !self.is_imported || self.finalizers.is_empty(),
             "{}That runs at the end of the run. If it must run sooner, as in a loop, \
              see docs/reference/workflows.md#finally.\n\
              If skipping it does no harm, or no such run gets there, put the comment `// harmless` on its line",
             self.finalizers
         );
         // Without workflows, these calls pass the type check but throw, and the author's `catch` would hide that.
-        let calls = self.waiting_calls.iter().filter(|_| self.modules().next().is_none());
-        let calls =
-            calls.map(|call| format!("{call} throws, as only a workflow() can wait. Use cx.fetch() or cx.after()"));
-        Ok(calls.chain(self.outdated_import.iter().map(|place| format!("{place}: {OUTDATED}"))).collect())
+        let calls = self.waiting_calls.iter().filter(|_| !self.is_imported);
+        Ok(calls
+            .map(|call| format!("{call} throws, as only a workflow() can wait. Use cx.fetch() or cx.after()"))
+            .collect())
     }
 }

@@ -1,6 +1,7 @@
 //! Plays a node's part in a test's HTTP request to a route or a webhook, with deterministic random texts.
 
 use anyhow::{Result, ensure};
+use base16ct::{lower::encode_string, mixed::decode_vec};
 use replicator_routes::{
     digest,
     exchange::{Exchange, Rejection, Step},
@@ -26,7 +27,7 @@ impl HttpRequest {
     /// Returns the response's `status`, `headers` and `body_hex`.
     pub(super) fn send(self, service: &mut Service) -> Result<Value> {
         let Self { mut user, routes, head, body_hex } = self;
-        let body: Vec<u8> = body_hex.as_bytes().chunks(2).map_while(wire::hex_byte).collect();
+        let body = decode_vec(body_hex)?;
         service.http_requests += 1;
         let seed: [u8; 32] = Sha256::digest(service.http_requests.to_be_bytes()).into();
         let is_webhook = head.webhook.is_some();
@@ -54,7 +55,9 @@ impl HttpRequest {
                 }
                 Step::Respond(head, body) => {
                     service.logs.extend(head.logs.lines().map(str::to_owned).chain(exchange.warnings));
-                    return Ok(json!({ "status": head.status, "headers": head.headers, "body_hex": wire::hex(&body) }));
+                    return Ok(
+                        json!({ "status": head.status, "headers": head.headers, "body_hex": encode_string(&body) }),
+                    );
                 }
             }
         }
@@ -63,5 +66,5 @@ impl HttpRequest {
 
 /// Returns a node's own response to an invalid request.
 fn invalid(status: u16, json: impl AsRef<[u8]>) -> Value {
-    json!({ "status": status, "headers": [["content-type", "application/json"]], "body_hex": wire::hex(json.as_ref()) })
+    json!({ "status": status, "headers": [["content-type", "application/json"]], "body_hex": encode_string(json.as_ref()) })
 }

@@ -7,6 +7,7 @@
 use std::{io::Read as _, path::Path};
 
 use anyhow::{Context as _, Result, bail};
+use base16ct::mixed::decode_vec;
 use bytes::Bytes;
 use replicator_machine::{Limits, QueryOutcome, RequestResult, Rules, precompile, with_apply_stack};
 use replicator_runtime::{Application, CallKind, Context, Setup, Swap};
@@ -165,7 +166,7 @@ fn parse_state(line: &str) -> Option<(Bytes, Bytes)> {
 fn parse_call(line: &str) -> Option<Call> {
     use CallKind::{Answer, Connect, Disconnect, Request, Tick, Timer, TimerFailed};
     let [name, user, request, header] = fields(line)?;
-    let header: [u8; HEADER_BYTES] = unhex(header)?.try_into().ok()?;
+    let header: [u8; HEADER_BYTES] = decode_vec(header).ok()?.try_into().ok()?;
     let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|offset| header[at + offset]));
     let context = Context {
         kind: *[Request, Tick, Connect, Disconnect, Timer, TimerFailed, Answer].get(usize::from(header[4]))?,
@@ -185,9 +186,8 @@ fn fields(line: &str) -> Option<[&str; 4]> {
 }
 
 fn bytes(field: &str) -> Option<Bytes> {
-    field.strip_prefix("hex:").map_or_else(|| Some(field.as_bytes().to_vec()), unhex).map(Bytes::from)
-}
-
-fn unhex(digits: &str) -> Option<Vec<u8>> {
-    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok()).collect()
+    match field.strip_prefix("hex:") {
+        Some(digits) => decode_vec(digits).ok().map(Bytes::from),
+        None => Some(Bytes::copy_from_slice(field.as_bytes())),
+    }
 }

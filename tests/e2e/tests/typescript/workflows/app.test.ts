@@ -2,10 +2,11 @@ import { expect, start, test } from "replicator/test";
 
 import app from "./app";
 
-async function begun(name: string, text = "") {
-  const service = start(app);
+async function begun(name: string, text = "", time?: Date) {
+  const service = start(app, { time });
   const ann = service.as("ann");
   await ann.begin({ name, text });
+  await service.advance({ ms: 0 });
   const answer = async () => (await service.fetches())[0].answer({ body: "a" });
   return { service, ann, answer, run: () => ann.find({ id: "it" }) };
 }
@@ -30,6 +31,7 @@ test("a refused request starts nothing", async () => {
   const service = start(app);
   await expect(service.anonymous.begin({ name: "stable", text: "refuse" })).rejects.toThrow("no");
   await service.anonymous.begin({ name: "signals", text: "" });
+  await service.advance({ ms: 0 });
   expect(await service.anonymous.notes()).toEqual([]);
   expect(await service.runs()).toMatchObject([{ waits: ["cx.sleep"] }]);
 });
@@ -40,17 +42,9 @@ test("early signals are kept in order", async () => {
   await service.advance({ seconds: 1 });
   expect(await run()).toMatchObject({ result: [2, 1] });
   expect(await ann.tell({ id: "it", value: 4 })).toBe(false);
-  expect(await service.sql`select * from rsm_messages`).toEqual([]);
-});
-
-test("a cancellation reaches children, waits for their requests, and lets them clean up", async () => {
-  const { service, ann, answer, run } = await begun("parent", "compensating");
-  await ann.cancel();
-  await service.advance({ seconds: 5 });
-  await answer();
-  await service.advance({ seconds: 5 });
-  expect(await ann.notes()).toEqual(["paid", "refunded", "parent"]);
-  expect(await run()).toMatchObject({ status: "cancelled" });
+  expect(await service.sql`select name, value from rsm_messages`).toEqual([
+    { name: "#note", value: "has ended without taking the signal number" },
+  ]);
 });
 
 test("a refusal reaches the parent", async () => {
@@ -103,63 +97,11 @@ test("an error without a handler undoes its step", async () => {
   expect(await ann.notes()).toEqual([]);
 });
 
-for (const [name, notes] of Object.entries({
-  raced: ["lost"],
-  late: [],
-  any: [],
-  outrun: ["clean"],
-  polling: ["clean"],
-  branching: ["clean"],
-  paying: ["paid", "over"],
-})) {
-  test(`a cancellation during a request takes effect after it: ${name}`, async () => {
-    const { service, ann, answer, run } = await begun(name);
-    await service.advance({ ms: 1 });
-    await ann.cancel();
-    await service.advance({ seconds: 2 });
-    await answer();
-    expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", notes]);
-  });
-}
-
 test("no branch wakes after a refusal", async () => {
-  const { service, ann, answer, run } = await begun("late", "with a refusal");
+  const { service, ann, answer, run } = await begun("late");
   await service.advance({ ms: 10 });
   await answer();
   expect([(await run()).status, await ann.notes()]).toEqual(["refused", []]);
-});
-
-test("a cancellation waits for a library's next attempt", async () => {
-  const { service, ann, answer } = await begun("retrying");
-  await ann.cancel();
-  await (await service.fetches())[0].answer({ status: 409 });
-  await service.advance({ ms: 5 });
-  await answer();
-  expect(await ann.notes()).toEqual(["paid", "over"]);
-});
-
-test("a second cancellation reaches a newer child", async () => {
-  const { service, ann, answer, run } = await begun("delegating");
-  await ann.cancel();
-  await answer();
-  await ann.cancel();
-  await service.advance({ ms: 1 });
-  expect(await run()).toMatchObject({ status: "cancelled" });
-});
-
-test("a loop that swallows its cancellation is a fault", async () => {
-  const { service, ann } = await begun("deaf");
-  await ann.cancel();
-  await expect(service.advance({ ms: 1 })).rejects.toThrow("rethrow it");
-});
-
-test("a second cancellation spares the clean-up", async () => {
-  const { service, ann, answer } = await begun("compensating");
-  await ann.cancel();
-  await answer();
-  await ann.cancel();
-  await service.advance({ seconds: 5 });
-  expect(await ann.notes()).toEqual(["paid", "refunded"]);
 });
 
 test("a deadline after a failed request doesn't delay the end", async () => {
@@ -193,7 +135,8 @@ test("an idempotency key isn't sent after 23 hours", async () => {
 
 test("a run that a step starts again later, as after a restore, has its first key", async () => {
   async function key(id: string, pausesMs: number[]) {
-    const { service } = await begun("startingLate", id);
+    // The key depends on when the sleep is due, so each service begins at the same time.
+    const { service } = await begun("startingLate", id, new Date(Date.UTC(2030, 0)));
     for (const ms of pausesMs) await service.advance({ ms });
     return (await service.fetches())[0].headers["idempotency-key"];
   }
@@ -209,46 +152,12 @@ test("a changed order of steps repeats no request", async () => {
   await expect(service.advance({ ms: 1 })).rejects.toThrow('would repeat "POST');
 });
 
-for (const form of ["plain", "mapped", "nested", "reused"]) {
-  test(`a wait that has lost a race leaves the signal to the next race: ${form}`, async () => {
-    const { service, ann, answer, run } = await begun("subscribed", form);
-    await service.advance({ seconds: 1 });
-    await ann.tell({ id: "it", value: 1 });
-    await service.advance({ seconds: 1 });
-    await service.swap();
-    await answer();
-    expect(await run()).toMatchObject({ status: "done" });
-  });
-}
-
 test("a wait that is awaited again gets a signal that came before its timeout", async () => {
   const { service, ann, run } = await begun("reminding");
   await service.advance({ seconds: 1 });
   await ann.tell({ id: "it", value: 7 });
   await service.advance({ seconds: 10 });
   expect(await run()).toMatchObject({ result: 7 });
-});
-
-test("a cancellation stops the later children of a fan-out", async () => {
-  const { service, ann } = await begun("batched");
-  await service.advance({ ms: 1_500 });
-  await ann.cancel();
-  await service.advance({ minutes: 1 });
-  expect(await ann.notes()).toEqual(["0"]);
-  expect(await service.logs()).toEqual(['run "it" is cancelled, so cx.run() starts no further scripted']);
-});
-
-test("a fault in the clean-up of a branch undoes its step", async () => {
-  const { service, ann } = await begun("careless");
-  await ann.cancel();
-  await expect(service.advance({ ms: 1 })).rejects.toThrow("UNIQUE");
-  expect(await ann.notes()).toEqual([]);
-});
-
-test("a refusal lets the other branches clean up", async () => {
-  const { service, ann, run } = await begun("holding");
-  await service.advance({ hours: 1 });
-  expect([(await run()).status, await ann.notes()]).toEqual(["refused", ["released"]]);
 });
 
 test("a run that begins anew keeps its signals, and not its journal", async () => {
@@ -261,25 +170,8 @@ test("a run that begins anew keeps its signals, and not its journal", async () =
   expect(await run()).toMatchObject({ result: "7" });
 });
 
-test("the id of a cancelled run is refused, before, during and after its clean-up", async () => {
-  const { service, ann, answer } = await begun("compensating");
-  await answer();
-  for (const next of [() => ann.cancel(), () => service.advance({ ms: 1 }), () => service.advance({ seconds: 5 })]) {
-    await next();
-    await expect(ann.begin({ name: "napping", text: "" })).rejects.toThrow("use another id");
-  }
-});
-
 test("too many writes in one run are an error with advice", async () => {
   await expect((await begun("importing")).service.advance({ minutes: 1 })).rejects.toThrow("cx.run()");
-});
-
-test("a child cleans up after a request that was under way at the cancellation", async () => {
-  const { service, ann, answer } = await begun("beside");
-  await ann.cancel();
-  await answer();
-  await service.advance({ seconds: 5 });
-  expect(await ann.notes()).toEqual(["released", "recorded"]);
 });
 
 test("a race that is lost at once takes no signal", async () => {
@@ -298,7 +190,7 @@ test("Promise.all drops later errors if the function catches the first", async (
 test("a run can begin anew as another workflow", async () => {
   const { service } = await begun("renamed");
   await service.advance({ ms: 1 });
-  expect(await service.runs()).toMatchObject([{ id: "it", workflow: "random", status: "waiting" }]);
+  expect(await service.runs()).toMatchObject([{ id: "it", workflow: "successor", status: "waiting" }]);
 });
 
 test("a refusal stops a branch that waits for a GET", async () => {
@@ -314,93 +206,10 @@ test("a wait that is polled by races gets its signal", async () => {
   expect(await run()).toMatchObject({ status: "done" });
 });
 
-for (const method of ["POST", "GET"])
-  test(`a cancellation waits for the GETs that follow a ${method}`, async () => {
-    const { ann, answer, run } = await begun("verifying", method);
-    await ann.cancel();
-    for (let left = 3; left > 0; left--) await answer();
-    expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", ["paid"]]);
-  });
-
-test("a second cancellation stops a loop of GETs, which is no part of the clean-up", async () => {
-  const { service, ann, answer, run } = await begun("watching");
-  await ann.cancel();
-  await answer();
-  await ann.cancel();
-  for (let left = 3; left > 0; left--) await answer();
-  await service.advance({ seconds: 1 });
-  expect(await run()).toMatchObject({ status: "cancelled" });
-  expect(await service.logs()).toEqual(['run "it" has ended, and no longer waits for GET https://a.example/']);
-});
-
-test("a cancellation waits for a series of GETs", async () => {
-  const { ann, answer, run } = await begun("locking");
-  await ann.cancel();
-  for (let left = 8; left > 0; left--) await answer();
-  expect([(await run()).status, await ann.notes()]).toEqual(["cancelled", ["unlocked"]]);
-});
-
-test("a cancellation stops a loop of GETs before the journal is full", async () => {
-  const { service, ann, run } = await begun("watching");
-  await ann.cancel();
-  for (let left = 8; left > 0; left--) await (await service.fetches())[0].answer({ body: "a".repeat(400_000) });
-  await service.advance({ seconds: 1 });
-  expect(await run()).toMatchObject({ status: "cancelled" });
-});
-
-test("a cancellation awaits no new GET after the function's end", async () => {
-  const { service, ann, answer, run } = await begun("abandoning");
-  await ann.cancel();
-  await service.advance({ seconds: 2 });
-  await answer();
-  expect(await run()).toMatchObject({ status: "refused" });
-});
-
-for (const [name, notes] of Object.entries({
-  joining: ["refunded"],
-  overtaken: [],
-  sharing: ["refunded"],
-  gathering: ["refunded"],
-})) {
-  test(`after a request from before the cancellation, only a branch that checks it cleans up: ${name}`, async () => {
-    const { service, ann, answer } = await begun(name);
-    await ann.cancel();
-    await answer();
-    await answer();
-    await service.advance({ seconds: 2 });
-    expect(await ann.notes()).toEqual(notes);
-  });
-}
-
-test("the log says that a sleep has cut a clean-up short", async () => {
-  const { service, ann } = await begun("drowsy");
-  await ann.cancel();
-  await service.advance({ ms: 1 });
-  expect(await service.logs()).toEqual([
-    `run "it" is stopping, so cx.sleep doesn't wait. A clean-up can pause with setTimeout`,
-  ]);
-});
-
-test("the log names a signal that only the loser of a race has seen", async () => {
-  for (const isAwaitedAgain of ["", "yes"]) {
-    const { service, ann } = await begun("wrapping", isAwaitedAgain);
-    await service.advance({ ms: 1 });
-    await ann.tell({ id: "it", value: 1 });
-    await service.advance({ seconds: 1 });
-    expect(`${await service.logs()}`.includes("signal number to a function that has lost")).toBe(!isAwaitedAgain);
-  }
-});
-
 test("a replay that runs out of fuel is logged with advice", async () => {
   const { service } = await begun("brooding");
   await expect(service.advance({ days: 1 })).rejects.toThrow("out of fuel");
   expect(`${await service.logs()}`).toContain("move parts into children with cx.run()");
-});
-
-test("other branches count as cancelled when the function has thrown", async () => {
-  const { service, ann, run } = await begun("queueing");
-  await service.advance({ ms: 1 });
-  expect([(await run()).status, await ann.notes()]).toEqual(["refused", []]);
 });
 
 test("the timeout of a request works in a clean-up, and doesn't outlast the request", async () => {

@@ -1,19 +1,6 @@
-import {
-  Cancelled,
-  type WorkflowContext,
-  onAnswer,
-  query,
-  refuse,
-  request,
-  service,
-  signal,
-  sql,
-  t,
-  timer,
-  workflow,
-} from "replicator";
+import { onAnswer, query, refuse, request, service, sql, t, timer } from "replicator";
+import { type WorkflowContext, signal, workflow } from "replicator/workflows";
 
-import { program } from "./program.mjs";
 import { versions } from "./versions";
 
 const number = signal("number", t.int);
@@ -22,13 +9,7 @@ const nap = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 const URL = "https://a.example/";
 let [cached, isFirstVersion, counter] = [false, false, 0];
 
-const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, depth }) => {
-  const count = () => sql`select count(*) from notes`.one(t.int);
-  const waitFor = (timeoutMs) => cx.waitFor(number, { timeoutMs });
-  const run = (seed, depth) => cx.run(random, { seed, depth });
-  return program({ now: Date.now, count, note, sleep: cx.sleep, setTimeout, fetch, waitFor, run }, seed, depth);
-});
-
+const successor = workflow({}, t.json, (cx) => cx.waitFor(number));
 const [mail, ship] = [1, 2].map(() => workflow({}, async () => {}));
 const answered = onAnswer({}, () => {});
 const timers = { mail: timer({}, () => {}), ship: timer({}, () => {}), answered };
@@ -48,17 +29,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     }
   },
   signals: async (cx) => [await cx.sleep(1_000).then(() => cx.waitFor(number)), await cx.waitFor(number)],
-  parent: (cx, name) => cx.run(scripted, { name, text: "" }).finally(() => note("parent")),
-  async compensating(cx) {
-    try {
-      await fetch(URL, { method: "POST" });
-      note("paid");
-      await cx.sleep(Infinity);
-    } finally {
-      await cx.run(scripted, { name: "napping", text: "" });
-      note("refunded");
-    }
-  },
+  parent: (cx, name) => cx.run(scripted, { name, text: "" }),
   refusing: (cx) => cx.sleep(1).then(() => refuse("sold out")),
   async faulty(cx) {
     await cx.sleep(1);
@@ -78,44 +49,8 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     await cx.sleep(1_000);
     await branch;
   },
-  async raced(cx) {
-    await Promise.race([cx.sleep(1), cx.sleep(60_000).finally(() => note("lost"))]);
-    await fetch(URL);
-    await cx.sleep(1_000);
-  },
-  paying: (cx) =>
-    Promise.all([fetch(URL, { method: "POST" }).then(() => note("paid")), cx.waitFor(number)]).finally(() =>
-      note("over"),
-    ),
-  late: (cx, ending) =>
-    Promise.all([
-      fetch(URL, { method: "POST" }),
-      cx.sleep(5).then(() => note("charged")),
-      ending && scripts.refusing(cx, ""),
-    ]),
-  async retrying(cx) {
-    const pay = async () => (await fetch(URL, { method: "POST" })).ok || nap(5).then(pay);
-    await Promise.all([pay().then(() => note("paid")), cx.waitFor(number)]).finally(() => note("over"));
-  },
-  branching: (cx) =>
-    Promise.all([
-      cx.waitFor(number),
-      cx.sleep(1_000).finally(() =>
-        nap(5)
-          .then(() => fetch(URL))
-          .then(() => note("clean")),
-      ),
-    ]),
-  delegating: (cx) => fetch(URL).then(() => cx.run(scripted, { name: "napping", text: "" })),
-  async deaf(cx) {
-    for (;;) await cx.sleep(1_000).catch(() => {});
-  },
-  any: (cx) => Promise.any([fetch(URL).then(() => cx.sleep(1)), cx.waitFor(number)]),
-  outrun: (cx) =>
-    Promise.all([
-      fetch(URL, { method: "POST" }).then(() => Promise.reject(new Cancelled())),
-      cx.sleep(1_000).finally(() => note("clean")),
-    ]),
+  late: (cx) =>
+    Promise.all([fetch(URL, { method: "POST" }), cx.sleep(5).then(() => note("charged")), scripts.refusing(cx, "")]),
   deadline: (cx) => fetch(URL, { method: "POST" }).then(() => Promise.race([nap(86_400_000), cx.sleep(1)])),
   poisoned: (cx) => cx.waitFor(number).then(() => null.length),
   napping: (cx) => cx.sleep(1_000),
@@ -137,26 +72,12 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
       await cx.sleep(1);
     }
   },
-  async subscribed(cx, form) {
-    const once = form === "reused" && cx.waitFor(number);
-    const wrap = { mapped: (wait) => wait.then(String), nested: (wait) => Promise.all([Promise.any([wait])]) }[form];
-    const next = () => once || (wrap?.(cx.waitFor(number)) ?? cx.waitFor(number));
-    while (!(await Promise.race([cx.sleep(1_000), next()]))) await fetch(URL, { method: "POST" });
-  },
   async reminding(cx) {
     const approval = cx.waitFor(number, { timeoutMs: 5_000 });
     await Promise.race([approval, cx.sleep(1)]);
     await cx.sleep(10_000);
     return await approval;
   },
-  async batched(cx) {
-    for (let batch = 0; batch < 10; batch++)
-      await Promise.allSettled([cx.run(scripted, { name: "noting", text: `${batch}` })]);
-  },
-  noting: (cx, text) => cx.sleep(1_000).then(() => note(text)),
-  careless: (cx) => Promise.all([cx.sleep(1_000), cx.sleep(1_000).finally(() => [note("half"), note("half")])]),
-  holding: (cx) =>
-    Promise.all([scripts.refusing(cx, ""), cx.sleep(1_000).finally(() => nap(600_000).then(() => note("released")))]),
   async summing(cx, sum) {
     await cx.sleep(sum ? 0 : 1_000);
     const value = await cx.waitFor(number);
@@ -165,21 +86,10 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   async importing(cx) {
     for (let row = 0; ; await cx.sleep(1)) for (let left = 2_500; left > 0; left--) note(row++);
   },
-  polling: (cx) =>
-    Promise.all([
-      cx.sleep(1_000),
-      fetch(URL)
-        .then(() => cx.sleep(1_000))
-        .finally(() => note("clean")),
-    ]),
-  releasing: (cx) =>
-    fetch(URL, { method: "POST" })
-      .finally(() => cx.run(scripted, { name: "noting", text: "released" }))
-      .then(() => null),
   overdue: (cx) => Promise.race([cx.waitFor(number), "late"]).then(() => cx.waitFor(number)),
   undoing: (cx) =>
     Promise.all([scripts.refusing(cx, ""), cx.sleep(2_000).then(() => null.length)]).catch(() => cx.sleep(5_000)),
-  renamed: (cx) => cx.sleep(1).then(() => cx.start(random, { seed: 1, depth: 0 }, { id: cx.runId })),
+  renamed: (cx) => cx.sleep(1).then(() => cx.start(successor, {}, { id: cx.runId })),
   async expiring(cx) {
     await Promise.race([fetch(URL).then(() => note("charged")), cx.sleep(1)]);
     refuse("late");
@@ -188,64 +98,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     const stop = cx.waitFor(number);
     while (!(await Promise.race([stop, 0]))) await cx.sleep(1_000);
   },
-  beside: (cx) => Promise.all([cx.sleep(60_000), scripts.releasing(cx, "").then(() => note("recorded"))]),
-  verifying: (cx, method) =>
-    Promise.all([
-      cx.sleep(60_000),
-      fetch(URL, { method })
-        .then(() => fetch(URL))
-        .then(() => fetch(URL))
-        .then(() => note("paid")),
-    ]),
-  async watching(cx) {
-    const watch = async () => {
-      for (;;) await fetch(URL);
-    };
-    await Promise.race([watch(), cx.sleep(60_000)]).finally(() => nap(1_000));
-  },
-  async locking(cx) {
-    const read = async () => {
-      for (let page = 0; page < 8; page++) await fetch(URL);
-    };
-    await Promise.all([cx.sleep(60_000), read().finally(() => note("unlocked"))]);
-  },
-  async abandoning() {
-    await Promise.race([fetch(URL).then(() => fetch(URL)), nap(1_000)]);
-    refuse("late");
-  },
-  async joining(cx) {
-    const [stock, payment] = ["stock", "pay"].map((path) => fetch(URL + path, { method: "POST" }));
-    const undo = () => payment.then(() => nap(1_000)).then(() => note("refunded"));
-    await Promise.race([cx.sleep(60_000), stock.then(() => cx.isCancelled && undo())]);
-  },
-  overtaken: (cx) =>
-    Promise.all([
-      fetch(URL, { method: "POST" }).then(() => cx.isCancelled && Promise.reject(new Cancelled())),
-      fetch(URL, { method: "PUT" })
-        .then(() => nap(1_000))
-        .then(() => note("charged")),
-    ]),
-  async sharing(cx) {
-    const [stock, payment] = ["stock", "pay"].map((path) => fetch(URL + path, { method: "POST" }));
-    const later = (text) => nap(1_000).then(() => note(text));
-    const undo = payment.then(() => cx.isCancelled && later("refunded"));
-    await Promise.race([cx.sleep(60_000), undo, stock.then(() => payment).then(() => later("shipped"))]);
-  },
-  async gathering(cx) {
-    const undo = async () => {
-      const [stock, payment] = ["stock", "pay"].map((path) => fetch(URL + path, { method: "POST" }));
-      const [isCancelled] = await Promise.all([stock.then(() => cx.isCancelled), payment]);
-      if (isCancelled) await nap(1_000).then(() => note("refunded"));
-    };
-    await Promise.race([cx.sleep(60_000), undo()]);
-  },
-  drowsy: (cx) => cx.sleep(1_000).finally(() => cx.sleep(1)),
   meddling: async () => sql.unsafe("delete from rsm_runs").run(),
-  async wrapping(cx, isAwaitedAgain) {
-    const approval = (async () => await cx.waitFor(number))();
-    await Promise.race([approval, cx.sleep(1)]);
-    await Promise.all([isAwaitedAgain && approval, cx.sleep(60_000)]);
-  },
   async brooding(cx) {
     for (;;) await cx.sleep(Array.from({ length: 200_000 }, (_, at) => at).length);
   },
@@ -254,10 +107,10 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     await cx.sleep(1);
     return result;
   },
-  queueing: (cx) =>
-    Promise.all([scripts.refusing(cx, ""), cx.sleep(1_000).catch(() => cx.isCancelled || note("charged"))]),
-  impatient: (cx) =>
-    Promise.all([cx.sleep(1_000), cx.sleep(1_000).catch(() => scripts.aborting(cx, "GET").then(note))]),
+  async impatient(cx) {
+    cx.undo(() => scripts.aborting(cx, "GET").then(note));
+    await cx.sleep(1_000);
+  },
   async counting(cx) {
     note(counter++);
     await cx.sleep(1);
@@ -306,18 +159,17 @@ const scripted = workflow(Script, t.json, async (cx, { name, text }) => (await s
 
 export default service({
   app: "workflows",
-  workflows: { random, scripted, mail, ship },
+  workflows: { successor, scripted, mail, ship },
   timers,
   methods: {
-    begin_random: request({ seed: t.int }, (cx, { seed }) => void cx.start(random, { seed, depth: 4 }, { id: "root" })),
     begin: request(Script, (cx, script) => {
       isFirstVersion = true;
-      cx.start(scripted, script, { id: "it" });
+      cx.start(scripted, script, { id: "it", again: false });
       if (script.text === "refuse") refuse("no");
     }),
     tell: request({ id: t.string, value: t.int }, t.boolean, (cx, { id, value }) => cx.signal(id, number, value)),
     cancel: request({}, t.boolean, (cx) => cx.cancelRun("it")),
-    find: query({ id: t.string }, t.json, (cx, { id }) => cx.findRun(random, id) ?? cx.findRun(scripted, id)),
+    find: query({ id: t.string }, t.json, (cx, { id }) => cx.findRun(scripted, id)),
     notes: query({}, t.list(t.string), () => sql`select text from notes order by rowid`.all(t.string)),
   },
 });

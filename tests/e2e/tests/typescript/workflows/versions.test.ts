@@ -8,6 +8,7 @@ async function migrate(step: string) {
   await service.sql`create table prices (id integer primary key, cents, tax); insert into prices values (1, 100, 19);
     create table fees as select 1 id, 7 tax`;
   await service.anonymous.begin({ name: "migrating", text: step });
+  await service.advance({ ms: 0 });
   await service.sql`alter table prices rename cents to new_cents; alter table prices rename to new_prices;
     alter table fees rename to new_fees; create view fees as select * from new_fees`;
   // A swap resets the variable that selects the version.

@@ -1,6 +1,7 @@
 // Steps in two versions: before and after the migration in versions.test.ts.
 
-import { type WorkflowContext, sql, t } from "replicator";
+import { sql, t } from "replicator";
+import type { WorkflowContext } from "replicator/workflows";
 
 const ids = Array.from({ length: 1_000 }, (_, id) => id + 2);
 /** Gives a statement the new names. */
