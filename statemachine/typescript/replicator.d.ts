@@ -455,10 +455,17 @@ declare module "replicator/workflows" {
   export interface WorkflowContext extends Context {
     readonly runId: string;
     sleep(ms: number): Promise<void>;
-    /** Returns the next value of a signal. With `always`, the wait uses it up even after it has lost a race. */
+    /**
+     * Takes the oldest value of a signal. The step fails if the run waits for anything else meanwhile: use `peek` then.
+     * With `always`, the wait is a handler that may be open beside others, and takes its value even after a lost race.
+     */
     waitFor<T>(signal: Signal<T>, options?: { timeoutMs?: undefined; always?: boolean }): Promise<T>;
-    /** Returns the next value of a signal, or undefined after the timeout. */
+    /** Takes the oldest value of a signal, or returns undefined after the timeout. The run may wait for nothing else. */
     waitFor<T>(signal: Signal<T>, options: { timeoutMs?: number; always?: boolean }): Promise<T | undefined>;
+    /** Waits for the oldest value of a signal, and leaves it queued. Use it in a race, a `Promise.all` or a callback. */
+    peek<T>(signal: Signal<T>, options?: { timeoutMs?: undefined }): Promise<T>;
+    /** Waits for the oldest value of a signal, and leaves it queued. Returns undefined after the timeout. */
+    peek<T>(signal: Signal<T>, options: { timeoutMs?: number }): Promise<T | undefined>;
     /** Starts a child, which stops with this run. Returns its result, or throws its `Refusal` or `Cancelled`. */
     run<A, R>(workflow: Workflow<A, R>, args: NoInfer<A>, options?: StartOptions): Promise<R>;
     /** Adds a clean-up for the case that the run is cancelled or refuses. The newest clean-up runs first. */

@@ -26,7 +26,6 @@ int engine_source_line(size_t offset, int line);
 #include "effects.c"
 #include "function-text.c"
 #include "last-match.c"
-#include "promises.c"
 #include "variables.c"
 
 // src/literals.rs
@@ -131,6 +130,11 @@ bool engine_is_template(JSValue value) {
     if (!JS_IsArray(value)) return false;
     JSObject *object = JS_VALUE_GET_OBJ(value);
     return !object->extensible && find_own_property1(object, JS_ATOM_raw);
+}
+
+// Says whether the running code is a workflow's clean-up. hooks/clean-up.patch
+void engine_set_cleaning_up(JSRuntime *rt, bool is_cleaning_up) {
+    rt->is_cleaning_up = is_cleaning_up;
 }
 
 // Calls a function as if no other were running, so that the stacks of its errors end with it.

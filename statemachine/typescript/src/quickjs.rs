@@ -34,9 +34,6 @@ unsafe extern "C" {
     pub fn engine_call_alone(ctx: *mut JSContext, function: JSValue) -> JSValue;
     pub fn engine_add_match_getters(ctx: *mut JSContext);
     pub fn engine_forget_match(ctx: *mut JSContext);
-    pub fn engine_is_code_next(rt: *mut JSRuntime) -> bool;
-    pub fn engine_is_followed(promise: JSValue, resets: bool) -> bool;
-    pub fn engine_followers(ctx: *mut JSContext, promise: JSValue) -> JSValue;
     pub fn engine_set_cleaning_up(rt: *mut JSRuntime, is_cleaning_up: bool);
     pub fn engine_renew_arenas(rt: *mut JSRuntime);
     pub fn engine_collect(rt: *mut JSRuntime);

@@ -100,18 +100,16 @@ unsafe extern "C" fn track_rejection(
 pub(crate) fn settle(result: Result<Value>) -> Result<Value> {
     // Drain the jobs even after an exception, so that none leaks into the next call.
     let (result, jobs) = (result.map_err(Thrown::take), run_jobs());
-    let result = result.and_then(|value| jobs.map(|_| value));
+    let result = result.and_then(|value| jobs.map(|()| value));
     let unhandled = UNHANDLED.take();
     let value = outcome(result.map_err(Thrown::new)?)?;
     unhandled.into_iter().next().map_or(Ok(value), outcome)
 }
 
-/// Runs pending promise jobs until the queue is empty. Returns how many jobs have called a callback or resumed an async
-/// function, or else the first exception that a job has thrown.
-pub(crate) fn run_jobs() -> std::result::Result<u32, Value> {
-    let mut result = Ok(0);
+/// Runs pending promise jobs until the queue is empty. Fails with the first exception that a job has thrown.
+pub(crate) fn run_jobs() -> std::result::Result<(), Value> {
+    let mut result = Ok(());
     while unsafe { JS_IsJobPending(runtime()) } {
-        result = result.map(|count| count + u32::from(unsafe { engine_is_code_next(runtime()) }));
         if unsafe { JS_ExecutePendingJob(runtime(), &mut ptr::null_mut()) } < 0 {
             result = result.and(Err(Thrown.take()));
         }

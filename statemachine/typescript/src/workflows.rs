@@ -14,11 +14,7 @@ use crate::{
     faults,
     js::{Result, Thrown, Value, context},
     literals,
-    quickjs::{
-        JS_PromiseResult, JS_PromiseState, JSPromiseStateEnum_JS_PROMISE_FULFILLED,
-        JSPromiseStateEnum_JS_PROMISE_REJECTED, engine_call_alone, engine_followers, engine_is_followed,
-        engine_set_cleaning_up,
-    },
+    quickjs::{engine_call_alone, engine_set_cleaning_up},
     runtime,
 };
 
@@ -51,9 +47,6 @@ pub(crate) fn install(native: &Value) {
                 set_cleaning_up(true);
                 Ok(Value::UNDEFINED)
             }),
-            // SAFETY: the context is valid, and the call only borrows its argument, which may be of any type.
-            (c"followers", |arguments| unsafe { Value::checked(engine_followers(context(), arguments.get(0).raw())) }),
-            (c"readPromise", read_promise),
             (c"retryFailed", |arguments| {
                 let prefix = arguments.text(0)?;
                 with_entry("cancel runs", |cx| cx.retry_failed_timers(&prefix)).map(|()| Value::UNDEFINED)
@@ -64,11 +57,7 @@ pub(crate) fn install(native: &Value) {
             }),
             // SAFETY: the context is valid, and the call only borrows the function.
             (c"callAlone", |arguments| unsafe { Value::checked(engine_call_alone(context(), arguments.get(0).raw())) }),
-            (c"runJobs", |_| runtime::run_jobs().map(|count| f64::from(count).into()).map_err(Thrown::new)),
-            // SAFETY: the call only borrows its argument, which may be of any type.
-            (c"isFollowed", |given| {
-                Ok(unsafe { engine_is_followed(given.get(0).raw(), given.get(1).is_true()) }.into())
-            }),
+            (c"runJobs", |_| runtime::run_jobs().map(|()| Value::UNDEFINED).map_err(Thrown::new)),
             (c"takeUnhandled", |_| Ok(Value::array(runtime::take_unhandled()))),
             (c"joinSchemes", |_| Ok(literals::JOINS_SCHEMES.replace(true).into())),
             (c"answerBytes", |_| with_context(|cx| cx.fetched().unwrap_or_default().into())),
@@ -101,20 +90,6 @@ fn enter_stretch(arguments: &Arguments<'_>) -> Result<Value> {
     HAS_STRETCHES.set(true);
     STRETCH.set(Some(Stretch { time_us, random, drawn_bytes: 0, is_replay: arguments.get(2).is_true() }));
     Ok(Value::UNDEFINED)
-}
-
-/// Implements `readPromise(promise)`: returns `[isFulfilled, result]`, or an empty array while the promise is pending.
-fn read_promise(arguments: &Arguments<'_>) -> Result<Value> {
-    let promise = arguments.get(0).raw();
-    // SAFETY: the context is valid, and the call only borrows its argument, which may be of any type.
-    let state = unsafe { JS_PromiseState(context(), promise) };
-    let is_fulfilled = state == JSPromiseStateEnum_JS_PROMISE_FULFILLED;
-    if !is_fulfilled && state != JSPromiseStateEnum_JS_PROMISE_REJECTED {
-        return Ok(Value::array(Vec::new()));
-    }
-    // SAFETY: as above, and the result is a new reference.
-    let result = unsafe { Value::checked(JS_PromiseResult(context(), promise)) }?;
-    Ok(Value::array(vec![is_fulfilled.into(), result]))
 }
 
 /// Implements `noteLookUp(id, fault)`. An empty `fault` means that the call has found the run `id`, which

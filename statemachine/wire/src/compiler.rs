@@ -82,6 +82,8 @@ pub struct Script {
     pub statements: Vec<Statement>,
     /// Clean-up code that a stopped workflow would skip. Empty in `node_modules`.
     pub finalizers: Vec<Finalizer>,
+    /// Line of each `cx.waitFor` without `always` in a `Promise.race`, `Promise.all` or the like. Empty in `node_modules`.
+    pub raced_waits: Vec<usize>,
 }
 
 /// Clean-up code that a stopped workflow would skip, and that the author hasn't marked with `// harmless`.

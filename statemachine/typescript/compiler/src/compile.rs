@@ -13,7 +13,7 @@ use swc_ecma_transforms_base::{
 use swc_ecma_transforms_proposal::{decorator_2023_11::decorator_2023_11, decorators};
 use swc_ecma_transforms_typescript::{Config, typescript};
 
-use crate::{corrections, finalizers, imports, names, parentheses, print};
+use crate::{corrections, finalizers, imports, names, parentheses, print, races};
 
 /// The file that is being compiled.
 pub(crate) struct File<'a> {
@@ -48,12 +48,15 @@ pub(crate) fn compile(source: &Source) -> Result<Script, String> {
         let positions = SourceMap::default().new_source_file(FileName::Anon.into(), source.text.clone());
         let file = File { source, positions: &positions, unresolved: Mark::new(), top_level: Mark::new() };
         let program = parse(&file)?;
-        let finalizers = if source.settings.is_in_package { Vec::new() } else { finalizers::find(&file, &program) };
+        let (finalizers, raced_waits) = match source.settings.is_in_package {
+            true => Default::default(),
+            false => (finalizers::find(&file, &program), races::find(&file, &program)),
+        };
         let script = match source.settings.is_typescript {
             true => HELPERS.set(&Helpers::new(false), || compile_typescript(&file, program)),
             false => read_javascript(&file, program),
         };
-        Ok(Script { finalizers, ..script? })
+        Ok(Script { finalizers, raced_waits, ..script? })
     })
 }
 

@@ -17,6 +17,7 @@ mod imports;
 mod names;
 mod parentheses;
 mod print;
+mod races;
 mod resolve;
 mod statements;
 

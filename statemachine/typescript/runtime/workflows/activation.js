@@ -6,16 +6,16 @@ import { isFailure, readAnswer } from "./answers.js";
 import { ANSWER, SINGLE, findBatch, renewBatch, splitBatch } from "./batches.js";
 import { createContext } from "./context.js";
 import { CANCEL, Execution, START, TOP_LEVEL_ADVICE, wakeCall } from "./execution.js";
-import { Loans } from "./loans.js";
+import { convertLent, readLent } from "./lent.js";
 import {
   CANCEL_MESSAGE,
   LARGE,
-  WITHHELD,
   deleteMessage,
   deleteRows,
   forgetRows,
   hasMessages,
   inboxOf,
+  notePeek,
   readMessage,
   readRows,
   send,
@@ -23,9 +23,10 @@ import {
 } from "./messages.js";
 import { native } from "./native.js";
 import { beginAnew, end, inheritCancellation, workflows } from "./runs.js";
+import { checkAlone } from "./signals.js";
 import { change, findRun, journalOf, select } from "./tables.js";
 
-/** @import { Stretch, Trigger } from "./execution.js" */
+/** @import { Trigger } from "./execution.js" */
 /** @import { Message } from "./messages.js" */
 /** @import { Run } from "./tables.js" */
 /** @typedef {{stretch: string, bytes: number}[]} Journal */
@@ -34,8 +35,6 @@ import { change, findRun, journalOf, select } from "./tables.js";
 const MESSAGES_AT_ONCE = 50;
 /** What a result counts towards that limit. A batch that needs too much fuel is split (batches.js). */
 const RESULT_SHARE = 0.2;
-/** What a further replay counts towards that limit. */
-const REPLAY_SHARE = 25;
 /**
  * The arguments of the timer that wakes a run. With `wait`, it is that wait's timeout, or brings its answer or its
  * `SINGLE` row. Without it, the run only looks for messages.
@@ -77,10 +76,9 @@ export function wake(_, { run: id, since, wait = "", isRepeated = false }) {
 /** A run during one call: from the replay of its journal until it waits again. */
 export class Activation {
   /** The work of this call, in the unit of `MESSAGES_AT_ONCE`. */
-  delivered = 0;
+  #delivered = 0;
   /** Whether the run has had rows among the messages, a result, and a failed request in this call. */
   #seen = { hadRows: false, hasResult: false, hasError: false };
-  #loans;
 
   /**
    * @param {Run} run
@@ -91,63 +89,37 @@ export class Activation {
     forgetRows();
     const workflow = workflows.get(run.workflow);
     if (!workflow) throw new Error(`run ${JSON.stringify(run.id)}: the module has no workflow ${run.workflow}`);
-    /** The stretches so far, with those of this call. */
-    this.journal = journal;
-    this.#loans = new Loans(this, journal.length > 0 ? run.id : undefined);
-    this.execution = new Execution(run, workflow, createContext);
-    this.execution.changes = changes;
-    this.#replay(this.execution, journal, false);
-    this.execution.waits.forEach(({ label }, id) => {
-      if (!(id in run.waits)) throw this.execution.fail(`the code waits for "${label}", which the run has given up`);
-    });
-  }
-
-  /** @type {(execution: Execution, journal: Journal, mayEnd: boolean) => Execution} */
-  #replay(execution, journal, mayEnd) {
-    journal.forEach(({ stretch: json, bytes }, at) => {
-      const stretch = JSON.parse(json);
-      if (this.#loans.has(at + 1)) execution.follow(stretch.after, () => execution.replay(stretch, mayEnd));
-      else execution.replay(stretch, mayEnd);
+    const execution = (this.execution = new Execution(run, workflow, createContext));
+    execution.changes = changes;
+    const lent = journal.length > 0 ? readLent(run.id) : [];
+    if (lent.length > 0) execution.signalWaits = new Map();
+    journal.forEach(({ stretch, bytes }) => {
+      execution.replay(JSON.parse(stretch));
       execution.countStretch(bytes);
     });
-    return execution;
-  }
-
-  /** Replays another journal of the run. Undefined if the code doesn't fit it. @param {Journal} journal */
-  tryJournal(journal) {
-    const { run, workflow, isOver } = this.execution;
-    try {
-      return this.#replay(new Execution(run, workflow, createContext), journal, isOver);
-    } catch {
-      return undefined;
-    }
-  }
-
-  /** Executes and stores a new stretch. @type {(after: string, value: unknown) => Stretch} */
-  advance(after, value) {
-    return this.#record(this.#loans.watch(() => this.execution.advance(after, value)));
-  }
-
-  /** Counts a further replay that has decided something. Any other would make the run wake itself for ever. */
-  countReplay() {
-    this.#count(REPLAY_SHARE);
+    execution.waits.forEach(({ label }, id) => {
+      if (!(id in run.waits)) throw execution.fail(`the code waits for "${label}", which the run has given up`);
+    });
+    // Another version may have begun the open waits. A pending cancellation drops them before any signal is delivered.
+    if (!run.is_cancelled || !execution.stopping.takesCancellation) checkAlone(execution);
+    if (lent.length > 0) convertLent(execution, journal, lent);
   }
 
   /** Counts work towards `MESSAGES_AT_ONCE`, and leaves the rest to another call at that limit. @param {number} share */
   #count(share) {
-    const wasBelow = this.delivered < MESSAGES_AT_ONCE;
-    this.delivered += share;
-    if (wasBelow && this.delivered >= MESSAGES_AT_ONCE) native.after(0, wakeCall(this.execution.run));
+    const wasBelow = this.#delivered < MESSAGES_AT_ONCE;
+    this.#delivered += share;
+    if (wasBelow && this.#delivered >= MESSAGES_AT_ONCE) native.after(0, wakeCall(this.execution.run));
   }
 
-  /** @param {Stretch} stretch */
-  #record(stretch) {
+  /** Executes and stores a new stretch. @type {(after: string, value: unknown, peeks?: string[]) => void} */
+  advance(after, value, peeks) {
     const { execution } = this;
-    if (execution.isOver && this.#loans.isEmpty) return stretch;
+    const stretch = execution.advance(after, value, peeks);
+    if (execution.isOver) return;
+    checkAlone(execution);
     const json = JSON.stringify(stretch);
     const bytes = native.encodeUtf8(json).length;
-    this.journal.push({ stretch: json, bytes });
-    if (execution.isOver) return stretch;
     execution.countStretch(bytes);
     const { run, journalShare } = execution;
     // A run at the limit must still be able to stop and clean up.
@@ -162,7 +134,6 @@ export class Activation {
       deleteRows(run.id, LARGE);
       store(run.id, LARGE, `${Math.floor(100 * journalShare)}`);
     }
-    return stretch;
   }
 
   /** Ends a wait, unless it has ended or goes on. @type {(id: string, trigger: Trigger) => void} */
@@ -179,75 +150,37 @@ export class Activation {
 
   /** Gives the run the messages that it waits for, oldest first. A cancellation goes before them, as they may fail. */
   deliverMessages() {
-    const { run } = this.execution;
-    if (!hasMessages(run.id)) return;
+    const { execution } = this;
+    const { id } = execution.run;
+    if (!hasMessages(id)) return;
     this.#seen.hadRows = true;
-    for (this.#loans.settle(); !this.execution.isOver && this.delivered < MESSAGES_AT_ONCE; this.#loans.settle()) {
-      const isWanted = (/** @type {Message} */ { name }) => this.execution.findReceiver(name) ?? this.#findLoser(name);
-      const message = inboxOf(run.id).find((message) => message.name[0] === "$" || isWanted(message));
+    while (!execution.isOver && this.#delivered < MESSAGES_AT_ONCE) {
+      const message = inboxOf(id).find(({ name }) => name[0] === "$" || execution.findReceiver(name));
       if (!message) return;
-      const receiver = this.execution.findReceiver(message.name);
-      const [value, isSignal] = [readMessage(run.id, message), message.name[0] !== "$"];
-      if (!isSignal) deleteMessage(run.id, message);
-      if (message.name === CANCEL_MESSAGE) {
-        if (this.execution.stopping.takesCancellation) this.advance(CANCEL, undefined);
-      } else if (!isSignal) this.endWait(receiver ?? "", { failures: 0, result: value });
-      else if (receiver) this.#deliverSignal(message, receiver, value);
-      else this.#lendToLoser(message, String(this.#findLoser(message.name)), value);
-      this.#count(isSignal || message.name === CANCEL_MESSAGE ? 1 : RESULT_SHARE);
+      const { name } = message;
+      const [value, isSignal] = [readMessage(id, message), name[0] !== "$"];
+      if (!isSignal) deleteMessage(id, message);
+      if (isSignal) this.#deliverSignal(message, value);
+      else if (name !== CANCEL_MESSAGE) this.endWait(execution.findReceiver(name) ?? "", { failures: 0, result: value });
+      else if (execution.stopping.takesCancellation) this.advance(CANCEL, undefined);
+      this.#count(isSignal || name === CANCEL_MESSAGE ? 1 : RESULT_SHARE);
     }
   }
 
   /**
-   * Returns a lost wait that may borrow a signal, as code would see the value, such as a `.then` that sets a flag.
-   * Lending only one signal of a name keeps a long queue out of the journal.
-   * @type {(name: string) => string | undefined}
+   * Shows a signal to all its open `cx.peek` in one step. Only if there is none, a `cx.waitFor` takes it.
+   * @type {(message: Message, value: string) => void}
    */
-  #findLoser(name) {
+  #deliverSignal(message, value) {
     const { execution } = this;
-    const ids = execution.waitsFor(name);
-    if (ids.length === 0 || this.#loans.isLentToLoser(name)) return undefined;
-    const withheld = readRows(execution.run.id, WITHHELD);
-    return ids.findLast((id) => {
-      const { site, listener } = execution.waits.get(id) ?? {};
-      return !withheld.includes(`${name} ${site}`) && listener?.findPaths().hasCode;
-    });
-  }
-
-  /** @type {(message: Message, receiver: string, value: string) => void} */
-  #deliverSignal(message, receiver, value) {
-    const { execution } = this;
-    let hasCalls = false;
-    execution.follow(receiver, () => (hasCalls = this.advance(receiver, value).calls.length > 0));
-    const { isSeen = true } = execution.deliveries.get(execution.step) ?? {};
-    if (hasCalls || isSeen || execution.isOver) deleteMessage(execution.run.id, message);
-    else this.#loans.lend(message);
-  }
-
-  /**
-   * Lends a signal to a wait that has lost a race, if its code only sets variables. A lost branch must not pay, and a
-   * value that it returns would reach nobody.
-   * @type {(message: Message, loser: string, value: string) => void}
-   */
-  #lendToLoser(message, loser, value) {
-    const { execution } = this;
-    const [{ run, workflow }, site] = [execution, execution.waits.get(loser)?.site];
-    const stretch = { time: Date.now(), after: loser, value, calls: [] };
-    try {
-      // As a replay, the stretch can have no effect.
-      execution.follow(loser, () => execution.replay(stretch, false));
-    } catch {
-      // The code has made a call, and there is no delivery.
+    const peeks = execution.waitsFor(message.name).filter((id) => execution.waits.get(id)?.mode === "peek");
+    if (peeks.length > 0) {
+      notePeek(execution.run.id, message);
+      this.advance(peeks[0], value, peeks);
+    } else {
+      deleteMessage(execution.run.id, message);
+      this.advance(String(execution.findReceiver(message.name)), value);
     }
-    if (execution.deliveries.get(this.journal.length + 1)?.isHandled) {
-      this.#record(stretch);
-      return this.#loans.lend(message);
-    }
-    this.countReplay();
-    this.execution = this.#replay(new Execution(run, workflow, createContext), this.journal, false);
-    store(run.id, WITHHELD, `${message.name} ${site}`);
-    const advice = "If that wait is a handler, give it { always: true }";
-    execution.warn(`keeps the signal ${message.name} from a wait that has lost a race. ${advice}`);
   }
 
   /** Ends the run, or stores what it waits for. */

@@ -1,29 +1,25 @@
 // What workflows add to the `cx` of all calls, and the `cx` of a run, whose calls go through its journal.
 
-import { checkOptions } from "../errors.js";
 import { t } from "../types.js";
 import { runChild } from "./children.js";
-import { wakeCall } from "./execution.js";
 import { hashOf } from "./hashes.js";
 import { CANCEL_MESSAGE, send } from "./messages.js";
 import { native } from "./native.js";
-import { Listener } from "./races.js";
 import { checkStart, nameOf, resultOf, start, workflows } from "./runs.js";
+import { asSignal, peek, waitFor } from "./signals.js";
+import { sleep } from "./sleep.js";
 import { noteSignal } from "./successors.js";
-import { findRun, hasMessage } from "./tables.js";
+import { findRun } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
-/** @import { Execution, Wait } from "./execution.js" */
+/** @import { Execution } from "./execution.js" */
 /** @import { StartOptions } from "./runs.js" */
-/** @typedef {{name: string, type: import("../types.js").Type}} Signal */
-
-/** How much later a `waitFor` times out if its signal has come while nobody awaited it. */
-const POSTPONED_MS = 3_600_000;
+/** @import { Signal } from "./signals.js" */
 
 /** How many arguments the functions of `cx` take. @type {Record<string, number | undefined>} */
 const ARGUMENTS_MAX = {
   ...{ id: 0, cancel: 1, emit: 3, after: 3, every: 3, at: 3, fetch: 3 },
-  ...{ start: 3, signal: 3, cancelRun: 1, findRun: 2, run: 3, sleep: 1, waitFor: 2, undo: 1, atEnd: 1 },
+  ...{ start: 3, signal: 3, cancelRun: 1, findRun: 2, run: 3, sleep: 1, waitFor: 2, peek: 2, undo: 1, atEnd: 1 },
 };
 const EXECUTION = Symbol("execution");
 /** The prototype of a run's `cx`. `withRuns` adds its members. */
@@ -49,12 +45,6 @@ function withoutExtras(name, member) {
     if (args.length > max) throw new TypeError(`cx.${name}() has got ${args.length} arguments, and takes only ${max}`);
     return Reflect.apply(member, undefined, args);
   };
-}
-
-/** @type {(signal: Signal) => Signal} */
-function asSignal(signal) {
-  if (!signal?.type) throw new TypeError('expected a signal, declared as in signal("approved", t.boolean)');
-  return signal;
 }
 
 /** @type {(user: string | null, workflow: Declaration, args: unknown, options?: StartOptions) => string} */
@@ -138,47 +128,6 @@ export function withRuns(plain) {
   return cx;
 }
 
-/**
- * Begins a wait that ends after `ms` at the latest, and returns its id.
- * @type {(execution: Execution, wait: Wait, ms: number) => string}
- */
-function waitAtMost(execution, wait, ms) {
-  if (typeof ms !== "number" || Number.isNaN(ms))
-    throw new TypeError(`the time of ${wait.label} must be a number of milliseconds`);
-  wait.deadline = Date.now() + ms;
-  return execution.wait(wait, native.hash(0, `${ms}`), (call) => (ms === Infinity ? null : native.after(ms, call)));
-}
-
-/** @type {(execution: Execution, ms: number) => Promise<unknown>} */
-function sleep(execution, ms) {
-  const { promise, resolve } = Promise.withResolvers();
-  waitAtMost(execution, { kind: "sleep", label: "cx.sleep", end: resolve }, ms);
-  return promise;
-}
-
-/** @type {(execution: Execution, signal: Signal, options?: {timeoutMs?: number, always?: boolean}) => Promise<unknown>} */
-function waitFor(execution, signal, options = {}) {
-  checkOptions("the second argument of cx.waitFor()", options, ["timeoutMs", "always"]);
-  const [{ name, type }, { run }] = [asSignal(signal), execution];
-  const { promise, resolve } = Promise.withResolvers();
-  /** @type {Wait} */
-  const wait = {
-    kind: "signal",
-    label: `cx.waitFor ${name}`,
-    message: name,
-    end: (json) => resolve(json === undefined ? undefined : type.parse(json, name)),
-    take() {
-      if (!hasMessage(run.id, name)) return { value: undefined };
-      run.waits[id].timer = native.after(wait.takesSignal?.() ? 0 : POSTPONED_MS, wakeCall(run, id));
-      return undefined;
-    },
-  };
-  if (!options.always) wait.listener = new Listener(promise, execution.stopping.roots);
-  wait.takesSignal = () => wait.listener?.takesSignal() ?? true;
-  const id = waitAtMost(execution, wait, options.timeoutMs ?? Infinity);
-  return promise;
-}
-
 /** Returns the `cx` of a run. @type {(execution: Execution) => object} */
 export function createContext(execution) {
   const cx = Object.create(runPrototype);
@@ -206,6 +155,7 @@ function propertiesOfRun(cx) {
     findRun: (execution) => findFromRun.bind(null, execution),
     sleep: (execution) => sleep.bind(null, execution),
     waitFor: (execution) => waitFor.bind(null, execution),
+    peek: (execution) => peek.bind(null, execution),
     accounts(execution) {
       const functions = Object.entries(Reflect.get(cx, "accounts"));
       return Object.fromEntries(

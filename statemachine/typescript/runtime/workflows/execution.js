@@ -7,7 +7,6 @@
 // Iterators are slow in QuickJS, so the code for each call avoids `for … of` and the destructuring of arrays.
 
 import { Cancelled, Refusal } from "../errors.js";
-import { t } from "../types.js";
 import { ANSWER } from "./batches.js";
 import { textOf } from "./migrated.js";
 import { native } from "./native.js";
@@ -26,6 +25,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {string} after `START`, `CANCEL`, `NOTHING`, or the id of the wait that has ended: `STEP.CALL`, both
  *   counted from 1.
  * @property {unknown} [value] The arguments, or what the wait has got.
+ * @property {string[]} [peeks] If `after` is a `cx.peek` that has got a signal: the ids of all that have got it.
  * @property {Call[]} calls
  * @property {true} [isCancelled] Only in a first stretch that a cancellation has preceded.
  * @property {string} [seed] Only if the stretch has drawn random bytes, like the next.
@@ -37,16 +37,17 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {"read" | "write" | "child" | "sleep" | "signal" | "timeout" | "deadline"} kind A request reads if it is a
  *   GET or a HEAD. A deadline is the timer of `AbortSignal.timeout`.
  * @property {string} label
+ * @property {string} [formerLabel] Another label that the wait may have in the journal.
  * @property {(value: never) => void} end Gets the event's value.
  * @property {(value: never) => boolean} [hadEffect] Whether the event's value shows that something may have changed.
  * @property {string} [message] The name of the message that ends the wait.
- * @property {() => boolean} [takesSignal] Only for waits for a signal.
+ * @property {"alone" | "peek" | "always"} [mode] Only for waits for a signal (signals.js).
+ * @property {string | null} [place] The file and line of a wait in the mode "alone".
  * @property {string} [child] The workflow of the child that is awaited.
  * @property {(trigger: Trigger) => {value: unknown} | undefined} [take] Reads the event, or sets another timer.
- * @property {import("./races.js").Listener} [listener] Only for waits that may borrow a signal.
  * @property {number} [deadline] When a sleep or a wait for a signal times out, in milliseconds since 1970.
  * @property {number} [step] The step that has begun the wait.
- * @property {string | null} [site] A hash of where the author's code has begun a write, a child or a `listener`.
+ * @property {string | null} [site] A hash of where the author's code has begun a write or a child.
  */
 
 /**
@@ -58,7 +59,7 @@ import { pack, packError, unpack, unpackError } from "./values.js";
  * @property {string} [result] The value of a message with a result.
  */
 
-/** `NOTHING` stands for a signal that was taken back (loans.js). */
+/** `NOTHING` begins an empty stretch. Only stored journals of release 0.8 have those. */
 export const [START, CANCEL, NOTHING] = ["start", "cancel", "nothing"];
 
 export const TOP_LEVEL_ADVICE =
@@ -69,7 +70,7 @@ const SITES_MAX = 40;
 const [ROWS_MAX, JOURNAL_BYTES_MAX] = [10_000, 4 << 20];
 
 /** Matches the labels of calls that do no harm if they are made twice. */
-const HARMLESS = /^(cx\.(sleep|waitFor|findRun)|setTimeout|GET|HEAD|select|idempotency-key)\b/;
+const HARMLESS = /^(cx\.(sleep|waitFor|peek|findRun)|setTimeout|GET|HEAD|select|idempotency-key)\b/;
 
 /** Whether an error is a regular end of a run, and no fault. @type {(error: unknown) => boolean} */
 export const isEnding = (error) =>
@@ -124,13 +125,11 @@ export class Execution {
    * @type {Set<string> | undefined}
    */
   changes;
-  /** Where the signals of some steps have gone, by the step. @type {Map<number, import("./races.js").Delivery>} */
-  deliveries = new Map();
-  /** For each step, how often it has called a callback or resumed an async function. @type {number[]} */
-  resumptions = [];
+  /** The ids of the waits in the mode "alone" (signals.js). Some may have ended. @type {string[]} */
+  aloneIds = [];
+  /** If set, this gets all waits for signals by their ids, with their places. @type {Map<string, Wait> | undefined} */
+  signalWaits;
   #journalBytes = 0;
-  /** The hashes of all calls so far. @type {number[]} */
-  #hashes = [];
   /** The ids of the waits for each message, oldest first. Some may have ended. @type {Map<string, string[]>} */
   #receivers = new Map();
   /** Hashes and labels of the recorded effects that the code now makes with other arguments. @type {Set<string>} */
@@ -191,53 +190,29 @@ export class Execution {
     return ids;
   }
 
-  /** Returns the wait that takes a message. Of several, that is the first of the newest step. @param {string} name */
+  /** Returns the wait that gets a message. Of several, that is the first of the newest step. @param {string} name */
   findReceiver(name) {
     const ids = name.startsWith(ANSWER) ? [name.slice(ANSWER.length)] : this.waitsFor(name);
-    const takes = (/** @type {string} */ id) => this.waits.has(id) && this.waits.get(id)?.takesSignal?.() !== false;
-    const newest = parseInt(ids.findLast(takes) ?? "");
-    return ids.find((id) => parseInt(id) === newest && takes(id));
+    const newest = parseInt(ids.at(-1) ?? "");
+    return ids.find((id) => parseInt(id) === newest && this.waits.has(id));
   }
 
-  /** Returns a text that is equal for two executions which have had the same calls, clean-ups and end. */
-  describeEffects() {
-    const { outcome, workflow, nextRound } = this;
-    const { value, error } = Object(outcome);
-    const hasResult = outcome && "value" in outcome && workflow.returns !== t.void && !nextRound;
-    const result = hasResult
-      ? workflow.returns.stringify(value)
-      : error instanceof Refusal && t.json.stringify(error.error);
-    // At the end, each clean-up has either made its calls or been dropped.
-    const cleanUps = this.isOver ? 0 : this.stopping.cleanUpCount;
-    return JSON.stringify([this.#hashes, cleanUps, this.isOver, Object.keys(outcome ?? {}), result, nextRound]);
-  }
-
-  /**
-   * Runs `execute`, which executes the stretch after the wait `id`, and keeps its delivery if that is a signal's.
-   * @type {(id: string, execute: () => void) => void}
-   */
-  follow(id, execute) {
-    const listener = this.waits.get(id)?.listener;
-    if (listener) this.deliveries.set(this.step + 1, listener.follow(execute));
-    else execute();
-  }
-
-  /** With `mayEnd`, the run may be over after the stretch. @type {(stretch: Stretch, mayEnd: boolean) => void} */
-  replay(stretch, mayEnd) {
+  /** @param {Stretch} stretch */
+  replay(stretch) {
     this.replaying = new Replay(stretch.calls);
     const drawn = this.#execute(stretch, stretch.seed ?? "");
     const omitted = this.replaying.next;
     if (omitted) throw this.fail(`the code no longer does "${omitted[0]}". ${TOP_LEVEL_ADVICE}`);
-    if (this.isOver && !mayEnd) throw this.fail("the code ends where the run has waited");
+    if (this.isOver) throw this.fail("the code ends where the run has waited");
     if (drawn !== (stretch.drawn ?? 0)) throw this.fail("the code draws other random numbers than the run did");
   }
 
-  /** Executes a new stretch, and returns its record. @type {(after: string, value: unknown) => Stretch} */
-  advance(after, value) {
+  /** Executes a new stretch, and returns its record. @type {(after: string, value: unknown, peeks?: string[]) => Stretch} */
+  advance(after, value, peeks) {
     this.replaying = null;
     const seed = native.id();
     /** @type {Stretch} */
-    const stretch = { time: Date.now(), after, value, calls: [] };
+    const stretch = { time: Date.now(), after, value, peeks, calls: [] };
     if (after === START && this.run.is_cancelled) stretch.isCancelled = true;
     firstRecords ??= { time: stretch.time, steps: new Set() };
     if (stretch.time === firstRecords.time) firstRecords.steps.add(`${this.step + 1} ${this.run.id}`);
@@ -246,13 +221,13 @@ export class Execution {
   }
 
   /** Returns how many random bytes the stretch has drawn. @type {(stretch: Stretch, seed: string) => number} */
-  #execute({ time, after, value, calls, isCancelled }, seed) {
+  #execute(stretch, seed) {
     this.step++;
-    this.#calls = calls;
-    native.enterStretch(time, seed, this.replaying !== null);
+    this.#calls = stretch.calls;
+    native.enterStretch(stretch.time, seed, this.replaying !== null);
     setCurrent(this);
-    this.#attempt(() => this.#deliver(after, value, isCancelled === true));
-    this.#attempt(() => void this.resumptions.push(native.runJobs()));
+    this.#attempt(() => this.#deliver(stretch));
+    this.#attempt(() => native.runJobs());
     this.#attempt(() => this.stopping.endStretch());
     setCurrent(null);
     this.reportUnhandled();
@@ -285,24 +260,33 @@ export class Execution {
     }
   }
 
-  /** @type {(after: string, value: unknown, isCancelled: boolean) => void} */
-  #deliver(after, value, isCancelled) {
-    const wait = this.waits.get(after);
+  /** Gives the code the event that begins a stretch. @param {Stretch} stretch */
+  #deliver({ after, value, peeks, isCancelled }) {
     if (after === START) {
       const { run, args } = this.workflow;
       const call = async () => Reflect.apply(run, undefined, [this.cx, args.parse(String(value), "arguments")]);
-      this.stopping.begin(call, isCancelled);
+      this.stopping.begin(call, isCancelled === true);
     } else if (after === CANCEL) {
       this.stopping.cancel();
+    } else if (peeks) {
+      peeks.forEach((id) => this.#endWait(id, value, true));
     } else if (after !== NOTHING) {
-      if (!wait) throw this.fail("the code no longer waits for what has woken the run");
-      // The recorded timeout is from a version in which the wait had one.
-      if (wait.deadline === Infinity && value === undefined)
-        this.changes?.add(`${this.workflow.place}: the past timeout of ${wait.label}`);
-      this.waits.delete(after);
-      this.stopping.onWaitEnded(wait, value);
-      wait.end(/** @type {never} */ (value));
+      this.#endWait(after, value, false);
     }
+  }
+
+  /** @type {(id: string, value: unknown, isPeek: boolean) => void} */
+  #endWait(id, value, isPeek) {
+    const wait = this.waits.get(id);
+    if (!wait) throw this.fail("the code no longer waits for what has woken the run");
+    // The signal has stayed queued, so the run would take it twice.
+    if (isPeek && wait.mode !== "peek") throw this.fail(`the code does "${wait.label}", where the run has only peeked`);
+    // The recorded timeout is from a version in which the wait had one.
+    if (wait.deadline === Infinity && value === undefined)
+      this.changes?.add(`${this.workflow.place}: the past timeout of ${wait.label}`);
+    this.waits.delete(id);
+    this.stopping.onWaitEnded(wait, value);
+    wait.end(/** @type {never} */ (value));
   }
 
   /**
@@ -311,7 +295,7 @@ export class Execution {
    * @param {string} label
    * @param {number} hash
    * @param {() => T} perform
-   * @param {string} formerLabel The label to look for in the journal, if a migration has changed a statement.
+   * @param {string} formerLabel The label to look for in the journal, if a new version has changed the label.
    * @param {number} formerHash
    * @returns {T}
    */
@@ -320,7 +304,6 @@ export class Execution {
     const position = this.replaying ? this.replaying.match(formerLabel, formerHash) : this.#calls.length;
     if (typeof position === "string") throw this.fail(position);
     this.#position = position;
-    this.#hashes.push(hash);
     const recorded = this.replaying && this.#calls[position];
     this.hasChanged = recorded !== null && recorded[1] !== hash;
     if (recorded) {
@@ -362,14 +345,16 @@ export class Execution {
    */
   wait(wait, hash, setTimer) {
     if (!this.stopping.admits(wait.kind, wait.label)) return "";
-    // The journal keeps the call site, as reading it in each replay would be costly.
-    wait.site = this.call(wait.label, hash, () => {
+    const begin = () => {
       const id = this.#lastId;
       this.run.waits[id] = { label: wait.label, message: wait.message, timer: setTimer(wakeCall(this.run, id)) };
-      if (!wait.hadEffect && !wait.listener) return null;
+      if (!wait.hadEffect) return null;
       if (this.#sitesRead++ < SITES_MAX) this.#site = native.hash(0, native.callSite() ?? "").toString(36);
       return this.#site;
-    });
+    };
+    const recordedLabel = wait.formerLabel && this.replaying?.findLabel(wait.label, wait.formerLabel);
+    // The journal keeps the call site, as reading it in each replay would be costly.
+    wait.site = this.call(wait.label, hash, begin, recordedLabel);
     const id = this.#lastId;
     if (this.hasChanged && this.changes && id in this.run.waits)
       this.changes.add(`${native.location() ?? this.workflow.place}: ${wait.label}`);

@@ -14,10 +14,11 @@ import { change, findRun, hasMessage, select } from "./tables.js";
 const SIGNALS_MAX = 1_000;
 /** The name of a cancellation. The names of all messages but signals begin with `$`. */
 export const CANCEL_MESSAGE = "$cancel";
-/** The name of a signal's row while a wait has borrowed it (loans.js). */
-export const LENT = "#lent";
-/** The name of a row with a signal's name and a call site. No lost wait from there borrows it in this round. */
-export const WITHHELD = "#withheld";
+/**
+ * The name of a row with the number of the last signal that a `cx.peek` has got. The signal's name follows. The row
+ * comes after that signal, so all later signals get higher numbers.
+ */
+const PEEKED = "#peeked:";
 /** The name of a row that says what a stopped run has left undone. It stays as long as the run's result. */
 export const NOTE = "#note";
 /** The name of the row with the run that may get this id next (successors.js), and then the signals after that row. */
@@ -88,11 +89,20 @@ export function readRows(id, name) {
 /** @type {(id: string, name: string) => void} */
 export const deleteRows = (id, name) => void change("delete from rsm_messages where run = ? and name = ?", id, name);
 
-/** Returns the names of the signals that wait for a run. @type {(id: string) => string[]} */
+/** Notes that a `cx.peek` has got a signal. @type {(id: string, signal: Message) => void} */
+export function notePeek(id, { name, number }) {
+  deleteRows(id, PEEKED + name);
+  store(id, PEEKED + name, `${number}`);
+}
+
+/** Returns the names of a run's queued signals, unless a `cx.peek` has got all values. @type {(id: string) => string[]} */
 export function unreadSignals(id) {
-  /** @type {{name: string}[]} */
-  const rows = select(`select name from rsm_messages where ${OWN_ROWS} and name not glob '[$#]*'`, id);
-  return rows.length > 0 ? [...new Set(rows.map(({ name }) => name))] : [];
+  const newest = `select name, max(number) number from rsm_messages where ${OWN_ROWS} and name not glob '[$#]*'
+    group by name order by min(number)`;
+  /** @type {Message[]} */
+  const signals = select(newest, id);
+  const unread = signals.filter(({ name, number }) => number > Number(readRows(id, PEEKED + name)[0] ?? 0));
+  return unread.map(({ name }) => name);
 }
 
 /**

@@ -6,13 +6,10 @@
  * @property {() => number} leaveStretch Returns how many random bytes were drawn.
  * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups.
  *   quickjs/hooks/clean-up.patch
- * @property {(promise: unknown) => Follower[]} followers quickjs/promises.c, like the next.
- * @property {(promise: unknown, resets?: boolean) => boolean} isFollowed
- * @property {(promise: unknown) => [isFulfilled?: boolean, result?: unknown]} readPromise Empty for a pending promise.
  * @property {(prefix: string) => void} retryFailed Makes the failed timers due whose calls begin with `prefix`.
  * @property {(isLocked: boolean) => void} lockTables Makes the tables of tables.js read-only, or writable again.
  * @property {(part: () => void) => void} callAlone Keeps the callers out of the stacks of errors.
- * @property {() => number} runJobs Runs the jobs of promises until none is left. Returns how many of them ran code.
+ * @property {() => void} runJobs Runs the jobs of promises until none is left.
  * @property {() => unknown[]} takeUnhandled The errors of promises that have no handler so far.
  * @property {() => void} joinSchemes Lets `"Bearer " + literal` count as a literal. src/literals.rs
  * @property {() => Uint8Array} answerBytes The answer of the running timer, as in docs/reference/guest-abi.md.
@@ -29,12 +26,6 @@
  * @property {(record: unknown[][], type: unknown) => unknown[]} readRows
  * @property {(before: number, text: string) => number} hash
  * @property {() => void} collect Frees cycles, such as those of a function that waits for ever.
- */
-
-/**
- * What the value of a promise passes to. `next` is null if that promise is decided already. `hasCode` says whether a
- * callback or an async function gets the value first.
- * @typedef {[next: unknown, hasCode: boolean]} Follower
  */
 
 /** @type {Native & import("../native.js").Native & import("../engine.js").Engine} */

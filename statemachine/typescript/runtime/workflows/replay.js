@@ -28,6 +28,15 @@ export class Replay {
     return this.#calls.filter((call) => call !== null);
   }
 
+  /** Returns the one of two labels that comes first among the calls left, or else `label`. */
+  findLabel(/** @type {string} */ label, /** @type {string} */ other) {
+    for (let at = this.#first; at < this.#calls.length; at++) {
+      const found = this.#calls[at]?.[0];
+      if (found === label || found === other) return found;
+    }
+    return label;
+  }
+
   /** Returns the position of a call, or why it has none. @type {(label: string, hash: number) => number | string} */
   match(label, hash) {
     const { next } = this;

@@ -4,18 +4,7 @@ import { checkOptions } from "../errors.js";
 import { t } from "../types.js";
 import { ANSWER, CHILD, SINGLE } from "./batches.js";
 import { START, wakeCall } from "./execution.js";
-import {
-  CANCEL_MESSAGE,
-  LARGE,
-  NEXT_RUN,
-  NOTE,
-  OWN_ROWS,
-  WITHHELD,
-  deleteRows,
-  hasMessages,
-  send,
-  unreadSignals,
-} from "./messages.js";
+import { CANCEL_MESSAGE, LARGE, NEXT_RUN, NOTE, OWN_ROWS, deleteRows, hasMessages, send, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
 import { askForSuccessor, decideSuccessor, noteBeginning } from "./successors.js";
 import { change, findRun, select } from "./tables.js";
@@ -140,7 +129,7 @@ export function beginAnew(run, { workflow, args }) {
   const next = { ...run, workflow, waits: {}, is_cancelled: findRun(run.id)?.is_cancelled ?? 0 };
   dropJournal(run);
   // The next round uses the ids of the waits again.
-  const ofRound = `name in ('${LARGE}', '${WITHHELD}') or name glob '${ANSWER}*' or name glob '${SINGLE}*'`;
+  const ofRound = `name = '${LARGE}' or name glob '${ANSWER}*' or name glob '${SINGLE}*'`;
   change(`delete from rsm_messages where run = ? and (${ofRound})`, run.id);
   if (!next.is_cancelled) {
     deleteRows(run.id, NOTE);

@@ -28,10 +28,6 @@ const isWork = ({ kind }) => kind === "write" || kind === "child";
 export class Stopping {
   /** After its clean-ups, a run is stopping again. @type {"running" | import("./tables.js").Phase} */
   phase = "running";
-  /** The promises of the function and of the clean-ups, which the run itself awaits. @type {Promise<unknown>[]} */
-  roots = [];
-  /** How many clean-ups the code has registered. */
-  cleanUpCount = 0;
   #execution;
   #isCancelled = false;
   #hasCleanUpBegun = false;
@@ -91,9 +87,7 @@ export class Stopping {
     const execution = this.#execution;
     const { returns } = execution.workflow;
     if (isCancelled) this.cancel();
-    const result = call();
-    this.roots.push(result);
-    result.then(
+    call().then(
       (value) => {
         // A result of the wrong type is an error like any other, so the run can still be cancelled.
         if (returns !== t.void && !execution.nextRound) returns.stringify(value);
@@ -117,7 +111,6 @@ export class Stopping {
   addCleanUp(call, action) {
     this.#execution.checkCurrent();
     if (typeof action !== "function") throw new TypeError(`${call} takes a function, such as () => refund(payment)`);
-    this.cleanUpCount++;
     this.#cleanUps.push({ isUndo: call === "cx.undo()", action: () => action() });
     // After a `Promise.all` that has left no work open, an undo also follows the work that has ended meanwhile.
     const { waits, step } = this.#execution;
@@ -216,8 +209,6 @@ export class Stopping {
     execution.outcome ??= { error: new Cancelled() };
     if (!this.#hasReturned) this.#noteMissingUndos();
     this.#hasCleanUpBegun = true;
-    // Nothing awaits the stopped function any more, so a clean-up can get the signals that it holds.
-    this.roots.length = 0;
   }
 
   /** Notes each place in the code once for this run, and logs it once for all runs. */
@@ -242,9 +233,7 @@ export class Stopping {
     this.#hasOnlyWork = false;
     // A clean-up may free a lock or abort a signal, which must not wake the stopped code.
     native.enterCleanUp();
-    const all = this.#runCleanUps();
-    this.roots.push(all);
-    all.then(
+    this.#runCleanUps().then(
       () => (this.#hasCleanUpEnded = true),
       (error) => this.onError(error),
     );

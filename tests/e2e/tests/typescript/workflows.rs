@@ -254,7 +254,7 @@ fn run_gets_a_new_clean_up_and_operators_see_its_changes_and_its_size() {
             const go = signal("go", t.int);
             const job = workflow({}, async (cx) => {
               add(1900); /* undo */
-              await Promise.race([cx.waitFor(go), cx.sleep(1e9)]);
+              await Promise.race([cx.peek(go), cx.sleep(1e9)]);
               sql`with recursive n(a) as (select 1 union all select a + 1 from n limit 6000) select a from n`.all(t.int);
               await cx.sleep(1e9);
             });

@@ -331,3 +331,35 @@ fn workflow_from_the_main_module_is_rejected_with_the_remedy() {
         assert!(error.contains("cx.undo()"), "{error}");
     }
 }
+
+#[test]
+fn wait_for_in_a_combinator_is_rejected_unless_it_may_be_alone() {
+    let project = Files::new(&[("app/app.ts", "")]);
+    let check = |head: &str, body: &str| {
+        let import = "import { workflow } from 'replicator/workflows';";
+        project.write("app/app.ts", format!("{import} workflow({{}}, {head} {{\n{body}\n}});"));
+        project.collect().unwrap().workflows.check().map_err(|error| error.to_string())
+    };
+    for (head, body) in [
+        ("async (cx) =>", "await Promise.race([cx.waitFor(a), cx.sleep(1)])"),
+        ("async function (run)", "await Promise.any([b(), run.waitFor(a, { timeoutMs: 1 })])"),
+        ("async (cx) =>", "await Promise.all([b(), cx.waitFor(a, { timeoutMs }).then(c).catch(d)])"),
+        ("async (cx) =>", "await Promise.allSettled(voters.map((a) => cx.waitFor(a)))"),
+        ("async (cx) =>", "await Promise.race([...voters.map((a) => cx.waitFor(a))])"),
+        ("async () =>", "const vote = (run: WorkflowContext) => Promise.all([run.waitFor(a), b()])"),
+    ] {
+        let error = check(head, body).unwrap_err();
+        assert!(error.starts_with("app.ts:2: cx.waitFor must be all") && error.contains("cx.peek"), "{body}: {error}");
+    }
+    for body in [
+        "await Promise.race([cx.peek(a), cx.waitFor(a, { always: true }), cx.waitFor(a, options)])",
+        "await Promise.race([cx.waitFor(a, { ...options }), cx.waitFor(...both)])",
+        "await Promise.all([cx.waitFor(a)])",
+        "await Promise.all((await cx.waitFor(a)).map((b) => cx.run(child, b)))",
+        "await Promise.all([b(await cx.waitFor(a)), c()]).then(() => cx.waitFor(a))",
+        "await Promise.all(seats.map((seat) => book(seat).then(() => cx.undo(() => cx.waitFor(a)))))",
+        "await Promise.all([queue.waitFor(a), queue.waitFor(b)])",
+    ] {
+        assert_eq!(check("async (cx) =>", body), Ok(vec![]), "{body}");
+    }
+}

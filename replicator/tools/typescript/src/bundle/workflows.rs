@@ -24,6 +24,8 @@ pub(crate) struct Workflows {
     waiting_calls: Vec<String>,
     /// An error message for each cleanup block, such as `finally`, that a stopped workflow run would skip.
     finalizers: String,
+    /// An error message for each `cx.waitFor` that is visibly one of several waits.
+    raced_waits: String,
 }
 
 impl Workflows {
@@ -35,6 +37,9 @@ impl Workflows {
             }
         }
         self.waiting_calls.extend(script.waiting_calls.iter().map(|(call, line)| format!("{file}:{line}: {call}()")));
+        for line in &script.raced_waits {
+            let _ = writeln!(self.raced_waits, "{file}:{line}: cx.waitFor must be all that the run waits for");
+        }
         for Finalizer { line, keyword, action } in &script.finalizers {
             let _ = writeln!(
                 self.finalizers,
@@ -60,6 +65,12 @@ impl Workflows {
              see docs/reference/workflows.md#finally.\n\
              If skipping it does no harm, or no such run gets there, put the comment `// harmless` on its line",
             self.finalizers
+        );
+        ensure!(
+            !self.is_imported || self.raced_waits.is_empty(),
+            "{}In a race, a Promise.all or a callback, write cx.peek, which leaves the signal queued. For a deadline, \
+             use cx.waitFor's timeoutMs. Give {{ always: true }} to a handler that must take the signal",
+            self.raced_waits
         );
         // Without workflows, these calls pass the type check but throw, and the author's `catch` would hide that.
         let calls = self.waiting_calls.iter().filter(|_| !self.is_imported);

@@ -4,7 +4,8 @@ import { workflow } from "replicator/workflows";
 import { note, number } from "./effects";
 import { jobs, reportIsDue } from "./jobs";
 import { program } from "./program.mjs";
-import { Script, scripted, voters } from "./scripts";
+import { executions, version, voters } from "./racing";
+import { Script, scripted } from "./scripts";
 import { signalled, signals } from "./signals";
 
 const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, depth }) => {
@@ -19,6 +20,7 @@ export default service({
   timers: { reportIsDue },
   methods: {
     begin: request({ ...Script, again: t.boolean.optional() }, (cx, { again, ...script }) => {
+      version.isFirst = true;
       cx.start(scripted, script, { id: "it", again });
     }),
     begin_all: request({ names: t.list(t.string) }, (cx, { names }) => {
@@ -37,6 +39,7 @@ export default service({
     find: query({}, t.json, (cx) => cx.findRun(scripted, "it")),
     find_other: query({}, t.json, (cx) => cx.findRun(random, "it") ?? refuse("no such run")),
     find_any: query({}, t.json, (cx) => cx.findRun(random, "it") ?? cx.findRun(scripted, "it")),
+    executions: query({}, t.int, () => executions),
     notes: query({}, t.list(t.string), () => sql`select text from notes order by rowid`.all(t.string)),
   },
 });

@@ -43,7 +43,7 @@ const billing = workflow({ month: t.int.optional() }, async (cx, { month = 1 }) 
 
 const approval = workflow({}, async (cx) => {
   await book(cx, "budget");
-  const isApproved = async () => (await cx.waitFor(number)) > 0;
+  const isApproved = async () => (await cx.peek(number)) > 0;
   for (const mail of ["ask", "remind"]) {
     await post(mail);
     if (await Promise.race([isApproved(), cx.sleep(MINUTE_MS)])) return post("pay");

@@ -1,100 +1,85 @@
-// The guide's rules for signals, without promises or replays:
+// The manual's rules for signals, without journals or replays:
 //
-// 1. The oldest queued signal goes to the first wait for it that the code still awaits.
-// 2. A signal is used up when its value reaches the code or a helper. If it is left in a lost race, it is queued again.
-// 3. A wait that has lost a race still sets its flag.
+// 1. The oldest queued signal that has a wait goes to all its open `peek`, and stays queued.
+// 2. If it has no `peek`, the first wait of the newest step takes it.
+// 3. A step fails if it leaves a plain `waitFor` open beside another wait.
 
-import type { Statement, Tree } from "./signals";
+import { type Mode, program } from "./signals";
 
-type Signal = { name: string; value: number };
-/** `result` is set when the node has ended, and `used` has the signals in that result. */
-type Node = { tree: Tree; parts: Node[]; due: number; result?: { value: unknown; used: Signal[] } };
+type Signal = { name: string; value: number; isPeeked?: boolean };
+type Wait = { mode?: Mode; name?: string; due: number; step: number; end: (value?: number) => void };
+
+/** More than the longest chain of promises in a program. */
+const JOBS_MAX = 100;
 
 export class Model {
   notes: string[] = [];
-  /** The signals that aren't used up, oldest first. */
-  unused: Signal[] = [];
-  /** The signals that only a helper has received. */
-  wasted: Signal[] = [];
-  /** All nodes so far, also those that have lost. */
-  #nodes: Node[] = [];
-  #stoppedBy: number | null = null;
-  #root: Node | undefined;
+  status: "waiting" | "done" | "failing" = "waiting";
+  #queue: Signal[] = [];
+  #waits: Wait[] = [];
+  #step = 0;
 
-  constructor(
-    public now: number,
-    private statements: Statement[],
-  ) {
-    this.#proceed();
+  constructor(private now: number) {}
+
+  /** The names of the queued signals that no wait has got. */
+  get unread() {
+    return [...new Set(this.#queue.filter(({ isPeeked }) => !isPeeked).map(({ name }) => name))];
   }
 
-  get isOver() {
-    return this.notes.length === this.statements.length;
+  begin(seed: number) {
+    const wait = (mode?: Mode, name?: string, ms = Infinity) =>
+      new Promise((end) => this.#waits.push({ mode, name, due: this.now + ms, step: this.#step, end }));
+    const note = (text: string) => void this.notes.push(text);
+    const world = { now: () => this.now, note, sleep: (ms: number) => wait(undefined, undefined, ms), wait };
+    return this.#wake(() => void program(world, seed).then(() => (this.status = "done")));
   }
 
   send(signal: Signal) {
-    if (signal.name === "stop" && this.#stoppedBy === null) this.#stoppedBy = signal.value;
-    else this.unused.push(signal);
-    this.#proceed();
+    this.#queue.push(signal);
+    return this.#wake();
   }
 
-  advance(ms: number) {
+  async advance(ms: number) {
     const end = this.now + ms;
-    for (;;) {
-      const [next] = this.#nodes.filter(({ result }) => !result).sort((a, b) => a.due - b.due || 0);
-      if (!next || next.due > end) break;
-      [this.now, next.result] = [next.due, { value: undefined, used: [] }];
-      this.#proceed();
+    while (this.status === "waiting") {
+      const due = Math.min(...this.#waits.map((wait) => wait.due));
+      if (due > end) break;
+      this.now = due;
+      await this.#wake(() => this.#end([this.#waits.find((wait) => wait.due === due)!]));
     }
     this.now = end;
   }
 
-  /** Runs the program until it needs more time or another signal. */
-  #proceed() {
-    while (!this.isOver) {
-      const { tree, isStoppable } = this.statements[this.notes.length];
-      const root = (this.#root ??= begin(tree, this.now, this.#nodes));
-      const received = this.#nodes.flatMap((node) => (resultOf(node) && node.tree.kind === "helper" ? held(node) : []));
-      this.wasted.push(...this.unused.filter((signal) => received.includes(signal)));
-      this.unused = without(this.unused, received);
-      const result = isStoppable && this.#stoppedBy !== null ? { value: undefined, used: [] } : resultOf(root);
-      if (result) {
-        this.notes.push(JSON.stringify([this.now, result.value, this.#stoppedBy]));
-        [this.unused, this.wasted] = [without(this.unused, result.used), without(this.wasted, result.used)];
-        this.#root = undefined;
-        continue;
-      }
-      const waitFor = ({ name }: Signal) =>
-        awaited(root).find(({ tree }) => tree.kind === "wait" && tree.name === name);
-      const wanted = without(this.unused, held(root)).filter(waitFor);
-      if (wanted.length === 0) return;
-      for (const node of this.#nodes)
-        if (node.result?.used.some((signal) => wanted.includes(signal)))
-          [node.result, node.due] = [undefined, Infinity];
-      waitFor(wanted[0])!.result = { value: wanted[0].value, used: [wanted[0]] };
+  /** Executes the step after `event`, and then those of the queued signals. They are undone together if one fails. */
+  async #wake(event?: () => void) {
+    const before = this.notes.length;
+    if (event) await this.#execute(event);
+    while (this.status === "waiting") {
+      const signal = this.#queue.find(({ name }) => this.#waits.some((wait) => wait.name === name));
+      if (!signal) break;
+      await this.#execute(() => this.#deliver(signal));
     }
+    if (this.status === "failing") this.notes.length = before;
+  }
+
+  #deliver(signal: Signal) {
+    const waits = this.#waits.filter(({ name }) => name === signal.name);
+    const peeks = waits.filter(({ mode }) => mode === "peek");
+    if (peeks.length > 0) signal.isPeeked = true;
+    else this.#queue.splice(this.#queue.indexOf(signal), 1);
+    this.#end(peeks.length > 0 ? peeks : [waits.find(({ step }) => step === waits.at(-1)!.step)!], signal.value);
+  }
+
+  #end(waits: Wait[], value?: number) {
+    this.#waits = this.#waits.filter((wait) => !waits.includes(wait));
+    for (const wait of waits) wait.end(value);
+  }
+
+  async #execute(event: () => void) {
+    this.#step++;
+    event();
+    for (let job = 0; job < JOBS_MAX; job++) await null;
+    const breaksRule = this.#waits.length > 1 && this.#waits.some(({ mode }) => mode === "alone");
+    if (this.status === "waiting" && breaksRule) this.status = "failing";
   }
 }
-
-const without = (signals: Signal[], others: Signal[]) => signals.filter((signal) => !others.includes(signal));
-
-function begin(tree: Tree, now: number, nodes: Node[]): Node {
-  const parts = "parts" in tree ? tree.parts.map((part) => begin(part, now, nodes)) : [];
-  return nodes[nodes.push({ tree, parts, due: now + (("ms" in tree && tree.ms) || Infinity) }) - 1];
-}
-
-function resultOf(node: Node): Node["result"] {
-  if (node.result || node.parts.length === 0) return node.result;
-  const results = node.parts.map(resultOf);
-  if (node.tree.kind === "race") node.result = results.find(Boolean);
-  else if (results.every(Boolean))
-    node.result = { value: results.map((one) => one!.value), used: results.flatMap((one) => one!.used) };
-  return node.result;
-}
-
-/** Returns the sleeps and waits whose values can still reach the code. */
-const awaited = (node?: Node): Node[] =>
-  !node || node.result ? [] : node.parts.length > 0 ? node.parts.flatMap(awaited) : [node];
-
-/** Returns the signals whose values are on their way to the code. */
-const held = (node: Node): Signal[] => node.result?.used ?? node.parts.flatMap(held);

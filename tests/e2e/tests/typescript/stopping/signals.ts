@@ -1,4 +1,5 @@
-// Random programs of waits, races, `Promise.all`, timeouts and signals. model.ts says what they must do.
+// Random programs of waits for signals, races, `Promise.all`, timeouts and callbacks. They use only `World`, so the same
+// code runs in a module and on model.ts.
 
 import { t } from "replicator";
 import { signal, workflow } from "replicator/workflows";
@@ -6,42 +7,56 @@ import { signal, workflow } from "replicator/workflows";
 import { note } from "./effects";
 import { randomFrom } from "./program.mjs";
 
-export type Tree =
-  | { kind: "wait"; name: string; ms?: number }
-  | { kind: "sleep"; ms: number }
-  | { kind: "all" | "race" | "helper"; parts: Tree[] };
-/** The run awaits `tree`, and notes the result. With `isStoppable`, `tree` races against the signal `stop`. */
-export type Statement = { tree: Tree; isStoppable: boolean };
-
-export const signals = { a: signal("a", t.int), b: signal("b", t.int), stop: signal("stop", t.int) };
-
-export function drawProgram(seed: number): Statement[] {
-  const random = randomFrom(seed * 7919);
-  const [drawMs, drawName] = [() => 1_000 * (1 + random(20)), () => "ab"[random(2)]];
-  function drawTree(depth: number): Tree {
-    const parts = (count: number) => Array.from({ length: count }, () => drawTree(depth - 1));
-    const choice = random(depth ? 9 : 4);
-    if (choice < 3) return { kind: "wait", name: drawName(), ms: choice ? undefined : drawMs() };
-    if (choice === 3) return { kind: "sleep", ms: drawMs() };
-    if (choice === 4) return { kind: "helper", parts: parts(1) };
-    return { kind: choice < 7 ? "all" : "race", parts: parts(2 + random(2)) };
-  }
-  // The first statement makes the wait for `stop` lose a race, or win it.
-  return Array.from({ length: 6 }, (_, at) => ({ tree: drawTree(random(4)), isStoppable: !at || !random(4) }));
+export type Mode = "alone" | "peek" | "always";
+export interface World {
+  now(): number;
+  note(text: string): void;
+  sleep(ms: number): Promise<unknown>;
+  wait(mode: Mode, name: string, timeoutMs?: number): Promise<unknown>;
 }
 
-export const signalled = workflow({ seed: t.int }, async (cx, { seed }) => {
-  let stoppedBy = null;
-  const stop = cx.waitFor(signals.stop).then((value) => void (stoppedBy = value));
-  function begin(tree: Tree): Promise<unknown> {
-    if (tree.kind === "wait") return cx.waitFor(signals[tree.name], { timeoutMs: tree.ms });
-    if (tree.kind === "sleep") return cx.sleep(tree.ms);
-    const parts = tree.parts.map(begin);
-    if (tree.kind === "helper") return (async () => [await parts[0]])();
-    return tree.kind === "all" ? Promise.all(parts) : Promise.race(parts);
+export const NAMES = ["a", "b", "c"];
+export const signals = Object.fromEntries(NAMES.map((name) => [name, signal(name, t.int)]));
+
+export async function program(world: World, seed: number) {
+  const random = randomFrom(seed * 7919);
+  const [drawMs, drawName] = [() => 1_000 * (1 + random(20)), () => NAMES[random(NAMES.length)]];
+  // Most programs have a plain `waitFor` only before their first race. The others may break the rule anywhere.
+  const [isCareless, plainStatements] = [random(3) === 0, random(3)];
+  let [flag, callbacks]: [unknown, number] = [null, 0];
+
+  function withCallback(promise: Promise<unknown>) {
+    const id = callbacks++;
+    const write = (value: unknown) => world.note(JSON.stringify([id, world.now(), value]));
+    const choices = [
+      (value: unknown) => void (flag = value),
+      (value: unknown) => (flag = value),
+      write,
+      async (value: unknown) => [await write(value), value],
+    ];
+    return promise.then(choices[random(choices.length)]);
   }
-  for (const { tree, isStoppable } of drawProgram(seed)) {
-    const result = await (isStoppable ? Promise.race([stop, begin(tree)]) : begin(tree));
-    note(JSON.stringify([Date.now(), result, stoppedBy]));
+  function begin(depth: number, isPlain: boolean): Promise<unknown> {
+    const choice = random(depth === 0 ? 4 : isPlain ? 6 : 10);
+    if (choice < 3) {
+      const mode = isPlain || (isCareless && random(4) === 0) ? "alone" : random(3) ? "peek" : "always";
+      return world.wait(mode, drawName(), choice ? undefined : drawMs());
+    }
+    if (choice === 3) return world.sleep(drawMs());
+    if (choice < 6) return withCallback(begin(depth - 1, isPlain));
+    const parts = Array.from({ length: 2 + random(2) }, () => withCallback(begin(depth - 1, false)));
+    return choice < 8 ? Promise.race(parts) : Promise.all(parts);
   }
+  for (let statement = 0; statement < 7; statement++) {
+    const result = await begin(random(4), statement < plainStatements);
+    world.note(JSON.stringify([world.now(), result, flag]));
+  }
+}
+
+export const signalled = workflow({ seed: t.int }, (cx, { seed }) => {
+  const wait = (mode: Mode, name: string, timeoutMs?: number) =>
+    mode === "peek"
+      ? cx.peek(signals[name], { timeoutMs })
+      : cx.waitFor(signals[name], { timeoutMs, always: mode === "always" });
+  return program({ now: Date.now, note, sleep: cx.sleep, wait }, seed);
 });

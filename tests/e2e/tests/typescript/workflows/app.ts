@@ -73,7 +73,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     }
   },
   async reminding(cx) {
-    const approval = cx.waitFor(number, { timeoutMs: 5_000 });
+    const approval = cx.peek(number, { timeoutMs: 5_000 });
     await Promise.race([approval, cx.sleep(1)]);
     await cx.sleep(10_000);
     return await approval;
@@ -86,7 +86,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
   async importing(cx) {
     for (let row = 0; ; await cx.sleep(1)) for (let left = 2_500; left > 0; left--) note(row++);
   },
-  overdue: (cx) => Promise.race([cx.waitFor(number), "late"]).then(() => cx.waitFor(number)),
+  overdue: (cx) => Promise.race([cx.peek(number), "late"]).then(() => cx.peek(number)),
   undoing: (cx) =>
     Promise.all([scripts.refusing(cx, ""), cx.sleep(2_000).then(() => null.length)]).catch(() => cx.sleep(5_000)),
   renamed: (cx) => cx.sleep(1).then(() => cx.start(successor, {}, { id: cx.runId })),
@@ -95,7 +95,7 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => Promise<unk
     refuse("late");
   },
   async peeking(cx) {
-    const stop = cx.waitFor(number);
+    const stop = cx.peek(number);
     while (!(await Promise.race([stop, 0]))) await cx.sleep(1_000);
   },
   meddling: async () => sql.unsafe("delete from rsm_runs").run(),

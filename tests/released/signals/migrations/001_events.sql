@@ -1,0 +1,1 @@
+create table event (run text not null, text text not null) strict;
