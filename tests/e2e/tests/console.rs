@@ -272,6 +272,12 @@ fn run_of_a_workflow_is_shown_with_its_steps_and_cancelled() {
         let build = ["module", "build", &project.display().to_string(), "--out", &built.display().to_string()];
         run(&replicator(), build, &[]).await?.exits(0)?;
         let (_demo, mut page) = open_after_call(s, &built, &["begin", "poisoned", "unused"]).await?;
+        wait_until_within(STATE_MAX, "the run has executed its first step", async || {
+            let listed = page.replicator(&["workflows"]).await?.stdout;
+            ensure!(listed.contains("cx.waitFor number"), "{listed}");
+            Ok(())
+        })
+        .await?;
         page.shows("location.hash = 'operate'; press('Steps', '[aria-label=Workflows] button')").await?;
         page.shows("textOf('[aria-label=Workflows]').includes('after start: cx.waitFor number')").await?;
         page.shows("press('Cancel…', '[aria-label=Workflows] button')").await?;
