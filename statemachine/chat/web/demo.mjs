@@ -28,7 +28,7 @@ export const launch = () =>
 export async function enter(browser, address, name, shape) {
   const context = await browser.newContext({ locale: "en-GB", ...shape });
   const page = await context.newPage();
-  await page.goto(`${address}login`);
+  await page.goto(`${address}#/login`);
   await page.click("#register");
   await page.fill("[name=name]", name);
   await page.fill("[name=password]", PASSWORD);

@@ -62,7 +62,7 @@ await ada.click(".tools [aria-label^=Reply]");
 await say(ada, "Not a single message was lost 😀");
 await say(emeka, "@ada shall we release today? The results are at https://example.org/runs/4711");
 for (const [from, to, text] of [[emeka, "ada", "Lunch at the canal?"], [bilal, "ada", "Can you look at the demo? It ends with an address."]]) {
-  await from.goto(`${address}to/${to}`);
+  await from.goto(`${address}#/to/${to}`);
   await say(from, text);
 }
 await bilal.fill("[name=message]", "and");

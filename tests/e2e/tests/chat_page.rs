@@ -64,7 +64,7 @@ async fn take_notification(service: &TcpListener) -> Result<(String, Vec<u8>)> {
 
 /// Opens the page in a tab, and makes an account there.
 async fn enter(browser: &mut Browser, url: &str, name: &str) -> Result<Tab> {
-    let tab = browser.open_apart(&format!("{url}/login")).await?;
+    let tab = browser.open_apart(&format!("{url}/#/login")).await?;
     browser.shows(&tab, "!!document.querySelector('[name=password]')", json!(true)).await?;
     browser.evaluate(&tab, HANDS).await?;
     browser.evaluate(&tab, "click('#register')").await?;
@@ -100,7 +100,7 @@ fn two_people_talk_in_browsers_while_a_node_dies() {
         browser.evaluate(&carol, &SUBSCRIPTION.replace("URL", &format!("http://{push_host}/carol"))).await?;
         let is_subscribed = "document.querySelector('dialog')?.innerText.includes('even if this page is closed')";
         browser.shows(&carol, is_subscribed, json!(true)).await?;
-        let to_bob = "history.pushState(null, '', 'to/bob'); dispatchEvent(new PopStateEvent('popstate'))";
+        let to_bob = "history.pushState(null, '', '#/to/bob'); dispatchEvent(new PopStateEvent('popstate'))";
         browser.evaluate(&alice, to_bob).await?;
         browser.shows(&alice, "!!document.querySelector('.composer')", json!(true)).await?;
         let hostile = "<img src=x onerror=document.title=1> \u{1b}[31m";
@@ -134,7 +134,7 @@ fn two_people_talk_in_browsers_while_a_node_dies() {
         browser.evaluate(&bob, "document.querySelector('dialog').close()").await?;
         browser.shows(&bob, badge, json!("none")).await?;
 
-        let to_carol = "history.pushState(null, '', 'to/carol'); dispatchEvent(new PopStateEvent('popstate'))";
+        let to_carol = "history.pushState(null, '', '#/to/carol'); dispatchEvent(new PopStateEvent('popstate'))";
         browser.evaluate(&bob, to_carol).await?;
         browser.shows(&bob, "document.querySelector('.title h2')?.innerText", json!("carol")).await?;
         say(&mut browser, &bob, "A message that nobody reads").await?;
@@ -184,7 +184,7 @@ fn page_asks_for_an_invitation_and_ends_when_its_account_is_blocked() {
         let operate = async |args: &[&str]| {
             run(&chat(), args, &[("CHAT_ENDPOINTS", endpoint), ("CHAT_STATE_DIR", &home)]).await?.exits(0)
         };
-        let tab = browser.open(&format!("http://{endpoint}/login")).await?;
+        let tab = browser.open(&format!("http://{endpoint}/#/login")).await?;
         browser.shows(&tab, "!!document.querySelector('[name=password]')", json!(true)).await?;
         browser.evaluate(&tab, HANDS).await?;
         browser.evaluate(&tab, "click('#register')").await?;

@@ -8,7 +8,5 @@ export const BASE = import.meta.env.DEV ? `${location.origin}/` : new URL("..", 
 /** Returns the URL of a route. The route is in the fragment, so that the page's files are found from every route. */
 export const urlOf = (route: string) => (route === "/" ? BASE : `${BASE}#${route}`);
 
-/** Returns the route in a URL. Earlier versions of the page had it in the path: `/c/17`. */
-export function routeOf({ hash, pathname }: URL | Location) {
-  return hash.startsWith("#/") ? hash.slice(1) : pathname.slice(new URL(BASE).pathname.length - 1) || "/";
-}
+/** Returns the route in a URL. */
+export const routeOf = ({ hash }: URL | Location) => (hash.startsWith("#/") ? hash.slice(1) : "/");
