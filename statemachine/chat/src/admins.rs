@@ -49,7 +49,7 @@ impl Chat {
         member.ok_or_else(|| Refusal::no_such_member(account))
     }
 
-    /// Appoints an admin in each group that has none. Needed after restoring a snapshot of version 3, which had no
+    /// Appoints an admin in each group that has none. Needed after restoring a snapshot of schema 3, which has no
     /// admins.
     pub(crate) fn appoint_missing_admins(&mut self) {
         let without = self.groups.iter().filter(|(_, group)| group.admins.is_empty());

@@ -11,7 +11,6 @@ use crate::{
     encode::reply,
     records::{Fields, record},
     refusal::Refusal,
-    release::IS_V1,
     settings::check_operator,
     snapshot::{BLOCKED, INVITATION},
 };
@@ -74,8 +73,7 @@ impl Chat {
         register: &Register,
         output: &mut Output,
     ) -> Result<(), Refusal> {
-        // Version 1 has no invitations, so nobody could register there.
-        if self.config.needs_invitation && !IS_V1 {
+        if self.config.needs_invitation {
             return Err(Refusal::INVITATION_NEEDED);
         }
         self.register(context, register, output)

@@ -114,7 +114,7 @@ impl Chat {
         let own = self.own(context.session)?;
         let (own_id, id) = (own.identity.id, edit.message_id);
         self.check_text(&edit.text)?;
-        // Older clients set `edit.to`, and get an error if the recipient has deleted the message.
+        // A caller that sets `edit.to` gets an error if the recipient has deleted the message.
         let gone = || {
             Refusal::no_such_message("the recipient's mailbox has no such message of yours; it may have been deleted")
         };

@@ -17,7 +17,6 @@ use crate::{
     messages::{ConversationId, StoredMessage},
     queries::page_limit,
     refusal::Refusal,
-    release::IS_V1,
     search::{Search, letters},
 };
 
@@ -85,8 +84,7 @@ impl Chat {
             unread,
             reaction: message.reactions.first().filter(|_| !is_group).map_or(String::new(), |(_, r)| r.to_string()),
             edited_us: message.edited_us,
-            // A non-zero value tells clients that the server supports conversations.
-            conversation: if IS_V1 { 0 } else { message.conversation(member) },
+            conversation: message.conversation(member),
             reply_to: (message.reply_to != 0).then(|| self.quote(message)),
             file: message.file.as_ref().map(|file| File {
                 name: file.name.clone(),
@@ -229,15 +227,14 @@ impl Chat {
         found
     }
 
-    /// Records that conversations have changed for the session's account, and notifies its other sessions. Version 1
-    /// has no conversations.
+    /// Records that conversations have changed for the session's account, and notifies its other sessions.
     pub(crate) fn note_changed(
         &mut self,
         session: SessionId,
         conversations: impl IntoIterator<Item = ConversationId>,
         output: &mut Output,
     ) {
-        let Some(own) = self.own(session).ok().filter(|_| !IS_V1) else { return };
+        let Ok(own) = self.own(session) else { return };
         let (own, mut others) = (own.identity.id, own.sessions.clone());
         others.retain(|other| *other != session);
         for conversation in conversations {

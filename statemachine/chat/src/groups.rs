@@ -3,7 +3,7 @@
 //! An event in a group is pushed only once, to a topic, however many members the group has. Only the members know the
 //! topic's name.
 
-use std::{collections::BTreeSet, fmt::Write as _};
+use std::collections::BTreeSet;
 
 use replicator_proto::chat::v1::{
     Accounts, ConversationChanged, CreateGroup, Done, GroupChange, GroupNotice, Invite, LeaveGroup, ListMembers,
@@ -81,10 +81,7 @@ impl Topic {
 }
 
 fn topic_name(secret: &[u8; 16]) -> String {
-    secret.iter().fold("chat/".to_owned(), |mut name, byte| {
-        write!(name, "{byte:02x}").expect("a String grows as needed");
-        name
-    })
+    format!("chat/{}", base16ct::lower::encode_string(secret))
 }
 
 impl Chat {

@@ -11,11 +11,7 @@ use replicator_proto::chat::v1::{
 };
 use statemachine::{SessionId, testing::Harness};
 
-use crate::{
-    Chat,
-    accounts::Account,
-    release::{IS_V1, SCHEMA},
-};
+use crate::{Chat, accounts::Account};
 
 /// Small limits, so that scripts reach them.
 const CONFIG: &[u8] = b"max_text_bytes=1000\nmax_mailbox_messages=4\nmax_accounts=3\nmax_account_sessions=2\n\
@@ -140,7 +136,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 0..80)
 }
 
-/// Generates a request of version 3. Ids of conversations are small numbers, which accounts and groups share.
+/// Generates a request about conversations. Ids of conversations are small numbers, which accounts and groups share.
 fn later_action() -> impl Strategy<Value = Action> {
     let names = || prop::collection::vec((0..NAMES.len()).prop_map(|name| NAMES[name].to_owned()), 0..3);
     let group = || 1..9u64;
@@ -219,7 +215,6 @@ impl Run {
                 self.sessions[*session] = self.harness.connect().session;
                 closed
             }
-            Step::Tick if IS_V1 => return Vec::new(),
             Step::Tick => self.harness.tick(),
         };
         self.harness.machine().check();
@@ -272,7 +267,7 @@ proptest! {
             other.step(step);
         }
         let chunks = one.harness.snapshot_in_chunks(max);
-        let mut restored = Harness::<Chat>::restored(CONFIG, SCHEMA, &chunks).unwrap();
+        let mut restored = Harness::<Chat>::restored(CONFIG, <Chat as statemachine::StateMachine>::SCHEMA, &chunks).unwrap();
         prop_assert_eq!(restored.snapshot_in_chunks(max), chunks);
         one.harness = one.harness.swap(CONFIG).unwrap();
         one.harness.machine().check();

@@ -1,7 +1,7 @@
 //! The journal: recent changes that the rest of the state doesn't show, such as deletions. [`crate::feed`] reads it.
 //!
-//! The journal isn't part of the snapshot, whose format release 0.7 must be able to read. So a swap empties it, and the
-//! feed reports a gap to clients whose cursors are older.
+//! The journal isn't part of the snapshot. So a swap empties it, and the feed reports a gap to clients whose cursors are
+//! older.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,7 +11,7 @@ use std::{
 
 use replicator_proto::chat::v1::ChangeKind;
 
-use crate::{messages::ConversationId, release::IS_V1};
+use crate::messages::ConversationId;
 
 /// Maximum number of entries, which take about 20 MB. At the limit, the oldest entry is evicted.
 const ENTRIES_MAX: usize = 100_000;
@@ -77,9 +77,6 @@ impl Journal {
     }
 
     pub(crate) fn record(&mut self, audience: Audience, stamp: Stamp, entry: Entry) {
-        if IS_V1 {
-            return; // Version 1 has no feed.
-        }
         if self.order.len() == ENTRIES_MAX
             && let Some(oldest) = self.order.pop_front()
         {
@@ -117,7 +114,6 @@ mod tests {
             journal.record(7, stamp, Entry::new(ChangeKind::Edited, 7, 9, &"ann".into()));
         }
         let first = journal.next(7, (1, 0)).map(|(stamp, _)| stamp.sequence);
-        let expected = if IS_V1 { (None, (4, 0)) } else { (Some((6, 1)), (5, 1)) };
-        assert_eq!((first, journal.retained(0).0), expected);
+        assert_eq!((first, journal.retained(0).0), (Some((6, 1)), (5, 1)));
     }
 }

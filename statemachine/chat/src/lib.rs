@@ -48,7 +48,6 @@ mod posting;
 mod queries;
 mod records;
 mod refusal;
-mod release;
 mod requests;
 mod search;
 mod settings;
@@ -97,11 +96,12 @@ export!(Chat);
 impl StateMachine for Chat {
     const APP: &'static str = "chat";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
-    const SCHEMA: u32 = release::SCHEMA;
-    const ACCEPTS_FROM: &'static [u32] = release::ACCEPTS_FROM;
-    const TICKS: bool = !release::IS_V1;
-    const TIMERS: bool = !release::IS_V1;
-    const USERS: bool = !release::IS_V1;
+    /// The formats are in `snapshot.rs`.
+    const SCHEMA: u32 = 4;
+    const ACCEPTS_FROM: &'static [u32] = &[1, 2, 3];
+    const TICKS: bool = true;
+    const TIMERS: bool = true;
+    const USERS: bool = true;
 
     fn show(shown: Shown<'_>) -> Option<String> {
         showing::show(shown).map(|json| json.to_string())
@@ -154,7 +154,7 @@ impl StateMachine for Chat {
         self.leave(context.session, context.time_us);
     }
 
-    /// Called instead of [`timer`](Self::timer) while any node in the cluster runs a release without timer support.
+    /// Called instead of [`timer`](Self::timer) while the cluster's feature level has no timers.
     /// Only garbage-collects messages; no notifications are sent then.
     fn tick(&mut self, context: &Context, output: &mut Output) {
         self.journal.begin_entry(context.index);
@@ -162,9 +162,6 @@ impl StateMachine for Chat {
     }
 
     fn timer(&mut self, context: &Context, output: &mut Output) {
-        if release::IS_V1 {
-            return; // Version 1 has no timers. With this line, its module doesn't contain their code.
-        }
         self.journal.begin_entry(context.index);
         self.create_web_push_key(context);
         if self.send_notification(context, output) {

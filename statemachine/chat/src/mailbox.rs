@@ -1,6 +1,7 @@
 //! An account's mailbox: the direct messages that it has received, in id order. Group messages aren't included.
 //!
-//! Clients of versions 1 and 2 see only the mailbox, and whether a message was read on any device.
+//! `ListMessages`, `ReadNext`, `MarkRead` and `DeleteMessages` work on the mailbox, which also records for each message
+//! whether it was read on any device.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,7 +3,7 @@
 
 use unicode_security::skeleton;
 
-use crate::{refusal::Refusal, release::IS_V1};
+use crate::refusal::Refusal;
 
 pub(crate) const NAME_BYTES_MAX: usize = 64;
 const GROUP_NAME_BYTES_MAX: usize = 128;
@@ -43,18 +43,15 @@ pub(crate) fn check_visible(name: &str) -> Result<(), Refusal> {
 /// Returns two hashes of the visual appearance of `name`. Two names are confusable if they share a hash.
 ///
 /// The first hash ignores case, so `Bob` is confusable with `bob`. The second hash is needed because `I` resembles `l`,
-/// which lower-casing would hide. Version 1 of the module compares names exactly.
+/// which lower-casing would hide.
 pub(crate) fn looks(name: &str) -> [u64; 2] {
-    let lower_case = if IS_V1 { name.to_owned() } else { name.to_lowercase() };
+    let lower_case = name.to_lowercase();
     let look = hash_of_look(&lower_case);
     [look, if lower_case == name { look } else { hash_of_look(name) }]
 }
 
 /// Hashes the lower-cased confusable skeleton (Unicode TS #39) of `name`.
 fn hash_of_look(name: &str) -> u64 {
-    if IS_V1 {
-        return name.chars().fold(HASH_START, hash_with);
-    }
     name.chars().fold(HASH_START, |hash, c| match c {
         // Fast path that avoids the large confusables table, so that restoring many accounts stays within the fuel
         // limit.
@@ -200,7 +197,7 @@ mod tests {
             ("zo\u{eb}", "zoe\u{308}"), // two Unicode forms
             ("al", "a1"),
         ] {
-            assert_eq!(look_alike(one, other), !IS_V1, "{one} and {other}");
+            assert!(look_alike(one, other), "{one} and {other}");
         }
         for (one, other) in [("bob", "rob"), ("user12", "user21"), ("\u{540d}", "\u{524d}"), ("ann", "ann2")] {
             assert!(!look_alike(one, other), "{one} and {other}");
@@ -209,7 +206,7 @@ mod tests {
 
     #[test]
     fn frequent_characters_look_as_in_the_large_table() {
-        for c in (0x21..0x7f_u8).map(char::from).filter(|_| !IS_V1) {
+        for c in (0x21..0x7f_u8).map(char::from) {
             let expected = skeleton(&c.to_string()).flat_map(char::to_lowercase).fold(HASH_START, hash_with);
             assert_eq!(hash_of_look(&c.to_string()), expected, "{c}");
         }

@@ -10,7 +10,6 @@ use crate::{
     encode::{push, push_to_topic, reply},
     messages::{ConversationId, FileInfo, StoredMessage},
     refusal::Refusal,
-    release::IS_V1,
 };
 
 const FILE_NAME_BYTES_MAX: usize = 255;
@@ -172,9 +171,7 @@ impl Chat {
         let sender = self.accounts.get(message.from.id);
         let others = sender.into_iter().flat_map(|account| account.sessions.iter().copied());
         let others = others.filter(|other| *other != session);
-        if !IS_V1 {
-            push(output, others, || Event::Updated(self.view(message.from.id, id, message, false)));
-        }
+        push(output, others, || Event::Updated(self.view(message.from.id, id, message, false)));
     }
 
     /// Pushes a changed message: in a group to all members, and otherwise to the sender's other sessions.
@@ -195,8 +192,7 @@ impl Chat {
             return false;
         }
         let from = self.messages.get(id).expect("a mailbox's messages exist").from.id;
-        // In version 1, the sender keeps no copy of a message.
-        if IS_V1 || from == own || !self.holds(from, own, id) {
+        if from == own || !self.holds(from, own, id) {
             self.remove_message(id);
         } else {
             self.release(own, from, id);

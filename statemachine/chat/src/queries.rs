@@ -7,8 +7,8 @@ use replicator_proto::chat::v1::{
 use statemachine::{Context, Output, SessionId};
 
 use crate::{
-    Chat, accounts::Account, config::QUERY_BYTES_MAX, encode::reply, refusal::Refusal, release::IS_V1,
-    requests::check_limit, wildcard::Pattern,
+    Chat, accounts::Account, config::QUERY_BYTES_MAX, encode::reply, refusal::Refusal, requests::check_limit,
+    wildcard::Pattern,
 };
 
 const PAGE_SIZE_DEFAULT: u32 = 100;
@@ -32,7 +32,6 @@ impl Chat {
             Action::WhoAmI(_) => self.who_am_i(session, output),
             Action::Typing(typing) => self.typing(session, &typing, output),
             Action::Announce(announce) => self.announce(session, &announce, output),
-            _ if IS_V1 => Err(Refusal::UNKNOWN_ACTION),
             Action::ListConversations(list) => self.list_conversations(session, &list, output),
             Action::ListHistory(list) => self.list_history(session, &list, output),
             Action::ListMembers(list) => self.list_members(session, &list, output),
@@ -73,7 +72,7 @@ impl Chat {
     fn who_am_i(&self, session: SessionId, output: &mut Output) -> Result<(), Refusal> {
         let own = self.own(session)?;
         let (account, unread) = (own.identity.name.to_string(), own.mailbox.unread_len() as u64);
-        let unread_in_groups = (!IS_V1).then(|| self.unread_in_groups(own));
+        let unread_in_groups = Some(self.unread_in_groups(own));
         reply(output, chat_response::Result::LoggedIn(LoggedIn { account, unread, unread_in_groups }));
         Ok(())
     }

@@ -29,7 +29,7 @@ impl Refusal {
     pub(crate) const ALREADY_LOGGED_IN: Self =
         Self::new(ChatErrorCode::AlreadyLoggedIn, "the session is logged in as another account; log out first");
     pub(crate) const UNKNOWN_ACTION: Self =
-        Self::new(ChatErrorCode::UnknownAction, "this is nothing that the running version of the server knows");
+        Self::new(ChatErrorCode::UnknownAction, "the active module doesn't support this request");
     pub(crate) const MAILBOXES_FULL: Self = Self::new(
         ChatErrorCode::LimitReached,
         "all mailboxes together are full; try again when some have been deleted",

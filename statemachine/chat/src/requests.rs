@@ -18,11 +18,13 @@ use crate::{
     mentions::EVERYONE_NAME,
     names::{check_name, check_visible},
     refusal::Refusal,
-    release::IS_V1,
 };
 
 /// Maximum number of messages or names in one request or response.
 const MESSAGES_MAX: usize = 1_000;
+/// True in the package `chat-v1-module`, which builds this source as the module that the demo swaps out. That module
+/// rejects new reactions and edits, but keeps and shows stored ones.
+const IS_V1: bool = matches!(env!("CARGO_PKG_VERSION_MAJOR").as_bytes(), b"1");
 
 impl Chat {
     /// Executes a request.
@@ -45,8 +47,7 @@ impl Chat {
             Action::MarkRead(mark_read) => self.mark_read(session, &mark_read.message_ids, output),
             Action::DeleteMessages(delete) => self.delete_messages(session, &delete.message_ids, output),
             Action::DeleteAccount(_) => self.delete_account(context, false, output),
-            // Version 1 doesn't know the requests below.
-            _ if IS_V1 => Err(Refusal::UNKNOWN_ACTION),
+            Action::React(_) | Action::Edit(_) if IS_V1 => Err(Refusal::UNKNOWN_ACTION),
             Action::React(react) => self.react(session, react, output),
             Action::Edit(edit) => self.edit(context, edit, output),
             Action::Post(post) => self.post(context, post, output),
@@ -159,19 +160,14 @@ impl Chat {
         let mailbox = &account.mailbox;
         let deleted = AccountDeleted { messages: mailbox.len() as u64, unread: mailbox.unread_len() as u64 };
         push(output, account.sessions.iter().copied(), || Event::AccountDeleted(deleted));
-        if IS_V1 {
-            // In version 1, a message belongs only to its recipient, so nobody else has these messages.
-            mailbox.after(0, false, false).for_each(|(id, _)| self.remove_message(id));
-        } else {
-            for (id, seat) in &account.seats {
-                match seat.peer {
-                    Some(_) => self.touch_seat(*id, own),
-                    None => self.remove_member(context, *id, own, output),
-                }
+        for (id, seat) in &account.seats {
+            match seat.peer {
+                Some(_) => self.touch_seat(*id, own),
+                None => self.remove_member(context, *id, own, output),
             }
-            self.cleaner.start(self.messages.next_id, erases.then_some(own));
-            self.accounts.reserve(&account, context.time_us);
         }
+        self.cleaner.start(self.messages.next_id, erases.then_some(own));
+        self.accounts.reserve(&account, context.time_us);
         reply(output, chat_response::Result::AccountDeleted(deleted));
         Ok(())
     }

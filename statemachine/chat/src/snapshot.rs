@@ -38,13 +38,11 @@
 //! | invitation | `41; u64 uses left; i64 until_us; code to the end` |
 //! | blocked account | `42; u64 account id` |
 //!
-//! In a group, the messages up to `answered_id` are read too. Modules before version 4.2 stored the account's last message
-//! there.
+//! In a group, the messages up to `answered_id` are read too. This module writes `read_id` there, but a stored seat may
+//! have a greater id.
 //!
 //! Schema 1 has kinds 0 to 3. Schema 2 adds 16 and 17. Schema 3 has all kinds up to 31 except 16, and schema 4 all
-//! kinds except 16 and 28. Kinds from 16 on are **additions**, which an older reader may ignore, as version 1 does.
-//! Changing kinds 0 to 3 requires a new schema. The module of release 0.4 rejects kinds 41 and 42, so a rollback to it
-//! can't unblock anybody.
+//! kinds except 16 and 28. This module writes schema 4, and reads all four. It rejects a kind that the schema lacks.
 
 use std::iter;
 
@@ -65,7 +63,6 @@ use crate::{
     names::{check_group_name, check_name},
     notifications::{Notification, Subscription},
     records::{Fields, record, short},
-    release::{IS_V1, SCHEMA},
     web_push::Recipient,
 };
 
@@ -73,8 +70,6 @@ pub(crate) const COUNTERS: u8 = 0;
 pub(crate) const ACCOUNT: u8 = 1;
 pub(crate) const LOGIN: u8 = 2;
 pub(crate) const RECEIVED: u8 = 3;
-/// The first kind of record that older versions of the module may ignore.
-const ADDITIONS: u8 = 16;
 const OWNERS_REACTION: u8 = 16;
 pub(crate) const EDIT: u8 = 17;
 pub(crate) const GROUP: u8 = 18;
@@ -113,17 +108,16 @@ impl Chat {
         });
         let logins = self.logins.by_use();
         let logins = logins.map(|(session, login)| record(LOGIN, &[&session.0, &login.identity.id.to_le_bytes()]));
-        let known = iter::once(counters).chain(accounts).chain(logins);
-        // Version 1 of the module doesn't write the kinds of records that were added later.
-        let additions = iter::once(()).filter(|()| !IS_V1);
         // The settings come first, because the limits decide which files are kept.
         let settings = self.changed_settings.iter();
         let settings = settings.map(|(key, value)| record(SETTING, &[&short(key), value.as_bytes()]));
-        known
-            .chain(settings.filter(|_| !IS_V1))
-            .chain(additions.clone().flat_map(|()| self.groups_and_seats()))
+        iter::once(counters)
+            .chain(accounts)
+            .chain(logins)
+            .chain(settings)
+            .chain(self.groups_and_seats())
             .chain(self.accounts.by_name().flat_map(|account| self.received(account)))
-            .chain(additions.flat_map(|()| self.additions()))
+            .chain(self.additions())
     }
 
     fn received(&self, account: &Account) -> impl Iterator<Item = Vec<u8>> {
@@ -181,7 +175,7 @@ impl Chat {
         messages.chain(contents).chain(accounts).chain(logins).chain(rest).chain(self.admission.records())
     }
 
-    /// Encodes the records for the parts of a message that version 1 doesn't support, such as edits and reactions.
+    /// Encodes the records for the optional parts of a message, such as edits and reactions.
     /// Includes the message itself if it isn't in a mailbox.
     fn additions_of(&self, id: u64, message: &StoredMessage) -> Vec<Vec<u8>> {
         let (id_bytes, to) = (id.to_le_bytes(), message.to.to_le_bytes());
@@ -230,12 +224,10 @@ impl Chat {
             ACCOUNT => self.restore_account(fields),
             LOGIN => self.restore_login(fields, schema),
             RECEIVED => self.restore_message(fields, schema, true),
-            // Version 1 of the module ignores the kinds of records that later versions have added.
-            ADDITIONS.. if schema > SCHEMA => Ok(()),
-            OWNERS_REACTION if schema == 2 && !IS_V1 => self.restore_owners_reaction(fields),
-            EDIT if schema >= 2 && !IS_V1 => self.restore_edit(fields),
-            READ if schema == 3 && !IS_V1 => Ok(()),
-            MENTIONS..=BLOCKED if schema >= 4 && !IS_V1 => match *kind {
+            OWNERS_REACTION if schema == 2 => self.restore_owners_reaction(fields),
+            EDIT if schema >= 2 => self.restore_edit(fields),
+            READ if schema == 3 => Ok(()),
+            MENTIONS..=BLOCKED if schema >= 4 => match *kind {
                 MENTIONS => self.restore_mentions(fields),
                 NOTICE => self.restore_notice(fields),
                 MUTED => self.restore_muted(fields),
@@ -251,7 +243,7 @@ impl Chat {
                     Ok(())
                 }
             },
-            GROUP..=ERASED if schema >= 3 && *kind != READ && !IS_V1 => match *kind {
+            GROUP..=ERASED if schema >= 3 && *kind != READ => match *kind {
                 GROUP => self.restore_group(fields),
                 SEAT => self.restore_seat(fields),
                 OTHER_MESSAGE => self.restore_message(fields, schema, false),
@@ -326,7 +318,7 @@ impl Chat {
         // From schema 3 on, the records of conversation members (`SEAT`) precede those of messages.
         let has_seat = |member, id| self.accounts.get(member).is_none_or(|account| account.seats.contains_key(&id));
         let is_held = is_received || flag;
-        if is_held && schema >= 3 && !IS_V1 && !(has_seat(from_id, to) && (!is_received || has_seat(to, from_id))) {
+        if is_held && schema >= 3 && !(has_seat(from_id, to) && (!is_received || has_seat(to, from_id))) {
             return Err(format!("message {id} is in no conversation of {from_id} and {to}"));
         }
         let is_held = is_held || self.groups.contains_key(&to);

@@ -1,7 +1,7 @@
 //! Decides which messages are unread, and marks them as read.
 //!
 //! A message is unread until a client marks it: sending a message marks no other message. A direct message is unread if
-//! the recipient's [mailbox](crate::mailbox) says so, because released clients mark such messages one by one. In a
+//! the recipient's [mailbox](crate::mailbox) says so, because `MarkRead` can mark such messages one by one. In a
 //! group, a member has a *mark*, and the later messages of other members are unread.
 
 use std::{

@@ -1,7 +1,8 @@
 //! Wildcard patterns: `*` stands for any number of characters, `?` for one.
 //!
 //! Matching backtracks only to the last `*`, because it can absorb any text that an earlier `*` could. So a match takes
-//! O(pattern length × name length) steps.
+//! O(pattern length × name length) steps. The matcher counts its steps, which libraries don't, so that a listing can
+//! bound its actual work instead of assuming the worst case for each name.
 
 use crate::refusal::Refusal;
 

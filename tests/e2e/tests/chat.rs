@@ -3,13 +3,20 @@
 use std::{fs, path::PathBuf, process::Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Cluster, CommandOutput, DEFAULT_TIMEOUT, Scenario, chat, module, run, scenario, wait_until};
+use replicator_tests::{
+    Cluster, CommandOutput, DEFAULT_TIMEOUT, Scenario, chat, module, run, scenario, source, wait_until,
+};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout, Command},
     time::timeout,
 };
+
+/// The `chat-v1.wasm` of release 0.8, which clusters have stored. It has only mailboxes: no groups, and no feed.
+pub(crate) fn chat_of_schema_1() -> PathBuf {
+    source().join("statemachine/chat/tests/stored/schema-1.wasm")
+}
 
 struct User {
     name: &'static str,
@@ -107,19 +114,57 @@ fn reactions_and_edits_notify_sender_and_recipient() {
     });
 }
 
+/// The words of the error for a request that the active module doesn't support.
+const UNSUPPORTED: &[&str] = &["doesn't support this", "`replicator module activate chat.wasm`"];
+
 #[test]
 #[ignore = "a further case: make test-all"]
-fn version_1_reports_reactions_as_unsupported_and_keeps_working() {
+fn version_1_rejects_only_new_reactions_and_edits() {
     scenario(async |s| {
-        let cluster = s.cluster(1, &module("chat-v1")).await?;
+        let cluster = s.cluster(1, &module("chat")).await?;
         let alice = User::new(s, &cluster, "alice");
         alice.enter().await?;
-        let id = alice.json(&["send", "alice", "hi"]).await?["message_id"].to_string();
-        let older = &["the running version of the server knows; it is older than this program"];
-        alice.refused(&["react", &id, "👍"], older).await?;
-        alice.refused(&["edit", "alice", &id, "ho"], older).await?;
-        let mailbox = alice.json(&["messages"]).await?;
-        ensure!((&mailbox["messages"][0]["text"], &mailbox["unread"]) == (&"hi".into(), &0.into()), "{mailbox}");
+        alice.json(&["group", "new", "team"]).await?;
+        let id = alice.json(&["send", "team", "helo"]).await?["message_id"].to_string();
+        alice.json(&["edit", "team", &id, "hello"]).await?;
+        let bob = User::new(s, &cluster, "bob");
+        bob.enter().await?;
+        alice.json(&["group", "invite", "team", "bob"]).await?;
+        bob.json(&["react", &id, "👍"]).await?;
+        let history = alice.json(&["history", "team"]).await?;
+
+        let v1 = module("chat-v1").display().to_string();
+        let swapped = cluster.replicator(&["module", "activate", &v1, "-o", "json"]).await?.exits(0)?.json()?;
+        ensure!(swapped["losses"] == json!([]), "{swapped}");
+        bob.refused(&["react", &id, "👎"], UNSUPPORTED).await?;
+        alice.refused(&["edit", "team", &id, "ho"], UNSUPPORTED).await?;
+        ensure!(alice.json(&["history", "team"]).await? == history, "version 1 shows another history");
+        alice.json(&["send", "bob", "hi"]).await?;
+        ensure!(texts(&bob.json(&["read"]).await?)? == ["hi"]);
+
+        cluster.replicator(&["module", "rollback"]).await?.exits(0)?;
+        ensure!(alice.json(&["history", "team"]).await? == history, "the swaps have changed the history");
+        Ok(())
+    });
+}
+
+#[test]
+fn stored_module_without_a_feed_is_reported_and_swapped_out() {
+    scenario(async |s| {
+        // This `chat` can't write to the stored module, so that module gets its data by a swap.
+        let cluster = s.cluster(1, &module("chat")).await?;
+        let alice = User::new(s, &cluster, "alice");
+        alice.enter().await?;
+        alice.json(&["send", "alice", "kept"]).await?;
+        cluster.replicator(&["module", "activate", &chat_of_schema_1().display().to_string()]).await?.exits(0)?;
+        // The empty command is the interactive mode.
+        for command in ["read", "listen", "messages", "whoami", "chats", "send alice lost", "", "login alice"] {
+            let words: Vec<&str> = command.split_whitespace().collect();
+            let output = alice.run(&words).await?.exits(1)?.complains_of(UNSUPPORTED)?;
+            ensure!(output.stdout.is_empty(), "chat {command}: {output:?}");
+        }
+        cluster.replicator(&["module", "activate", &module("chat").display().to_string()]).await?.exits(0)?;
+        ensure!(texts(&alice.json(&["read"]).await?)? == ["kept"]);
         Ok(())
     });
 }

@@ -6,6 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{Cluster, chat, module, replicator, run, run_with, scenario};
 use serde_json::{Value, json};
 
+use crate::chat::chat_of_schema_1;
+
 async fn json(cluster: &Cluster, args: &[&str]) -> Result<Value> {
     cluster.replicator(&[args, &["-o", "json"]].concat()).await?.exits(0)?.json()
 }
@@ -67,7 +69,7 @@ fn shop_is_imported_and_exported_live_from_a_backup_and_as_of_a_time() {
 #[test]
 fn rollback_of_the_chat_names_the_lost_group_and_keeps_a_copy() {
     scenario(async |s| {
-        let cluster = s.cluster(1, &module("chat-v1")).await?;
+        let cluster = s.cluster(1, &chat_of_schema_1()).await?;
         let upgraded = json(&cluster, &["module", "activate", &module("chat").display().to_string()]).await?;
         ensure!(upgraded["losses"] == json!([]) && upgraded["saved_state"].is_null(), "{upgraded}");
         let (endpoints, home) = (cluster.endpoints().join(","), s.dir().join("ann").display().to_string());

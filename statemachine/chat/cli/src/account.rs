@@ -14,8 +14,8 @@ use crate::{
     args::Global,
     description::describe_answer,
     device::Device,
-    failure::{Refused, explain, is_outcome_unknown, is_refused, not_logged_in, refused, usage},
-    forms, inbox,
+    failure::{explain, is_outcome_unknown, is_refused, not_logged_in, refused, unsupported, usage},
+    forms,
     login::log_in,
     state::{Lock, Login, Store},
     vote::Vote,
@@ -211,14 +211,13 @@ impl Account {
             let message_ids: Vec<u64> = of_conversation.map(|(_, id)| *id).collect();
             let first = (conversation, message_ids[message_ids.len() - 1]);
             let action = match conversation {
-                0 => chat_request::Action::MarkRead(chat::MarkRead { message_ids }), // Before version 3 of the module.
+                // A saved login may have marks without a conversation, for messages in the mailbox.
+                0 => chat_request::Action::MarkRead(chat::MarkRead { message_ids }),
                 _ => chat_request::Action::ReadUpTo(chat::ReadUpTo { conversation, message_id }),
             };
             match self.execute_unsaved(action).await {
-                Err(error) if !error.is::<Refused>() || is_refused(&error, ChatErrorCode::NotLoggedIn) => {
-                    return Err(error);
-                }
-                _ => drop(self.login.unmarked.split_off(&first)), // A refusal means that the conversation is gone.
+                Err(error) if !is_refused(&error, ChatErrorCode::NoSuchConversation) => return Err(error),
+                _ => drop(self.login.unmarked.split_off(&first)),
             }
         }
         self.save(false)?;
@@ -253,14 +252,7 @@ impl Account {
         let Reply::LoggedIn(me) = self.query(chat_query::Action::WhoAmI(chat::WhoAmI {})).await? else {
             return Err(unexpected());
         };
-        let in_groups = match me.unread_in_groups {
-            Some(unread) => unread,
-            None => {
-                let listed = inbox::conversations(self, Default::default(), 0).await?.unwrap_or_default();
-                listed.iter().filter(|one| one.is_group).map(|group| u64::from(group.unread)).sum()
-            }
-        };
-        Ok(me.unread + in_groups)
+        Ok(me.unread + me.unread_in_groups.ok_or_else(unsupported)?)
     }
 
     /// Saves the session's progress.

@@ -13,7 +13,7 @@ use crate::{
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Conversation {
-    /// The conversation's id. 0 if it has no messages yet, or if the chat module doesn't know conversations.
+    /// The conversation's id. 0 if it has no messages yet.
     pub(crate) id: u64,
     /// The other account's name, or the group's.
     pub(crate) name: String,
@@ -26,8 +26,8 @@ impl Conversation {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
-    /// Returns the conversation `id` from `listed`. If it isn't there, the module knows no conversations, or the
-    /// conversation with `account` has no messages any more.
+    /// Returns the conversation `id` from `listed`. If it isn't there, the conversation with `account` has no
+    /// messages any more.
     pub(crate) fn among(listed: &[chat::Conversation], id: u64, account: &str) -> Self {
         listed.iter().find(|one| one.id == id).map_or_else(|| Self { id, ..Self::with(account) }, Self::from)
     }
@@ -60,8 +60,7 @@ impl Conversation {
             let Account { global, session, .. } = &reader;
             if is_wanted { account::find(global, session.client(), Some(session), name).await } else { Ok(None) }
         };
-        let (listed, peer) = tokio::try_join!(inbox::conversations(&reader, list, 0), find_account)?;
-        let mut listed = listed.unwrap_or_default();
+        let (mut listed, peer) = tokio::try_join!(inbox::conversations(&reader, list, 0), find_account)?;
         listed.retain(|one| match kind {
             "id" => true,
             "" => forms::is_same_name(&one.name, name),

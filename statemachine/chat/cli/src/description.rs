@@ -64,7 +64,7 @@ fn is_set(value: &Value) -> bool {
 
 /// Summarises `bytes` as their length and a short hash, which is enough to tell different contents apart.
 fn describe_bytes(bytes: &[u8]) -> String {
-    let hash: String = Sha256::digest(bytes)[..4].iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = base16ct::lower::encode_string(&Sha256::digest(bytes)[..4]);
     format!("{} bytes with the hash {hash}", bytes.len())
 }
 

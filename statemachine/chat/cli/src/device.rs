@@ -7,14 +7,12 @@ use std::fs;
 
 use anyhow::{Context as _, Result};
 use replicator_client::Session;
-use replicator_proto::chat::v1::{self as chat, ChatErrorCode, chat_request::Action};
-use replicator_terminal::hex;
+use replicator_proto::chat::v1::{self as chat, chat_request::Action};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     account::{self, Reply, unexpected},
     args::Global,
-    failure::is_refused,
     keys::AccountKey,
     state::Store,
 };
@@ -44,8 +42,7 @@ impl Device {
         store.remove(account, EXTENSION)
     }
 
-    /// Makes a key for this device, in a session that has just logged in with the password. Does nothing if the chat
-    /// module is too old for device keys.
+    /// Makes a key for this device, in a session that has just logged in with the password.
     pub(crate) async fn add(global: &Global, store: &Store, session: &Session, account: &str) -> Result<()> {
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).context("no random numbers")?;
@@ -53,23 +50,19 @@ impl Device {
         let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let name = format!("chat on {}", host.trim()).chars().take(60).collect();
         let request = Action::AddDevice(chat::AddDevice { public_key, name });
-        match account::execute(global, session, request, account).await {
-            Ok((Reply::DeviceAdded(added), _)) => {
-                let device = Self { account: account.to_owned(), login_id: added.login_id, secret: hex(&secret) };
-                let content = serde_json::to_vec(&device).context("a key always encodes")?;
-                store.replace(&store.path(account, EXTENSION), &content, true)
-            }
-            Ok(_) => Err(unexpected()),
-            Err(error) if is_refused(&error, ChatErrorCode::UnknownAction) => Ok(()),
-            Err(error) => Err(error),
-        }
+        let (Reply::DeviceAdded(added), _) = account::execute(global, session, request, account).await? else {
+            return Err(unexpected());
+        };
+        let secret = base16ct::lower::encode_string(&secret);
+        let device = Self { account: account.to_owned(), login_id: added.login_id, secret };
+        let content = serde_json::to_vec(&device).context("a key always encodes")?;
+        store.replace(&store.path(account, EXTENSION), &content, true)
     }
 
     /// Builds the request that logs `session` in with this device's key. Returns `None` if the saved key is corrupt.
     pub(crate) fn login(&self, session: &Session) -> Option<Action> {
-        let digits = self.secret.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).ok());
-        let bytes: Option<Vec<u8>> = digits.map(|pair| u8::from_str_radix(pair?, 16).ok()).collect();
-        let key = AccountKey::of_device(&self.account, bytes?.try_into().ok()?);
+        let secret = base16ct::mixed::decode_vec(&self.secret).ok()?;
+        let key = AccountKey::of_device(&self.account, secret.try_into().ok()?);
         let signature = key.sign_login(session.id());
         Some(Action::DeviceLogin(chat::DeviceLogin {
             account: self.account.clone(),

@@ -86,9 +86,7 @@ pub(crate) fn refused(error: ChatError, account: &str) -> anyhow::Error {
         ChatErrorCode::AccountExists => format!("; choose another name, or run `chat login {account}`"),
         ChatErrorCode::WrongPassword => "; try again, or make the account with `chat register`".to_owned(),
         ChatErrorCode::AlreadyLoggedIn => "; run `chat logout` first".to_owned(),
-        ChatErrorCode::UnknownAction => {
-            "; it is older than this program, and its operator can say when it is replaced".to_owned()
-        }
+        ChatErrorCode::UnknownAction => return unsupported(),
         _ => String::new(),
     };
     // The hint is left out if the chat module's message already says what to do.
@@ -102,6 +100,13 @@ pub(crate) fn refused(error: ChatError, account: &str) -> anyhow::Error {
         format!("{message}{hint}")
     };
     Refused { code, message }.into()
+}
+
+/// The error for a chat module that lacks what a command needs.
+pub(crate) fn unsupported() -> anyhow::Error {
+    let message = "the servers' chat module doesn't support this; their operator must activate the current one with \
+                   `replicator module activate chat.wasm`";
+    Refused { code: ChatErrorCode::UnknownAction, message: message.to_owned() }.into()
 }
 
 /// Converts an error from the client library, and adds advice for the user.

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use prost::Message as _;
 use replicator_proto::chat::v1::{self as chat, chat_query::Action as Query, chat_request::Action};
-use replicator_terminal::{bytes, hex, is_unsafe};
+use replicator_terminal::{bytes, is_unsafe};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -31,32 +31,6 @@ const NAME_BYTES_MAX: usize = 255;
 const EXTENSION_BYTES_MAX: usize = 20;
 /// Maximum number of files with the same name in one directory: `a.png`, `a-2.png` and so on.
 const COPIES_MAX: u32 = 1_000;
-
-/// Media types by the extensions of file names. The web page shows a picture only if its type is known.
-const MEDIA_TYPES: [(&str, &str); 22] = [
-    ("avif", "image/avif"),
-    ("csv", "text/csv"),
-    ("gif", "image/gif"),
-    ("gz", "application/gzip"),
-    ("heic", "image/heic"),
-    ("html", "text/html"),
-    ("jpeg", "image/jpeg"),
-    ("jpg", "image/jpeg"),
-    ("json", "application/json"),
-    ("log", "text/plain"),
-    ("md", "text/markdown"),
-    ("mov", "video/quicktime"),
-    ("mp3", "audio/mpeg"),
-    ("mp4", "video/mp4"),
-    ("ogg", "audio/ogg"),
-    ("pdf", "application/pdf"),
-    ("png", "image/png"),
-    ("svg", "image/svg+xml"),
-    ("txt", "text/plain"),
-    ("webm", "video/webm"),
-    ("webp", "image/webp"),
-    ("zip", "application/zip"),
-];
 /// Device names that Windows reserves, with any extension and case. `COM` and `LPT` plus a digit are checked
 /// separately.
 const DEVICES: [&str; 6] = ["con", "prn", "aux", "nul", "conin$", "conout$"];
@@ -88,9 +62,8 @@ impl Attachment {
         check_size(&shown, content.len() as u64)?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let name = name.replace(|c: char| c.is_control() || c == '\\', "_");
-        let extension = Path::new(&name).extension().unwrap_or_default().to_ascii_lowercase();
-        let media_type =
-            MEDIA_TYPES.iter().find(|(known, _)| extension == *known).map_or("", |(_, media_type)| *media_type);
+        // The web page shows a picture only if its type is known.
+        let media_type = mime_guess::from_path(&name).first_raw().unwrap_or_default();
         let (media_type, bytes) = (media_type.to_owned(), content.len() as u64);
         let description = chat::File { name, media_type, bytes, ..chat::File::default() };
         Ok(Self { description, content: content.into() })
@@ -122,7 +95,8 @@ impl Account {
     /// Skips the upload when retrying an interrupted send of the same message, because the servers already have the
     /// file. Another upload would take the message's sequence number, so the message could be sent twice.
     pub(crate) async fn upload(&mut self, file: &Attachment, post: &chat::Post) -> Result<()> {
-        let message = hex(&Sha256::new().chain_update(post.encode_to_vec()).chain_update(&file.content).finalize());
+        let hash = Sha256::new().chain_update(post.encode_to_vec()).chain_update(&file.content).finalize();
+        let message = base16ct::lower::encode_string(&hash);
         if self.login.unresolved && self.login.uploaded_for.as_ref() == Some(&message) {
             return Ok(());
         }
@@ -153,8 +127,8 @@ impl Account {
         }
     }
 
-    /// Counts the files in the account's conversations that will soon be deleted, up to a page of them. 0 if the chat
-    /// module is too old to tell.
+    /// Counts the files in the account's conversations that will soon be deleted, up to a page of them. 0 if the query
+    /// fails, as the count is only a hint.
     pub(crate) async fn expiring_files(&self) -> usize {
         let listed = self.query(Query::ListExpiringFiles(chat::ListExpiringFiles::default())).await;
         if let Ok(Reply::Messages(page)) = listed { page.messages.len() } else { 0 }

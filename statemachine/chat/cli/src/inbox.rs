@@ -9,38 +9,35 @@ use crate::{
 };
 
 /// Lists the conversations that match `list`, most recently active first. May omit those without a message after
-/// `after_id`. Returns `None` if the chat module is older than version 3, which introduced conversations.
+/// `after_id`.
 pub(crate) async fn conversations(
     account: &Account,
     list: chat::ListConversations,
     after_id: u64,
-) -> Result<Option<Vec<chat::Conversation>>> {
+) -> Result<Vec<chat::Conversation>> {
     let page = async |page_token| match account
         .query(Query::ListConversations(chat::ListConversations { page_token, ..list.clone() }))
         .await
     {
-        Ok(Reply::Conversations(page)) => Ok(Some(page)),
-        Err(error) if is_refused(&error, ChatErrorCode::NoSuchConversation) => Ok(Some(Default::default())),
-        Err(error) if is_refused(&error, ChatErrorCode::UnknownAction) => Ok(None),
+        Ok(Reply::Conversations(page)) => Ok(page),
+        Err(error) if is_refused(&error, ChatErrorCode::NoSuchConversation) => Ok(Default::default()),
         Err(error) => Err(error),
         Ok(_) => Err(unexpected()),
     };
-    let Some(chat::Conversations { conversations: mut all, mut next_page_token }) = page(0).await? else {
-        return Ok(None);
-    };
+    let chat::Conversations { conversations: mut all, mut next_page_token } = page(0).await?;
     // A page token is the id of the last conversation's newest message.
     if next_page_token > after_id {
         while next_page_token > after_id {
-            let next = page(next_page_token).await?.unwrap_or_default();
+            let next = page(next_page_token).await?;
             all.extend(next.conversations);
             next_page_token = next.next_page_token;
         }
         // A new message may have moved a conversation from a later page to the first one meanwhile.
-        let mut moved = page(0).await?.unwrap_or_default().conversations;
+        let mut moved = page(0).await?.conversations;
         moved.retain(|one| all.iter().all(|known| known.id != one.id));
         all.extend(moved);
     }
-    Ok(Some(all))
+    Ok(all)
 }
 
 /// Returns the query for the last `page_size` messages of the mailbox.
@@ -70,7 +67,7 @@ pub(crate) async fn message(account: &Account, id: u64) -> Result<Option<chat::M
     if let Some(message) = found(account.messages(Query::ListMessages(query)).await?) {
         return Ok(Some(message));
     }
-    let mut places = conversations(account, Default::default(), id.saturating_sub(1)).await?.unwrap_or_default();
+    let mut places = conversations(account, Default::default(), id.saturating_sub(1)).await?;
     places.retain(|place| place.last.as_ref().is_some_and(|last| last.id >= id));
     for place in places {
         let before_id = id.saturating_add(1);

@@ -112,17 +112,14 @@ pub(crate) fn new_recovery_code() -> Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use base16ct::lower::{decode_vec, encode_string as hex};
+
     use super::*;
 
     const PROTO: &str = include_str!("../../../../proto/chat/v1/chat.proto");
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     fn text_of_hex(digits: &str) -> String {
-        let bytes = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap());
-        String::from_utf8(bytes.collect()).unwrap()
+        String::from_utf8(decode_vec(digits).unwrap()).unwrap()
     }
 
     /// The value after `label` in the test vector of chat.proto, with the lines that continue it.

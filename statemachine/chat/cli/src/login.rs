@@ -27,11 +27,9 @@ async fn sign_in_by_device(
     match account::execute(global, session, action, account).await {
         Ok((Reply::LoggedIn(_), executed)) => Ok(Some((account.to_owned(), executed))),
         Ok(_) => Err(unexpected()),
-        Err(error) if error.is::<Refused>() => {
-            // The key has expired or was revoked, or the chat module was rolled back to a version without device keys.
-            if !is_refused(&error, chat::ChatErrorCode::UnknownAction) {
-                Device::forget(store, account)?;
-            }
+        // The key has expired or was revoked. `UnknownAction` says nothing about the key, so it is kept then.
+        Err(error) if error.is::<Refused>() && !is_refused(&error, chat::ChatErrorCode::UnknownAction) => {
+            Device::forget(store, account)?;
             Ok(None)
         }
         Err(error) => Err(error),

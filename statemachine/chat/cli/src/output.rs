@@ -235,10 +235,8 @@ pub(crate) fn message_content(message: &Message) -> String {
         format!("{}{end}", self::file(file))
     });
     let edited = if message.edited_us == 0 { "" } else { " (edited)" };
-    let reactions = match &message.reactions[..] {
-        [] => some(&message.reaction).map(|reaction| format!(" [{}]", visible(reaction))).unwrap_or_default(),
-        all => all.iter().map(|one| format!(" [{} {}]", visible(&one.reaction), visible(&one.from))).collect(),
-    };
+    let reaction = |one: &Reaction| format!(" [{} {}]", visible(&one.reaction), visible(&one.from));
+    let reactions: String = message.reactions.iter().map(reaction).collect();
     let (quote, file) = (quote.unwrap_or_default(), file.unwrap_or_default());
     format!("{quote}{file}{}{edited}{reactions}", lines_of(&message.text))
 }
@@ -294,7 +292,7 @@ pub(crate) fn change(
         (ChangeKind::Edited, Some(message)) => {
             ("edited", "edited", message_json(message), format!("{DIM}edited:{DIM:#} {}", line(message)))
         }
-        (ChangeKind::Reacted, _) if !account.is_empty() => {
+        (ChangeKind::Reacted, _) => {
             let json = json!({ "message_id": message_id, "from": account, "reaction": some(reaction) });
             let done = reacted(format_args!("#{message_id}"), reaction);
             ("reaction", "reaction", json, format!("{BOLD}{}{BOLD:#} {done}", visible(account)))
@@ -424,13 +422,17 @@ mod tests {
 
     #[test]
     fn edits_and_reactions_cannot_control_the_terminal() {
-        let message = Message { edited_us: 1, reaction: "\u{1f44d}\x1b".into(), ..message(8, "hi") };
+        let reactions = vec![Reaction { from: "ann".into(), reaction: "\u{1f44d}\x1b".into() }];
+        let message = Message { edited_us: 1, reactions, ..message(8, "hi") };
         let describe = |described: &Change| {
             let (_, json, text) = change(described, &conversation::Conversation::with("ann"), "own").unwrap();
             (json, anstream::adapter::strip_str(&text).to_string())
         };
         let (_, shown) = describe(&crate::feed::change(ChangeKind::Edited, message.clone()));
-        assert!(shown.starts_with("edited: ") && shown.ends_with("#8 bob: hi (edited) [\u{1f44d}\\u001b]"), "{shown}");
+        assert!(
+            shown.starts_with("edited: ") && shown.ends_with("#8 bob: hi (edited) [\u{1f44d}\\u001b ann]"),
+            "{shown}"
+        );
         let mut notice = Change { message_id: 8, account: "a\nb".into(), reaction: "\r".into(), ..Default::default() };
         notice.set_kind(ChangeKind::Reacted);
         assert_eq!(describe(&notice).1, "a\\nb reacted to #8: \\r");

@@ -39,8 +39,6 @@ pub(crate) struct Login {
     pub(crate) session: SavedSession,
     /// The position up to which `listen` has shown edits, reactions and deletions: `(log index, ordinal)`.
     cursor: Option<(u64, u32)>,
-    /// Only for releases up to 0.7, which require it.
-    shown_id: u64,
     /// Messages that were shown, and couldn't be marked as read yet: `(conversation, message id)`. Saved in [`Notes`].
     #[serde(skip)]
     pub(crate) unmarked: BTreeSet<(u64, u64)>,
@@ -53,14 +51,11 @@ pub(crate) struct Login {
     pub(crate) uploaded_for: Option<String>,
 }
 
-/// Fields of a login that the first release of this program doesn't know. They are stored in a separate file, because
-/// that release rejects unknown fields as corrupt, and both releases may share a login.
+/// The unfinished work of a login, in a file of its own that exists only while there is such work.
 #[derive(Serialize, Deserialize)]
 struct Notes {
     /// The session that the notes belong to.
     session_id: String,
-    /// Only for releases up to 0.7, which require it.
-    left_out: Vec<(u64, u64)>,
     #[serde(default)]
     unmarked: BTreeSet<(u64, u64)>,
     /// Sequence number of the interrupted command. Outdated if it isn't the login's next sequence number any more.
@@ -78,7 +73,6 @@ impl Login {
             tls: None,
             session,
             cursor: None,
-            shown_id: 0,
             unmarked: BTreeSet::new(),
             unresolved: false,
             uploaded_for: None,
@@ -203,7 +197,6 @@ impl Store {
         }
         let content = serde_json::to_vec(&Notes {
             session_id: login.session.id.to_string(),
-            left_out: Vec::new(),
             unmarked: login.unmarked.clone(),
             unresolved: login.unresolved.then_some(login.session.next_sequence),
             uploaded_for: login.uploaded_for.clone().filter(|_| login.unresolved),
@@ -305,18 +298,20 @@ mod tests {
     }
 
     #[test]
-    fn first_version_can_use_a_saved_login() {
+    fn stored_login_with_further_fields_opens_with_its_notes() {
         let (_folder, store) = store();
-        let mut login = login("alice");
-        login.unmarked.insert((3, 9));
-        login.unresolved = true;
-        store.save(&login, false).unwrap();
-        let path = store.path("alice", "json");
-        let mut saved: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-        let mut fields: Vec<&str> = saved.as_object().unwrap().keys().map(String::as_str).collect();
-        fields.sort_unstable();
-        let known = "account cursor endpoints lineage log_index next_sequence request_bytes_max session_id shown_id ttl_ms version window";
-        assert_eq!(fields.join(" "), known);
+        let (path, session_id) = (store.path("alice", "json"), "07".repeat(16));
+        let mut saved = serde_json::json!({
+            "version": 1, "account": "alice", "endpoints": ["127.0.0.1:1"], "session_id": session_id,
+            "lineage": "ffffffffffffffff", "next_sequence": 3, "ttl_ms": 60_000, "window": 64, "log_index": 9,
+            "request_bytes_max": 1_000, "cursor": null, "shown_id": 0,
+        });
+        let notes =
+            serde_json::json!({ "session_id": session_id, "left_out": [], "unmarked": [[3, 9]], "unresolved": 3 });
+        fs::write(&path, saved.to_string()).unwrap();
+        fs::write(store.path("alice", "notes"), notes.to_string()).unwrap();
+        let expected = Login { unmarked: [(3, 9)].into(), unresolved: true, ..login("alice") };
+        assert_eq!(store.load("alice").unwrap(), Some(expected));
 
         saved["next_sequence"] = 4.into();
         fs::write(&path, saved.to_string()).unwrap();

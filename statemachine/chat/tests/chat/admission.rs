@@ -98,12 +98,11 @@ fn blocked_account_gets_nothing_until_it_is_unblocked() {
 }
 
 #[test]
-fn version_1_takes_over_without_invitations_and_blocks() {
+fn version_1_keeps_invitations_and_blocks() {
     let (mut world, [mal]) = World::of(["mal"]);
     world.set(&[("registration", "invited")]).unwrap();
-    world.operate(invitation(1, 60));
     world.operate(block("mal", true));
     let mut world = world.swap::<chat_v1_module::Chat>();
-    world.ask(mal, login(mal, "mal", "mal"));
-    world.newcomer("bob");
+    assert_eq!(world.refused(mal, login(mal, "mal", "mal")), Code::Blocked);
+    assert_eq!(world.refused(mal, crate::world::register("bob")), Code::InvitationNeeded);
 }

@@ -84,7 +84,7 @@ fn read_messages_count_down_to_none() {
         };
         assert_eq!(conversation.unread, left);
     }
-    assert_eq!(world.read_next(bob, 10).messages, [], "earlier clients have read them, too");
+    assert_eq!(world.read_next(bob, 10).messages, [], "they are read in the mailbox, too");
     assert_eq!(world.refused(bob, read_up_to(9, 1)), Code::NoSuchConversation);
 }
 

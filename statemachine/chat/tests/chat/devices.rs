@@ -97,7 +97,7 @@ fn message_read_on_one_device_is_read_on_all() {
     let ids: Vec<u64> = (0..4).map(|_| world.send(bob, "ada", "hi")).collect();
     let changed = [Event::ConversationChanged(ConversationChanged { conversation: 2 })];
     let read_up_to = Action::ReadUpTo(ReadUpTo { conversation: 2, message_id: ids[1] });
-    // Earlier clients mark single messages.
+    // `MarkRead` marks single messages.
     let mark_read = Action::MarkRead(MarkRead { message_ids: vec![ids[2]] });
     for (action, left) in [(read_up_to, 2), (mark_read, 1), (Action::ReadNext(ReadNext { limit: 9 }), 0)] {
         let outcome = world.outcome(phone, action.clone());

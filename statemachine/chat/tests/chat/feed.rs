@@ -123,7 +123,7 @@ fn swap_is_reported_as_a_gap_and_loses_no_message() {
 }
 
 #[test]
-fn messages_that_release_0_7_has_marked_by_an_answer_are_still_new() {
+fn messages_that_a_stored_answered_id_marks_as_read_are_still_new() {
     let (mut world, [ann, bob]) = World::of(["ann", "bob"]);
     let conversation = world.group(ann, &["bob"]).id;
     let list = ListChanges { after: present(&mut world, bob), ..ListChanges::default() };

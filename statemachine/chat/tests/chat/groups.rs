@@ -51,7 +51,7 @@ fn group_message_is_pushed_once_and_counted_for_each_member() {
     for (session, unread) in [(ada, 1), (bob, 1), (eve, 2)] {
         assert_eq!(world.conversations(session)[0].unread, unread);
         assert_eq!(texts(&world.history(session, group.id)), ["created the group, and added bob, eve", "hi all"]);
-        assert_eq!(world.mailbox(session), [], "earlier clients see direct messages only");
+        assert_eq!(world.mailbox(session), [], "the mailbox has direct messages only");
     }
     for session in [ada, eve] {
         world.ask(session, react(id, "ok"));

@@ -1,9 +1,12 @@
-//! Tests what upgrades from earlier versions to version 4 keep, and what a rollback loses.
+//! Tests swaps between the two modules, and that snapshots of every stored schema are restored.
 
 use chat_module::Chat;
 use chat_v1_module::Chat as ChatV1;
 use replicator_proto::chat::v1::{ChatErrorCode as Code, RemoveMember, chat_request::Action};
-use statemachine::testing::{Harness, records, snapshot};
+use statemachine::{
+    SessionId,
+    testing::{Harness, records, snapshot},
+};
 
 use crate::world::{World, edit, login, post, react, texts};
 
@@ -14,7 +17,7 @@ fn each_version_reports_its_number() {
     assert_eq!(
         described,
         [
-            "app=chat version=1.2.0 schema=1 accepts_from=1,2,3,4",
+            "app=chat version=1.3.0 schema=4 accepts_from=1,2,3,4 ticks=1 timers=1 users=1",
             "app=chat version=4.2.0 schema=4 accepts_from=1,2,3,4 ticks=1 timers=1 users=1"
         ]
         .map(|words| format!("{words} sdk={}", statemachine::SDK_VERSION))
@@ -22,7 +25,7 @@ fn each_version_reports_its_number() {
 }
 
 #[test]
-fn version_1_refuses_later_requests() {
+fn version_1_refuses_reactions_and_edits() {
     let (mut world, [ada]) = World::<ChatV1>::running(["ada"]);
     let id = world.send(ada, "ada", "hi");
     assert_eq!(world.refused(ada, react(id, "ok")), Code::UnknownAction);
@@ -30,58 +33,56 @@ fn version_1_refuses_later_requests() {
 }
 
 #[test]
-fn conversation_continues_after_an_upgrade_and_a_rollback() {
+fn rollback_to_version_1_and_another_upgrade_lose_nothing() {
     let (mut world, [ada, bob]) = World::<ChatV1>::running(["ada", "bob"]);
     let first = world.send(ada, "bob", "from version 1");
     world.read_next(bob, 1);
+    let group = world.group(ada, &["bob"]).id;
 
     let mut world = world.swap::<Chat>();
     let second = world.send(ada, "bob", "from version 4");
     world.ask(bob, react(first, "\u{1f44d}"));
     world.ask(ada, edit("bob", second, "from version 4, edited"));
-    let edited = world.mailbox(bob);
-    assert_eq!((edited[0].reaction.as_str(), edited[1].edited_us > 0), ("\u{1f44d}", true));
-
-    let group = world.group(ada, &["bob"]).id;
     world.ask(ada, post(group, "to the group", 0));
-    assert_eq!(texts(&world.history(ada, 2)), ["from version 1", "from version 4, edited"], "sent messages are there");
+    let (mailbox, written) = (world.mailbox(bob), world.harness.snapshot());
+    assert_eq!(texts(&mailbox), ["from version 1", "from version 4, edited"]);
+    assert_eq!((mailbox[0].reaction.as_str(), mailbox[1].edited_us > 0), ("\u{1f44d}", true));
 
-    // The rollback loses groups, reactions, and whether messages were edited, but keeps the texts.
     let mut world = world.swap::<ChatV1>();
-    assert_eq!(world.send(ada, "bob", "from version 1 again"), 6);
-    let mailbox = world.mailbox(bob);
-    assert_eq!(texts(&mailbox), ["from version 1", "from version 4, edited", "from version 1 again"]);
-    assert!(mailbox.iter().all(|message| message.reaction.is_empty() && message.edited_us == 0));
-    assert!(mailbox.iter().all(|message| message.conversation == 0), "version 1 has no conversations");
-    assert_eq!(mailbox.len(), 3);
-    assert_eq!(mailbox.iter().map(|message| message.unread).collect::<Vec<_>>(), [false, true, true]);
+    assert_eq!((&world.mailbox(bob), &world.harness.snapshot()), (&mailbox, &written));
+    world.ask(bob, post(group, "from version 1 again", 0));
 
     let mut world = world.swap::<Chat>();
-    let mut upgraded = world.mailbox(bob);
-    upgraded.iter_mut().for_each(|message| message.conversation = 0);
-    assert_eq!(upgraded, mailbox, "they don't come back");
+    assert_eq!(world.mailbox(bob), mailbox);
+    assert_eq!(texts(&world.history(ada, group))[1..], ["to the group", "from version 1 again"]);
     world.ask(bob, react(first, "ok"));
 }
 
-#[test]
-fn schema_1_is_unchanged() {
-    let (mut world, [ada]) = World::<ChatV1>::running(["ada"]);
-    world.send(ada, "ada", "hi");
+/// The session that is logged in as ada in [`schema_1`].
+const STORED_SESSION: SessionId = SessionId([7; 16]);
+
+/// The records of a snapshot of schema 1: ada is logged in, and has an unread message from herself.
+fn schema_1() -> Vec<Vec<u8>> {
     let key = crate::world::key("ada").verifying_key().to_bytes();
-    let (one, two) = (1u64.to_le_bytes(), 2u64.to_le_bytes());
-    let sent = (statemachine::testing::START_TIME_US + 4_000).to_le_bytes();
-    let expected: [&[&[u8]]; 4] = [
+    let [one, two] = [1u64, 2].map(u64::to_le_bytes);
+    let records: [&[&[u8]]; 4] = [
         &[&[0], &two, &two],
         &[&[1], &one, &key, b"ada"],
-        &[&[2], &ada.0, &one],
-        &[&[3], &one, &one, &[1], &sent, &one, &[3], b"ada", b"hi"],
+        &[&[2], &STORED_SESSION.0, &one],
+        &[&[3], &one, &one, &[1], &4_000i64.to_le_bytes(), &one, &[3], b"ada", b"hi"],
     ];
-    let expected = expected.map(<[_]>::concat);
-    let written = world.harness.snapshot();
-    assert_eq!(records(&written), expected);
-    // An upgrade to version 4 and a rollback leave the state unchanged.
-    let mut back = world.swap::<Chat>().swap::<ChatV1>();
-    assert_eq!(back.harness.snapshot(), written);
+    records.map(<[_]>::concat).into()
+}
+
+#[test]
+fn stored_chat_of_schema_1_keeps_its_login_and_its_unread_message() {
+    let mut world = World { harness: Harness::<Chat>::restored(b"", 1, &snapshot(schema_1())).unwrap() };
+    let written = records(&world.harness.snapshot());
+    assert!(schema_1().iter().all(|record| written.contains(record)), "{written:?}");
+    let ada = world.another_session("ada");
+    let history = world.history(ada, 1);
+    assert_eq!((texts(&history), history[0].time_us, history[0].unread), (vec!["hi"], 4_000, true));
+    assert_eq!(world.send(ada, "ada", "next"), 2);
 }
 
 /// A snapshot of version 2, as it was released: ada has sent two messages to bob, who has read one of them and reacted
@@ -171,31 +172,18 @@ fn older_names_with_invisible_characters_are_kept() {
 }
 
 #[test]
-fn version_1_ignores_additions_of_later_schemas() {
-    let counters = [&[0][..], &1u64.to_le_bytes(), &1u64.to_le_bytes()].concat();
-    let with = |kind: u8| snapshot([counters.clone(), vec![kind; 4]]);
-    for kind in [16, 17, 200] {
-        for schema in [2, 3, 4] {
-            let mut restored = Harness::<ChatV1>::restored(b"", schema, &with(kind)).unwrap();
-            assert_eq!(records(&restored.snapshot()), std::slice::from_ref(&counters));
-        }
-        let error = Harness::<ChatV1>::restored(b"", 1, &with(kind)).err().unwrap();
-        assert_eq!(error, format!("schema 1 has no record of kind {kind}"));
-        for schema in [1, 2] {
-            let damaged = Harness::<Chat>::restored(b"", schema, &with(kind));
-            assert!(damaged.is_err(), "version 2 knows all kinds of schema {schema}, and {kind} isn't like this");
-        }
-    }
-    for kind in 4..16 {
-        assert!(Harness::<ChatV1>::restored(b"", 2, &with(kind)).is_err(), "kind {kind} can't be skipped");
+fn record_that_its_schema_lacks_is_refused() {
+    for (schema, kind) in [(1, 16), (1, 17), (2, 18), (3, 16), (3, 32), (4, 4), (4, 16), (4, 28), (4, 200)] {
+        let written = snapshot([schema_1()[0].clone(), vec![kind; 4]]);
+        let expected = Some(format!("schema {schema} has no record of kind {kind}"));
+        assert_eq!(Harness::<Chat>::restored(b"", schema, &written).err(), expected);
+        assert_eq!(Harness::<ChatV1>::restored(b"", schema, &written).err(), expected);
     }
 }
 
 #[test]
 fn damaged_additions_are_refused() {
-    let (mut world, [ada]) = World::<ChatV1>::running(["ada"]);
-    world.send(ada, "ada", "hi");
-    let mut written = records(&world.harness.snapshot());
+    let mut written = schema_1();
     let addition =
         |kind: u8, message: u64, what: &[u8]| [&[kind][..], &1u64.to_le_bytes(), &message.to_le_bytes(), what].concat();
     let base = written.len();

@@ -1,4 +1,4 @@
-//! The module swap in both demo scripts: version 2 of the chat replaces version 1 while alice sends messages.
+//! The module swap in both demo scripts: `chat` replaces `chat-v1` while alice sends messages.
 
 use std::time::Instant;
 
@@ -23,7 +23,7 @@ pub(super) async fn run(cluster: &Cluster, chat: &Chat, talk: &mut Conversation,
     let (line, message) = talk.last()?;
     let id = message.to_string();
     let refused = chat.run_expecting_error("bob", &["react", &id, "👍"]).await?;
-    ensure!(refused.contains("nothing that the running version"), "it was refused otherwise: {refused}");
+    ensure!(refused.contains("UNKNOWN_ACTION"), "it was refused otherwise: {refused}");
     step("bob can't react to a message: the version that runs knows no reactions");
 
     let client = cluster.builder().endpoints(cluster.replica_endpoints()).build()?;

@@ -9,31 +9,23 @@ use crate::{
     account::{Account, Reply, unexpected},
     args::{Global, GroupCommand},
     conversation::Conversation,
-    failure::{refused, usage},
+    failure::usage,
     inbox,
     output::{self, print, visible},
 };
 
-/// Lists the conversations that match `list`. Fails if the chat module is too old to have conversations.
-async fn listed(account: &Account, list: chat::ListConversations) -> Result<Vec<chat::Conversation>> {
-    inbox::conversations(account, list, 0).await?.ok_or_else(|| {
-        let message = "the servers know no conversations".to_owned();
-        refused(chat::ChatError { code: chat::ChatErrorCode::UnknownAction.into(), message }, &account.name)
-    })
-}
-
 /// Finds an existing conversation by its typed name.
 pub(super) async fn find(account: &Account, typed: &str, only_groups: bool) -> Result<chat::Conversation> {
     let conversation = Conversation::resolve(account, typed, only_groups).await?.map_or(0, |found| found.id);
-    let found =
-        listed(account, chat::ListConversations { conversation, name: typed.to_owned(), ..Default::default() }).await?;
+    let list = chat::ListConversations { conversation, name: typed.to_owned(), ..Default::default() };
+    let found = inbox::conversations(account, list, 0).await?;
     let none = || usage(format!("there is no conversation called {}; `chat chats` lists yours", visible(typed)));
     found.into_iter().find(|one| one.id == conversation).ok_or_else(none)
 }
 
 pub(super) async fn list(global: &Global) -> Result<()> {
     let account = Account::open(global).await?;
-    let listed = listed(&account, chat::ListConversations::default()).await?;
+    let listed = inbox::conversations(&account, chat::ListConversations::default(), 0).await?;
     let json = listed.iter().map(output::conversation_json).collect::<Vec<_>>();
     print(global, json!({ "conversations": json }), || output::conversations(&listed))
 }

@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use prost::Message as _;
-use replicator_client::{Consistency, Error};
-use replicator_proto::chat::v1::{self as chat, chat_query, chat_request};
+use replicator_client::Error;
+use replicator_proto::chat::v1::{self as chat, chat_request};
 use serde_json::json;
 
 use crate::{
     account::{self, Account, Reply, unexpected},
     args::Global,
     device::Device,
-    failure::{Refused, explain, is_refused, needs_login, refused, usage},
+    failure::{explain, is_refused, needs_login, refused, usage},
     forms,
     keys::AccountKey,
     login::log_in,
@@ -47,20 +46,11 @@ pub(super) async fn register(global: &Global, name: Option<String>, invitation: 
         None => chat_request::Action::Register(register),
     };
     let registered = account::execute(global, &session, action, &name).await;
-    // Modules before version 3 know no recovery codes, and not this query either.
-    let query = chat_query::Action::GetAccount(chat::GetAccount {});
-    let probe =
-        client.query(chat::ChatQuery { action: Some(query) }.encode_to_vec(), Consistency::Session, Some(&session));
-    let is_old = registered.is_ok()
-        && probe.await.is_ok_and(|probed| {
-            account::answer(&probed.response, &name)
-                .is_err_and(|error| is_refused(&error, chat::ChatErrorCode::UnknownAction))
-        });
     let _ = session.close().await; // If this fails, the session expires.
     match registered?.0 {
         Reply::Registered(_) => print(global, json!({ "account": name }), || {
             let advice = "\nThen `chat recovery-code` makes a code, without which a forgotten password can't be reset.";
-            format!("registered {0}; next: chat login {0}{1}", visible(&name), if is_old { "" } else { advice })
+            format!("registered {0}; next: chat login {0}{advice}", visible(&name))
         }),
         _ => Err(unexpected()),
     }
@@ -137,7 +127,7 @@ async fn is_gone(account: &Account) -> bool {
     match account.session.keep_alive().await {
         Err(Error::SessionExpired { .. } | Error::LineageMismatch { .. }) => true,
         Err(_) => false,
-        Ok(_) => account.unread().await.is_err_and(|error| error.is::<Refused>()),
+        Ok(_) => account.unread().await.is_err_and(|error| is_refused(&error, chat::ChatErrorCode::NotLoggedIn)),
     }
 }
 

@@ -75,7 +75,7 @@ async fn show(account: &mut Account, lineage: Lineage, page: &chat::Changes, lim
         if change.kind() == ChangeKind::New {
             shown.push((change.conversation, change.message_id));
         } else {
-            json["event"] = event.into(); // Released scripts recognize a new message by the lack of this field.
+            json["event"] = event.into(); // Scripts can recognize a new message by the lack of this field.
         }
         print(&account.global, json, || text)?;
         if limit == Some(shown.len() as u64) {

@@ -45,7 +45,7 @@ async fn unread_messages(
     let (mut messages, mut conversations, mut list) = (Vec::new(), Vec::new(), feed::unread_after(after_id, None));
     loop {
         list.page_size = (limit - messages.len()).min(PAGE as usize) as u32;
-        let page = feed::page(account, list, &[]).await?;
+        let page = feed::page(account, list).await?;
         let new = page.changes.into_iter().filter(|change| change.kind() == chat::ChangeKind::New);
         messages.extend(new.filter_map(|change| change.message).filter(|message| message.unread));
         conversations.extend(page.conversations);

@@ -26,7 +26,6 @@ impl Talk {
         self.is_paging = page.more;
         self.live.is_caught_up |= !page.more;
         if let Some(listed) = &listed {
-            self.has_conversations = true;
             let left = self.conversations.keys().filter(|id| listed.iter().all(|one| one.id != **id));
             left.copied().collect::<Vec<_>>().into_iter().for_each(|id| self.forget_conversation(id));
             if let Some(rooms) = self.view.rooms() {

@@ -111,7 +111,7 @@ impl Talk {
             LineCommand::Open(Some(name)) => self.queue_line_job(Job::Find(name, None)),
             LineCommand::Reply(id, text) => return self.reply_to(id, text),
             LineCommand::Edit(message_id, text) => match self.place_of(message_id) {
-                Some(to) => self.queue_line_job(Job::Edit { to, message_id, text, is_by_id: self.has_conversations }),
+                Some(to) => self.queue_line_job(Job::Edit { to, message_id, text }),
                 None => return self.wrong("of a message to whom? Write /to NAME first"),
             },
             LineCommand::Unsend(message_id) => {
@@ -136,7 +136,7 @@ impl Talk {
         Ok(())
     }
 
-    /// Executes the commands about conversations, which need version 3 of the chat module.
+    /// Executes the commands about conversations.
     fn run_conversation_command(&mut self, command: LineCommand) -> Result<()> {
         let partner = self.partner.clone().filter(|partner| partner.id != 0);
         let group = partner.clone().filter(|partner| partner.is_group).map(|group| group.id);
@@ -193,7 +193,7 @@ impl Talk {
 
     fn outgoing(&mut self, to: Conversation, text: String) -> Outgoing {
         self.contacts.reset_typing_notice();
-        Outgoing { to, is_typed: false, text, reply_to: 0, is_post: self.has_conversations, file: None }
+        Outgoing { to, is_typed: false, text, reply_to: 0, file: None }
     }
 
     fn send(&mut self, to: Conversation, text: String, reply_to: u64, file: Option<Attachment>) {
@@ -203,9 +203,6 @@ impl Talk {
 
     fn send_file(&mut self, path: &Path, text: String) -> Result<()> {
         let Some(to) = self.partner.clone() else { return self.wrong(NO_PARTNER) };
-        if !self.has_conversations {
-            return self.wrong("the servers are older than this program, and know no files");
-        }
         let file = match text.is_empty() || path.exists() {
             true => Attachment::read(path),
             // The user may have forgotten to quote a path with spaces, so that the rest of it was parsed as the text.
@@ -228,9 +225,6 @@ impl Talk {
 
     fn reply_to(&mut self, id: u64, text: String) -> Result<()> {
         match self.place_of(id) {
-            Some(_) if !self.has_conversations => {
-                self.wrong("the servers are older than this program, and know no replies")
-            }
             Some(to) => {
                 self.send(to, text, id, None);
                 Ok(())

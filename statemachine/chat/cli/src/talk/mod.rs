@@ -94,7 +94,6 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         jobs,
         partner: None,
         conversations: BTreeMap::new(),
-        has_conversations: false,
         next,
         places: BTreeMap::new(),
         contacts: Contacts::default(),
@@ -184,8 +183,6 @@ struct Talk {
     partner: Option<Conversation>,
     /// The user's conversations, by id.
     conversations: BTreeMap<u64, chat::Conversation>,
-    /// Whether the chat module supports conversations (version 3 and later).
-    has_conversations: bool,
     /// The query with which the feed of a new session continues.
     next: chat::ListChanges,
     /// The conversations of the latest messages that were shown or sent, by the messages' ids.

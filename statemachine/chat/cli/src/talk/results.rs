@@ -1,10 +1,8 @@
 //! Handles the results of the jobs that typed lines have requested.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use anyhow::Result;
 use replicator_client::Executed;
-use replicator_proto::chat::v1::{self as chat, chat_push::Event, chat_query::Action as Query, chat_request::Action};
+use replicator_proto::chat::v1::{self as chat, chat_query::Action as Query, chat_request::Action};
 use serde_json::json;
 
 use super::{
@@ -23,9 +21,7 @@ impl Talk {
     pub(super) fn handle_result(&mut self, done: JobResult) -> Result<()> {
         if let Some(executed) = &done.executed {
             self.note_node(&executed.node_id)?;
-            self.live
-                .feed
-                .request(Request::Changes(own_event(&done.job).filter(|_| done.result.is_ok()).map(Box::new)));
+            self.live.feed.request(Request::Changes);
         }
         match done.job {
             Job::Mark(..) => {
@@ -108,7 +104,7 @@ impl Talk {
                 let text = output::conversations(&found.conversations);
                 self.view.show("conversations", json!({ "conversations": json }), &text)
             }
-            (Job::Edit { to, message_id, text, .. }, Reply::Edited(done)) => {
+            (Job::Edit { to, message_id, text }, Reply::Edited(done)) => {
                 if self.view.rooms().is_some_and(|rooms| rooms.has(message_id)) {
                     return Ok(());
                 }
@@ -173,31 +169,16 @@ impl Talk {
             json["node"] = executed.node_id.into();
         }
         to.id = sent.conversation; // A first message creates the conversation.
-        let now_us = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_micros() as i64);
         let message = chat::Message {
             id: sent.message_id,
             from: self.name.clone(),
             text,
-            // Module versions before 3 don't return the message's timestamp.
-            time_us: if sent.time_us == 0 { now_us() } else { sent.time_us },
+            time_us: sent.time_us,
             conversation: to.id,
             file,
             ..chat::Message::default()
         };
         self.remember(&message, &to);
         self.view.sent(&message, &to, json)
-    }
-}
-
-/// Returns an event that names what a job has changed, for modules without a feed.
-fn own_event(job: &Job) -> Option<Event> {
-    match *job {
-        Job::Edit { message_id, .. } | Job::Execute(Action::React(chat::React { message_id, .. })) => {
-            Some(Event::Reaction(chat::ReactionNotice { message_id, ..Default::default() }))
-        }
-        Job::Execute(Action::Unsend(chat::Unsend { message_id })) => {
-            Some(Event::Unsent(chat::Unsent { conversation: 0, message_id }))
-        }
-        _ => None,
     }
 }

@@ -11,9 +11,7 @@ use std::{
 
 use anyhow::Result;
 use replicator_client::{Error, Executed, Lineage, SessionId};
-use replicator_proto::chat::v1::{
-    self as chat, ChatErrorCode::UnknownAction, chat_query::Action as Query, chat_request::Action,
-};
+use replicator_proto::chat::v1::{self as chat, chat_query::Action as Query, chat_request::Action};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -21,7 +19,7 @@ use crate::{
     args::Global,
     conversation::Conversation,
     device::Device,
-    failure::{explain, is_refused, needs_login, not_logged_in},
+    failure::{explain, needs_login, not_logged_in},
     files::Attachment,
     inbox,
     keys::Keys,
@@ -42,8 +40,6 @@ pub(super) struct Outgoing {
     pub(super) text: String,
     /// Id of the message being replied to, or 0.
     pub(super) reply_to: u64,
-    /// True to send with `Post`. False if the chat module predates conversations, and supports only `Send`.
-    pub(super) is_post: bool,
     pub(super) file: Option<Attachment>,
 }
 
@@ -51,8 +47,8 @@ pub(super) struct Outgoing {
 pub(super) enum Job {
     /// Sends a typed text.
     Send(Outgoing),
-    /// Edits a message. `is_by_id` is false for older chat modules, which also need the recipient's name.
-    Edit { to: Conversation, message_id: u64, text: String, is_by_id: bool },
+    /// Edits a message.
+    Edit { to: Conversation, message_id: u64, text: String },
     /// Executes a request of a typed line.
     Execute(Action),
     /// Executes a query of a typed line.
@@ -161,12 +157,7 @@ impl Worker {
                         (Conversation::recipient(&self.account, &outgoing.to.name, false).await?, false);
                     done.job = Job::Send(outgoing.clone());
                 }
-                let Outgoing { to, text, reply_to, is_post, file, .. } = outgoing;
-                let send = Action::Send(chat::Send { to: to.name.clone(), text: text.clone() });
-                if !is_post && !to.is_group {
-                    return self.execute_line(send, done).await;
-                }
-                let is_plain = !to.is_group && reply_to == 0 && file.is_none();
+                let Outgoing { to, text, reply_to, file, .. } = outgoing;
                 let name = if to.id == 0 { to.name } else { String::new() };
                 let description = file.as_ref().map(|file| file.description.clone());
                 let post = chat::Post { conversation: to.id, to: name, text, reply_to, file: description };
@@ -174,15 +165,10 @@ impl Worker {
                     // If this fails, the message was certainly not sent, so `maybe_sent` stays false.
                     self.account.upload(&file, &post).await?;
                 }
-                match self.execute_line(Action::Post(post), done).await {
-                    // The module was rolled back to a version without conversations.
-                    Err(error) if is_plain && is_refused(&error, UnknownAction) => self.execute_line(send, done).await,
-                    result => result,
-                }
+                self.execute_line(Action::Post(post), done).await
             }
-            Job::Edit { to, message_id, text, is_by_id } => {
-                let to = if is_by_id { String::new() } else { to.name };
-                self.execute_line(Action::Edit(chat::Edit { to, message_id, text }), done).await
+            Job::Edit { message_id, text, .. } => {
+                self.execute_line(Action::Edit(chat::Edit { to: String::new(), message_id, text }), done).await
             }
             Job::Execute(action) => self.execute_line(action, done).await,
             Job::Find(name, _) => {

@@ -15,7 +15,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use server::{Fault, Server, TOO_LONG, Version};
+use server::{Fault, Server, TOO_LONG};
 
 /// A user of `chat`, with a folder for saved logins and the addresses of the servers.
 struct User {
@@ -88,6 +88,7 @@ fn two_users_talk() {
     let (alice, bob) = (User::new(&server, "alice"), User::new(&server, "bob"));
     let (registered, _) = alice.run(0, &["register", "alice"]);
     assert!(registered.starts_with("registered alice; next: chat login alice\n"), "{registered}");
+    assert!(registered.contains("chat recovery-code"), "{registered}");
     let (_, error) = alice.run(1, &["register", "alice"]);
     assert!(error.contains("choose another name"), "{error}");
     assert_eq!(alice.run(0, &["login", "Alice"]).0, "logged in as alice; 0 unread\n");
@@ -108,12 +109,16 @@ fn two_users_talk() {
 }
 
 #[test]
-fn register_advises_a_recovery_code_only_if_the_module_has_them() {
-    for (version, has_codes) in [(Version::One, false), (Version::Current, true)] {
-        let server = Server::with_version(version);
-        let (registered, _) = User::new(&server, "alice").run(0, &["register", "alice"]);
-        assert_eq!(registered.contains("chat recovery-code"), has_codes, "{registered}");
-    }
+fn saved_mark_without_a_conversation_is_sent() {
+    let server = Server::start(1);
+    let alice = User::new(&server, "alice");
+    alice.enter();
+    server.deliver("alice", "alice", "shown");
+    let login: serde_json::Value = serde_json::from_slice(&fs::read(alice.state()).unwrap()).unwrap();
+    let notes = serde_json::json!({ "session_id": login["session_id"], "unmarked": [[0, 1]] });
+    fs::write(alice.state().with_extension("notes"), notes.to_string()).unwrap();
+    assert_eq!(alice.run(0, &["read"]).0, "no messages\n");
+    assert_eq!(server.unread("alice"), 0);
 }
 
 #[test]
@@ -279,7 +284,7 @@ fn reactions_are_reported_as_unsupported_by_an_older_version() {
     server.roll_back();
     for args in [&["react", "1", "ok"][..], &["edit", "alice", "1", "ho"]] {
         let (_, error) = alice.run(1, args);
-        assert!(error.contains("of the server knows; it is older than this program"), "{error}");
+        assert!(error.contains("`replicator module activate chat.wasm`"), "{error}");
     }
     let (_, error) = alice.run(1, &["-o", "json", "react", "1", "ok"]);
     assert!(error.contains("\"reason\":\"UNKNOWN_ACTION\""), "{error}");

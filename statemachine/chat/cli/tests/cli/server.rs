@@ -26,7 +26,6 @@ use tonic::{Code, Request, Response, Status, Streaming, transport::server::TcpIn
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use self::module::Module;
-pub(crate) use self::module::Version;
 
 /// A text that is longer than the chat of these servers allows.
 pub(crate) const TOO_LONG: &str = "a text with more than thirty bytes";
@@ -99,11 +98,12 @@ impl Server {
 
     /// Starts servers whose chat has further settings.
     pub(crate) fn with_config(nodes: usize, config: &str) -> Self {
-        Self::with_module(nodes, Module::start(Version::Current, format!("max_text_bytes=30\n{config}")))
+        Self::with_module(nodes, Module::start(format!("max_text_bytes=30\n{config}")))
     }
 
-    pub(crate) fn with_version(version: Version) -> Self {
-        Self::with_module(1, Module::start(version, String::new()))
+    /// Starts a server whose chat has the default limits.
+    pub(crate) fn with_defaults() -> Self {
+        Self::with_module(1, Module::start(String::new()))
     }
 
     fn with_module(nodes: usize, chat: Module) -> Self {

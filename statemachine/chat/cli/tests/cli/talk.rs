@@ -210,7 +210,7 @@ fn conversation_sends_and_receives_reactions_and_edits() {
     assert_eq!(bob.event("reacted")["reaction"], Value::Null);
     server.roll_back();
     bob.say("/react 1 👍");
-    assert!(bob.event("error")["message"].as_str().unwrap().contains("older than this program"));
+    assert!(bob.event("error")["message"].as_str().unwrap().contains("`replicator module activate chat.wasm`"));
     assert_eq!((alice.end(), bob.end()), (1, 1));
 }
 

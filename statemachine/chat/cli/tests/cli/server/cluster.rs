@@ -7,7 +7,7 @@ use replicator_proto::chat::v1::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{Server, Version, module::Backup};
+use super::{Server, module::Backup};
 use crate::talk::PATIENCE;
 
 impl Server {
@@ -36,18 +36,16 @@ impl Server {
         }
     }
 
-    /// Returns the messages of all conversations of an account, in order. With version 1, returns its mailbox.
+    /// Returns the messages of all conversations of an account, in order.
     pub(crate) fn history(&self, account: &str) -> Vec<chat::Message> {
         let mut state = self.node.state();
         let (session, page_size) = (state.session_of(account), 1_000);
-        let queries = match state.ask(session, Query::ListConversations(chat::ListConversations::default())) {
-            Reply::Conversations(listed) => (listed.conversations.iter())
-                .map(|one| chat::ListHistory { conversation: one.id, page_size, ..Default::default() })
-                .map(Query::ListHistory)
-                .collect(),
-            _ => vec![Query::ListMessages(chat::ListMessages { page_size, ..Default::default() })],
+        let Reply::Conversations(listed) = state.ask(session, Query::ListConversations(Default::default())) else {
+            panic!("the conversations of {account} aren't listed")
         };
-        let pages = queries.into_iter().map(|query| match state.ask(session, query) {
+        let queries = (listed.conversations.iter())
+            .map(|one| Query::ListHistory(chat::ListHistory { conversation: one.id, page_size, ..Default::default() }));
+        let pages = queries.map(|query| match state.ask(session, query) {
             Reply::Messages(page) => page.messages,
             reply => panic!("{reply:?}"),
         });
@@ -88,14 +86,10 @@ impl Server {
         self.node.changed.send_replace(());
     }
 
-    pub(crate) fn version(&self) -> Version {
-        self.node.state().chat.version
-    }
-
-    pub(crate) fn swap(&self, version: Version) {
+    pub(crate) fn swap(&self) {
         let mut state = self.node.state();
         state.connect(); // Stands for the log entry of the swap.
-        state.chat.swap(version);
+        state.chat.swap();
     }
 
     pub(crate) fn back_up(&self) -> Backup {

@@ -10,12 +10,12 @@
 mod client;
 mod ledger;
 
-use std::{env, ops::Range, thread};
+use std::{env, thread};
 
 use replicator_proto::chat::v1::{self as chat, chat_request::Action, chat_response::Result as Reply};
 
 use self::client::{Client, Kind};
-use crate::server::{Server, Version};
+use crate::server::Server;
 
 const STEPS: u64 = 80;
 const CLIENTS: [(&str, Kind); 4] =
@@ -25,25 +25,11 @@ const BELL: &str = "bell";
 
 #[test]
 fn clients_show_each_message_once() {
-    run_seeds(Version::Current, 0..3);
-}
-
-#[test]
-fn clients_show_each_message_once_without_a_feed() {
-    run_seeds(Version::WithoutFeed, 0..2);
-}
-
-#[test]
-fn clients_show_each_message_once_with_version_1() {
-    run_seeds(Version::One, 0..1);
-}
-
-fn run_seeds(version: Version, default: Range<u64>) {
-    let seeds = env::var("CHAT_SEEDS").map_or(default, |seeds| {
+    let seeds = env::var("CHAT_SEEDS").map_or(0..6, |seeds| {
         let (first, end) = seeds.split_once("..").expect("CHAT_SEEDS is FIRST..END");
         first.parse().unwrap()..end.parse().unwrap()
     });
-    seeds.for_each(|seed| World::start(version, seed).run());
+    seeds.for_each(|seed| World::start(seed).run());
 }
 
 /// The generator SplitMix64.
@@ -81,8 +67,8 @@ impl Drop for World {
 }
 
 impl World {
-    fn start(version: Version, seed: u64) -> Self {
-        let server = Server::with_version(version);
+    fn start(seed: u64) -> Self {
+        let server = Server::with_defaults();
         let clients = CLIENTS.map(|(name, kind)| Client::new(&server, name, kind)).into();
         Self { clients, server, seed, random: Random(seed), groups: Vec::new(), trace: Vec::new() }
     }
@@ -129,13 +115,9 @@ impl World {
     }
 
     fn create_groups(&mut self) {
-        if self.groups.is_empty() && self.server.version() != Version::One {
-            let names = CLIENTS.map(|(name, _)| name);
-            self.groups = vec![
-                self.server.create_group(BELL, "all", &names),
-                self.server.create_group(BELL, "some", &names[2..]),
-            ];
-        }
+        let names = CLIENTS.map(|(name, _)| name);
+        self.groups =
+            vec![self.server.create_group(BELL, "all", &names), self.server.create_group(BELL, "some", &names[2..])];
     }
 
     fn step(&mut self) {
@@ -229,8 +211,7 @@ impl World {
         };
         let is_deletion = matches!(action, Action::Unsend(_));
         if !matches!(self.request(name, action), Reply::Error(_)) {
-            let has_feed = self.server.version() == Version::Current;
-            self.clients.iter_mut().for_each(|client| client.ledger.record_change(message_id, is_deletion, has_feed));
+            self.clients.iter_mut().for_each(|client| client.ledger.record_change(message_id, is_deletion));
         }
     }
 
@@ -253,18 +234,9 @@ impl World {
     }
 
     fn swap(&mut self) {
-        let had_feed = self.server.version() == Version::Current;
-        let is_rollback = had_feed && self.random.below(3) == 0;
-        let is_upgrade = self.server.version() == Version::One || self.random.below(2) == 0;
-        let version = match self.server.version() {
-            _ if is_rollback => Version::WithoutFeed,
-            _ if is_upgrade => Version::Current,
-            version => version,
-        };
-        self.trace.push(format!("swap to {version:?}"));
-        self.server.swap(version);
-        self.clients.iter_mut().for_each(|client| client.ledger.record_swap(had_feed, version == Version::Current));
-        self.create_groups();
+        self.trace.push("swap".to_owned());
+        self.server.swap();
+        self.clients.iter_mut().for_each(|client| client.ledger.record_swap());
     }
 
     /// Sends a message from [`BELL`] to a client, whose event isn't lost.

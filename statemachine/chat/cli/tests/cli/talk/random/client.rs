@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use super::{
     BELL,
-    ledger::{Ledger, unread},
+    ledger::{Ledger, matches_room, unread},
 };
 use crate::{
     User,
-    server::{Server, Version},
+    server::Server,
     talk::{PATIENCE, Talk, terminal::Terminal},
 };
 
@@ -44,8 +44,6 @@ pub(super) struct Client {
     has_count: bool,
     /// The conversation that the terminal is known to show.
     room: Option<u64>,
-    /// Whether the module has always had a feed.
-    is_exact: bool,
 }
 
 impl Client {
@@ -59,7 +57,6 @@ impl Client {
             is_logged_in: false,
             has_count: false,
             room: None,
-            is_exact: server.version() == Version::Current,
         }
     }
 
@@ -70,8 +67,7 @@ impl Client {
     /// Returns the ids of the conversations that have messages, except with [`BELL`].
     pub(super) fn conversations(&self, server: &Server) -> Vec<u64> {
         let mut history = self.history(server);
-        history
-            .retain(|message| server.version() != Version::One && (message.from != BELL || message.notice.is_some()));
+        history.retain(|message| message.from != BELL || message.notice.is_some());
         history.iter().map(|message| message.conversation).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -98,7 +94,6 @@ impl Client {
     /// Waits until the client has shown the message `last_id`, and checks it. `count` limits the messages that one
     /// command shows, or is 0.
     pub(super) fn catch_up(&mut self, server: &Server, last_id: u64, count: u64) {
-        self.is_exact &= server.version() == Version::Current;
         if !self.is_logged_in {
             self.log_in_again(server);
         }
@@ -177,8 +172,7 @@ impl Client {
         terminal.see(" unread · "); // Keys that are typed before the terminal is in raw mode have another meaning.
         if let Some(room) = self.room.take() {
             terminal.see(&format!(" by {BELL}"));
-            terminal
-                .wait("the room's history", |screen| self.ledger.matches_room(screen, &history, room, self.is_exact));
+            terminal.wait("the room's history", |screen| matches_room(screen, &history, room));
             assert!(unread(&server.history(self.user.name)).any(|id| id == last_id), "#{last_id} wasn't on the screen");
         }
         terminal.keys("/to\r");
@@ -194,7 +188,7 @@ impl Client {
         terminal.wait("the lobby", |screen| screen.ends_with("\n> \n"));
         terminal.keys(&format!("/to id:{conversation}\r"));
         terminal.wait(&format!("the history of conversation {conversation}"), |screen| {
-            screen.ends_with(": \n") && self.ledger.matches_room(screen, &history, conversation, self.is_exact)
+            screen.ends_with(": \n") && matches_room(screen, &history, conversation)
         });
         self.room = Some(conversation);
     }

@@ -58,11 +58,8 @@ pub(super) struct Ledger {
     contents: BTreeMap<u64, Content>,
     /// The messages of which the client may have missed a change.
     excused: BTreeSet<u64>,
-    changed: BTreeSet<u64>,
     /// The messages that have changed since the client last caught up.
     pending: BTreeSet<u64>,
-    /// True from an upgrade until the client has caught up. The client's first page of the feed has a gap.
-    lacks_cursor: bool,
 }
 
 impl Ledger {
@@ -83,19 +80,16 @@ impl Ledger {
         self.excused.insert(id);
     }
 
-    pub(super) fn record_change(&mut self, id: u64, is_deletion: bool, has_feed: bool) {
-        self.changed.insert(id);
+    pub(super) fn record_change(&mut self, id: u64, is_deletion: bool) {
         self.pending.insert(id);
-        self.excused.extend((!has_feed || self.lacks_cursor).then_some(id));
         if is_deletion {
             self.due.remove(&id);
         }
     }
 
-    /// A swap empties the module's journal. Without a feed, a repeated event can also undo an earlier change.
-    pub(super) fn record_swap(&mut self, had_feed: bool, has_feed: bool) {
-        self.lacks_cursor = !had_feed;
-        self.excused.extend(if has_feed { &self.pending } else { &self.changed });
+    /// A swap empties the module's journal.
+    pub(super) fn record_swap(&mut self) {
+        self.excused.extend(&self.pending);
     }
 
     /// `history` has the messages of the group, except those that were deleted, which may be among `pending`.
@@ -106,7 +100,6 @@ impl Ledger {
 
     pub(super) fn record_caught_up(&mut self) {
         self.pending.clear();
-        self.lacks_cursor = false;
     }
 
     /// Forgets the messages so far, for a client that doesn't follow their changes when it is started again.
@@ -176,14 +169,12 @@ impl Ledger {
             && self.due.iter().all(|due| shown.iter().any(|(id, _)| id == due))
             && shown.iter().all(|(id, content)| self.excused.contains(id) || stored(*id).as_ref() == Some(content))
     }
+}
 
-    /// Whether a room has the history of `conversation`. `is_exact` admits no excuses, as a room reloads after a gap.
-    pub(super) fn matches_room(&self, screen: &str, history: &[Message], conversation: u64, is_exact: bool) -> bool {
-        let stored = history.iter().filter(|message| message.conversation == conversation && message.notice.is_none());
-        let is_checked = |(id, _): &(u64, Content)| is_exact || !self.excused.contains(id);
-        let stored = stored.map(|message| (message.id, Content::of_message(message)));
-        parse_screen(screen).into_iter().filter(is_checked).eq(stored.filter(is_checked))
-    }
+/// Whether a room has the history of `conversation`. No message is excused, as a room reloads after a gap.
+pub(super) fn matches_room(screen: &str, history: &[Message], conversation: u64) -> bool {
+    let stored = history.iter().filter(|message| message.conversation == conversation && message.notice.is_none());
+    parse_screen(screen).into_iter().eq(stored.map(|message| (message.id, Content::of_message(message))))
 }
 
 pub(super) fn unread(history: &[Message]) -> impl Iterator<Item = u64> {

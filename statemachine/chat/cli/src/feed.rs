@@ -1,9 +1,7 @@
 //! Follows the module's feed of changes (`ListChanges`), for `listen`, `read` and the interactive mode.
 //!
 //! The feed is read from the chat's state. An event only signals that it must be read again, so a lost or repeated event
-//! changes nothing. [`older`] emulates the feed for modules that lack it.
-
-mod older;
+//! changes nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -45,15 +43,10 @@ pub(crate) fn unread_after(message_id: u64, changed_after: Option<Cursor>) -> Li
     ListChanges { after: Some(ChangeCursor { message_id, log_index, ordinal }), page_size: PAGE, unread_only: true }
 }
 
-/// Reads a page of the feed. `pushed` are the events since the last page, which only older modules need.
-pub(crate) async fn page(account: &Account, list: ListChanges, pushed: &[Event]) -> Result<chat::Changes> {
-    let mut page = match account.query(Query::ListChanges(list)).await {
-        Ok(Reply::Changes(page)) => page,
-        Ok(_) => return Err(unexpected()),
-        Err(error) if is_refused(&error, ChatErrorCode::UnknownAction) => older::page(account, list, pushed).await?,
-        Err(error) => return Err(error),
-    };
-    // These messages were shown, and only their marks are pending. Compare only ids: an upgrade adds conversations.
+/// Reads a page of the feed.
+pub(crate) async fn page(account: &Account, list: ListChanges) -> Result<chat::Changes> {
+    let Reply::Changes(mut page) = account.query(Query::ListChanges(list)).await? else { return Err(unexpected()) };
+    // These messages were shown, and only their marks are pending.
     let shown: BTreeSet<u64> = account.login.unmarked.iter().map(|(_, id)| *id).collect();
     page.changes.retain(|change| change.kind() != ChangeKind::New || !shown.contains(&change.message_id));
     Ok(page)
@@ -84,9 +77,8 @@ pub(crate) enum Update {
 }
 
 pub(crate) enum Request {
-    /// Reads the feed after a request of this session, which gets no events of its own changes. For older modules, the
-    /// event says what has changed.
-    Changes(Option<Box<Event>>),
+    /// Reads the feed after a request of this session, which gets no events of its own changes.
+    Changes,
     /// Runs a query that lists messages.
     Messages(Query),
 }
@@ -108,7 +100,6 @@ impl Feed {
             list,
             topics: None,
             subscription: None,
-            pushed: Vec::new(),
             pushed_up_to: list.after.and_then(|after| account.cursor(after)),
             queries: first.into_iter().collect(),
             requested,
@@ -142,8 +133,6 @@ struct Follower {
     topics: Option<BTreeMap<u64, String>>,
     /// The established subscription, and its topics.
     subscription: Option<(Subscription, BTreeSet<String>)>,
-    /// The events since the last page.
-    pushed: Vec<Event>,
     /// The position of the last event, after which a new subscription continues.
     pushed_up_to: Option<Cursor>,
     queries: VecDeque<Query>,
@@ -175,10 +164,7 @@ impl Follower {
                     )));
                 }
                 Ok(Some(_)) if is_logged_out => {} // Earlier events must not end the wait for the reason.
-                Ok(Some(event)) => {
-                    self.pushed.push(event);
-                    self.due = None;
-                }
+                Ok(Some(_)) => self.due = None,
                 Ok(None) => match self.read_page().await {
                     Err(error)
                         if is_refused(&error, ChatErrorCode::NotLoggedIn)
@@ -216,7 +202,7 @@ impl Follower {
                 }
             },
             Some(request) = self.requested.recv() => match request {
-                Request::Changes(event) => return Ok(event.map(|event| *event)),
+                Request::Changes => return Ok(None),
                 Request::Messages(query) => {
                     self.queries.push_back(query);
                     return Ok(None);
@@ -231,10 +217,10 @@ impl Follower {
     /// Reads the next page. Changes nothing if it fails, so that it can be retried.
     async fn read_page(&mut self) -> Result<Update> {
         self.due = None;
-        let mut page = page(&self.account, self.list, &self.pushed).await?;
+        let page = page(&self.account, self.list).await?;
         // List after the page was read, so that later pages have all changes that the listing lacks.
         let listed = match page.has_gap || self.topics.is_none() {
-            true => inbox::conversations(&self.account, chat::ListConversations::default(), 0).await?,
+            true => Some(inbox::conversations(&self.account, chat::ListConversations::default(), 0).await?),
             false => None,
         };
         let topics = self.topics.get_or_insert_default();
@@ -247,15 +233,11 @@ impl Follower {
         let groups = listed.as_ref().unwrap_or(&page.conversations).iter().filter(|one| one.is_group);
         topics.extend(groups.map(|group| (group.id, group.topic.clone())));
 
-        let next = page.next.as_mut().context("the servers have sent no cursor")?;
-        if let (0, Some(Cursor { log_index, ordinal, .. })) = (next.log_index, self.pushed_up_to) {
-            (next.log_index, next.ordinal) = (log_index.0, ordinal); // An older module has no positions but those of events.
-        }
+        let next = page.next.context("the servers have sent no cursor")?;
         // The first subscription begins at the page's cursor, unless that has expired. It then gets the event of an
         // account's deletion in between.
-        self.pushed_up_to = self.pushed_up_to.or(self.account.cursor(*next));
+        self.pushed_up_to = self.pushed_up_to.or(self.account.cursor(next));
         self.list = ListChanges { after: page.next, unread_only: self.list.unread_only && page.more, ..self.list };
-        self.pushed.clear();
         self.due = (!page.more).then(|| Instant::now() + POLL_INTERVAL);
         Ok(Update::Changes { page, listed, next: self.list })
     }
