@@ -78,8 +78,6 @@ impl FetchRequest {
 
 /// Returns the [ids](replicator_machine::PendingFetch::timer_id) of the fetches that `request` withdraws, as in
 /// `:withdraw: 7 12`. `None` for an ordinary request.
-///
-/// A withdrawal is a fetch itself, so it needs no feature level: older primaries only answer it with an error.
 pub(super) fn withdrawn_ids(request: &[u8]) -> Option<impl Iterator<Item = u64>> {
     let ids = str::from_utf8(request.strip_prefix(b":withdraw:")?).ok()?;
     Some(ids.lines().next()?.split_whitespace().filter_map(|id| id.parse().ok()))

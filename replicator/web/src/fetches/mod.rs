@@ -192,10 +192,6 @@ impl Fetches {
             Ok(request) => request,
             Err(why) => return (encode_error(&why, false), None),
         };
-        if request.is_at_most_once && !self.queue.can_mark() {
-            let why = "sending at most once needs feature level 5: finish the upgrade of all nodes";
-            return (encode_error(why, false), None);
-        }
         let may_have_arrived = if request.is_at_most_once { fetch.mark.is_sent() } else { is_taken_over };
         if fetch.mark.is_restored() {
             self.sender.wait_until_allowed(id, &request).await;

@@ -9,9 +9,6 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, header::COOKIE};
 
 use crate::site::Site;
 
-/// Maximum length of a cookie's value. Browsers silently drop a cookie whose name and value exceed 4,096 bytes.
-pub(super) const VALUE_BYTES_MAX: usize = 4_096 - 32;
-
 /// The purpose of a cookie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cookie {

@@ -4,8 +4,8 @@
 //!
 //! - a *stored login*, for a user that an OpenID Connect provider has authenticated: a secret whose hash the cluster
 //!   stores with the user and the expiry. It is revocable, and its size is independent of the provider's token.
-//! - the provider's ID token, while some cluster members don't support stored logins.
 //! - a *login secret*: a random value whose hash is the user's name. The cluster doesn't store it.
+//! - a provider's ID token. No node sets such a cookie, but one that a browser has counts until the token expires.
 
 use std::{
     sync::Arc,
@@ -27,7 +27,7 @@ use tonic::{
 
 use super::{
     LoggedIn, SECRET_BYTES, Users,
-    cookie::{self, Cookie},
+    cookie::Cookie,
     openid::{self, Provider},
     profile::{Claims, Profile},
 };
@@ -69,12 +69,6 @@ impl PresentedLogin {
 }
 
 impl Users {
-    /// Returns true if the cluster supports stored logins. Otherwise some nodes may run an older version.
-    pub(super) async fn stores_logins(&self) -> Result<bool, Status> {
-        let Some(node) = &self.0.node else { return Ok(false) };
-        node.requests.supports_logins(Instant::now() + DEADLINE).await.map_err(|error| status(node, error))
-    }
-
     /// Returns the provider that `token` names as its issuer, or None if `token` isn't a JWT with an issuer.
     ///
     /// # Errors
@@ -167,15 +161,15 @@ impl Users {
             && let Some(provider) = self.provider_of(token).await?
         {
             let (user, claims) = provider.verify_for(token, None).await.map_err(Status::unauthenticated)?;
-            let cookies = self.start_login(user.clone(), &claims, provider, token, site, random).await?;
+            let cookies = self.start_login(user.clone(), &claims, provider, site, random).await?;
             return Ok((user, cookies));
         }
         let secret = token.map_or_else(|| BASE64_URL_SAFE_NO_PAD.encode(random), str::to_owned);
         let user = secret_user(&secret).ok_or_else(|| Status::unauthenticated("this is no token of OpenID Connect"))?;
-        Ok((user, cookies(&secret, UNSTORED_AGE, site)?))
+        Ok((user, cookies(&secret, UNSTORED_AGE, site)))
     }
 
-    /// Starts the login of a `user` that `provider` has authenticated with `token`. Returns the cookies to set.
+    /// Starts the login of a `user` that `provider` has authenticated. Returns the cookies to set.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if the configuration or the module doesn't admit a user with these claims.
@@ -184,21 +178,17 @@ impl Users {
         user: User,
         claims: &Claims,
         provider: &Provider,
-        token: &str,
         site: &Site,
         random: [u8; SECRET_BYTES],
     ) -> Result<Vec<HeaderValue>, Status> {
         let profile = Profile::of_admitted(claims, &provider.config).map_err(Status::permission_denied)?;
         self.report_login(&user, &profile).await?;
-        let is_stored = self.stores_logins().await?;
-        let Some(node) = self.0.node.as_ref().filter(|_| is_stored) else {
-            return cookies(token, UNSTORED_AGE, site);
-        };
+        let node = self.0.node.as_ref().ok_or_else(|| Status::unimplemented("this server can't store logins"))?;
         let secret = BASE64_URL_SAFE_NO_PAD.encode(random) + &provider.rules_suffix;
         let lasts = provider.login_duration();
         let stored = node.requests.log_in(hash(&secret), user, lasts, node.requests.deadline(DEADLINE)).await;
         stored.map_err(|error| status(node, error))?;
-        cookies(&format!("{STORED}{secret}"), lasts, site)
+        Ok(cookies(&format!("{STORED}{secret}"), lasts, site))
     }
 
     /// Revokes a browser's stored logins. Returns the `Set-Cookie` values that log the browser out.
@@ -236,18 +226,10 @@ fn status(node: &Node, error: NodeError) -> Status {
 }
 
 /// Returns the `Set-Cookie` values that store `login` in the browser.
-fn cookies(login: &str, age: Duration, site: &Site) -> Result<Vec<HeaderValue>, Status> {
-    let invalid = || Status::invalid_argument("the token has characters that no token has");
-    let stored = Cookie::Login.set("", login, age, site).ok_or_else(invalid)?;
-    if login.len() > cookie::VALUE_BYTES_MAX {
-        let length = login.len();
-        return Err(Status::failed_precondition(format!(
-            "the provider's token has {length} characters, and browsers ignore such long cookies. All nodes of the \
-             cluster must run the newest version, then the length doesn't matter"
-        )));
-    }
-    let change: String = Sha256::digest(login)[..4].iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok([Some(stored), Cookie::LoginChange.set("", &change, age, site)].into_iter().flatten().collect())
+fn cookies(login: &str, age: Duration, site: &Site) -> Vec<HeaderValue> {
+    let change = base16ct::lower::encode_string(&Sha256::digest(login)[..4]);
+    let cookies = [Cookie::Login.set("", login, age, site), Cookie::LoginChange.set("", &change, age, site)];
+    cookies.into_iter().flatten().collect()
 }
 
 /// Returns the user that a login secret identifies, or None unless `secret` is `SECRET_BYTES` bytes in base64url.

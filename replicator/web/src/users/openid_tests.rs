@@ -9,7 +9,7 @@ use tonic::{
 };
 
 use super::{
-    super::{LoginLink, ProviderAnswer, Users, cookie::Cookie, signatures},
+    super::{LoginLink, ProviderAnswer, Users, cookie::Cookie, redirect::Authenticated, signatures},
     *,
 };
 use crate::site::Site;
@@ -129,20 +129,22 @@ async fn keys_come_from_a_file_too_and_errors_name_it() {
     verified.unwrap();
 }
 
-/// A browser whose login nobody stores, so that the provider's token is in its cookie.
+/// A browser that goes through the flow up to its authentication. Storing the login needs a cluster.
 struct Browser {
     users: Users,
     site: Site,
     headers: HeaderMap,
     /// The parameter `prompt` of the login link.
     prompt: Option<&'static str>,
+    /// The user as whom the browser has last returned from the provider.
+    user: Option<String>,
 }
 
 impl Browser {
     fn new(config: LoginConfig) -> Self {
         let access = AccessConfig { logins: vec![config], ..AccessConfig::default() };
         let site = Site { origin: "https://shop.example".to_owned(), path: "/eu".to_owned(), always_has_tls: true };
-        Self { users: Users::new(&access, true), site, headers: HeaderMap::new(), prompt: Some("login") }
+        Self { users: Users::new(&access, true), site, headers: HeaderMap::new(), prompt: Some("login"), user: None }
     }
 
     /// Clicks on a login link. Returns the provider's URL.
@@ -155,8 +157,9 @@ impl Browser {
 
     /// Returns from the provider. Returns the next address, or the reason why the user isn't logged in.
     async fn end(&mut self, answer: ProviderAnswer<'_>) -> Result<String, String> {
-        let ended = self.users.end_login(answer, &self.headers, &self.site, [9; 32]).await;
-        let redirect = ended.map_err(|failed| failed.reason.message().to_owned())?;
+        let ended = self.users.authenticate(answer, &self.headers, &self.site).await;
+        let Authenticated { user, redirect, .. } = ended.map_err(|failed| failed.reason.message().to_owned())?;
+        self.user = Some(user.to_string());
         self.store(&redirect.cookies);
         Ok(redirect.to)
     }
@@ -185,9 +188,7 @@ async fn browser_comes_back_from_the_provider_as_a_user() {
     let answer = ProviderAnswer { code: Some(&code), state: Some(&state), ..ProviderAnswer::default() };
     let begun = browser.headers.clone();
     assert_eq!(browser.end(answer).await.unwrap(), "/eu/lots?a=1");
-    let login = Cookie::Login.find(&browser.headers, &browser.site).unwrap();
-    let shown = browser.users.verify(login).await.unwrap().unwrap();
-    assert_eq!(shown.user.to_string(), format!("openid:{}#7", there.issuer));
+    assert_eq!(browser.user, Some(format!("openid:{}#7", there.issuer)));
 
     browser.headers = begun;
     let again = browser.end(answer).await.unwrap_err();
@@ -199,6 +200,18 @@ async fn browser_comes_back_from_the_provider_as_a_user() {
     let (code, _) = there.agree(&url, "7");
     let injected = ProviderAnswer { code: Some(&code), state: Some(&other_state), ..answer };
     assert!(browser.end(injected).await.unwrap_err().contains("invalid_grant"), "the code belongs to another login");
+}
+
+#[tokio::test]
+async fn cookie_with_a_providers_token_is_a_login() {
+    let there = provider::Provider::start().await.unwrap();
+    let Browser { users, site, .. } = Browser::new(config(&there, None));
+    for (exp, expected) in [(9_999_999_999_u64, true), (1, false)] {
+        let token = there.sign(&json!({ "iss": there.issuer, "sub": "7", "aud": "shop", "exp": exp }));
+        let cookie = format!("__Secure-{}={token}", Cookie::Login.name());
+        let headers = HeaderMap::from_iter([(COOKIE, cookie.parse().unwrap())]);
+        assert_eq!(users.is_logged_in(&headers, &site).await, expected, "{exp}");
+    }
 }
 
 #[tokio::test]
@@ -247,12 +260,11 @@ async fn client_secret_is_sent_as_the_provider_wants_it() {
 async fn unusable_answers_of_a_provider_say_what_is_wrong() {
     let there = provider::Provider::start().await.unwrap();
     let own = there.issuer.clone();
-    for (discovery, token_bytes, why) in [
-        (json!({ "authorization_response_iss_parameter_supported": true }), 0, "doesn't come from"),
-        (json!({}), 8_000, "browsers ignore such long cookies"),
-        (json!({ "token_endpoint": format!("{own}/keys") }), 0, "gives no token: 200 OK"),
+    for (discovery, why) in [
+        (json!({ "authorization_response_iss_parameter_supported": true }), "doesn't come from"),
+        (json!({ "token_endpoint": format!("{own}/keys") }), "gives no token: 200 OK"),
     ] {
-        there.behave(provider::Habits { discovery, token_bytes, ..provider::Habits::default() });
+        there.behave(provider::Habits { discovery, ..provider::Habits::default() });
         let refused = Browser::new(config(&there, None)).log_in(&there).await.unwrap_err();
         assert!(refused.contains(why), "{refused}");
     }

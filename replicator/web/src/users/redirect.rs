@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+use replicator_types::User;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tonic::{
@@ -19,7 +20,7 @@ use super::{
     SECRET_BYTES, Users,
     cookie::Cookie,
     openid::Provider,
-    profile::{extra_scopes, is_google},
+    profile::{Claims, extra_scopes, is_google},
 };
 use crate::site::Site;
 
@@ -74,6 +75,16 @@ pub(crate) struct ProviderAnswer<'a> {
     pub(crate) error_description: Option<&'a str>,
 }
 
+/// A browser that has returned from its provider as `user`, and isn't logged in yet.
+pub(super) struct Authenticated<'a> {
+    pub(super) user: User,
+    claims: Claims,
+    provider: &'a Provider,
+    pending: PendingLogin,
+    /// Leads to the path to open after the login, and deletes the cookies that only the flow needs.
+    pub(super) redirect: Redirect,
+}
+
 /// A login with a provider that has failed.
 #[derive(Debug)]
 pub(crate) struct FailedLogin {
@@ -83,6 +94,14 @@ pub(crate) struct FailedLogin {
 }
 
 impl FailedLogin {
+    /// Logs the `reason` why the login `pending` has failed, unless the user has declined at the provider.
+    fn reported(reason: Status, pending: PendingLogin, answer: ProviderAnswer<'_>) -> Self {
+        if answer.error != Some("access_denied") {
+            tracing::info!(reason = reason.message(), "a login with an OpenID Connect provider has failed");
+        }
+        Self { reason, pending: Some(pending) }
+    }
+
     /// Returns true if the provider authenticated the user, but the configuration or the module denied access.
     pub(crate) fn is_refusal(&self) -> bool {
         self.pending.is_some() && self.reason.code() == Code::PermissionDenied
@@ -175,15 +194,14 @@ impl Users {
         fields.extend(prompt.map(|prompt| ("prompt", prompt)));
         let separator = if endpoint.contains('?') { '&' } else { '?' };
         let to = format!("{endpoint}{separator}{}", form(&fields));
-        Ok(Redirect { to, cookies: Self::remember(&login, self.stores_logins().await?, headers, site) })
+        Ok(Redirect { to, cookies: Self::remember(&login, headers, site) })
     }
 
     /// Returns the `Set-Cookie` values that store `login` beside other tabs' pending logins, and delete the oldest
     /// beyond `PENDING_BYTES_MAX`.
-    fn remember(login: &PendingLogin, has_suffix: bool, headers: &HeaderMap, site: &Site) -> Vec<HeaderValue> {
+    fn remember(login: &PendingLogin, headers: &HeaderMap, site: &Site) -> Vec<HeaderValue> {
         let value = BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(login).unwrap_or_default());
-        // Older nodes find only the cookie without a suffix.
-        let suffix = if has_suffix { format!("-{}", &login.proof("state")[..8]) } else { String::new() };
+        let suffix = format!("-{}", &login.proof("state")[..8]);
         let mut cookies: Vec<HeaderValue> =
             Cookie::PendingLogin.set(&suffix, &value, PENDING_MAX, site).into_iter().collect();
         let mut bytes = value.len();
@@ -204,38 +222,47 @@ impl Users {
         site: &Site,
         random: [u8; SECRET_BYTES],
     ) -> Result<Redirect, FailedLogin> {
+        let Authenticated { user, claims, provider, pending, redirect } =
+            self.authenticate(answer, headers, site).await?;
+        match self.start_login(user, &claims, provider, site, random).await {
+            Ok(cookies) => Ok(Redirect { cookies: [cookies, redirect.cookies].concat(), ..redirect }),
+            Err(reason) => Err(FailedLogin::reported(reason, pending, answer)),
+        }
+    }
+
+    /// Finds the pending login that `answer` belongs to, and learns from the provider who the user is.
+    pub(super) async fn authenticate(
+        &self,
+        answer: ProviderAnswer<'_>,
+        headers: &HeaderMap,
+        site: &Site,
+    ) -> Result<Authenticated<'_>, FailedLogin> {
         let begun = Cookie::PendingLogin.find_all(headers, site).into_iter().find_map(|cookie| {
             let login = PendingLogin::of(cookie.value)?;
             (Some(&*login.proof("state")) == answer.state).then_some((cookie.name, login))
         });
-        let Some((cookie, login)) = begun else {
+        let Some((cookie, pending)) = begun else {
             let reason = Status::permission_denied("this browser hasn't begun this login, or too long ago");
             return Err(FailedLogin { reason, pending: None });
         };
-        match self.complete(&login, answer, site, random).await {
-            Ok(mut cookies) => {
-                cookies.extend(Cookie::PendingLogin.delete(cookie, site));
-                let logged_out = Cookie::LoggedOut.find_all(headers, site);
-                cookies.extend(logged_out.iter().flat_map(|cookie| Cookie::LoggedOut.delete(cookie.name, site)));
-                Ok(Redirect { to: site.path_of(&login.then), cookies })
-            }
-            Err(reason) => {
-                if answer.error != Some("access_denied") {
-                    tracing::info!(reason = reason.message(), "a login with an OpenID Connect provider has failed");
-                }
-                Err(FailedLogin { reason, pending: Some(login) })
-            }
-        }
+        let (user, claims, provider) = match self.redeem(&pending, answer, site).await {
+            Ok(redeemed) => redeemed,
+            Err(reason) => return Err(FailedLogin::reported(reason, pending, answer)),
+        };
+        let mut cookies = Cookie::PendingLogin.delete(cookie, site);
+        let logged_out = Cookie::LoggedOut.find_all(headers, site);
+        cookies.extend(logged_out.iter().flat_map(|cookie| Cookie::LoggedOut.delete(cookie.name, site)));
+        let redirect = Redirect { to: site.path_of(&pending.then), cookies };
+        Ok(Authenticated { user, claims, provider, pending, redirect })
     }
 
-    /// Redeems the authorization code, and verifies the ID token. Returns the cookies that log the user in.
-    async fn complete(
+    /// Redeems the authorization code, and verifies the ID token.
+    async fn redeem(
         &self,
         login: &PendingLogin,
         answer: ProviderAnswer<'_>,
         site: &Site,
-        random: [u8; SECRET_BYTES],
-    ) -> Result<Vec<HeaderValue>, Status> {
+    ) -> Result<(User, Claims, &Provider), Status> {
         let issuer = &login.issuer;
         let Some(code) = answer.code else {
             let why = answer.error_description.or(answer.error).unwrap_or("it gives no reason");
@@ -251,6 +278,6 @@ impl Users {
         let verified = provider.verify_for(&tokens.id, Some(&login.proof("nonce"))).await;
         let (user, mut claims) = verified.map_err(Status::unauthenticated)?;
         provider.add_userinfo(&mut claims, &tokens).await.map_err(Status::unavailable)?;
-        self.start_login(user, &claims, provider, &tokens.id, site, random).await
+        Ok((user, claims, provider.as_ref()))
     }
 }
