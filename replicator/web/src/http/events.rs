@@ -49,12 +49,9 @@ pub(super) async fn events(subscriber: Subscriber, headers: &HeaderMap) -> Resul
     answer(headers, subscribed.map(|messages| messages.flat_map(|message| texts_of(message, Form::Event, |_| true))))
 }
 
-/// Splits a path segment such as `seats,prices` into topics. A comma within a topic is written `%2C`. If there are
-/// commas, the whole segment is appended as a topic too, for older clients that mean a single topic.
+/// Splits a path segment such as `seats,prices` into topics. A comma within a topic is written `%2C`.
 pub(super) fn topics_in(path: &str) -> Vec<String> {
-    let parts = path.split(',').filter(|part| !part.is_empty()).map(decoded);
-    let whole = path.contains(',').then(|| decoded(path));
-    parts.chain(whole).collect()
+    path.split(',').filter(|part| !part.is_empty()).map(decoded).collect()
 }
 
 /// Returns the cursor to resume from: `Last-Event-ID`, which a reconnecting browser sends, or else `after`.
@@ -162,7 +159,7 @@ mod tests {
     fn path_may_name_several_topics() {
         assert_eq!(topics_in("seats"), ["seats"]);
         assert_eq!(topics_in("a%2Cb"), ["a,b"]);
-        assert_eq!(topics_in("seats,a%20b"), ["seats", "a b", "seats,a b"]);
+        assert_eq!(topics_in("seats,a%20b"), ["seats", "a b"]);
     }
 
     #[test]

@@ -197,20 +197,9 @@ impl HttpApi {
     ) -> Result<HttpResponse, HttpError> {
         let (query, memory) = (parts.uri.query().unwrap_or_default(), memory_of(&parts.extensions));
         let time_max = calls::time_max(&parts.headers);
-        let describe = || self.application.active_description(&self.node, Instant::now() + time_max);
         match endpoint {
             Endpoint::Events(topics) => {
-                let mut topics = topics_in(topics);
-                // For older clients, `topics_in` appends a comma-separated list as one more topic. Drop that topic if
-                // the module authorizes topics, because it may deny it.
-                if topics.len() > 1 {
-                    match describe().await {
-                        Ok(described) if described.topics().is_some() => drop(topics.pop()),
-                        Ok(_) => {}
-                        Err(status) => return reconnect_answer(&parts.headers, status.into()),
-                    }
-                }
-                return events(self.subscriber(parts, topics), &parts.headers).await;
+                return events(self.subscriber(parts, topics_in(topics)), &parts.headers).await;
             }
             Endpoint::Watch => {
                 let subscriber = self.subscriber(parts, Vec::new());
@@ -235,7 +224,7 @@ impl HttpApi {
             }
             Endpoint::Interface | Endpoint::Call(_) | Endpoint::Query(_) => {}
         }
-        let described = match describe().await {
+        let described = match self.application.active_description(&self.node, Instant::now() + time_max).await {
             Ok(described) => described,
             Err(status) if is_live(&parts.headers) => return reconnect_answer(&parts.headers, status.into()),
             Err(status) => return Err(status.into()),
