@@ -9,8 +9,7 @@
 //! x-api-key: the-senders-own
 //! ```
 //!
-//! Some credentials can't be told from a sender's own token, which a module may check: any 32 random bytes are a login
-//! secret. Releases up to 0.6 passed these *ambiguous* credentials on, so modules that name no SDK still get them.
+//! Any 32 random bytes are a login secret, so a sender's own bearer token of that form is redacted too.
 
 mod escapes;
 
@@ -47,11 +46,10 @@ pub(crate) const ENCODED_IN_FETCH: &AsciiSet =
 pub(crate) struct Credentials<'a> {
     /// The known secrets, each verbatim, percent-encoded and in base64.
     texts: Vec<String>,
-    /// True if JWTs count as credentials: tokens derived from certificates, and tokens issued by `providers`.
+    /// True if JWTs and bearer tokens in the form of a login secret count as credentials. The JWTs are tokens derived
+    /// from certificates, and tokens issued by `providers`.
     includes_tokens: bool,
     providers: &'a [LoginConfig],
-    /// True if a bearer token that has the format of a login secret counts as a credential.
-    includes_bearer_secrets: bool,
 }
 
 /// What the node knows about the sender of a webhook.
@@ -70,13 +68,6 @@ impl WebhookSender<'_> {
     }
 }
 
-/// The configuration needed to recognise *ambiguous* credentials, which may also be a webhook sender's own tokens.
-pub(crate) struct Configured<'a> {
-    pub(crate) providers: &'a [LoginConfig],
-    /// The secrets of all `[[webhook]]` tables.
-    pub(crate) secrets: Vec<String>,
-}
-
 impl<'a> Credentials<'a> {
     /// Returns the credentials to redact from the response of a server that was sent `secrets`.
     pub(crate) fn in_answer(secrets: &[String]) -> Self {
@@ -85,14 +76,15 @@ impl<'a> Credentials<'a> {
         credentials
     }
 
-    /// Returns the credentials to redact from a webhook. Ambiguous credentials are included only if `configured` is
-    /// given.
+    /// Returns the credentials to redact from a request to a webhook or a route. `secrets` are those of `[[webhook]]`
+    /// tables.
     pub(crate) fn in_webhook(
         headers: &HeaderMap,
         sender: &WebhookSender<'_>,
-        configured: Option<Configured<'a>>,
+        providers: &'a [LoginConfig],
+        secrets: &[String],
     ) -> Self {
-        let mut credentials = Self { includes_tokens: true, ..Self::default() };
+        let mut credentials = Self { texts: Vec::new(), includes_tokens: true, providers };
         if let Some(token) = bearer_token(headers).filter(|_| sender.is_verified()) {
             credentials.add(token);
         }
@@ -101,17 +93,13 @@ impl<'a> Credentials<'a> {
         let cookies = cookies.filter(|cookie| has_node_cookie(cookie));
         let mut logins: Vec<_> =
             cookies.filter_map(|cookie| login_secret_in(str::from_utf8(cookie).ok()?.split_once('=')?.1)).collect();
-        if let Some(Configured { providers, secrets }) = configured {
-            (credentials.providers, credentials.includes_bearer_secrets) = (providers, true);
-            logins.extend(headers.get_all(AUTHORIZATION).iter().filter_map(bearer_secret));
-            // Skip short secrets: if a method echoes its request, redaction would tell an attacker that a guess is
-            // correct.
-            let long = secrets.iter().map(String::as_str).filter(|secret| secret.chars().count() >= LONG_SECRET_CHARS);
-            let is_public_key = |secret: &str| secret.starts_with("whpk_");
-            long.chain(sender.signing_secret)
-                .filter(|secret| !is_public_key(secret))
-                .for_each(|secret| credentials.add(secret));
-        }
+        logins.extend(headers.get_all(AUTHORIZATION).iter().filter_map(bearer_secret));
+        // Skip short secrets: if a method echoes its request, redaction would tell an attacker that a guess is correct.
+        let long = secrets.iter().map(String::as_str).filter(|secret| secret.chars().count() >= LONG_SECRET_CHARS);
+        let is_public_key = |secret: &str| secret.starts_with("whpk_");
+        long.chain(sender.signing_secret)
+            .filter(|secret| !is_public_key(secret))
+            .for_each(|secret| credentials.add(secret));
         // An attacker who replays a signed request could present part of it as a login secret, to get that part
         // redacted.
         if sender.signing_secret.is_none() {
@@ -213,7 +201,7 @@ impl<'a> Credentials<'a> {
     }
 
     fn is_in_header(&self, name: &HeaderName, value: &HeaderValue) -> bool {
-        self.includes_bearer_secrets && name == AUTHORIZATION && bearer_secret(value).is_some()
+        self.includes_tokens && name == AUTHORIZATION && bearer_secret(value).is_some()
             || self.overwrite(value.as_bytes()).is_some()
     }
 }

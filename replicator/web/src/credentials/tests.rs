@@ -23,12 +23,11 @@ fn headers(lines: &[(&str, &str)]) -> HeaderMap {
 }
 
 /// Says whether `text` is logged from the headers of either kind of method, and from a body that isn't UTF-8.
-fn is_logged(text: &str, line: (&str, &str), sender: &WebhookSender<'_>, names_sdk: bool) -> [bool; 3] {
+fn is_logged(text: &str, line: (&str, &str), sender: &WebhookSender<'_>) -> [bool; 3] {
     let providers =
         [LoginConfig { issuer: "https://id.example".into(), audience: vec!["shop".into()], ..LoginConfig::default() }];
-    let configured = names_sdk.then(|| Configured { providers: &providers, secrets: vec![LONG.into(), SHORT.into()] });
     let sent = headers(&[(line.0, &format!("{}{text}", line.1)), (line.0, "a=b")]);
-    let credentials = Credentials::in_webhook(&sent, sender, configured);
+    let credentials = Credentials::in_webhook(&sent, sender, &providers, &[LONG.into(), SHORT.into()]);
     let body = [b"\xffa=Bearer%20", text.as_bytes(), b". "].concat();
     let logged = credentials.overwrite(&body).unwrap_or(body);
     let [all, named] = [credentials.remove_from(&sent), credentials.empty_in(&sent)].map(|kept| format!("{kept:?}"));
@@ -38,21 +37,19 @@ fn is_logged(text: &str, line: (&str, &str), sender: &WebhookSender<'_>, names_s
 #[test]
 fn no_module_gets_cookies_or_tokens_that_only_a_node_takes() {
     let user = User::of_openid("https://id.example", "7").unwrap();
-    for names_sdk in [false, true] {
-        for (text, line, sender) in [
-            (LOGIN, ("Cookie", "a=b; replicator-login="), &STRANGER),
-            (LOGIN, ("cookie", "__Host-replicator-login=stored:"), &STRANGER),
-            (LOGIN, ("cookie", "a=b, replicator-login="), &STRANGER),
-            (&token(&json!({ "exp": 1 })), ("x-token", ""), &STRANGER),
-            ("a-verified-token", ("authorization", "Bearer "), &WebhookSender { user: Some(&user), ..STRANGER }),
-        ] {
-            assert_eq!(is_logged(text, line, sender, names_sdk), [false; 3], "{line:?}");
-        }
+    for (text, line, sender) in [
+        (LOGIN, ("Cookie", "a=b; replicator-login="), &STRANGER),
+        (LOGIN, ("cookie", "__Host-replicator-login=stored:"), &STRANGER),
+        (LOGIN, ("cookie", "a=b, replicator-login="), &STRANGER),
+        (&token(&json!({ "exp": 1 })), ("x-token", ""), &STRANGER),
+        ("a-verified-token", ("authorization", "Bearer "), &WebhookSender { user: Some(&user), ..STRANGER }),
+    ] {
+        assert_eq!(is_logged(text, line, sender), [false; 3], "{line:?}");
     }
 }
 
 #[test]
-fn only_modules_that_name_no_sdk_get_ambiguous_credentials() {
+fn no_module_gets_credentials_that_could_be_a_senders_own() {
     for (text, line, sender) in [
         (LOGIN, ("AUTHORIZATION", "bEARER  "), &STRANGER),
         (&login_token("https://id.example", &json!("shop")), ("authorization", "Bearer "), &STRANGER),
@@ -61,8 +58,7 @@ fn only_modules_that_name_no_sdk_get_ambiguous_credentials() {
         ("whsec_Zq8vK2xWm5Rb7Tn4%2Bc1Hd9Fg6%2Fs3Lp0A", ("referer", "/?key="), &STRANGER),
         (&BASE64_STANDARD.encode(SHORT), ("x-original-authorization", "Basic "), &SIGNER),
     ] {
-        assert_eq!(is_logged(text, line, sender, true), [false; 3], "{line:?}");
-        assert_eq!(is_logged(text, line, sender, false), [true; 3], "{line:?}");
+        assert_eq!(is_logged(text, line, sender), [false; 3], "{line:?}");
     }
 }
 
@@ -72,14 +68,14 @@ fn token_is_found_whatever_white_space_its_header_has() {
     let secret = compact.split_once('.').unwrap().1;
     for start in ["{", "{ ", "{\t", "{\n  ", "{\r\n\t", r#"{"0":0,"#, " {", "\n{"] {
         let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{start}"alg": "ES256" }}"#));
-        assert_eq!(is_logged(&format!("{header}.{secret}"), ("x-token", ""), &STRANGER, true), [false; 3], "{start:?}");
+        assert_eq!(is_logged(&format!("{header}.{secret}"), ("x-token", ""), &STRANGER), [false; 3], "{start:?}");
     }
 }
 
 #[test]
 fn text_that_is_joined_to_a_token_stays() {
     let (credentials, token) =
-        (Credentials::in_webhook(&HeaderMap::new(), &STRANGER, None), token(&json!({ "exp": 1 })));
+        (Credentials::in_webhook(&HeaderMap::new(), &STRANGER, &[], &[]), token(&json!({ "exp": 1 })));
     for before in ["homework_42_", "a.eyJ.", "ä"] {
         let overwritten = credentials.overwrite_text(&format!("{before}{token}.pdf"));
         assert_eq!(overwritten, Some(format!("{before}{}.pdf", "*".repeat(token.len()))));
@@ -98,19 +94,19 @@ fn senders_own_tokens_and_guesses_of_short_secrets_stay() {
         &login_token("https://id.example", &json!("https://shop.example/push")),
         &login_token("https://other.example", &json!("shop")),
     ] {
-        assert_eq!(is_logged(text, ("authorization", "Bearer "), &STRANGER, true), [true; 3], "{text}");
+        assert_eq!(is_logged(text, ("authorization", "Bearer "), &STRANGER), [true; 3], "{text}");
     }
-    assert_eq!(is_logged(LOGIN, ("x-signature", ""), &STRANGER, true), [true; 3]);
+    assert_eq!(is_logged(LOGIN, ("x-signature", ""), &STRANGER), [true; 3]);
     for cookie in ["theme=dark", "my-replicator-logo=big"] {
-        assert_eq!(is_logged(cookie, ("cookie", "replicator-login=a; "), &STRANGER, true), [false, true, true]);
+        assert_eq!(is_logged(cookie, ("cookie", "replicator-login=a; "), &STRANGER), [false, true, true]);
     }
-    assert_eq!(is_logged("s3cret", ("proxy-authorization", ""), &STRANGER, true), [false, true, true]);
+    assert_eq!(is_logged("s3cret", ("proxy-authorization", ""), &STRANGER), [false, true, true]);
 }
 
 #[test]
 fn added_header_does_not_change_a_signed_body() {
     for line in [("authorization", "Bearer "), ("cookie", "replicator-login=")] {
-        assert_eq!(is_logged(LOGIN, line, &SIGNER, true), [false, false, true]);
+        assert_eq!(is_logged(LOGIN, line, &SIGNER), [false, false, true]);
     }
 }
 

@@ -68,7 +68,6 @@ impl Hosts {
         let (began, mut index) = (Instant::now(), self.find(&request.server()?)?);
         // A server may have acted on a request that it redirects, whatever the redirect's target responds.
         let follows_redirects = matches!(request.method, Method::GET | Method::HEAD) && !request.is_at_most_once;
-        let hides_secrets = !request.gets_repeated_secrets;
         let mut request = self.fill_in(index, request, key).await?;
         let arrived = |error| WebError { may_have_arrived: true, ..error };
         for redirects in 0..=REDIRECTS_MAX {
@@ -78,10 +77,8 @@ impl Hosts {
             let is_redirect = follows_redirects && matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308);
             let Some(location) = response.headers().get(LOCATION).filter(|_| is_redirect) else {
                 return Ok(match request.extensions().get::<FilledSecrets>() {
-                    Some(FilledSecrets(secrets)) if hides_secrets => {
-                        overwrite_secrets(response, secrets, request.uri().host())
-                    }
-                    _ => response,
+                    Some(FilledSecrets(secrets)) => overwrite_secrets(response, secrets, request.uri().host()),
+                    None => response,
                 });
             };
             let url = redirect(&mut request, &String::from_utf8_lossy(location.as_bytes()));

@@ -29,8 +29,6 @@ pub(super) struct FetchRequest {
     pub(super) has_secrets_in_body: bool,
     /// True if the request must not be retried once it may have reached the server.
     pub(super) is_at_most_once: bool,
-    /// True if secrets that the server echoes in its response are not redacted ([`crate::credentials`]).
-    pub(super) gets_repeated_secrets: bool,
 }
 
 impl FetchRequest {
@@ -46,7 +44,6 @@ impl FetchRequest {
             timeout: TIMEOUT,
             has_secrets_in_body: false,
             is_at_most_once: false,
-            gets_repeated_secrets: false,
         };
         for line in head.split('\n') {
             // Pseudo-headers such as `:url` start with a colon, so skip the first character.
@@ -126,7 +123,6 @@ mod tests {
             timeout: Duration::from_secs(5),
             has_secrets_in_body: true,
             is_at_most_once: false,
-            gets_repeated_secrets: false,
         };
         assert_eq!(request, expected);
         let plain = parse(":url: https://a.example\n\n").unwrap();

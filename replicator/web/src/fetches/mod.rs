@@ -188,7 +188,7 @@ impl Fetches {
         is_taken_over: bool,
         withdrawal: &Notify,
     ) -> (Bytes, Option<Turn<'_>>) {
-        let mut request = match FetchRequest::parse(&fetch.request) {
+        let request = match FetchRequest::parse(&fetch.request) {
             Ok(request) => request,
             Err(why) => return (encode_error(&why, false), None),
         };
@@ -204,7 +204,6 @@ impl Fetches {
                 Err(_) => tokio::time::sleep(LOG_AGAIN).await,
             }
         };
-        request.gets_repeated_secrets = !state.module_names_sdk;
         let body_bytes_max = usize::try_from(state.request_bytes_max).unwrap_or(usize::MAX);
         self.sender.send(id, &request, may_have_arrived, &mark_sent, withdrawal, body_bytes_max).await
     }

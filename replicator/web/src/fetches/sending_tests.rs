@@ -173,24 +173,16 @@ async fn redirects_lead_only_to_allowed_hosts_and_take_no_secrets_along() {
 }
 
 #[tokio::test]
-async fn secret_that_the_server_repeats_is_overwritten_except_for_earlier_modules() {
+async fn secret_that_the_server_repeats_is_overwritten() {
     let secret = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(secret.path(), "long+s3cret/").unwrap();
     let (next, body) = ("/?k=long%2Bs3cret%2F", "long+s3cret/ dTpsb25nK3MzY3JldC8=");
     let echo = format!("HTTP/1.1 200 OK\r\nlink: {next}\r\nconnection: close\r\ncontent-length: 33\r\n\r\n{body}");
-    let server = Server::start(&[&echo; 2]).await;
+    let server = Server::start(&[&echo]).await;
     let sender = sender(&format!("{}secret_files = {{ k = {:?} }}\n", allow("127.0.0.1", server.port), secret.path()));
     let request = format!(":url: http://u:{{secret:k}}@127.0.0.1:{}/\n\n", server.port);
-    let (answer, _) = send(&sender, request.clone(), false).await;
+    let (answer, _) = send(&sender, request, false).await;
     assert!(!answer.contains("s3cret") && answer.ends_with("\n************ ********************"), "{answer}");
-    let earlier = FetchRequest { gets_repeated_secrets: true, ..FetchRequest::parse(&request.into()).unwrap() };
-    assert!(
-        sender
-            .send(ID, &earlier, false, &|_| ready(true).boxed(), &Notify::new(), 100)
-            .await
-            .0
-            .ends_with(body.as_bytes())
-    );
 }
 
 #[tokio::test]

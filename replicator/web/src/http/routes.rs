@@ -39,7 +39,7 @@ use crate::{
     DEADLINE,
     access::ToRoute,
     browsers::FromPage,
-    credentials::{Configured, Credentials, WebhookSender},
+    credentials::{Credentials, WebhookSender},
     query,
     users::AdmittedCaller,
 };
@@ -107,7 +107,7 @@ impl HttpApi {
             return self.call_route(settings, parts, received).await;
         };
         let is_marked = interface.webhooks.iter().any(|webhook| webhook.name == name);
-        let (caller, query, headers, body) = self.redact_webhook(name, is_marked, parts, received).await?;
+        let (caller, query, headers, body) = self.redact_webhook(name, is_marked, parts, received).await;
         let caller = self.caller(caller, parts);
         if !is_marked {
             let call = request_by_names(interface, name, &query, &headers, &body)?;
@@ -149,8 +149,7 @@ impl HttpApi {
 
         // The node's own credentials may still be anywhere in the request. Asterisks keep the encoding valid.
         let sender = WebhookSender { user: caller.user.as_ref(), signing_secret: signing_secret.as_deref() };
-        let configured = Configured { providers: &self.node.config().access.logins, secrets: Vec::new() };
-        let credentials = Credentials::in_webhook(&parts.headers, &sender, Some(configured));
+        let credentials = Credentials::in_webhook(&parts.headers, &sender, &self.node.config().access.logins, &[]);
         let encode = |exchange: &Exchange<'_>| {
             let request = exchange.request();
             credentials.overwrite(&request).inspect(|_| warn_of_credential()).unwrap_or(request)

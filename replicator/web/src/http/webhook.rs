@@ -8,10 +8,7 @@ mod secrets;
 mod signature;
 mod standard;
 
-use std::time::Instant;
-
 use bytes::Bytes;
-use replicator_calls::current_state;
 use replicator_node::config::{SignatureScheme, WebhookConfig};
 use replicator_types::User;
 use tonic::{
@@ -28,12 +25,11 @@ use super::{
     HttpApi,
     answer::{HttpError, HttpResponse, json_answer},
     arguments::{pairs, read, text_of},
-    calls::time_max,
     routes::Handler,
 };
 use crate::{
     DEADLINE_MAX,
-    credentials::{Configured, Credentials, WebhookSender},
+    credentials::{Credentials, WebhookSender},
     interface::{Interface, list_instead},
     memory::memory_of,
     users::{AdmittedCaller, WrongSignatures},
@@ -133,10 +129,12 @@ impl HttpApi {
         is_marked: bool,
         parts: &Parts,
         Received { body, headers, mut caller, signing_secret }: Received,
-    ) -> Result<(AdmittedCaller, String, HeaderMap, Vec<u8>), Status> {
+    ) -> (AdmittedCaller, String, HeaderMap, Vec<u8>) {
         let user = parts.extensions.get::<AdmittedCaller>().and_then(|admitted| admitted.user.as_ref());
         let sender = WebhookSender { user, signing_secret: signing_secret.as_deref() };
-        let credentials = Credentials::in_webhook(&parts.headers, &sender, self.configured_credentials(parts).await?);
+        let access = &self.node.config().access;
+        let secrets = secrets::read_all(&access.webhooks).await;
+        let credentials = Credentials::in_webhook(&parts.headers, &sender, &access.logins, &secrets);
         let has_admitted = |header: &HeaderName| {
             header == AUTHORIZATION && sender.is_verified() || self.signature_headers(name).any(|it| it == header)
         };
@@ -155,17 +153,7 @@ impl HttpApi {
         if new_query.is_some() || new_body.is_some() {
             tracing::warn!(method = name, "a webhook has a credential in its URL or body: the method gets asterisks");
         }
-        Ok((caller, new_query.unwrap_or_else(|| query.to_owned()), headers, new_body.unwrap_or_else(|| body.into())))
-    }
-
-    /// Returns the configuration needed to redact ambiguous credentials. Returns None for a module that names no SDK,
-    /// which may rely on receiving them (see [`crate::credentials`]).
-    async fn configured_credentials(&self, parts: &Parts) -> Result<Option<Configured<'_>>, Status> {
-        if !current_state(&self.node, Instant::now() + time_max(&parts.headers)).await?.module_names_sdk {
-            return Ok(None);
-        }
-        let access = &self.node.config().access;
-        Ok(Some(Configured { providers: &access.logins, secrets: secrets::read_all(&access.webhooks).await }))
+        (caller, new_query.unwrap_or_else(|| query.to_owned()), headers, new_body.unwrap_or_else(|| body.into()))
     }
 
     /// Returns the `[[webhook]]` table and the secret that verify the request's signature. Doesn't await between
