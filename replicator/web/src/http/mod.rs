@@ -15,6 +15,7 @@ mod pages;
 mod routes;
 mod sessions;
 mod topics;
+mod verification;
 mod watch;
 mod webhook;
 
@@ -52,7 +53,7 @@ use self::{
     compression::{MessageCompressor, compress},
     events::{cursor_after, events, reconnect_answer, topics_in},
     heartbeats::{INTERVAL, answer_with_heartbeats},
-    routes::{Handler, Hashers},
+    routes::Hashers,
     watch::{WatchedItems, watch},
 };
 pub(crate) use self::{
@@ -219,9 +220,7 @@ impl HttpApi {
             Endpoint::Login => return self.log_in(parts, body).await,
             Endpoint::Logout => return self.log_out(parts).await,
             Endpoint::User => return Ok(login::user_answer(user_of(&parts.extensions).as_ref())),
-            Endpoint::Webhook(name) => {
-                return self.pass_to_module(Handler::Webhook(&name.replace('-', "_")), parts, body).await;
-            }
+            Endpoint::Webhook(name) => return self.answer_webhook(&name.replace('-', "_"), parts, body).await,
             Endpoint::Interface | Endpoint::Call(_) | Endpoint::Query(_) => {}
         }
         let described = match self.application.active_description(&self.node, Instant::now() + time_max).await {

@@ -1,6 +1,5 @@
-//! Passes whole HTTP requests to a module: to its *routes*, and to its webhooks.
+//! Passes whole HTTP requests to a module's *routes*.
 //!
-//! A webhook is a route at `/v1/webhook/NAME` whose GET is logged too, and whose user is only its signer.
 //! [`Exchange`] encodes the request, and keeps a route's passwords and tokens from the module.
 
 mod hashing;
@@ -33,7 +32,7 @@ use super::{
     arguments::{decoded, text_of},
     calls::time_max,
     require_interface,
-    webhook::{Received, Verified, request_by_names},
+    verification::{Received, Verified},
 };
 use crate::{
     DEADLINE,
@@ -50,14 +49,6 @@ static RESPONSES: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
 /// Returns how many responses to admitted requests for routes this process has sent, for each class of statuses.
 pub fn route_responses() -> impl Iterator<Item = (&'static str, u64)> {
     ["2xx", "3xx", "4xx", "5xx"].into_iter().zip(RESPONSES.iter().map(|count| count.load(Ordering::Relaxed)))
-}
-
-/// The part of a module that gets an HTTP request.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Handler<'a> {
-    Routes,
-    /// The method with this name. It needn't be marked as a webhook.
-    Webhook(&'a str),
 }
 
 impl HttpApi {
@@ -81,45 +72,25 @@ impl HttpApi {
     pub(super) async fn answer_routed(&self, parts: &Parts, body: Body) -> HttpResponse {
         let response = match self.redirect_to_https(parts) {
             Some(redirect) => redirect,
-            None => self.pass_to_module(Handler::Routes, parts, body).await.unwrap_or_else(HttpResponse::from),
+            None => self.pass_to_route(parts, body).await.unwrap_or_else(HttpResponse::from),
         };
         RESPONSES[usize::from(response.status().as_u16() / 100).clamp(2, 5) - 2].fetch_add(1, Ordering::Relaxed);
         response
     }
 
-    /// Verifies a request's signature if it needs one, redacts its secrets, and lets the module respond.
-    pub(super) async fn pass_to_module(
-        &self,
-        handler: Handler<'_>,
-        parts: &Parts,
-        body: Body,
-    ) -> Result<HttpResponse, HttpError> {
-        let time_max = time_max(&parts.headers);
-        let described = self.application.active_description(&self.node, Instant::now() + time_max).await?;
-        let interface = require_interface(&described)?;
-        let received = match self.verify(interface, handler, parts, body).await? {
+    /// Verifies a request's signature if it needs one, and lets the module's route respond.
+    async fn pass_to_route(&self, parts: &Parts, body: Body) -> Result<HttpResponse, HttpError> {
+        let deadline = Instant::now() + time_max(&parts.headers);
+        let described = self.application.active_description(&self.node, deadline).await?;
+        require_interface(&described)?;
+        let signed_path = self.users.signed_path(parts.uri.path()).unwrap_or_default();
+        let received = match self.verify(signed_path, None, parts, body).await? {
             Verified::Request(received) => received,
             Verified::Challenge(response) => return Ok(response),
         };
-        let Handler::Webhook(name) = handler else {
-            let settings = described.routes().filter(|routes| routes.contains(parts.uri.path()));
-            let settings = settings.ok_or_else(|| Status::unavailable("the module has changed: try again"))?;
-            return self.call_route(settings, parts, received).await;
-        };
-        let is_marked = interface.webhooks.iter().any(|webhook| webhook.name == name);
-        let (caller, query, headers, body) = self.redact_webhook(name, is_marked, parts, received).await;
-        let caller = self.caller(caller, parts);
-        if !is_marked {
-            let call = request_by_names(interface, name, &query, &headers, &body)?;
-            let executed = self.sessions.execute(caller, call.into(), time_max).await?;
-            return Ok(self.with_position(module_answer(executed.response), executed.log_index));
-        }
-        let (verb, headers, webhook) = (parts.method.to_string(), pairs_of(&headers), Some(name.to_owned()));
-        let exchange = Exchange::of_webhook(RequestHead { verb, query, headers, webhook, ..Default::default() }, body);
-        let is_released = described.routes().is_none();
-        let encode =
-            |exchange: &Exchange<'_>| if is_released { exchange.released_request() } else { exchange.request() };
-        self.exchange(exchange, encode, caller, parts).await
+        let settings = described.routes().filter(|routes| routes.contains(parts.uri.path()));
+        let settings = settings.ok_or_else(|| Status::unavailable("the module has changed: try again"))?;
+        self.call_route(settings, parts, received).await
     }
 
     async fn call_route(
@@ -164,7 +135,7 @@ impl HttpApi {
     }
 
     /// Calls the module until it responds, and hashes the passwords that it needs in between.
-    async fn exchange(
+    pub(super) async fn exchange(
         &self,
         mut exchange: Exchange<'_>,
         encode: impl Fn(&Exchange<'_>) -> Vec<u8>,
@@ -241,6 +212,6 @@ fn warn_of_credential() {
     );
 }
 
-fn pairs_of(headers: &HeaderMap) -> Headers {
+pub(super) fn pairs_of(headers: &HeaderMap) -> Headers {
     headers.iter().map(|(name, value)| (name.to_string(), text_of(value))).collect()
 }

@@ -79,7 +79,7 @@ impl<'a> Secrets<'a> {
 }
 
 /// Reads the secrets of all `webhooks`, for redaction. Skips unreadable secrets, which must not fail other methods.
-pub(super) async fn read_all(webhooks: &[WebhookConfig]) -> Vec<String> {
+pub(in crate::http) async fn read_all(webhooks: &[WebhookConfig]) -> Vec<String> {
     if webhooks.is_empty() {
         return Vec::new();
     }
