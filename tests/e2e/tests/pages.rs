@@ -38,6 +38,8 @@ async fn with_page(s: &Scenario, title: &str) -> Result<PathBuf> {
     fs::write(folder.join("main.js"), SCRIPT)?;
     fs::create_dir_all(folder.join("about"))?;
     fs::write(folder.join("about/index.html"), "<!doctype html>About")?;
+    fs::create_dir_all(folder.join("_astro"))?;
+    fs::write(folder.join("_astro/index.3f2a1b9c.css"), "body { margin: 0 }")?;
     fs::write(folder.join("song.mp3"), [b'a'; 1_000])?;
     fs::write(folder.join(format!("{title}-3f2a1b9c.css")), "body { color: black }")?;
     run(&replicator(), ["module", "web", &text(&folder), &text(&file)], &[]).await?.exits(0)?;
@@ -93,6 +95,8 @@ fn every_node_serves_the_web_page_with_correct_headers() {
         let (_, script, _) = get(&cluster, 0, "GET /client/connection.js", "accept-encoding: gzip\r\n").await?;
         ensure!(script["content-encoding"] == "gzip" && script["content-type"].starts_with("text/javascript"));
         let (_, style, _) = get(&cluster, 0, "GET /first-3f2a1b9c.css", "").await?;
+        ensure!(style["cache-control"] == "no-cache", "{style:?}");
+        let (_, style, _) = get(&cluster, 0, "GET /_astro/index.3f2a1b9c.css", "").await?;
         ensure!(style["cache-control"].contains("immutable"), "{style:?}");
         for (request, expected) in
             [("GET /gone.js", 404), ("POST /", 405), ("GET /v1/x", 404), ("GET /v1/interface", 200)]

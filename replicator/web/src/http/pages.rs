@@ -197,7 +197,7 @@ impl Pages {
         // Vary by `origin`, because only responses to requests with an `Origin` have CORS headers.
         headers.insert(VARY, HeaderValue::from_static("accept-encoding, origin"));
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        let kept = if file.has_hash { FOR_EVER } else { REVALIDATED };
+        let kept = if file.is_immutable { FOR_EVER } else { REVALIDATED };
         headers.insert(CACHE_CONTROL, HeaderValue::from_static(kept));
         if is_gzip {
             headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));

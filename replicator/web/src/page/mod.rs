@@ -44,8 +44,8 @@ pub struct File {
     /// Hash of the file's bytes as embedded in the module, for the `ETag` header.
     pub tag: String,
     pub content_type: &'static str,
-    /// True if the file name contains a content hash, so that browsers can cache the file without revalidating.
-    pub has_hash: bool,
+    /// True if the content under this name never changes, so that browsers can cache the file without revalidating.
+    pub is_immutable: bool,
     /// The CSP `script-src` sources that allow this HTML file's inline scripts. Computed on first use.
     script_sources: OnceLock<String>,
 }
@@ -88,9 +88,6 @@ impl Page {
             files.insert(name, file);
         }
         let policy = files.remove(POLICY_FILE).and_then(|file: File| file.plain()).unwrap_or_default();
-        for name in names::with_hash(files.keys().map(String::as_str)) {
-            files.entry(name).and_modify(|file| file.has_hash = true);
-        }
         let names = files.keys().rev().map(|name| (folded(name), name.clone())).collect();
         Ok(Self { id: digest(&content), policy: policy::parse(&String::from_utf8_lossy(&policy)), files, names })
     }
@@ -135,8 +132,8 @@ impl File {
     /// Creates a file from its stored bytes.
     #[must_use]
     pub fn new(name: &str, stored: Bytes, is_compressed: bool) -> Self {
-        let (tag, content_type) = (digest(&stored), names::content_type(name));
-        Self { stored, is_compressed, tag, content_type, has_hash: false, script_sources: OnceLock::new() }
+        let (tag, content_type, is_immutable) = (digest(&stored), names::content_type(name), names::is_immutable(name));
+        Self { stored, is_compressed, tag, content_type, is_immutable, script_sources: OnceLock::new() }
     }
 
     #[must_use]
