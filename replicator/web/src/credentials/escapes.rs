@@ -29,7 +29,8 @@ pub(super) fn locate(text: &str, ranges: &mut [Range<usize>]) {
 
 /// Yields the byte range and the decoded byte of each escape in `text`.
 fn escapes(text: &str) -> impl Iterator<Item = (Range<usize>, u8)> {
-    let hex = |high: u8, low: u8| u8::try_from(char::from(high).to_digit(8)? * 16 + char::from(low).to_digit(16)?).ok();
+    let hex =
+        |high: u8, low: u8| base16ct::mixed::decode([high, low], &mut [0]).ok()?.first().copied().filter(u8::is_ascii);
     let mut end = 0;
     iter::from_fn(move || {
         let (start, length, byte) = (end..text.len()).find_map(|at| match text.as_bytes()[at..] {

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
+use quick_xml::escape::escape;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tonic::{
@@ -53,8 +54,8 @@ pub(super) fn prefers_html(headers: &HeaderMap) -> bool {
 impl Notice<'_> {
     pub(super) fn answer(&self, status: StatusCode) -> HttpResponse {
         let links: String =
-            self.links.iter().map(|(text, to)| format!("<a href=\"{}\">{}</a>", escaped(to), escaped(text))).collect();
-        let (title, text) = (escaped(self.title), escaped(&sentence(self.text)));
+            self.links.iter().map(|(text, to)| format!("<a href=\"{}\">{}</a>", escape(*to), escape(*text))).collect();
+        let (title, text) = (escape(self.title), escape(sentence(self.text)));
         let page = format!(
             "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
              <meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title><style>{STYLE}</style>\
@@ -130,18 +131,6 @@ fn sentence(text: &str) -> String {
     let first = letters.next().into_iter().flat_map(char::to_uppercase);
     let end = if text.is_empty() || text.ends_with(['.', '!', '?']) { "" } else { "." };
     first.chain(letters).collect::<String>() + end
-}
-
-fn escaped(text: &str) -> String {
-    let escape = |c: char| match c {
-        '&' => "&amp;".to_owned(),
-        '<' => "&lt;".to_owned(),
-        '>' => "&gt;".to_owned(),
-        '"' => "&quot;".to_owned(),
-        '\'' => "&#39;".to_owned(),
-        _ => c.to_string(),
-    };
-    text.chars().map(escape).collect()
 }
 
 #[cfg(test)]

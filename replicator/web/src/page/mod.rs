@@ -192,7 +192,7 @@ fn next_file(rest: &mut Bytes) -> Option<(String, File)> {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    Sha256::digest(bytes)[..12].iter().map(|byte| format!("{byte:02x}")).collect()
+    base16ct::lower::encode_string(&Sha256::digest(bytes)[..12])
 }
 
 /// Returns a copy of `module` in which `packed` replaces any existing page.

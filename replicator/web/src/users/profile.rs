@@ -104,7 +104,7 @@ pub(super) fn rules_suffix(config: &LoginConfig) -> String {
         return String::new();
     }
     let rules = json!([config.allowed_domains, config.allowed_groups, config.groups_claim]).to_string();
-    Sha256::digest(rules)[..8].iter().fold(".".to_owned(), |suffix, byte| suffix + &format!("{byte:02x}"))
+    format!(".{}", base16ct::lower::encode_string(&Sha256::digest(rules)[..8]))
 }
 
 impl Users {

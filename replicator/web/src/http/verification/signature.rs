@@ -142,9 +142,7 @@ fn credentials(header: &str) -> Option<String> {
 
 /// Decodes hexadecimal digits in either case.
 fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let byte = |pair: &[u8]| u8::try_from(digit(pair[0])? * 16 + digit(*pair.get(1)?)?).ok();
-    text.as_bytes().chunks(2).map(byte).collect()
+    base16ct::mixed::decode_vec(text).ok()
 }
 
 #[cfg(test)]
