@@ -128,11 +128,9 @@ pub trait StateMachine: Sized + 'static {
     /// Whether the host should call [`tick`](Self::tick) regularly.
     const TICKS: bool = false;
     /// Whether the host should call [`timer`](Self::timer) instead of [`tick`](Self::tick), so that each timer can be
-    /// rolled back separately. Ignored while any node runs a release without this feature, so also set
-    /// [`TICKS`](Self::TICKS), and run the timers in `tick`.
+    /// rolled back separately.
     const TIMERS: bool = false;
-    /// Whether [`Context::user`] should return the authenticated user of requests and queries. Ignored while any node
-    /// runs a release without this feature.
+    /// Whether [`Context::user`] should return the authenticated user of requests and queries.
     const USERS: bool = false;
     /// Whether HTTP callers are passed to the machine without a session. If false, the node multiplexes them over
     /// shared sessions.

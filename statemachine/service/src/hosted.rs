@@ -10,9 +10,6 @@ use crate::{
     timers::{OPERATOR, TimerId, TimerMethods, TimerRun},
 };
 
-/// Maximum number of timers per tick in the fallback mode, in which the host doesn't make a separate call per timer.
-const TICK_TIMERS_MAX: usize = 1_000;
-
 /// Maximum bytes of a timer's encoded call that appear in outputs. If a long call exceeded the host's output limit, the
 /// timer could be neither run nor postponed, and would block all other timers.
 const DESCRIPTION_BYTES_MAX: usize = 10_000;
@@ -141,7 +138,6 @@ impl<S: Service> StateMachine for Hosted<S> {
     const VERSION: &'static str = S::VERSION;
     const SCHEMA: u32 = S::SCHEMA;
     const ACCEPTS_FROM: &'static [u32] = S::MIGRATES_FROM;
-    const TICKS: bool = S::TIMERS;
     const TIMERS: bool = S::TIMERS;
     const USERS: bool = true;
     const SESSIONLESS: bool = cfg!(feature = "sessionless");
@@ -195,23 +191,6 @@ impl<S: Service> StateMachine for Hosted<S> {
     fn disconnect(&mut self, entry: &Entry, output: &mut Output) {
         self.in_transaction(entry, |this| {
             this.state.disconnected(&mut Context::new(entry, output, Some(&mut this.framework)))
-        });
-    }
-
-    /// Runs due timers in one call. This is the fallback while some node is too old to call [`timer`](Self::timer).
-    ///
-    /// If one timer fails, the whole tick is rolled back. So with probability 1/4 a tick runs only a single, random
-    /// timer: a failing timer then delays the others, but can't starve them.
-    fn tick(&mut self, entry: &Entry, output: &mut Output) {
-        let mut due: Vec<TimerId> = self.framework.timers.due(entry.time_us).take(TICK_TIMERS_MAX).collect();
-        let [chance, low, high, ..] = entry.seed;
-        if chance < 64 && !due.is_empty() {
-            due = vec![due[usize::from(u16::from_le_bytes([low, high])) % due.len()]];
-        }
-        self.in_transaction(entry, |this| {
-            for timer in due {
-                this.run_timer(timer, entry, output);
-            }
         });
     }
 

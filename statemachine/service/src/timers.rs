@@ -207,7 +207,7 @@ impl Timers {
     }
 
     /// Returns the timers that are due, in order.
-    pub(crate) fn due(&self, now_us: i64) -> impl Iterator<Item = TimerId> {
+    fn due(&self, now_us: i64) -> impl Iterator<Item = TimerId> {
         self.calls.keys().copied().take_while(move |timer| timer.due_us <= now_us)
     }
 

@@ -2,8 +2,6 @@
 
 use serde::de::DeserializeOwned;
 
-/// The error with which nodes before release 0.5 reject an at-most-once request.
-const UNKNOWN_ATTEMPTS: &str = "\":attempts\" is no name of a header";
 /// The header by which a server deduplicates retries of a request.
 const KEY_HEADER: &str = "idempotency-key";
 
@@ -17,11 +15,7 @@ impl Answer {
     #[doc(hidden)]
     #[must_use]
     pub fn read(answer: &[u8]) -> Self {
-        let message = Message::parse(answer);
-        match message.get(":error") {
-            Some(UNKNOWN_ATTEMPTS) => Self::unsent("sending at most once needs release 0.5: upgrade all nodes"),
-            _ => Self(message),
-        }
+        Self(Message::parse(answer))
     }
 
     /// Creates a response with a status and a body, for tests.
@@ -164,7 +158,5 @@ mod tests {
     fn failure_says_whether_the_request_may_have_arrived() {
         assert!(Answer::failed("late").may_have_arrived() && Answer::new(500, "").may_have_arrived());
         assert!(!Answer::read(b":error: refused\n:arrived: no\n\n").may_have_arrived());
-        let of_older_node = Answer::read(b":error: \":attempts\" is no name of a header\n\n");
-        assert!(!of_older_node.may_have_arrived() && of_older_node.success().unwrap_err().contains("upgrade"));
     }
 }

@@ -175,19 +175,17 @@ fn timer_with_an_error_is_undone_without_the_others() {
 
 /// Kinds of calls in `docs/reference/guest-abi.md`.
 const REQUEST: u8 = 0;
-const TICK: u8 = 1;
 const TIMER: u8 = 4;
 const TIMER_FAILED: u8 = 5;
 
-/// Returns the bells that have rung after these calls of a host: kind, time in seconds, first byte of the seed, request.
-/// A `TICK` whose seed begins with a byte below 64 runs only one of the timers that are due.
-fn rung_by_host(calls: &[(u8, u8, u8, &str)]) -> Vec<String> {
+/// Returns the bells that have rung after these calls of a host: kind, time in seconds, request.
+fn rung_by_host(calls: &[(u8, u8, &str)]) -> Vec<String> {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let mut bell = statemachine::testing::Harness::<Hosted<Bell>>::new(b"").expect("it needs no configuration");
     let mut recording = format!("state\t1\t\thex:{}\n", hex(&bell.snapshot().concat()));
-    for &(kind, second, seed, request) in calls {
+    for &(kind, second, request) in calls {
         let mut header = [0; 64];
-        (header[0], header[4], header[48]) = (64, kind, seed);
+        (header[0], header[4]) = (64, kind);
         header[32..40].copy_from_slice(&(i64::from(second) * 1_000_000).to_le_bytes());
         recording += &format!("request\t\t{request}\t{}\n", hex(&header));
     }
@@ -198,10 +196,10 @@ fn rung_by_host(calls: &[(u8, u8, u8, &str)]) -> Vec<String> {
 #[test]
 fn timer_that_panicked_runs_again_after_a_minute() {
     let [a, b] = ["a", "b"].map(|name| format!(r#"{{"wait": ["{name}"]}}"#));
-    let mut calls = vec![(REQUEST, 0, 0, a.as_str()), (REQUEST, 0, 0, &b), (TIMER_FAILED, 2, 0, "bell.rs:1:1: oops")];
-    calls.extend([(TIMER, 2, 0, ""), (TIMER, 2, 0, ""), (TIMER, 61, 0, "")]);
+    let mut calls = vec![(REQUEST, 0, a.as_str()), (REQUEST, 0, &b), (TIMER_FAILED, 2, "bell.rs:1:1: oops")];
+    calls.extend([(TIMER, 2, ""), (TIMER, 2, ""), (TIMER, 61, "")]);
     assert_eq!(rung_by_host(&calls), ["b"]);
-    calls.push((TIMER, 62, 0, ""));
+    calls.push((TIMER, 62, ""));
     assert_eq!(rung_by_host(&calls), ["b", "a"]);
 }
 
@@ -213,15 +211,6 @@ fn description_of_a_long_timer_fits_the_output() {
     bell.advance(1_000_000);
     let failed = bell.tick().logs.concat();
     assert!(failed.ends_with(r#"refused: {"error":"it has a crack"}"#) && failed.len() < 20_000, "{}", failed.len());
-}
-
-#[test]
-fn ticks_run_timers_if_the_host_cannot_run_them_one_by_one() {
-    let [a, b] = ["a", "b"].map(|name| format!(r#"{{"wait": ["{name}"]}}"#));
-    let waiting = [(REQUEST, 0, 0, a.as_str()), (REQUEST, 0, 0, &b), (TICK, 1, 255, "")];
-    assert_eq!(rung_by_host(&waiting), [""; 0]);
-    assert_eq!(rung_by_host(&[&waiting[..], &[(TICK, 2, 255, "")]].concat()), ["a", "b"]);
-    assert_eq!(rung_by_host(&[&waiting[..], &[(TICK, 2, 63, "")]].concat()), ["a"], "sometimes, a tick runs only one");
 }
 
 #[test]
