@@ -146,8 +146,7 @@ impl<'a> Context<'a> {
     /// Returns the client's session. Whoever knows it can act as the client, so never reveal it: use
     /// [`Context::caller`] instead.
     ///
-    /// With the feature `sessionless`, the session id of HTTP callers is all zeros. Without the feature, HTTP callers
-    /// share sessions that the nodes own.
+    /// The session id of HTTP callers is all zeros.
     #[must_use]
     pub fn session(&self) -> SessionId {
         self.entry.session
@@ -174,22 +173,10 @@ impl<'a> Context<'a> {
 
     /// Returns a public identifier of the client's session: 32 hexadecimal digits. None for HTTP callers and in timers,
     /// because these calls have no session.
-    #[cfg(feature = "sessionless")]
     #[must_use]
     pub fn caller(&self) -> Option<String> {
-        (self.entry.session != SessionId::default()).then(|| self.session_name())
-    }
-
-    /// Returns a public identifier of the client's session: 32 hexadecimal digits. Many HTTP callers share one
-    /// identifier. With the feature `sessionless`, they have no identifier.
-    #[cfg(not(feature = "sessionless"))]
-    #[must_use]
-    pub fn caller(&self) -> String {
-        self.session_name()
-    }
-
-    fn session_name(&self) -> String {
-        hex(&TopicId::of_name(&hex(&self.entry.session.0)).0)
+        let session = self.entry.session;
+        (session != SessionId::default()).then(|| hex(&TopicId::of_name(&hex(&session.0)).0))
     }
 
     /// Returns the timestamp of the log entry, in milliseconds since 1970. In a query, the timestamp is at most two

@@ -140,7 +140,7 @@ impl<S: Service> StateMachine for Hosted<S> {
     const ACCEPTS_FROM: &'static [u32] = S::MIGRATES_FROM;
     const TIMERS: bool = S::TIMERS;
     const USERS: bool = true;
-    const SESSIONLESS: bool = cfg!(feature = "sessionless");
+    const SESSIONLESS: bool = true;
 
     fn interface() -> String {
         Interface::of::<S>()

@@ -148,7 +148,7 @@ fn callers_without_a_session_have_no_name_of_their_own() {
     let mut caller = |session| bell.call::<Value>(session, r#""caller""#).expect("it is valid");
     let names = [ann, ann, bob, over_http].map(&mut caller);
     assert!(names[0].is_string() && names[0] == names[1] && names[0] != names[2]);
-    assert_eq!(names[3].is_null(), cfg!(feature = "sessionless"));
+    assert!(names[3].is_null());
     assert_eq!(bell.query_in(ann, r#""caller""#), Ok(names[0].clone()));
     assert_eq!(bell.query(r#""caller""#), Ok(names[3].clone()));
 }
