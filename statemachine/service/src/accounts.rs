@@ -317,7 +317,7 @@ impl Serialize for Accounts {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[cfg(feature = "sql")]
         if tables::are_selected() {
-            return tables::field::write_copy(serializer);
+            return tables::field::write_mark(serializer);
         }
         self.0.serialize(serializer)
     }

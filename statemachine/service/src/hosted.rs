@@ -76,7 +76,8 @@ impl<S: Service> Hosted<S> {
 
     /// Serialises the whole state except the SQL tables.
     fn write_fields(&self, write: &mut dyn FnMut(&[u8])) {
-        let _scope = self.tables.enter_query_at(self.framework.timers.last_call_us); // `Accounts` copies its tables.
+        // By this scope, `Accounts` knows whether the accounts are in tables.
+        let _scope = self.tables.enter_query_at(self.framework.timers.last_call_us);
         let mut writer = StateWriter::begin(write);
         self.framework.write(&mut writer);
         writer.write(&self.state);

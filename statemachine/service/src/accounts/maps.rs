@@ -1,4 +1,4 @@
-//! The accounts of a service without tables. The serialised form of [`Maps`] is also that of all modules up to 0.7.
+//! The accounts of a service without tables.
 
 use std::collections::BTreeMap;
 

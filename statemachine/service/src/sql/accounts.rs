@@ -1,5 +1,5 @@
 //! Stores a service's accounts in tables, which authors and operators may change with SQL. [`schema`] defines the tables
-//! and keeps them consistent. [`field`] exchanges the accounts with modules that keep them in a field.
+//! and keeps them consistent. [`field`] takes over the accounts of modules that keep them in a field.
 
 pub(crate) mod field;
 mod schema;
@@ -56,7 +56,7 @@ pub(super) enum AccountSource {
     Previous(Rc<Database>),
 }
 
-/// Runs `decode`, which deserialises a service's state. Also returns the state's accounts, unless they are only a copy.
+/// Runs `decode`, which deserialises a service's state. Also returns the state's accounts, unless they are in tables.
 pub(super) fn intercept<T>(user_ids: Option<UserIds>, decode: impl FnOnce() -> T) -> (T, Option<AccountSource>) {
     let (state, maps) = if user_ids.is_some() { field::intercept(decode) } else { (decode(), None) };
     (state, maps.map(AccountSource::Field))

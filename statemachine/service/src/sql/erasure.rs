@@ -36,7 +36,7 @@ pub(super) fn clean(file: &File) -> Result<()> {
         };
         cleaned.map_err(|error| error.at(&table.name))?;
     }
-    // Only hashes remain of the names of deleted accounts (`accounts/schema.rs`).
+    // Only hashes may remain of the names of deleted accounts (`sql/accounts/schema.rs`).
     if schema::is_ordinary(connection, "rsm_names")? {
         connection.execute("update rsm_names set folded = null where status != 'held'", [])?;
     }

@@ -1,20 +1,19 @@
-//! Exchanges accounts with module versions that keep them in a field of the state ([`Maps`]): those without tables, and
-//! those built with 0.7 or earlier.
+//! Takes over the accounts of a snapshot that has them in a field of the state ([`Maps`]). Modules without tables write
+//! such snapshots, and so do those built with 0.7 or earlier.
 //!
-//! A snapshot has the tables, and also the field, marked as a copy. A module built with 0.7 reads the field, and drops
-//! the mark. So in a restored snapshot:
+//! A module whose accounts are in tables writes only [`MARK`] into the field. One built with 0.8 adds a copy of the tables,
+//! which a module built with 0.7 takes over without the mark. So in a restored snapshot:
 //!
 //! | the field | the tables' rows |
 //! |---|---|
 //! | has the mark, or is missing | stay |
 //! | lacks the mark | get the field's accounts, logins and deletions |
 
-use std::{cell::RefCell, fmt, marker::PhantomData};
+use std::{cell::RefCell, fmt};
 
 use serde::{
-    Deserializer, Serialize, Serializer,
-    de::{DeserializeOwned, IgnoredAny, MapAccess, Visitor},
-    ser::{Error as _, SerializeMap as _},
+    Deserializer, Serializer,
+    de::{IgnoredAny, MapAccess, Visitor},
 };
 
 use super::{
@@ -27,12 +26,12 @@ use crate::{
     accounts::{
         maps::{Entry, Maps},
         names::{folded, split_user},
-        store::{Account, Store as _},
+        store::Store as _,
     },
 };
 
-/// The first key of a copy. Its value is nil, so that dropping it counts as no data loss. The command `export` knows this
-/// key too.
+/// The first key of a field whose accounts are in the tables. Its value is nil, so that dropping it counts as no data
+/// loss. The command `export` knows this key too.
 const MARK: &str = "is_copy_of_tables";
 
 thread_local! {
@@ -40,7 +39,7 @@ thread_local! {
     static INTERCEPTED: RefCell<Option<Option<Maps>>> = const { RefCell::new(None) };
 }
 
-/// Runs `decode`, which deserialises a service's state. Also returns the state's accounts, unless they are only a copy.
+/// Runs `decode`, which deserialises a service's state. Also returns the state's accounts, unless they have the mark.
 pub(super) fn intercept<T>(decode: impl FnOnce() -> T) -> (T, Option<Maps>) {
     INTERCEPTED.set(Some(None));
     (decode(), INTERCEPTED.take().flatten())
@@ -95,8 +94,8 @@ pub(super) fn adopt(maps: &Maps) -> Result<()> {
             _ => (freed, "free"),
         };
         // A copy shows the old name of a renamed account as deleted, so a held stem stays held.
-        let upsert = "insert into rsm_names (hash, ordinal, status, folded) values (rsm_hash(?1), ?2, ?3, ?1)
-            on conflict do update set ordinal = max(ordinal, ?2), status = ?3, folded = ?1 where status != 'held'";
+        let upsert = "insert into rsm_names (hash, ordinal, status) values (rsm_hash(?1), ?2, ?3)
+            on conflict do update set ordinal = max(ordinal, ?2), status = ?3 where status != 'held'";
         query(upsert).bind(folded).bind(&ordinal).bind(status).execute()?;
     }
     Ok(())
@@ -159,63 +158,8 @@ fn adopt_account(folded: &str, entry: &Entry) -> Result<()> {
     Ok(())
 }
 
-/// Serialises the tables as a marked copy of [`Maps`], row by row.
-pub(crate) fn write_copy<S: Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
-    // Only this module reads the snapshot of an erasure, during which the connection is unusable.
-    if statemachine::setup::erasure().is_some() {
-        return serializer.collect_map([(MARK, ())]);
-    }
-    let accounts = "select folded, user from rsm_accounts union all select folded, null from rsm_names
-        where folded != '' and status != 'free' and folded not in (select folded from rsm_accounts)";
-    let logins = "select login, folded from rsm_logins join rsm_accounts using (user)";
-    let freed = "select folded, ordinal - (status != 'free') as count from rsm_names where folded != '' and count > 0";
-    let mut map = serializer.serialize_map(Some(4))?;
-    map.serialize_entry(MARK, &())?;
-    map.serialize_entry("accounts", &SelectedMap::new(accounts, |user: Option<User>| user.map(entry_of).transpose()))?;
-    map.serialize_entry("logins", &SelectedMap::new(logins, |folded: String| Ok(folded)))?;
-    map.serialize_entry(
-        "freed",
-        &SelectedMap::new(freed, |count: i64| Ok(u32::try_from(count).unwrap_or(u32::MAX - 1))),
-    )?;
-    map.end()
-}
-
-/// Returns the entry for the account of `user`. An entry derives its user from its name, so that name isn't the real one
-/// if the account is numbered or was renamed.
-fn entry_of(user: User) -> Result<Entry, String> {
-    let Account { password, ended, codes, .. } = AccountTables.get(&user)?.ok_or("an account has disappeared")?;
-    let (stem, ordinal) = split_user(&user);
-    let (name, namesakes) = match u32::try_from(ordinal - 1) {
-        Ok(namesakes) if (1..u32::MAX).contains(&namesakes) && !stem.is_empty() => (stem, namesakes),
-        _ => (user.subject(), 0),
-    };
-    Ok(Entry { name: name.to_owned(), password, logins: AccountTables.logins(&user)?, ended, namesakes, codes })
-}
-
-/// Serialises as a map with an entry for each row of `select`: the first column, and the converted second column.
-struct SelectedMap<T, F> {
-    select: &'static str,
-    convert: F,
-    column: PhantomData<T>,
-}
-
-impl<T, F> SelectedMap<T, F> {
-    const fn new(select: &'static str, convert: F) -> Self {
-        Self { select, convert, column: PhantomData }
-    }
-}
-
-impl<T: DeserializeOwned, V: Serialize, F: Fn(T) -> Result<V, String>> Serialize for SelectedMap<T, F> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let count = query(&format!("select count(*) from ({})", self.select)).fetch_one().map_err(S::Error::custom)?;
-        let (mut map, mut written) = (serializer.serialize_map(Some(count))?, Ok(()));
-        let write = |(key, column): (String, T)| {
-            if written.is_ok() {
-                let value = (self.convert)(column).map_err(S::Error::custom);
-                written = value.and_then(|value| map.serialize_entry(&key, &value));
-            }
-        };
-        query(self.select).for_each(write).map_err(S::Error::custom)?;
-        written.and_then(|()| map.end())
-    }
+/// Serialises the field of a service whose accounts are in tables. A module that expects [`Maps`] rejects the result. If
+/// the field were left out, that module might start without accounts.
+pub(crate) fn write_mark<S: Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map([(MARK, ())])
 }

@@ -1,7 +1,7 @@
 //! The tables of accounts, and the triggers that keep them consistent whoever changes them.
 //!
-//! The triggers are temporary, so that the stored schema stays usable for programs without their SQL functions: `sqlite3`,
-//! and modules built with 0.7.
+//! The triggers are temporary, so that the stored schema stays usable for programs without their SQL functions, such as
+//! `sqlite3`.
 //!
 //! No two accounts may ever get the same user. A user consists of a *stem* and an ordinal
 //! ([`join_user`](crate::accounts::names::join_user)), and `rsm_names` has the highest ordinal of each stem. Only a stem
@@ -31,7 +31,7 @@ use crate::{
     context::hex,
 };
 
-/// `rsm_names.folded` is the stem in plain text, which only modules built with 0.7 need. An erasure clears it.
+/// `rsm_names.folded` is null in new rows. A module built with 0.8 writes the stem there, so a rollback needs the column.
 const TABLES: &str = "
 create table if not exists rsm_accounts (
   user text primary key default (rsm_next_user()) check (user glob 'account:?*'),
@@ -108,11 +108,11 @@ pub(super) fn repair(database: &Database, is_thorough: bool) -> Result<()> {
 /// Returns a statement that gives the stem of the SQL expression `user` this `status`, if `condition` holds for `stem`.
 pub(super) fn record_stem(user: &str, status: &str, condition: &str) -> String {
     format!(
-        "insert into rsm_names (hash, ordinal, status, folded)
-         select rsm_hash(stem), max(rsm_ordinal({user}), ifnull(known.ordinal, 0)), '{status}', stem
+        "insert into rsm_names (hash, ordinal, status)
+         select rsm_hash(stem), max(rsm_ordinal({user}), ifnull(known.ordinal, 0)), '{status}'
          from (select rsm_stem({user}) as stem) left join rsm_names as known on known.hash = rsm_hash(stem)
          where {condition}
-         on conflict do update set ordinal = excluded.ordinal, status = '{status}', folded = excluded.folded"
+         on conflict do update set ordinal = excluded.ordinal, status = '{status}'"
     )
 }
 
@@ -144,10 +144,9 @@ pub(super) fn copy_accounts(source: &Database, target: &Database) -> Result<()> 
 
 /// Adds the stems of `source` to those of `target`. Without `keeps_accounts`, the accounts of `source` count as deleted.
 pub(super) fn merge_stems(source: &Database, target: &Database, keeps_accounts: bool) -> Result<()> {
-    let select = format!(
-        "select hash, ordinal, iif({keeps_accounts} or status = 'free', status, 'deleted'), folded from rsm_names"
-    );
-    let insert = "insert into rsm_names (hash, ordinal, status, folded) values (?1, ?2, ?3, ?4)
+    let select =
+        format!("select hash, ordinal, iif({keeps_accounts} or status = 'free', status, 'deleted') from rsm_names");
+    let insert = "insert into rsm_names (hash, ordinal, status) values (?1, ?2, ?3)
                   on conflict do update set ordinal = max(ordinal, ?2)";
     copy_rows((source, &select), (target, insert))?;
     // A stem that has had only one account has no row, and needs one if `target` lacks that account.

@@ -1,4 +1,4 @@
-//! Tests what only accounts in tables can do: changes by SQL, numbered users, and the exchange with a field.
+//! Tests what only accounts in tables can do: changes by SQL, numbered users, and taking over a field.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -7,22 +7,24 @@ use service::{Service, User, service};
 use super::{Browsers, Club, NumberedClub, TableClub, password};
 use crate::tables::{Machine, imports::import};
 
-/// Stands for a module built with 0.7, which has the same tables, and keeps its accounts in a field.
+/// Has the same tables as [`TableClub`], and keeps its accounts in a field, like a module built with 0.7.
 #[derive(Default, Serialize, Deserialize)]
-struct OldClub {
-    members: OldField,
-}
-
-#[derive(Clone, Default, Serialize, Deserialize, schemars::JsonSchema)]
-struct OldField {
-    accounts: Value,
-    logins: Value,
-    freed: Value,
+struct FieldClub {
+    members: service::Accounts,
 }
 
 #[service(app = "club", schema = 1, tables = "tests/migrations/club")]
-impl OldClub {
-    fn set(&mut self, members: OldField) {
+impl FieldClub {}
+
+/// Makes snapshots that have both the tables and any field.
+#[derive(Default, Serialize, Deserialize)]
+struct EditedClub {
+    members: Value,
+}
+
+#[service(app = "club", schema = 1, tables = "tests/migrations/club")]
+impl EditedClub {
+    fn set(&mut self, members: Value) {
         self.members = members;
     }
 }
@@ -59,6 +61,26 @@ impl<S: Service> Browsers<S> {
     /// Returns the rows of all tables of accounts.
     fn rows(&mut self) -> [Value; 3] {
         ["accounts", "logins", "names"].map(|table| self.sql(&format!("select * from rsm_{table}")).unwrap())
+    }
+
+    /// Returns the existing accounts as a module built with 0.8 copies them into its field, without the mark.
+    fn field(&mut self) -> Value {
+        let select = "select json_object('freed', json_object(),
+            'logins', (select json_group_object(login, folded) from rsm_logins join rsm_accounts using (user)),
+            'accounts', json_group_object(folded, json_object(
+                'name', substr(user, length('account:') + 1), 'ended', ended, 'codes', json(ifnull(codes, '[]')),
+                'password', json_object('salt', ifnull(salt, '1'), 'key', ifnull(key, '')),
+                'logins', (select json_group_array(json_object('user', login, 'device', device, 'since_ms', since_ms))
+                           from rsm_logins where user = account.user))))
+            from rsm_accounts as account";
+        serde_json::from_str(self.sql(select).unwrap()[0][0].as_str().unwrap()).unwrap()
+    }
+
+    /// Swaps to `N` with a snapshot that has these tables and `field`.
+    fn swap_with_field<N: Service>(self, field: &Value) -> Browsers<N> {
+        let mut edited = self.swap::<EditedClub>();
+        edited.call_as("account:admin", &json!({ "set": { "members": field } })).unwrap();
+        edited.swap()
     }
 
     /// Signs up in a new browser, and returns the account's user.
@@ -155,9 +177,17 @@ fn accounts_of_a_field_are_in_the_tables_before_migrations_and_conversions() {
     let mut browsers = browsers.swap::<NextClub>();
     assert_eq!(browsers.sql("select * from member"), Ok(json!([["account:Ann"], ["account:Joe#2"]])));
     assert_eq!(browsers.club.state().founder, Some(User::account("Ann")));
-    let mut copy = serde_json::to_value(&browsers.club.state().people).unwrap();
-    assert_eq!(copy.as_object_mut().unwrap().remove("is_copy_of_tables"), Some(Value::Null));
-    assert_eq!(copy, field);
+    let tables = browsers.field();
+    assert_eq!(tables["logins"], field["logins"]);
+    for name in ["ann", "joe"] {
+        for key in ["password", "logins", "ended", "codes"] {
+            assert_eq!(tables["accounts"][name][key], field["accounts"][name][key], "{key} of {name}");
+        }
+    }
+    let stems = "select status, ordinal from (values ('bob'), ('eve'), ('joe'))
+                 join rsm_names on hash = rsm_hash(column1) order by column1";
+    assert_eq!(browsers.sql(stems), Ok(json!([["deleted", 1], ["free", 1], ["held", 2]])));
+    assert_eq!(browsers.sql("select count(folded) from rsm_names"), Ok(json!([[0]])));
     let [bob, eve] = ["2", "3"].map(|hash| browsers.open(hash));
     assert!(browsers.sign_up(bob, "bob").unwrap_err().contains("is taken"));
     browsers.sign_up(eve, "eve").unwrap();
@@ -213,19 +243,48 @@ fn import_of_older_rows_keeps_a_revived_account_and_reserves_a_later_name() {
     club.write("delete from rsm_accounts; update rsm_names set status = 'free'").unwrap();
     club.write(&sign_up.replace("NAME", "Eve")).unwrap();
     import(&mut club, "$import_file", &older, json!({ "replace": true })).unwrap();
-    assert_eq!(club.rows("select status from rsm_names where folded = 'eve'"), json!([["deleted"]]));
-    let mut club = club.swap::<OldClub>().unwrap().swap::<TableClub>().unwrap();
+    assert_eq!(club.rows("select status from rsm_names where hash = rsm_hash('eve')"), json!([["deleted"]]));
     assert_eq!(club.rows("select author from post"), json!([["account:Bob"]]));
+}
+
+#[test]
+fn field_that_counts_the_deletion_of_a_revived_account_keeps_it() {
+    let mut browsers = Browsers::<TableClub>::new();
+    browsers.join("Bob").unwrap();
+    browsers.sql("insert into post (author) values ('account:Bob')").unwrap();
+    let mut field = browsers.field();
+    field["freed"]["bob"] = json!(1);
+    let mut browsers = browsers.swap_with_field::<TableClub>(&field);
+    assert_eq!(browsers.sql("select author from post"), Ok(json!([["account:Bob"]])));
+}
+
+#[test]
+fn snapshot_has_only_the_mark_which_a_version_with_a_field_rejects() {
+    let edited = varied_club().swap::<EditedClub>();
+    assert_eq!(edited.club.state().members, json!({ "is_copy_of_tables": null }));
+    let Err(error) = varied_club().club.swap::<FieldClub>("") else { panic!("the accounts would be lost") };
+    assert!(error.contains("missing field `accounts`"), "{error}");
+}
+
+#[test]
+fn marked_copy_changes_no_account() {
+    let mut browsers = varied_club();
+    let (before, mut field) = (browsers.rows(), browsers.field());
+    (field["is_copy_of_tables"], field["accounts"]["bob"]) = (Value::Null, Value::Null);
+    assert_eq!(browsers.swap_with_field::<NumberedClub>(&field).rows(), before);
+}
+
+#[test]
+fn deleted_name_is_stored_only_as_a_hash() {
+    assert!(!format!("{:?}", varied_club().rows()).contains("eve"));
 }
 
 #[test]
 fn empty_field_deletes_no_account() {
     let mut browsers = varied_club();
     let before = browsers.rows();
-    let mut old = browsers.swap::<OldClub>();
     let empty = json!({ "accounts": {}, "logins": {}, "freed": {} });
-    old.call_as("account:admin", &json!({ "set": { "members": empty } })).unwrap();
-    assert_eq!(old.swap::<NumberedClub>().rows(), before);
+    assert_eq!(browsers.swap_with_field::<NumberedClub>(&empty).rows(), before);
 }
 
 /// Returns a club with a renamed, a deleted, a numbered and an invited account.
@@ -255,11 +314,12 @@ fn tables_outlast_versions_with_a_field_and_without_accounts() {
 
     let mut browsers = varied_club();
     let before = browsers.rows();
-    let old = browsers.swap::<OldClub>();
-    let names = old.club.state().members.accounts.as_object().unwrap().iter();
+    let mut field = browsers.field();
+    (field["accounts"]["ann"], field["accounts"]["eve"]) = (Value::Null, Value::Null);
+    let names = field["accounts"].as_object().unwrap().iter();
     let names = Vec::from_iter(names.map(|(key, entry)| format!("{key}={}", entry["name"].as_str().unwrap_or("-"))));
     assert_eq!(names, ["ann=-", "anne=Ann", "bob=bob", "eve=-", "joe=#1", "kim=#2"]);
-    let mut browsers = old.swap::<NumberedClub>();
+    let mut browsers = browsers.swap_with_field::<NumberedClub>(&field);
     assert_eq!(browsers.rows(), before);
     assert_eq!(browsers.swap::<ClubWithoutAccounts>().swap::<Again>().rows(), before);
 }
@@ -270,18 +330,17 @@ fn changes_under_a_version_with_a_field_reach_the_tables_and_their_triggers() {
     let ban = "create trigger ban before insert on rsm_logins when new.user = 'account:#1'
                begin select raise(abort, 'you are banned'); end";
     browsers.sql(&format!("insert into post (author) values ('account:bob'), ('account:Ann'); {ban}")).unwrap();
-    let mut old = browsers.swap::<OldClub>();
-    let mut field = old.club.state().members.clone();
+    let mut field = browsers.field();
     let logins = |hash: &str| json!([{ "user": format!("login:{hash}"), "device": "", "since_ms": 1 }]);
-    field.accounts["bob"] = Value::Null;
-    field.accounts["anne"]["password"] = password("5678");
-    field.accounts["anne"]["logins"] = json!([]);
-    field.accounts["joe"]["logins"] = logins("banned");
-    field.accounts["max"] = json!({ "name": "Max", "password": password("1234"), "logins": logins("max"), "ended": 0 });
-    field.logins = json!({ "login:banned": "joe", "login:max": "max" });
-    old.call_as("account:admin", &json!({ "set": { "members": field } })).unwrap();
+    field["accounts"]["bob"] = Value::Null;
+    field["accounts"]["anne"]["password"] = password("5678");
+    field["accounts"]["anne"]["logins"] = json!([]);
+    field["accounts"]["joe"]["logins"] = logins("banned");
+    field["accounts"]["max"] =
+        json!({ "name": "Max", "password": password("1234"), "logins": logins("max"), "ended": 0 });
+    field["logins"] = json!({ "login:banned": "joe", "login:max": "max" });
 
-    let mut browsers = old.swap::<TableClub>();
+    let mut browsers = browsers.swap_with_field::<TableClub>(&field);
     assert_eq!(browsers.sql("select login, user from rsm_logins"), Ok(json!([["login:max", "account:Max"]])));
     assert_eq!(browsers.sql("select author from post"), Ok(json!([["account:Ann"]])));
     assert!(browsers.join("bob").unwrap_err().contains("is taken"));
