@@ -58,8 +58,7 @@ pub(super) struct FileImport {
     /// Whether the import may discard the rows of the current database.
     #[serde(default)]
     replace: bool,
-    /// Whether to reject the import if a migration cascades to other tables. Defaults to true, as the 0.6 CLI expects
-    /// no cascades. Migration risks cause a rejection only if this is explicitly true, as that CLI can't accept them.
+    /// Whether to reject the import if a migration cascades to other tables, or has risks. Defaults to true.
     refuse_losses: Option<bool>,
 }
 
@@ -157,8 +156,7 @@ pub(super) fn file(
         call::select(None);
         drop(imported); // This closes the connection to the file.
         let (assumed, refuses_losses) = (history.assumed, refuse_losses.unwrap_or(true));
-        let refuses_risks = refuse_losses == Some(true);
-        let options = MigrateOptions { assumed, refuses_losses, refuses_risks, after_each: None };
+        let options = MigrateOptions { assumed, refuses_losses, after_each: None };
         store.replace(file.take(), previous, options)?;
         if let Some(table) = needed.difference(&schema::names(&store.database().connection)?).next() {
             return Err(Error::new(format!("the file lacks {table}, which the module's migrations create")));

@@ -38,7 +38,6 @@ pub(super) struct MigrateOptions<'a> {
     /// Number of leading migrations that are recorded as applied without being run.
     pub(super) assumed: usize,
     pub(super) refuses_losses: bool,
-    pub(super) refuses_risks: bool,
     pub(super) after_each: Option<&'a mut dyn FnMut() -> Result<()>>,
 }
 
@@ -118,7 +117,7 @@ pub(super) fn migrate(
         return Err(Error::new(format!("{name}: {orphan} (migrations cascade only after `pragma foreign_keys = on`)")));
     }
     notes.risks.extend(find_unusable(database)?.into_iter().filter(|it| !unusable.contains(it)));
-    runner.losses.check_with_risks(connection, if options.refuses_risks { &notes.risks } else { &[] })?;
+    runner.losses.check_with_risks(connection, if options.refuses_losses { &notes.risks } else { &[] })?;
     backfills::advance(database, backfills::STEPS_IN_SWAP)?;
     statistics::update_all(database).map(|()| notes)
 }

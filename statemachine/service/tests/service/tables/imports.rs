@@ -136,13 +136,16 @@ fn cascade_of_a_missing_migration_is_named_first() {
 }
 
 #[test]
-fn risks_of_missing_migrations_are_named_first_to_commands_that_can_accept_them() {
+fn risks_of_missing_migrations_are_named_until_they_are_accepted() {
     let migrations = [&[SHOP[0], SHOP[2]][..], &[r#"update item set name = "nme""#; 20]].concat();
-    let refusal = prices(&migrations, SHOP[0], json!({ "refuse_losses": true }));
-    assert!(["3.sql has words", " more", r#""is_unasked":false"#].iter().all(|it| refusal.contains(it)), "{refusal}");
-    for fields in [json!({}), json!({ "refuse_losses": false })] {
-        assert_eq!(prices(&migrations, SHOP[0], fields), "[[7]]");
+    for fields in [json!({}), json!({ "refuse_losses": true })] {
+        let refusal = prices(&migrations, SHOP[0], fields);
+        assert!(
+            ["3.sql has words", " more", r#""is_unasked":false"#].iter().all(|it| refusal.contains(it)),
+            "{refusal}"
+        );
     }
+    assert_eq!(prices(&migrations, SHOP[0], json!({ "refuse_losses": false })), "[[7]]");
 }
 
 #[test]
