@@ -2,11 +2,11 @@
 
 use std::{cell::Cell, collections::VecDeque, time::Duration};
 
+pub(crate) use base16ct::lower::encode_string as hex;
 use rand::{Rng, SeedableRng as _, rngs::ChaCha12Rng};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use statemachine::{Kind, Output, SessionId, TopicId};
 
-pub(crate) use crate::http::wire::hex;
 use crate::{
     User,
     fetch::Message,

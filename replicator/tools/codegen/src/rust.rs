@@ -34,7 +34,8 @@ const DERIVES: &str = "#[derive(Debug, Clone, PartialEq, serde::Serialize, serde
 
 pub fn files(interface: &Interface) -> Vec<(String, String)> {
     let manifest = format!(
-        "[package]\nname = \"{}-client\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n[dependencies]\nserde = {{ version = \"1\", features = [\"derive\"] }}\n\
+        "[package]\nname = \"{}-client\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n[dependencies]\nbase64 = \"0.22\"\n\
+         serde = {{ version = \"1\", features = [\"derive\"] }}\n\
          serde_json = {{ version = \"1\", features = [\"raw_value\"] }}\nrand = \"0.9\"\n\
          ureq = {{ version = \"3.5\", default-features = false, features = [\"gzip\"] }}\n\
          rustls = {{ version = \"0.23\", default-features = false, features = [\"ring\"], optional = true }}\n\n\
@@ -52,7 +53,8 @@ pub fn grpc_files(interface: &Interface, library: &str) -> Vec<(String, String)>
         Err(_) => format!("git = {library:?}"),
     };
     let manifest = format!(
-        "[package]\nname = \"{}-client\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n[dependencies]\nserde = {{ version = \"1\", features = [\"derive\"] }}\n\
+        "[package]\nname = \"{}-client\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n[dependencies]\nbase64 = \"0.22\"\n\
+         serde = {{ version = \"1\", features = [\"derive\"] }}\n\
          serde_json = {{ version = \"1\", features = [\"raw_value\"] }}\nreplicator-client = {{ {source} }}\n",
         interface.app
     );

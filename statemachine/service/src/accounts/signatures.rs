@@ -58,9 +58,5 @@ pub(super) fn is_signed(key: &str, text: &str, signature: &str) -> bool {
 
 /// Decodes exactly `N` bytes from hex. None if `digits` has another length or invalid characters.
 fn bytes_of<const N: usize>(digits: &str) -> Option<[u8; N]> {
-    let (pairs, []) = digits.as_bytes().as_chunks::<2>() else { return None };
-    let value = |digit: u8| char::from(digit).to_digit(16);
-    let bytes: Option<Vec<u8>> =
-        pairs.iter().map(|[high, low]| Some(((value(*high)? << 4) | value(*low)?) as u8)).collect();
-    bytes?.try_into().ok()
+    base16ct::mixed::decode_vec(digits).ok()?.try_into().ok()
 }

@@ -5,7 +5,7 @@ use std::{cell::RefCell, mem};
 use super::wire::{self, Hashed, Need, Once, Outcome, RequestHead, ResponseHead};
 use crate::{
     Context, HttpRequest, Response, Service, Source, Tables, User,
-    context::{ERROR_BYTES_MAX, json},
+    context::{ERROR_BYTES_MAX, hex, json},
     requests::{self, Target},
 };
 
@@ -189,7 +189,7 @@ impl Context<'_> {
     fn reject_http(&mut self, response: &Response, is_unchanged: bool) {
         let mut head = response.head();
         let text = str::from_utf8(response.body()).unwrap_or_else(|_| {
-            head.body_hex = wire::hex(&response.body()[..response.body().len().min(ERROR_BYTES_MAX)]);
+            head.body_hex = hex(&response.body()[..response.body().len().min(ERROR_BYTES_MAX)]);
             ""
         });
         let encode = |head: &ResponseHead, body: &str| [&json(&Outcome::Error(head.clone())), "\n", body].concat();

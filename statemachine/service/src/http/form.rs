@@ -3,9 +3,10 @@
 
 use std::ops::Range;
 
-use super::wire::hex_byte;
+use memchr::memmem;
+use percent_encoding::percent_decode;
 
-/// Maximum length of a multipart boundary (RFC 2046). It bounds the work of a search for each byte.
+/// Maximum length of a multipart boundary (RFC 2046).
 const BOUNDARY_BYTES_MAX: usize = 70;
 
 /// A part of a multipart form.
@@ -31,14 +32,9 @@ pub fn fields(form: &[u8]) -> impl Iterator<Item = (String, Range<usize>)> {
 }
 
 /// Decodes percent escapes, and replaces `+` by `plus`.
-pub fn decode(mut text: &[u8], plus: u8) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(text.len());
-    while let Some((first, rest)) = text.split_first() {
-        let escaped = if *first == b'%' { hex_byte(rest) } else { None };
-        bytes.push(escaped.unwrap_or(if *first == b'+' { plus } else { *first }));
-        text = if escaped.is_some() { &rest[2..] } else { rest };
-    }
-    bytes
+pub fn decode(text: &[u8], plus: u8) -> Vec<u8> {
+    let text = Vec::from_iter(text.iter().map(|&byte| if byte == b'+' { plus } else { byte }));
+    percent_decode(&text).collect()
 }
 
 /// Returns a `Content-Type` without its parameters, in lower case.
@@ -101,12 +97,6 @@ pub fn parts(content_type: &str, body: &[u8]) -> Result<Vec<Part>, String> {
 }
 
 /// Returns the position of the first `needle` in `bytes[from..]`.
-fn find(bytes: &[u8], mut from: usize, needle: &[u8]) -> Option<usize> {
-    loop {
-        from += bytes.get(from..)?.iter().position(|byte| *byte == needle[0])?;
-        if bytes[from..].starts_with(needle) {
-            return Some(from);
-        }
-        from += 1;
-    }
+fn find(bytes: &[u8], from: usize, needle: &[u8]) -> Option<usize> {
+    Some(from + memmem::find(bytes.get(from..)?, needle)?)
 }

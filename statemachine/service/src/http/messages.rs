@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     form,
-    wire::{self, Outcome, RequestHead, ResponseHead, find_header, hex, hex_byte},
+    wire::{self, Outcome, RequestHead, ResponseHead, find_header},
 };
 use crate::context::json;
 
@@ -292,7 +292,7 @@ impl From<&str> for Response {
 
 /// The bytes of a request or a response.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "EncodedBody", into = "EncodedBody")]
+#[serde(try_from = "EncodedBody", into = "EncodedBody")]
 struct Body(Vec<u8>);
 
 /// The JSON form of a body: `body` if it is valid UTF-8, and otherwise `body_hex`.
@@ -308,17 +308,19 @@ impl From<Body> for EncodedBody {
     fn from(Body(bytes): Body) -> Self {
         match String::from_utf8(bytes) {
             Ok(text) => Self { body: Some(text), body_hex: None },
-            Err(error) => Self { body: None, body_hex: Some(hex(error.as_bytes())) },
+            Err(error) => Self { body: None, body_hex: Some(base16ct::lower::encode_string(error.as_bytes())) },
         }
     }
 }
 
-impl From<EncodedBody> for Body {
-    fn from(encoded: EncodedBody) -> Self {
-        Self(match encoded.body_hex {
-            Some(digits) => digits.as_bytes().chunks(2).map_while(hex_byte).collect(),
-            None => encoded.body.unwrap_or_default().into_bytes(),
-        })
+impl TryFrom<EncodedBody> for Body {
+    type Error = &'static str;
+
+    fn try_from(encoded: EncodedBody) -> Result<Self, Self::Error> {
+        match encoded.body_hex {
+            Some(digits) => base16ct::mixed::decode_vec(digits).map(Self).map_err(|_| "body_hex isn't hexadecimal"),
+            None => Ok(Self(encoded.body.unwrap_or_default().into_bytes())),
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use std::{cmp::Reverse, convert::Infallible, ops::Range};
 use super::{
     fields::{Field, Format},
     form,
-    wire::{RouteSettings, hex_byte},
+    wire::RouteSettings,
 };
 
 /// Returns the SHA-256 of the concatenated parts, in URL-safe base64 without padding.
@@ -301,7 +301,9 @@ fn unescape(text: &[u8]) -> Vec<u8> {
     let decoded = form::decode(text, b'+');
     let (mut plain, mut rest) = (Vec::with_capacity(decoded.len()), &decoded[..]);
     while let Some(first) = rest.first() {
-        let escaped = rest.strip_prefix(b"\\u00").and_then(hex_byte);
+        let escaped = rest
+            .strip_prefix(b"\\u00")
+            .and_then(|digits| base16ct::mixed::decode(digits.get(..2)?, &mut [0]).ok()?.first().copied());
         plain.push(escaped.unwrap_or(*first));
         rest = &rest[if escaped.is_some() { 6 } else { 1 }..];
     }

@@ -223,7 +223,7 @@ pub fn decode_response(response: &[u8]) -> Option<(Outcome, Vec<u8>)> {
     let mut outcome = values.next()?.ok()?;
     let body = match &mut outcome {
         Outcome::Ok(head) | Outcome::Error(head) if !head.body_hex.is_empty() => {
-            std::mem::take(&mut head.body_hex).as_bytes().chunks(2).map(hex_byte).collect::<Option<_>>()?
+            base16ct::mixed::decode_vec(std::mem::take(&mut head.body_hex)).ok()?
         }
         Outcome::Ok(head) | Outcome::Error(head) if !head.body.is_empty() => std::mem::take(&mut head.body).into(),
         _ => split_line(&response[values.byte_offset()..]).1.to_vec(),
@@ -249,7 +249,7 @@ pub fn webhook_json(head: &RequestHead, body: &[u8]) -> Value {
 pub fn with_body(mut head: Value, body: &[u8]) -> Value {
     match str::from_utf8(body) {
         Ok(text) => head["body"] = text.into(),
-        Err(_) => head["body_hex"] = hex(body).into(),
+        Err(_) => head["body_hex"] = base16ct::lower::encode_string(body).into(),
     }
     head
 }

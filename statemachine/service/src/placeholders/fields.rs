@@ -40,13 +40,7 @@ pub(crate) fn encode_fields(fields: &[Field], mut keeps: impl FnMut(&Field) -> b
 }
 
 fn form_encoded(text: &str) -> String {
-    text.bytes().fold(String::with_capacity(text.len()), |encoded, byte| match byte {
-        b' ' => encoded + "+",
-        _ if byte.is_ascii_alphanumeric() || b"-._*".contains(&byte) => {
-            encoded + char::from(byte).encode_utf8(&mut [0; 4])
-        }
-        _ => encoded + &format!("%{byte:02X}"),
-    })
+    form_urlencoded::byte_serialize(text.as_bytes()).collect()
 }
 
 /// A JSON body, with the location and trust status of each secret placeholder in it.

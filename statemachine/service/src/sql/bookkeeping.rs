@@ -65,7 +65,7 @@ pub(super) fn read(file: &Connection, migrations: &[Migration]) -> Vec<Bookkeepi
 }
 
 fn sha256(text: &str) -> String {
-    Vec::from_iter(Sha256::digest(text).iter().map(|byte| format!("{byte:02x}"))).concat()
+    base16ct::lower::encode_string(&Sha256::digest(text))
 }
 
 fn count(entries: &[(String, bool)], kind: Entries, migrations: &[Migration]) -> Result<usize, String> {

@@ -31,7 +31,7 @@ pub(super) fn parameters(values: Vec<Json>) -> Result<Vec<Value>> {
         Json::Number(number) => number.as_i64().map(Value::Integer).or_else(|| number.as_f64().map(Value::Real)),
         Json::String(text) => Some(Value::Text(text)),
         other => match (other["blob"].as_str(), other["real"].as_str()) {
-            (Some(digits), None) => bytes(digits).map(Value::Blob),
+            (Some(digits), None) => base16ct::mixed::decode_vec(digits).ok().map(Value::Blob),
             (None, Some("inf")) => Some(Value::Real(f64::INFINITY)),
             (None, Some("-inf")) => Some(Value::Real(f64::NEG_INFINITY)),
             _ => None,
@@ -39,10 +39,4 @@ pub(super) fn parameters(values: Vec<Json>) -> Result<Vec<Value>> {
     };
     let values: Option<_> = values.into_iter().map(convert).collect();
     values.ok_or_else(|| Error::new(r#"a value is null, a number, a string, {"blob": HEX} or {"real": "inf"}"#))
-}
-
-fn bytes(digits: &str) -> Option<Vec<u8>> {
-    let (pairs, []) = digits.as_bytes().as_chunks() else { return None };
-    let value = |digit: u8| char::from(digit).to_digit(16);
-    pairs.iter().map(|&[high, low]| Some((value(high)? << 4 | value(low)?) as u8)).collect()
 }

@@ -171,6 +171,7 @@ fn invalid_base64_is_rejected_with_its_place() {
     for (text, why) in [
         ("AAü", "character 3 is 'ü'"),
         ("AA A", "character 3 is ' '"),
+        ("AA\nAü", "character 5 is 'ü'"),
         ("AA==AA==", "character 3 is '='"),
         ("data:image/png;base64,AAAA", "character 5 is ':'"),
         ("AAAAA", "it ends in the middle of a byte"),

@@ -62,6 +62,14 @@ fn error_of_a_webhook_is_a_400_and_undoes_the_call() {
 }
 
 #[test]
+fn body_that_is_not_hexadecimal_is_rejected() {
+    let mut desk = Harness::<Desk>::new();
+    let session = desk.connect();
+    let rejected = desk.call::<Value>(session, r#"{"echo": {"webhook": {"body_hex": "00zz"}}}"#).unwrap_err();
+    assert!(rejected.to_string().contains("body_hex isn't hexadecimal"), "{rejected}");
+}
+
+#[test]
 fn client_cannot_claim_a_signature() {
     let mut desk = Harness::<Desk>::new();
     assert_eq!(desk.paid(Webhook::post("{}").unsigned()).status, Some(401));

@@ -230,7 +230,7 @@ fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, template: &Te
             let service = sdk.map_or_else(|| "statemachine/service".into(), |sdk| sdk.with_file_name("service"));
             let (path, sql) = (path(&service), if template.has_tables { ", \"sql\"" } else { "" });
             format!(
-                "service = {{ path = {path}, features = [\"allocator\", \"sessionless\"{sql}] }}\nserde = {{ version = \"1\", features = [\"derive\"] }}\nschemars = \"1\""
+                "service = {{ path = {path}, features = [\"allocator\"{sql}] }}\nserde = {{ version = \"1\", features = [\"derive\"] }}\nschemars = \"1\""
             )
         }
     };
