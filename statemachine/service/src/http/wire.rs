@@ -135,7 +135,7 @@ pub struct ResponseHead {
     pub status: u16,
     #[serde(default)]
     pub headers: Headers,
-    /// The body, from a module of release 0.7 or earlier.
+    /// The body, from a module that takes webhooks in the JSON form.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub body: String,
     /// The body if it isn't UTF-8, from such a module or in a trap's message.
