@@ -1,4 +1,4 @@
-/* SQLite, with a pager that changes the file's pages in place. src/sql/in_place.rs is the other half.
+/* SQLite, with a pager that changes the file's pages in place. src/sql/storage/in_place.rs is the other half.
  *
  * SQLite copies each page that it writes three times: into its cache, into its journal, and back to the file. In a
  * module the file is memory, and the host undoes a failed request, so none of that is needed:

@@ -1,5 +1,5 @@
-/* Reports which keys of its B-trees SQLite reads and writes. src/sql/keys.rs turns them into the dependencies of live
- * queries. No SQL is analysed: joins, views, triggers and cascades all use cursors.
+/* Reports which keys of its B-trees SQLite reads and writes. src/sql/statements/keys.rs turns them into the
+ * dependencies of live queries. No SQL is analysed: joins, views, triggers and cascades all use cursors.
  *
  * A *tree* is a table or an index, identified by its root page. A *key* is a hash of a rowid, or of the first one to
  * PREFIX_MAX columns of an index entry. WHOLE_TREE stands for all keys.

@@ -45,59 +45,18 @@
 
 #[cfg_attr(not(feature = "accounts"), path = "sql/no_accounts.rs")]
 pub(crate) mod accounts;
-mod backfill_timer;
-mod backfills;
-mod bookkeeping;
 mod call;
-mod columns;
-mod compatibility;
 mod database;
-mod dependencies;
-mod erasure;
 mod error;
-mod file_history;
-mod full_text;
-mod functions;
-mod hidden_table;
 mod import;
-mod in_place;
-mod journal;
 mod json;
-#[cfg(target_arch = "wasm32")]
-mod keys;
-mod library;
-mod losses;
-mod migration_text;
 mod migrations;
-mod missing_modules;
-mod nested_json;
 mod operator;
 mod operator_script;
-mod orphans;
-mod pages;
-mod parameters;
-mod query;
-mod quoted_texts;
-mod row_dump;
-mod row_import;
-mod rows;
-mod rules;
-mod runner;
-mod scans;
 mod schema;
-mod schema_facts;
-mod script;
 mod statements;
-mod statistics;
-mod step_conflicts;
-mod steps;
-mod stream;
+mod storage;
 mod tables;
-mod traces;
-mod trap_site;
-mod vacuum;
-mod varint;
-mod vfs;
 
 use std::borrow::Cow;
 
@@ -105,22 +64,25 @@ use std::borrow::Cow;
 pub use inventory;
 pub use rusqlite;
 
+use self::migrations::migration_text::MigrationText;
 pub(crate) use self::tables::Tables;
 #[doc(hidden)]
 pub use self::{
     call::{ReadOnly, has_only_read},
-    columns::{RowUse, find_column, is_similar, json_text},
-    dependencies::follow_tables,
-    functions::{changes, last_insert_rowid, total_changes},
-    migration_text::has_steps,
-    rules::lock_workflow_tables,
-    statements::with_statement,
+    migrations::migration_text::has_steps,
+    statements::{
+        columns::{RowUse, find_column, is_similar, json_text},
+        dependencies::follow_tables,
+        functions::{changes, last_insert_rowid, total_changes},
+        prepared::with_statement,
+        rules::lock_workflow_tables,
+        trap_site::TrapSite,
+    },
     tables::plan_setup,
-    trap_site::TrapSite,
 };
 pub use self::{
     error::{Error, ErrorKind, Result},
-    query::{Query, query, with_connection},
+    statements::query::{Query, query, with_connection},
 };
 
 /// Creates a [`Query`](crate::sql::Query) from one statement and its parameters, which are borrowed.
@@ -231,7 +193,7 @@ impl Definition {
     /// Returns the migrations without trailing empty files. The author is still writing those files, and couldn't edit
     /// them once they were applied.
     fn written_migrations(&self) -> &[Migration] {
-        let is_written = |migration: &Migration| !migration_text::MigrationText::of(migration).is_empty();
+        let is_written = |migration: &Migration| !MigrationText::of(migration).is_empty();
         &self.migrations[..self.migrations.iter().rposition(is_written).map_or(0, |last| last + 1)]
     }
 

@@ -13,8 +13,8 @@ use statemachine::{Context as Entry, setup};
 use super::{
     Error,
     database::Database,
-    in_place,
-    rules::{Author, Effects, Seen},
+    statements::rules::{Author, Effects, Seen},
+    storage::in_place,
 };
 use crate::context::part;
 
@@ -79,13 +79,13 @@ impl Scope {
         seed[16..24].copy_from_slice(&(!entry.index).to_le_bytes());
         seed[24..].copy_from_slice(&part(entry.kind, entry.session, entry.sequence).to_le_bytes());
         #[cfg(target_arch = "wasm32")]
-        super::keys::begin(false);
+        super::statements::keys::begin(false);
         Self::begin(false, Some(entry.time_us), Some(seed))
     }
 
     pub(super) fn of_query(time_us: i64) -> Self {
         #[cfg(target_arch = "wasm32")]
-        super::keys::begin(true);
+        super::statements::keys::begin(true);
         Self::begin(true, Some(time_us), Some([0xff; 32]))
     }
 
@@ -115,7 +115,7 @@ impl Drop for Scope {
         in_place::skip_journal(false);
         select(None);
         #[cfg(target_arch = "wasm32")]
-        super::keys::end();
+        super::statements::keys::end();
     }
 }
 

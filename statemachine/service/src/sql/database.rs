@@ -13,15 +13,18 @@ use rusqlite::{Connection, Statement, config::DbConfig, ffi};
 use super::{
     Error, Result,
     call::{self, CALL},
-    functions,
-    hidden_table::ChangedRows,
-    in_place, library,
-    orphans::Orphans,
-    rules::{self, Author},
-    script,
-    statements::Statements,
-    vacuum,
-    vfs::{self, File},
+    import::hidden_table::ChangedRows,
+    migrations::orphans::Orphans,
+    statements::{
+        functions,
+        prepared::Statements,
+        rules::{self, Author},
+        script,
+    },
+    storage::{
+        in_place, library, vacuum,
+        vfs::{self, File},
+    },
 };
 
 /// With an exclusive lock, a transaction neither rereads the file header nor increments its change counter. Only writes
@@ -103,7 +106,7 @@ impl Database {
         self.has_begun.set(true);
         // The SQLite of native tests doesn't report which keys it writes.
         #[cfg(not(target_arch = "wasm32"))]
-        super::dependencies::announce_anything();
+        super::statements::dependencies::announce_anything();
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use rusqlite::ffi;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{call::CALL, script};
+use super::{call::CALL, statements::script};
 
 /// The result of a statement.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

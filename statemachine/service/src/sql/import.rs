@@ -1,5 +1,12 @@
 //! Stages the data of an import, which arrives in many requests, and imports a database file.
-//! [`row_import`](super::row_import) imports rows.
+//! [`row_import`] imports rows.
+
+pub(super) mod bookkeeping;
+pub(super) mod file_history;
+pub(super) mod hidden_table;
+pub(super) mod missing_modules;
+pub(super) mod row_dump;
+pub(super) mod row_import;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -8,22 +15,19 @@ use std::{
 
 use serde::Deserialize;
 
+use self::{file_history::MigrationName, row_import::ImportProgress};
 use super::{
     Error, Result, accounts, call,
     database::Database,
-    dependencies,
-    file_history::{self, MigrationName},
-    hidden_table,
-    migrations::{self, MigrateOptions},
+    migrations::{
+        self, MigrateOptions,
+        schema_facts::{FactReader, SchemaFacts},
+    },
     operator::ok,
-    pages::Pages,
-    row_import::ImportProgress,
-    rules,
     schema::{self, quoted},
-    schema_facts::{FactReader, SchemaFacts},
-    statistics, stream,
+    statements::{dependencies, rules, statistics},
+    storage::{pages::Pages, stream, vfs::File},
     tables::Store,
-    vfs::File,
 };
 
 /// Maximum number of responses kept to deduplicate retried requests.

@@ -3,21 +3,32 @@
 //! Each migration starts with foreign keys off, as in `sqlite3`: otherwise rebuilding a table would delete the rows
 //! that refer to it. [`Orphans`] checks the foreign keys afterwards.
 
+pub(super) mod backfill_timer;
+pub(super) mod backfills;
+pub(super) mod compatibility;
+pub(super) mod in_steps;
+pub(super) mod losses;
+pub(super) mod migration_text;
+pub(super) mod orphans;
+pub(super) mod quoted_texts;
+pub(super) mod schema_facts;
+pub(super) mod step_conflicts;
+
 use rusqlite::{Connection, ToSql, config::DbConfig, params};
 use statemachine_wire::trial_use;
 
+use self::{compatibility::Compatibility, migration_text::MigrationText, orphans::Orphans, quoted_texts::QuotedTexts};
 use super::{
-    Error, Migration, Result, backfills, call,
-    compatibility::Compatibility,
+    Error, Migration, Result, call,
     database::Database,
-    full_text,
-    migration_text::MigrationText,
     operator::bind,
-    orphans::Orphans,
-    quoted_texts::QuotedTexts,
-    rules::{Author, Seen},
-    runner::{Prepared, Runner, foreign_keys_setting, run_to_end},
-    schema, script, statistics,
+    schema,
+    statements::{
+        rules::{Author, Seen},
+        runner::{Prepared, Runner, foreign_keys_setting, run_to_end},
+        script, statistics,
+    },
+    storage::full_text,
 };
 
 /// The column `breaks` holds the reason why a migration isn't backward compatible, or null if it is.

@@ -6,14 +6,15 @@ use serde_json::{Value as Json, json};
 use statemachine::Context as Entry;
 
 use super::{
-    Error, Result, backfills,
-    import::{self, FileImport, Stage},
-    losses::Losses,
-    migrations,
+    Error, Result,
+    import::{
+        self, FileImport, Stage,
+        row_import::{self, RowImport},
+    },
+    migrations::{self, backfills, losses::Losses},
     operator_script::Script,
-    row_import::{self, RowImport},
-    scans, schema,
-    statements::check_parameter_count,
+    schema,
+    statements::{prepared::check_parameter_count, scans},
     tables::Store,
 };
 use crate::context::{One, json};

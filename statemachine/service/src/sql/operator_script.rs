@@ -1,7 +1,7 @@
 //! Runs an operator's statements.
 //!
 //! In a request, they have the same privileges as a migration. `pragma foreign_keys` applies to the statements after
-//! it, and a script that turns foreign keys off is checked for [`Orphans`](super::orphans::Orphans) at its end.
+//! it, and a script that turns foreign keys off is checked for [`Orphans`] at its end.
 
 use rusqlite::{Statement, types::Value};
 use serde::Deserialize;
@@ -12,12 +12,13 @@ use super::{
     call::{self, CALL},
     database::Database,
     json::{Cell, parameters},
+    migrations::orphans::Orphans,
     operator::bind,
-    orphans::Orphans,
-    runner::{Prepared, Runner, foreign_keys_setting},
-    script,
-    statements::check_parameter_count,
-    statistics,
+    statements::{
+        prepared::check_parameter_count,
+        runner::{Prepared, Runner, foreign_keys_setting},
+        script, statistics,
+    },
 };
 use crate::context::json;
 

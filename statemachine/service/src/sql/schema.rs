@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rusqlite::{Connection, Params};
 use serde::Serialize;
 
-use super::{Result, script};
+use super::{Result, statements::script};
 
 /// SQL condition that `name` is an application object, not internal to SQLite or this crate.
 pub(super) const IS_OWN: &str =

@@ -8,18 +8,13 @@ use statemachine::{Context as Entry, Output, RecordReader};
 use super::{
     Definition, Result,
     accounts::{self, AccountSource},
-    backfill_timer::BackfillTimer,
     call::{self, CALL, Scope},
     database::{self, Database, trap_without_memory},
-    dependencies, full_text, hidden_table,
-    import::Staging,
-    in_place,
-    migrations::{self, MigrateOptions, MigrationNotes},
+    import::{Staging, hidden_table},
+    migrations::{self, MigrateOptions, MigrationNotes, backfill_timer::BackfillTimer},
     operator,
-    pages::Pages,
-    statements::Fault,
-    statistics, stream,
-    vfs::File,
+    statements::{dependencies, prepared::Fault, statistics},
+    storage::{full_text, in_place, pages::Pages, stream, vfs::File},
 };
 use crate::{Saved, Service, context::invalid};
 
