@@ -127,7 +127,7 @@ fn signature_admits_a_webhook_to_a_private_application_and_stays_out_of_the_log(
         }
         let backup = cluster.dir().join("backup");
         cluster.replicator(&["snapshot", "save", &backup.display().to_string()]).await?.exits(0)?;
-        ensure!(contains(cluster.dir(), "refused a webhook")?, "the node doesn't tell its operator");
+        ensure!(contains(cluster.dir(), "rejected a webhook")?, "the node doesn't tell its operator");
         ensure!(!contains(cluster.dir(), SECRET)?, "a file of the cluster has the secret");
         Ok(())
     });

@@ -159,7 +159,7 @@ impl Pages {
         // Ranges count the bytes of the uncompressed file.
         let is_gzip = file.is_compressed && !asked.contains_key(RANGE) && accepts_gzip(asked);
         let tag = format!("\"{}{}\"", file.tag, if is_gzip { "-gzip" } else { "" });
-        let damaged = || HttpError::invalid(StatusCode::INTERNAL_SERVER_ERROR, "the file in the module is damaged");
+        let damaged = || HttpError::invalid(StatusCode::INTERNAL_SERVER_ERROR, "the file in the module is corrupt");
         let text = |text: String| HeaderValue::from_str(&text).map_err(|_| damaged());
         let mut answer = http::Response::new(Body::empty());
         *answer.status_mut() = status;

@@ -155,6 +155,6 @@ fn answer_challenge(
 /// Rejects a webhook and charges the rate limit. Logs the reason, because the sender rarely reports it to the operator.
 fn refuse(wrong: &WrongSignatures<'_>, method: &str, why: String) -> HttpError {
     wrong.count();
-    tracing::warn!(method, "refused a webhook: {why}");
+    tracing::warn!(method, "rejected a webhook: {why}");
     Status::unauthenticated(why).into()
 }

@@ -83,7 +83,7 @@ impl Page {
         let (mut rest, mut files) = (content.slice(1..), BTreeMap::new());
         let mut media_bytes_left = PLAIN_BYTES_MAX;
         while !rest.is_empty() {
-            let (name, mut file) = next_file(&mut rest).ok_or("the web page in the module is damaged")?;
+            let (name, mut file) = next_file(&mut rest).ok_or("the web page in the module is corrupt")?;
             file.decompress_media(&mut media_bytes_left);
             files.insert(name, file);
         }

@@ -65,7 +65,7 @@ pub(super) struct MigrationNotes {
 
 impl MigrationNotes {
     pub(super) fn describe_dropped(&self) -> impl Iterator<Item = String> {
-        let advice = "it begins anew when its file is active again, unless that version was built with 0.6 or earlier";
+        let advice = "it begins anew when its file is active again";
         self.dropped.iter().map(move |place| format!("{place} was dropped before its end: {advice}"))
     }
 }

@@ -74,7 +74,7 @@ impl Structure {
     fn read(connection: &Connection, index: &str) -> Result<Self> {
         let select = format!("select block from {} where id = ?", quoted(&format!("{index}_data")));
         let record: Vec<u8> = connection.query_row(&select, [STRUCTURE_ID], |row| row.get(0))?;
-        Self::decode(&record).ok_or_else(|| Error::new("the full-text index is damaged"))
+        Self::decode(&record).ok_or_else(|| Error::new("the full-text index is corrupt"))
     }
 
     fn decode(record: &[u8]) -> Option<Self> {
