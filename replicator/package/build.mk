@@ -2,9 +2,8 @@
 WASM := wasm32-unknown-unknown
 # The package NAME-module builds the module NAME. chat-v1 and journal-v2 are other versions of chat and journal, to test
 # swaps of modules. Cargo unites the features of all packages in one call, so modules that need the feature
-# `sessionless` or `sql` of `service` have lists of their own.
-PLAIN_MODULES := echo counter tally shop auction journal journal-v2 blocks
-SESSIONLESS_MODULES := hall workload mailer album
+# `sql` of `service` have a list of their own.
+PLAIN_MODULES := echo counter tally shop auction journal journal-v2 blocks hall workload mailer album
 TABLE_MODULES := shop-tables bank journal-tables judge notes
 # The chat modules that the program `replicator` embeds.
 EMBEDDED_DIR := replicator/tools/dev/generated
@@ -56,7 +55,7 @@ chat-modules: chat-module ## Also build its first version, target/modules/chat-v
 	$(call build_chat,chat-v1)
 
 small-modules: target
-	$(call timed,small modules,$(call build_modules,$(PLAIN_MODULES),build); $(call build_modules,$(SESSIONLESS_MODULES),build))
+	$(call timed,small modules,$(call build_modules,$(PLAIN_MODULES),build))
 
 table-modules: target
 	$(call timed,modules with tables,$(call build_modules,$(TABLE_MODULES),build))
