@@ -10,7 +10,6 @@ mod dev;
 pub mod local_cluster;
 mod node_settings;
 
-use bytes::Bytes;
 use clap::Subcommand;
 use futures::future::LocalBoxFuture;
 use replicator_cli::Failure;
@@ -39,8 +38,3 @@ impl Command {
 /// Wasm modules embedded in the binary, so that the demo needs no module files. `make embed-chat` updates them.
 static EMBEDDED_MODULES: [(&str, &[u8]); 2] =
     [("chat", include_bytes!("../generated/chat.wasm")), ("chat-v1", include_bytes!("../generated/chat-v1.wasm"))];
-
-/// Returns the chat module `name`. A file bundled next to the executable takes precedence over the embedded copy.
-fn chat_module(name: &str) -> anyhow::Result<Bytes> {
-    local_cluster::bundled_module(name)
-}

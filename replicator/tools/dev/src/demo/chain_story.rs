@@ -15,10 +15,7 @@ use super::{
     swap,
     talk::{Chat, Conversation},
 };
-use crate::{
-    chat_module,
-    local_cluster::{found_cluster, survey},
-};
+use crate::local_cluster::{bundled_module, found_cluster, survey};
 
 /// Chat messages sent in each phase of the script. Nodes are killed after a third are acknowledged.
 const MESSAGES: usize = 60;
@@ -33,7 +30,7 @@ pub(super) async fn play(cluster: &mut Cluster, second: &Bytes) -> anyhow::Resul
         "A chat on a chain of {replicas} replicas with {} witnesses, and what happens when nodes die, and when its program is replaced.",
         cluster.len() - replicas
     ));
-    found_cluster(cluster, &chat_module(FIRST)?).await?;
+    found_cluster(cluster, &bundled_module(FIRST)?).await?;
     step("the nodes run and have founded a cluster");
     print_chain(cluster, replicas).await?;
     chat.log_in().await?;

@@ -36,9 +36,8 @@ use self::{
     talk::{Chat, GUEST, PEOPLE},
 };
 use crate::{
-    chat_module,
     cluster_layout::ModeFlags,
-    local_cluster::{self, ClusterRunResult, survey, temporary_dir},
+    local_cluster::{self, ClusterRunResult, bundled_module, survey, temporary_dir},
     node_settings,
 };
 
@@ -111,7 +110,7 @@ pub(crate) async fn run(args: DemoArgs) -> Result<(), Failure> {
         Some(file) => {
             init::read_module(file, Format::Table).map_err(|error| Failure::Usage(format!("{error:#}")))?.into()
         }
-        None => chat_module("chat")?,
+        None => bundled_module("chat")?,
     };
     // Don't use TLS if the module has a web page: a browser would need a certificate to open it.
     let is_for_browsers = (args.stay || !args.script) && matches!(Page::of(&module), Ok(Some(_)));
@@ -342,7 +341,7 @@ mod tests {
 
     #[test]
     fn second_build_is_a_valid_module() {
-        let module = chat_module("chat").unwrap();
+        let module = bundled_module("chat").unwrap();
         let second = second_build(&module);
         assert_ne!(upload::hash(&second), upload::hash(&module));
         assert!(matches!(Page::of(&second), Ok(Some(_))), "its sections can be read");
