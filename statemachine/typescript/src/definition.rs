@@ -124,7 +124,7 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let tables = tables.without_fragments();
     interface["tables"] = json!({ "migrations": tables.migration_names() });
     let timers = timer_methods(&functions);
-    let timer_words = if timers.is_empty() && !tables.has_steps() { "" } else { " ticks=1 timers=1" };
+    let timer_words = if timers.is_empty() && !tables.has_steps() { "" } else { " timers=1" };
     let has_workflows = functions.iter().any(|function| function.name == "$runs");
     let workflows = if has_workflows { " workflows=1" } else { "" };
     let built_with = format!("sdk={} typescript={}", statemachine::SDK_VERSION, env!("CARGO_PKG_VERSION"));

@@ -124,7 +124,7 @@ impl<'a> Packed<'a> {
         matches!(self.token(), Token::Null | Token::Text([]) | Token::Bytes([]) | Token::Array(0) | Token::Map(0))
     }
 
-    /// Returns true for the copy of a service's tables of accounts, which a snapshot has only for older modules
+    /// Returns true for the field of a service whose accounts are in tables. It has a mark, and at most a copy of them
     /// (`statemachine/service/src/sql/accounts/field.rs`).
     pub(super) fn is_copy_of_tables(self) -> bool {
         let mut rest = self.0;
