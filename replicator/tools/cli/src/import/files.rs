@@ -46,10 +46,6 @@ impl ImportArgs {
             return Err(Failure::Usage("--batches is for a single file of CSV or JSON lines".into()));
         }
         let mut writer = TableWriter::connect(&self.cluster, None, &self.writing).await?;
-        if !writer.knows_files {
-            let what = "several files, or a dump without a schema,";
-            return Err(anyhow!("{what} need a module that was built with a newer SDK or program").into());
-        }
         let mut staged = StagedFiles::default();
         for input @ Input { name, .. } in inputs {
             let alone = || Failure::Usage(format!("{name} is a whole database: import it alone"));

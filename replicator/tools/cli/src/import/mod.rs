@@ -126,29 +126,20 @@ impl ImportArgs {
             replacing::confirm(&mut writer, has_tables).await.map_err(explain_failure)?;
         }
         let applied = self.applied.as_deref().map(|last| last.parse::<u64>().map_or_else(|_| last.into(), Value::from));
-        if !writer.knows_files {
-            let remark = "the module's SDK is too old to check which migrations the file has had. Unless the file is \
-                          an export, all run that come after the one whose number or name --applied gives";
-            output::print_remark(self.cluster.format(), remark);
-        }
         let (bytes, replace) = (database.len(), self.replace);
         let call = Call::ImportFile { id: upload.id(), bytes, applied, replace, refuse_losses: false };
         let (mut json, log_index) = upload.import_at_once(&mut writer, call).await.map_err(explain_failure)?;
-        let history: Option<FileHistory> = serde_json::from_value(json.clone()).ok();
+        let history: FileHistory = serde_json::from_value(json.clone())?;
         (json["bytes"], json["log_index"]) = (bytes.into(), log_index.into());
         self.cluster.print(json, || {
-            let history = history.as_ref().map(FileHistory::describe).unwrap_or_default();
+            let history = history.describe();
             format!("imported a database of {} at log index {log_index}{history}", output::bytes(bytes as u64))
         })?;
-        if let Some(history) = history
-            && let Some(later) = history.describe_later(&writer.tables.migrations(false).await?.0)
-        {
+        if let Some(later) = history.describe_later(&writer.tables.migrations(false).await?.0) {
             output::print_remark(self.cluster.format(), &later);
         }
-        if writer.knows_steps {
-            let named = writer.named_losses.clone();
-            writer.finish_migrations(|risk| named.contains(risk)).await?;
-        }
+        let named = writer.named_losses.clone();
+        writer.finish_migrations(|risk| named.contains(risk)).await?;
         Ok(())
     }
 
@@ -204,15 +195,8 @@ impl ImportArgs {
 
     async fn import_rows(&self, input: &Input<'_>, text: &str) -> Result<(), Failure> {
         let mut writer = TableWriter::connect(&self.cluster, None, &self.writing).await?;
-        self.batches.then(|| writer.require("--batches")).transpose()?;
         let (table, rows) = self.read_rows(&mut writer, input, text).await?;
-        let sender = RowSender {
-            writer,
-            rows: &rows,
-            table: &table,
-            replaces: self.replace,
-            batched: self.batches.then_some(0),
-        };
+        let sender = RowSender { writer, rows: &rows, replaces: self.replace, batched: self.batches.then_some(0) };
         let log_index = sender.send(Upload::new(&self.cluster, &rows.values).await?, &input.name).await?;
         let count = output::count(rows.lines.len(), "row");
         let json = json!({

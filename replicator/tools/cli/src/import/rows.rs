@@ -1,6 +1,6 @@
 //! Sends imported rows so that other requests are delayed least. Few rows go in one ordinary request. Many rows go in
-//! steps that stay invisible until the end, if the module supports that. The fallbacks are one long request, or
-//! `--batches`.
+//! steps that stay invisible until the end. If the table rules that out, they go in one long request, or with
+//! `--batches` in many.
 
 use anyhow::{Context as _, anyhow, ensure};
 use replicator_offline::quoted;
@@ -52,7 +52,6 @@ impl Rows {
 pub(super) struct RowSender<'a> {
     pub(super) writer: TableWriter<'a>,
     pub(super) rows: &'a Rows,
-    pub(super) table: &'a str,
     pub(super) replaces: bool,
     /// With `--batches`: the number of rows committed so far. Otherwise None.
     pub(super) batched: Option<usize>,
@@ -84,16 +83,14 @@ impl RowSender<'_> {
 
     async fn import(&mut self, upload: &Upload<'_>) -> anyhow::Result<u64> {
         let (sql, bytes, replace) = (self.rows.insert.clone(), self.rows.values.len(), self.replaces);
-        let mut import = RowImport { sql, id: upload.id(), bytes, replace, ..RowImport::default() };
-        let has_steps = self.writer.knows_steps;
-        import.before = (replace && !has_steps).then(|| format!("delete from {}", quoted(self.table)));
+        let import = RowImport { sql, id: upload.id(), bytes, replace, ..RowImport::default() };
         let last = || Call::ImportRows(import.clone());
         upload.stage(&mut self.writer).await?;
         let is_small =
             self.rows.lines.len() <= FEW_ROWS && self.batched.is_none() && self.writer.args.max_pause.is_none();
-        if is_small || !has_steps {
+        if is_small {
             match upload.conclude(&mut self.writer, last(), Effort::Request).await {
-                Err(error) if has_steps && error.downcast_ref() == Some(&Refusal::OutOfFuel) => {}
+                Err(error) if error.downcast_ref() == Some(&Refusal::OutOfFuel) => {}
                 imported => return imported,
             }
         }
@@ -133,29 +130,21 @@ impl RowSender<'_> {
 }
 
 impl Rows {
-    /// Fails if replacing `table` could delete rows that refer to it by a foreign key, or attach them to other parents.
+    /// Fails if replacing `table` could attach the rows that refer to it by a foreign key to other parents.
     pub(super) async fn check_children(&self, writer: &mut TableWriter<'_>, table: &str) -> anyhow::Result<()> {
-        let keys = r#"select object.name, "from", ifnull(parent.name, ''), on_delete, iif(pk, 'key', '')
+        let keys = r#"select object.name, "from", ifnull(parent.name, ''), iif(pk, 'key', '')
             from sqlite_schema as object, pragma_foreign_key_list(object.name)
             left join pragma_table_info(?1) as parent on ifnull(parent.name = "to" collate nocase, pk = seq + 1)
             where object.type = 'table' and object.name != ?1 and "table" = ?1 collate nocase"#;
-        for [child, from, to, on_delete, kind] in writer.tables.texts(keys, &[table]).await?.as_chunks().0 {
+        for [child, from, to, kind] in writer.tables.texts(keys, &[table]).await?.as_chunks().0 {
             let any = format!("select 'a row' from {} where {} not null limit 1", quoted(child), quoted(from));
             if writer.tables.texts(&any, &[]).await?.is_empty() {
                 continue;
             }
-            if writer.knows_steps {
-                let risk = format!("so the rows of {child} could get other parents");
-                match self.columns.iter().find(|(name, _)| name == to) {
-                    Some((_, Some(line))) => ensure!(kind != "key", "line {line} has no {to}, {risk}"),
-                    found => ensure!(found.is_some() || to.is_empty(), "it lacks the column {to}, {risk}"),
-                }
-            } else {
-                // A module with an older SDK deletes the table's rows first, with all cascades.
-                ensure!(
-                    writer.args.yes || matches!(on_delete.as_str(), "NO ACTION" | "RESTRICT"),
-                    "{child} would lose all that refers to {table}. Give --yes, or build the module with a newer SDK or program"
-                );
+            let risk = format!("so the rows of {child} could get other parents");
+            match self.columns.iter().find(|(name, _)| name == to) {
+                Some((_, Some(line))) => ensure!(kind != "key", "line {line} has no {to}, {risk}"),
+                found => ensure!(found.is_some() || to.is_empty(), "it lacks the column {to}, {risk}"),
             }
         }
         Ok(())

@@ -86,7 +86,7 @@ impl<'a> Upload<'a> {
         if imported.as_ref().is_err_and(|error| !error.is::<OutcomeUnknown>()) {
             // Ignore errors: the next import or module swap frees the data anyway.
             let end = Call::Stage { id: self.id(), offset: 0, is_end: true };
-            let _ = run_until_signal(writer.tables.execute(&end, writer.knows_steps)).await;
+            let _ = run_until_signal(writer.tables.execute(&end, true)).await;
         }
         imported
     }

@@ -195,7 +195,7 @@ impl SwitchArgs {
             }
         };
         let is_named = |risk: &str| named.iter().any(|loss| loss.what == risk);
-        if writer.knows_steps { writer.finish_migrations(is_named).await.map(drop) } else { Ok(()) }
+        writer.finish_migrations(is_named).await.map(drop)
     }
 
     /// Simulates the swap, prints its pause and the data that it would lose, and fails if the operator declines. None

@@ -107,7 +107,6 @@ impl SqlArgs {
             return Ok((serde_json::from_value(result)?, log_index));
         }
         let mut writer = TableWriter::connect(&self.cluster, self.state.node(), &self.writing).await?;
-        writer.require("work in steps")?;
         let (changes, log_index) = match self.in_steps || self.sql.is_some() {
             true => writer.run_in_steps(Some(self.text()?), &parameters, self.resume).await?,
             false => writer.finish_migrations(|_| true).await?,

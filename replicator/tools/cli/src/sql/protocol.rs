@@ -47,10 +47,9 @@ pub(crate) enum Call {
     ImportBatch(RowImport),
 }
 
-/// Arguments of a row import. The module runs `before` once, and then `sql` with the values of each staged line.
+/// Arguments of a row import. The module runs `sql` with the values of each staged line.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct RowImport {
-    pub(crate) before: Option<String>,
     pub(crate) replace: bool,
     pub(crate) sql: String,
     /// For a multi-file import: each file's statement and extent in the staged data. Replaces `sql`.
@@ -188,7 +187,7 @@ impl Migrations {
     pub(crate) fn unfinished_notes(&self) -> impl Iterator<Item = String> {
         let left = self.rows_left.map(|rows| format!(", with {} left", output::count(rows as usize, "row")));
         let note = move |(index, place)| match self.timer.as_ref().map(|timer| &timer.failure) {
-            None => format!("{place} is unfinished: `replicator sql --write --resume` goes on"),
+            None => format!("{place} is unfinished: rebuild the module, and activate it"),
             Some(_) if index > 0 => format!("{place} is unfinished, and waits for its turn"),
             Some(Some(failure)) => {
                 format!(

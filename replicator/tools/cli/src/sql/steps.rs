@@ -1,7 +1,7 @@
 //! Runs a large SQL statement in steps of limited size, so that other requests can run in between.
 //!
 //! A module runs the steps of its migrations itself, and commands only watch their progress. A command drives the steps
-//! if none happen, as with an older SDK or a very long tick interval.
+//! if none happen, as with a very long tick interval.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{
     protocol::{BackfillTimer, Call, Migrations, Refusal},
-    writer::{TableWriter, new_id},
+    writer::{OUTDATED_SDK, TableWriter, new_id},
 };
 use crate::{output, run_until_signal};
 
@@ -99,17 +99,14 @@ impl TableWriter<'_> {
                 return Ok((changes, log_index));
             };
             output::print_remark(self.cluster.format(), &format!("{place} runs in steps, while the service goes on"));
-            if let Some(timer) = &migrations.timer {
-                let watched = run_until_signal(self.watch(&migrations, timer)).await.flatten();
-                let (changed, has_ended) =
-                    watched.context("a migration goes on in steps, which `replicator status` shows")?;
-                changes += changed;
-                if has_ended {
-                    continue;
-                }
+            let timer = migrations.timer.as_ref().context(OUTDATED_SDK)?;
+            let watched = run_until_signal(self.watch(&migrations, timer)).await.flatten();
+            let (changed, has_ended) =
+                watched.context("a migration goes on in steps, which `replicator status` shows")?;
+            changes += changed;
+            if !has_ended {
+                changes += self.run_in_steps(None, &[], true).await.context("a migration is unfinished")?.0;
             }
-            let until = if migrations.timer.is_some() { "" } else { ", until `replicator sql --write --resume`" };
-            changes += self.run_in_steps(None, &[], true).await.context(format!("a migration is unfinished{until}"))?.0;
         }
     }
 

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::{
     live::LiveTables,
-    protocol::{Call, Refusal, read_answer},
+    protocol::{Call, Migrations, Refusal, read_answer},
 };
 use crate::{
     ClusterArgs, Failure,
@@ -22,6 +22,10 @@ use crate::{
     module::losses::{announce_pause, ask},
     output::{self, Format},
 };
+
+/// The error for a module whose SDK lacks a part of the protocol for writes.
+pub(super) const OUTDATED_SDK: &str = "the module's SDK is too old for this program to change its tables: rebuild the \
+                                       module with this program or its SDK, and activate it";
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct WriteArgs {
@@ -51,10 +55,6 @@ pub(crate) struct TableWriter<'a> {
     pub(crate) cluster: &'a ClusterArgs,
     pub(crate) args: &'a WriteArgs,
     pub(crate) tables: LiveTables,
-    /// Whether the module's SDK supports stepwise statements, the check for data loss, and long requests.
-    pub(crate) knows_steps: bool,
-    /// Whether the module's SDK is new enough to take several files, and to check the migrations of a SQLite file.
-    pub(crate) knows_files: bool,
     /// Whether a stepwise statement, such as a backfill, was unfinished when the command began.
     pub(super) has_unfinished: bool,
     refuses_losses: bool,
@@ -63,38 +63,16 @@ pub(crate) struct TableWriter<'a> {
 }
 
 impl<'a> TableWriter<'a> {
+    /// Fails if the module has no tables, or if its SDK is too old to write to them.
     pub(crate) async fn connect(
         cluster: &'a ClusterArgs,
         node: Option<&str>,
         args: &'a WriteArgs,
     ) -> Result<Self, Failure> {
         let mut tables = LiveTables::connect(cluster, node).await?;
-        let migrations = match tables.migrations(false).await {
-            Ok((migrations, _)) => Some(migrations),
-            Err(error) if matches!(error.downcast_ref(), Some(Refusal::Sql(_))) => None,
-            Err(error) => return Err(error.into()),
-        };
-        let knows_files = migrations.as_ref().is_some_and(|it| it.timer.is_some());
-        let (knows_steps, has_unfinished) =
-            (migrations.is_some(), migrations.is_some_and(|it| it.unfinished_notes().next().is_some()));
-        let writer = Self {
-            cluster,
-            args,
-            tables,
-            knows_steps,
-            knows_files,
-            has_unfinished,
-            refuses_losses: knows_steps,
-            named_losses: String::new(),
-        };
-        args.max_pause.map(|_| writer.require("--max-pause")).transpose()?;
-        Ok(writer)
-    }
-
-    /// Fails unless the module's SDK supports steps. `what` names the requested feature in the error.
-    pub(crate) fn require(&self, what: &str) -> anyhow::Result<()> {
-        ensure!(self.knows_steps, "{what} needs a module that was built with a newer SDK or program");
-        Ok(())
+        let migrations = check_sdk(tables.migrations(false).await.map(|(migrations, _)| migrations))?;
+        let has_unfinished = migrations.unfinished_notes().next().is_some();
+        Ok(Self { cluster, args, tables, has_unfinished, refuses_losses: true, named_losses: String::new() })
     }
 
     /// Executes `call`, and retries it after confirming data loss or timing a long request. Returns the module's
@@ -115,7 +93,7 @@ impl<'a> TableWriter<'a> {
                     let further = if effort == Effort::Step { " in the next step, and perhaps more later" } else { "" };
                     self.accept_losses(&call, &format!("{message}{further}"), *is_unasked)?;
                 }
-                Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed && self.knows_steps => {
+                Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed => {
                     is_rehearsed = true;
                 }
                 _ => return executed,
@@ -181,8 +159,33 @@ impl<'a> TableWriter<'a> {
     }
 }
 
+/// Returns the response to `$migrations`, unless it shows an SDK that would ignore safeguards such as `refuse_losses`.
+/// Such an SDK rejects the query, or reports no `timer`.
+fn check_sdk(response: anyhow::Result<Migrations>) -> anyhow::Result<Migrations> {
+    match response {
+        Ok(migrations) if migrations.timer.is_some() => Ok(migrations),
+        Err(error) if !matches!(error.downcast_ref(), Some(Refusal::Sql(_))) => Err(error),
+        _ => bail!(OUTDATED_SDK),
+    }
+}
+
 /// Returns a unique id by which the module deduplicates the retries of one command.
 pub(crate) fn new_id() -> String {
     let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     format!("{now_ns:x}-{:x}", std::process::id())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn module_with_an_outdated_sdk_must_be_rebuilt_before_a_write() {
+        let error = |response| check_sdk(response).err().map(|error| error.to_string());
+        let migrations = |json| Ok(serde_json::from_str(json).unwrap());
+        assert_eq!(error(migrations(r#"{"timer": {"visited": 0, "changes": 0}}"#)), None);
+        assert_eq!(error(migrations("{}")).as_deref(), Some(OUTDATED_SDK));
+        assert_eq!(error(Err(Refusal::Sql("unknown variant".into()).into())).as_deref(), Some(OUTDATED_SDK));
+        assert_eq!(error(Err(anyhow!("no node responds"))).as_deref(), Some("no node responds"));
+    }
 }
