@@ -88,7 +88,8 @@ impl Config {
         let text = std::str::from_utf8(bytes).map_err(|error| format!("the configuration isn't UTF-8: {error}"))?;
         let mut config = Self::default();
         let mut seen = Vec::new();
-        for (i, line) in text.lines().enumerate() {
+        // A lone CR ends a line too, or a comment would hide all settings after it.
+        for (i, line) in text.lines().flat_map(|line| line.split('\r')).enumerate() {
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
@@ -215,6 +216,14 @@ mod tests {
     fn empty_configuration_has_the_defaults() {
         assert_eq!(Config::parse(b""), Ok(Config::default()));
         assert_eq!(Config::parse(b"\n# nothing\n\r\n"), Ok(Config::default()));
+    }
+
+    #[test]
+    fn comment_ends_at_each_kind_of_line_end() {
+        for end in ["\n", "\r\n", "\r"] {
+            let text = format!("# our team{end}registration=invited{end}");
+            assert!(Config::parse(text.as_bytes()).unwrap().needs_invitation, "{end:?}");
+        }
     }
 
     #[test]
