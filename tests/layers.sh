@@ -82,7 +82,7 @@ undecoded=$(git ls-files 'replicator/*.rs' 'statemachine/chat/cli/*.rs' 'statema
   tested || /^ *\/\// { next }
   /(fs::|io::|[.])read_to_string/ { print FILENAME ":" FNR ": " $0 }
   /(fs|init)::read[()]|init::read_all|[^a-z]File::open|stdin[(][)]/ { reads[FILENAME] = FNR ": " $0 }
-  /(input|terminal)::decode|[^a-z_:.](decode|decode_json|read_text)[(]/ { decodes[FILENAME] = 1 }
+  /(input|terminal)::(decode|Lines)|[^a-z_:.](decode|decode_as|decode_json|read_text)[(]/ { decodes[FILENAME] = 1 }
   END { for (file in reads) if (!(file in decodes)) print file ":" reads[file] }
 ')
 if [ -n "$undecoded" ]; then

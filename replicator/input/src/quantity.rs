@@ -2,78 +2,46 @@
 
 use std::time::Duration;
 
+use bytesize::{ByteSize, Unit};
+use jiff::{Span, SpanRelativeTo};
+
+/// The rules of jiff's durations that people are most likely to break.
+const DURATION_RULES: &str = "larger units come first, and 1.5d is written as 36h";
+
 /// Parses a number of bytes, with or without a unit. `10 MB` is 10,000,000 bytes, and `10 MiB` is 10,485,760 bytes.
+/// A fraction of a byte, as in `1.1 GiB`, is dropped.
 ///
 /// # Errors
 /// If the text isn't a size. `10M` is rejected too, because it means 10 MB in some programs and 10 MiB in others. The
 /// message says what is expected.
 pub fn size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
-    let expected = "expected a size, such as 1048576, 10 MB or 1.5 GiB";
-    let bytes = match text.trim().parse() {
-        Ok(bytes) => bytes,
-        Err(_) => {
-            let (number, unit, rest) = quantity(text).ok_or(expected)?;
-            let unit = size_unit(unit)?.ok_or(expected)?;
-            // The product may be inexact: 4.1 * 1e6 is 4099999.9999999995. But dividing a whole number of bytes by
-            // the unit rounds as parsing does, so it gives `number` back. f64 represents all integers up to 2^53.
-            let bytes = (number * unit).round();
-            let is_whole = (bytes / unit).to_bits() == number.to_bits();
-            let is_exact = rest.is_empty() && is_whole && bytes < (1_u64 << 53) as f64;
-            if is_exact { Ok(bytes as u64) } else { Err(expected) }?
-        }
+    let text = text.trim();
+    let unit = text.trim_start_matches(|c: char| !c.is_alphabetic()).to_ascii_uppercase();
+    if unit.len() == 1 && unit.parse().is_ok_and(|unit: Unit| unit != Unit::Byte) {
+        return Err(format!(
+            "{unit} has two meanings: write {unit}B for powers of 1000, or {unit}iB for powers of 1024"
+        ));
+    }
+    let bytes = match unit.is_empty() {
+        true => text.parse().ok(),
+        // `ByteSize` saturates on overflow.
+        false => text.parse().ok().map(|ByteSize(bytes)| bytes).filter(|bytes| *bytes < u64::MAX),
     };
+    let bytes = bytes.ok_or("expected a size, such as 1048576, 10 MB or 1.5 GiB")?;
     T::try_from(bytes).map_err(|_| "the size is too large".to_owned())
 }
 
-/// Returns the number of bytes in a unit. None if the unit is unknown.
-fn size_unit(unit: &str) -> Result<Option<f64>, String> {
-    let unit = unit.to_ascii_uppercase();
-    let (base, prefix) = match unit.strip_suffix("IB") {
-        Some(prefix) => (1_024_f64, prefix),
-        None => (1_000_f64, unit.strip_suffix('B').unwrap_or(&unit)),
-    };
-    let power = match prefix {
-        "" if unit == "B" => 0,
-        "K" => 1,
-        "M" => 2,
-        "G" => 3,
-        "T" => 4,
-        _ => return Ok(None),
-    };
-    match prefix == unit {
-        true => {
-            Err(format!("{unit} has two meanings: write {unit}B for powers of 1000, or {unit}iB for powers of 1024"))
-        }
-        false => Ok(Some(base.powi(power))),
-    }
-}
-
-/// Parses a duration with units, such as `90s`, `1h30m` or `7 days`.
+/// Parses a duration with units, such as `90s`, `1h30m` or `7 days`. A day has 24 hours. Months and years are
+/// rejected, because their length varies. So are commas: `1,500s` is 1500 s in some countries, and 1.5 s in others.
 ///
 /// # Errors
 /// If the text isn't a duration. The message says what is expected.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let expected = "expected a time with its unit: 500ms, 90s, 30m, 1h30m or 7d";
-    let (mut total, mut rest) = (0.0, text.trim());
-    while !rest.is_empty() {
-        let (number, unit, after) = quantity(rest).ok_or(expected)?;
-        total += number * time_unit(unit).ok_or(expected)?;
-        rest = after;
-    }
-    in_range(total).ok_or_else(|| "expected at least 1 ms and less than a century".to_owned())
-}
-
-/// Returns the number of seconds in a unit. Months aren't supported, because their length varies.
-fn time_unit(unit: &str) -> Option<f64> {
-    Some(match unit {
-        "ms" | "millisecond" | "milliseconds" => 0.001,
-        "s" | "sec" | "second" | "seconds" => 1.0,
-        "m" | "min" | "minute" | "minutes" => 60.0,
-        "h" | "hour" | "hours" => 3_600.0,
-        "d" | "day" | "days" => 86_400.0,
-        "w" | "week" | "weeks" => 604_800.0,
-        _ => return None,
-    })
+    let span = text.trim().parse::<Span>().ok().filter(|_| !text.contains(','));
+    let time = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
+    let expected = || format!("expected a time with its unit: 500ms, 90s, 30m, 1h30m or 7d; {DURATION_RULES}");
+    let time = Duration::try_from(time.ok_or_else(expected)?).ok().and_then(in_range);
+    time.ok_or_else(|| "expected at least 1 ms and less than a century".to_owned())
 }
 
 /// Parses a setting in seconds: a number, or a [`duration`] with units.
@@ -82,10 +50,12 @@ fn time_unit(unit: &str) -> Option<f64> {
 /// If the text is neither. The message says what is expected.
 pub fn seconds(text: &str) -> Result<Duration, String> {
     let time = match text.trim().parse() {
-        Ok(seconds) => in_range(seconds),
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok().and_then(in_range),
         Err(_) => duration(text).ok(),
     };
-    time.ok_or_else(|| "expected a time of at least 1 ms, such as 2 (seconds), 500ms or 1h30m".to_owned())
+    time.ok_or_else(|| {
+        format!("expected a time of at least 1 ms, such as 2 (seconds), 500ms or 1h30m; {DURATION_RULES}")
+    })
 }
 
 /// Parses a setting in milliseconds: a number, or a [`duration`] with units.
@@ -97,25 +67,12 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
         Ok(ms) => Some(ms),
         Err(_) => duration(text).ok().and_then(|time| u64::try_from(time.as_millis()).ok()),
     };
-    time.ok_or_else(|| "expected a time, such as 500 (milliseconds), 2s or 1h30m".to_owned())
+    time.ok_or_else(|| format!("expected a time, such as 500 (milliseconds), 2s or 1h30m; {DURATION_RULES}"))
 }
 
-/// Converts `seconds` to a `Duration`. Returns `None` below 1 ms, and from about 95 years on, so that adding it to an
-/// `Instant` can't overflow.
-fn in_range(seconds: f64) -> Option<Duration> {
-    let time = Duration::try_from_secs_f64(seconds).ok()?;
+/// Returns `None` below 1 ms, and from about 95 years on, so that adding `time` to an `Instant` can't overflow.
+fn in_range(time: Duration) -> Option<Duration> {
     (Duration::from_millis(1)..Duration::from_secs(3_000_000_000)).contains(&time).then_some(time)
-}
-
-/// Splits a text into a number, its unit, and the rest. Commas in numbers are rejected, because they separate thousands
-/// in some countries, and decimals in others.
-fn quantity(text: &str) -> Option<(f64, &str, &str)> {
-    let end = |text: &str, is_part: fn(char) -> bool| text.find(|c| !is_part(c)).unwrap_or(text.len());
-    let text = text.trim_start();
-    let (number, rest) = text.split_at(end(text, |c| c.is_ascii_digit() || c == '.'));
-    let rest = rest.trim_start();
-    let (unit, rest) = rest.split_at(end(rest, char::is_alphabetic));
-    Some((number.parse().ok()?, unit, rest.trim_start()))
 }
 
 #[cfg(test)]
@@ -134,6 +91,8 @@ mod tests {
             ("2 kB", 2_000),
             ("64KiB", 64 << 10),
             ("7 B", 7),
+            ("256Mi", 256 << 20),
+            ("1.1 KiB", 1_126),
             ("18446744073709551615", u64::MAX),
         ] {
             assert_eq!(size(text), Ok(expected), "{text:?}");
@@ -146,7 +105,7 @@ mod tests {
         }
         assert_eq!(size::<u32>("5 GB"), Err("the size is too large".to_owned()));
         assert!(size::<u64>("10M").unwrap_err().contains("write MB for powers of 1000, or MiB"));
-        for bad in ["", "MB", "-1", "1,5 GB", "1.5 B", "10 MB 5", "10 PB", "1e3", "10 €", "99999999 TB"] {
+        for bad in ["", "MB", "-1", "1,5 GB", "1.5", "10 MB 5", "10 XB", "1e3", "10 €", "99999999 TB"] {
             assert!(size::<u64>(bad).is_err(), "{bad:?} was accepted");
         }
     }
@@ -168,6 +127,12 @@ mod tests {
         }
         for bad in ["", "1", "h", "1mo", "-1s", "0s", "1:30", "1,5h", "99999999999999999999d", "１h", "1h 30"] {
             assert!(duration(bad).is_err(), "{bad:?} was accepted");
+        }
+        for bad in ["1M", "P1M", "1y", "1h ago", "1,500s", "30m1h", "1.5d"] {
+            assert!(duration(bad).is_err(), "{bad:?} was accepted");
+        }
+        for error in [duration("1.5d").unwrap_err(), seconds("1.5d").unwrap_err(), milliseconds("1.5d").unwrap_err()] {
+            assert!(error.contains("36h"), "{error}");
         }
     }
 

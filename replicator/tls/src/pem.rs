@@ -5,6 +5,7 @@
 
 use std::{fs, path::Path};
 
+use replicator_input::{WINDOWS_1252, decode_as};
 use rustls::pki_types::{
     CertificateDer, PrivateKeyDer,
     pem::{Error, PemObject as _, SectionKind},
@@ -16,14 +17,13 @@ const BEGIN: &[u8] = b"-----BEGIN ";
 
 /// Returns the PEM sections of a file.
 pub(crate) fn read(file: &Path) -> Result<Vec<(SectionKind, Vec<u8>)>, TlsError> {
-    let text = text(&fs::read(file).map_err(TlsError::reading(file))?);
-    let text = &text[..];
-    if text.windows(9).any(|at| at == b"ENCRYPTED") {
+    let text = read_text(file)?;
+    if text.contains("ENCRYPTED") {
         let what = "the private key has a password; write the key without it by `openssl pkey -in FILE -out NEW`";
         return Err(TlsError::new(file, what));
     }
     let (mut sections, mut line) = (Vec::new(), 1);
-    for part in parts(text) {
+    for part in parts(text.as_bytes()) {
         for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(part) {
             sections.push(section.map_err(|error| TlsError::in_line(file, line, reason(&error)))?);
         }
@@ -32,28 +32,30 @@ pub(crate) fn read(file: &Path) -> Result<Vec<(SectionKind, Vec<u8>)>, TlsError>
     Ok(sections)
 }
 
-/// Normalises the content of a file: removes indentation, which remains after copying from a YAML file, and decodes
-/// UTF-16. Comments between the sections may have any encoding.
-fn text(bytes: &[u8]) -> Vec<u8> {
-    let decoded = replicator_input::decode(bytes);
-    let text = decoded.as_ref().map_or(bytes, |text| text.as_bytes());
-    text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b'\n')
+/// Reads a file without its indentation, which remains after copying from a YAML file.
+fn read_text(file: &Path) -> Result<String, TlsError> {
+    let bytes = fs::read(file).map_err(TlsError::reading(file))?;
+    // The sections are ASCII, and the comments between them may have any encoding. Every byte is valid in Windows-1252.
+    let text = decode_as(&bytes, WINDOWS_1252).map_err(|error| TlsError::new(file, error.to_string()))?;
+    Ok(text.split('\n').map(str::trim_ascii).collect::<Vec<_>>().join("\n"))
 }
 
 /// Returns the error for a file without PEM sections. The message says what the file seems to be.
 pub(crate) fn missing(file: &Path) -> TlsError {
-    let bytes = match fs::read(file) {
-        Ok(bytes) => text(&bytes),
-        Err(error) => return TlsError::reading(file)(error),
+    let text = match read_text(file) {
+        Ok(text) => text,
+        Err(error) => return error,
     };
-    let seems = match bytes.trim_ascii() {
-        b"" => "the file is empty",
+    let seems = match text.trim_ascii() {
+        // An ASN.1 sequence of more than 127 bytes.
+        _ if matches!(fs::read(file).as_deref(), Ok([0x30, 0x81..=0x84, ..])) => {
+            "it seems to be DER; convert it with `openssl x509 -inform der`"
+        }
+        "" => "the file is empty",
         // The base64 form of "-----BEGIN".
-        text if text.starts_with(b"LS0tLS1CRUdJTi") => {
+        text if text.starts_with("LS0tLS1CRUdJTi") => {
             "it is still in base64, as in a Kubernetes secret; decode it with `base64 -d`"
         }
-        // An ASN.1 sequence of more than 127 bytes.
-        [0x30, 0x81..=0x84, ..] => "it seems to be DER; convert it with `openssl x509 -inform der`",
         _ => "it needs a line \"-----BEGIN CERTIFICATE-----\"",
     };
     TlsError::new(file, format!("no PEM: {seems}"))
@@ -140,6 +142,7 @@ mod tests {
             (&b"\r\n"[..], "the file is empty"),
             (b"LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0t", "it is still in base64"),
             (b"\x30\x82\x01\x0a\x02", "it seems to be DER"),
+            (b"-\0-\0", "save the file as UTF-8"),
             (b"ssh-ed25519 AAAA", "it needs a line \"-----BEGIN CERTIFICATE-----\""),
         ] {
             fs::write(&file, content).unwrap();

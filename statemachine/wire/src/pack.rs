@@ -1,6 +1,7 @@
 //! Packs a folder of built web files into the content of a module's custom section `rsm_web` (docs/reference/guest-abi.md).
 
 use std::{
+    borrow::Cow,
     fs,
     io::Write as _,
     path::{Path, PathBuf},
@@ -8,7 +9,7 @@ use std::{
 
 use flate2::{Compression, write::GzEncoder};
 
-use crate::text::decode;
+use crate::text::{NotText, UTF_8, decode_as};
 
 /// Format version: the first byte of the content.
 const FORMAT: u8 = 1;
@@ -26,7 +27,7 @@ pub struct Packed {
 /// Packs a folder. Equal files produce equal bytes.
 ///
 /// # Errors
-/// If the folder has no index page, or a file can't be read.
+/// If the folder has no index page, a file can't be read, or a source file isn't text.
 pub fn pack(folder: &Path) -> Result<Packed, String> {
     if !folder.join("index.html").is_file() {
         return Err(format!(
@@ -56,7 +57,9 @@ fn add_folder(packed: &mut Packed, folder: &Path, prefix: &str, depth: usize) ->
             add_folder(packed, &path, &format!("{name}/"), deeper)?;
         } else {
             let content = fs::read(&path).map_err(|error| format!("can't read {}: {error}", path.display()))?;
-            add_file(&mut packed.bytes, &name, &to_utf8(&name, content))?;
+            let content =
+                to_utf8(&name, &content).map_err(|error| format!("can't read {}: {error}", path.display()))?;
+            add_file(&mut packed.bytes, &name, &content)?;
             packed.files.push(path);
         }
     }
@@ -66,16 +69,16 @@ fn add_folder(packed: &mut Packed, folder: &Path, prefix: &str, depth: usize) ->
 /// Converts a page's source files to UTF-8, the charset that nodes declare and that browsers expect of JavaScript
 /// modules and JSON. Other files stay unchanged. So do sources that are already UTF-8, as a page may check their
 /// hashes.
-fn to_utf8(name: &str, content: Vec<u8>) -> Vec<u8> {
+fn to_utf8<'a>(name: &str, content: &'a [u8]) -> Result<Cow<'a, [u8]>, NotText> {
     let extension = name.rsplit_once('.').unwrap_or_default().1.to_ascii_lowercase();
     let is_source = ["html", "htm", "js", "mjs", "css", "json", "webmanifest"].contains(&&*extension);
-    let is_utf8 = || str::from_utf8(&content).is_ok_and(|text| !text.chars().take(2).any(|c| c == '\0'));
-    if (name == "content-security-policy.txt" || (is_source && !is_utf8()))
-        && let Ok(text) = decode(&content)
-    {
-        return text.into_owned().into_bytes();
+    if !is_source && name != "content-security-policy.txt" {
+        return Ok(content.into());
     }
-    content
+    Ok(match decode_as(content, UTF_8)? {
+        Cow::Borrowed(_) if is_source => content.into(),
+        text => text.into_owned().into_bytes().into(),
+    })
 }
 
 /// Appends a file's entry to `bytes`. The content is gzipped only if that makes it smaller.
@@ -102,10 +105,11 @@ mod tests {
     fn sources_become_utf8_and_downloads_stay() {
         let (wide, marked) = (b"\xff\xfe\xe4\0", "\u{feff}ä".as_bytes());
         for name in ["index.HTML", "app/main.js", "content-security-policy.txt"] {
-            assert_eq!(to_utf8(name, wide.into()), "ä".as_bytes(), "{name}");
+            assert_eq!(to_utf8(name, wide).unwrap(), "ä".as_bytes(), "{name}");
+            assert!(to_utf8(name, b"M\xfcller").is_err(), "{name}");
         }
-        assert_eq!(to_utf8("content-security-policy.txt", marked.into()), "ä".as_bytes());
-        assert_eq!(to_utf8("library.js", marked.into()), marked);
-        assert_eq!(to_utf8("prices.csv", wide.into()), wide);
+        assert_eq!(to_utf8("content-security-policy.txt", marked).unwrap(), "ä".as_bytes());
+        assert_eq!(to_utf8("library.js", marked).unwrap(), marked);
+        assert_eq!(to_utf8("prices.csv", wide).unwrap(), &wide[..]);
     }
 }

@@ -1,35 +1,109 @@
-//! Decodes text files in UTF-8, and in the other encodings that editors and shells on Windows and macOS use.
+//! Decodes text files: UTF-8 with or without a byte order mark, and UTF-16 with one. No encoding is ever guessed.
 
 use std::{borrow::Cow, error::Error, fmt, fs, io, path::Path};
 
-/// Non-ASCII letters that can be decoded without knowing the code page. They have the same bytes in Latin-1 and
-/// Windows-1252, -1250 and -1254. In the DOS (`cmd`) and classic Mac OS code pages, these bytes aren't letters of a
-/// European language. `á` and `ä` are excluded, because in `cmd` their bytes mean `ß` and `õ`.
-const SAME_EVERYWHERE: &str = "ÁÂÄÇÉËÍÎÓÔÖÚÜßâçéëíîóôöúü";
+use encoding_rs::DecoderResult;
+pub use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 
-/// Why the bytes of a file can't be read as text.
+/// Reads and [decodes](decode) a text file.
+///
+/// # Errors
+/// If the file can't be read or decoded. The caller adds the file's name.
+pub fn read_text(file: &Path) -> io::Result<String> {
+    Ok(decode(&fs::read(file)?)?.into_owned())
+}
+
+/// Decodes text. Strips the byte order mark, and leaves line endings unchanged. The result borrows from `bytes` if they
+/// are UTF-8, and not if they are UTF-16.
+///
+/// # Errors
+/// If the bytes are malformed, or have a zero byte but no byte order mark. UTF-16 and UTF-32 without a mark are often
+/// valid UTF-8, so only their zero bytes keep them from being misread.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+    if Encoding::for_bom(bytes).is_none()
+        && let Some(zero) = bytes.iter().position(|byte| *byte == 0)
+    {
+        return Err(NotText::after(&bytes[..zero], Cause::ZeroByte));
+    }
+    decode_as(bytes, UTF_8)
+}
+
+/// Like [`decode`], for formats whose values may contain U+0000, such as CSV and JavaScript. `unmarked` is the encoding
+/// of `bytes` unless they have a byte order mark.
+///
+/// # Errors
+/// If the bytes are malformed, or if U+0000 is among the first two characters, as in misread UTF-16 or UTF-32.
+pub fn decode_as<'a>(bytes: &'a [u8], unmarked: &'static Encoding) -> Result<Cow<'a, str>, NotText> {
+    let (encoding, mark_bytes) = Encoding::for_bom(bytes).unwrap_or((unmarked, 0));
+    let (mark, mut content) = bytes.split_at(mark_bytes);
+    // A program that reads the mark as text and saves it again writes two marks.
+    while !mark.is_empty() && content.starts_with(mark) {
+        content = &content[mark_bytes..];
+    }
+    let decoded = encoding.decode_without_bom_handling_and_without_replacement(content);
+    let is_malformed = decoded.is_none();
+    let text = decoded.unwrap_or_else(|| valid_prefix(content, encoding).into());
+    match text.chars().take(2).any(|c| c == '\0') {
+        true => Err(NotText::after(b"", Cause::ZeroByte)),
+        false if is_malformed && mark.is_empty() => Err(NotText::after(text.as_bytes(), Cause::Malformed(encoding))),
+        false if is_malformed => Err(NotText::after(text.as_bytes(), Cause::ContradictsMark(encoding))),
+        false => Ok(text),
+    }
+}
+
+/// Returns the text before the first malformed sequence.
+fn valid_prefix(bytes: &[u8], encoding: &'static Encoding) -> String {
+    let mut decoder = encoding.new_decoder_without_bom_handling();
+    let capacity = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+    let mut text = String::with_capacity(capacity.expect("a text in memory is far shorter than usize::MAX"));
+    let (result, _) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
+    debug_assert!(matches!(result, DecoderResult::Malformed(..)), "{result:?}");
+    text
+}
+
+/// Why bytes can't be read as text. The message never quotes them, because they may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NotText {
-    /// The file has a byte that means different letters in different code pages.
-    Ambiguous { line: usize },
-    /// The content is invalid in the encoding that the byte order mark declares.
-    Damaged { encoding: &'static str },
-    /// The file has zero bytes, and isn't UTF-16.
-    Binary,
+pub struct NotText {
+    /// The number of the line, from 1.
+    pub line: usize,
+    pub cause: Cause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// The bytes have no byte order mark, and are invalid in this encoding.
+    Malformed(&'static Encoding),
+    /// The bytes are invalid in this encoding, which their byte order mark declares.
+    ContradictsMark(&'static Encoding),
+    ZeroByte,
+}
+
+impl NotText {
+    /// Returns the error for the position after `before`. Lines end with LF, CRLF or CR.
+    fn after(before: &[u8], cause: Cause) -> Self {
+        let line_ends = before.iter().filter(|byte| b"\r\n".contains(byte)).count();
+        let pairs = before.windows(2).filter(|pair| pair == b"\r\n").count();
+        Self { line: 1 + line_ends - pairs, cause }
+    }
 }
 
 impl fmt::Display for NotText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {} {}; save the file as UTF-8", self.line, self.cause)
+    }
+}
+
+/// Completes a sentence about a line, as in "line 2 isn't UTF-8".
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Ambiguous { line } => write!(
-                f,
-                "line {line} isn't UTF-8, and which letter it has depends on the computer that wrote it; \
-                 save the file as UTF-8"
-            ),
-            Self::Damaged { encoding } => {
-                write!(f, "the file is damaged: it begins as {encoding}, and goes on otherwise")
+            Self::Malformed(encoding) => write!(f, "isn't {}", encoding.name()),
+            Self::ContradictsMark(encoding) => {
+                write!(f, "isn't {}, which the byte order mark declares", encoding.name())
             }
-            Self::Binary => f.write_str("the file is no text"),
+            Self::ZeroByte => {
+                f.write_str("has a zero byte, like UTF-32, UTF-16 without a byte order mark, or binary data")
+            }
         }
     }
 }
@@ -42,181 +116,70 @@ impl From<NotText> for io::Error {
     }
 }
 
-/// Reads a text file in any encoding that [`decode`] knows.
-///
-/// # Errors
-/// If the file can't be read or decoded.
-pub fn read_text(file: &Path) -> io::Result<String> {
-    Ok(decode(&fs::read(file)?)?.into_owned())
-}
-
-/// Decodes UTF-8 or UTF-16 with or without a byte order mark, or UTF-32 with one. Text in a legacy code page is decoded
-/// only if it reads the same in all common code pages. Strips the byte order mark, and leaves line endings unchanged.
-///
-/// # Errors
-/// If the bytes aren't text, or are ambiguous.
-pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    if let Some(rest) = bytes.strip_prefix(b"\xef\xbb\xbf") {
-        return std::str::from_utf8(rest).map(Cow::Borrowed).map_err(|_| NotText::Damaged { encoding: "UTF-8" });
-    }
-    if let Some(encoding) = WideEncoding::from_mark(bytes) {
-        return encoding.decode(&bytes[encoding.line_feed().len()..]).map(Cow::Owned);
-    }
-    if bytes.contains(&0) {
-        let text = WideEncoding::from_zeros(bytes).and_then(|encoding| encoding.decode(bytes).ok());
-        return text.map(Cow::Owned).ok_or(NotText::Binary);
-    }
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(Cow::Borrowed(text)),
-        Err(_) => decode_code_page(bytes).map(Cow::Owned),
-    }
-}
-
-/// Returns the name of the encoding, if the bytes begin with a byte order mark.
-#[must_use]
-pub fn marked_encoding(bytes: &[u8]) -> Option<&'static str> {
-    WideEncoding::from_mark(bytes).map(WideEncoding::name).or(bytes.starts_with(b"\xef\xbb\xbf").then_some("UTF-8"))
-}
-
-/// An encoding whose code units have several bytes.
-#[derive(Debug, Clone, Copy)]
-pub enum WideEncoding {
-    Utf16Little,
-    Utf16Big,
-    Utf32Little,
-    Utf32Big,
-}
-
-impl WideEncoding {
-    pub const fn from_mark(bytes: &[u8]) -> Option<Self> {
-        match bytes {
-            [0xff, 0xfe, 0, 0, ..] => Some(Self::Utf32Little),
-            [0, 0, 0xfe, 0xff, ..] => Some(Self::Utf32Big),
-            [0xff, 0xfe, ..] => Some(Self::Utf16Little),
-            [0xfe, 0xff, ..] => Some(Self::Utf16Big),
-            _ => None,
-        }
-    }
-
-    /// Detects UTF-16 without a byte order mark by its ASCII characters, whose upper byte is 0. Nearly every text has
-    /// some, such as spaces, digits or line ends. Far fewer characters have 0 as their lower byte.
-    pub fn from_zeros(bytes: &[u8]) -> Option<Self> {
-        // UTF-8 with a stray zero is mostly valid UTF-16 too, and would become Chinese characters.
-        let controls = bytes.iter().filter(|byte| byte.is_ascii_control() && !b"\r\n".contains(byte)).count();
-        if controls < bytes.len() / 8 && std::str::from_utf8(bytes).is_ok() {
-            return None;
-        }
-        let zeros = |at: usize| bytes.iter().skip(at).step_by(2).filter(|byte| **byte == 0).count();
-        match (zeros(0), zeros(1)) {
-            (even, odd) if odd > 4 * even => Some(Self::Utf16Little),
-            (even, odd) if even > 4 * odd => Some(Self::Utf16Big),
-            _ => None,
-        }
-    }
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Utf16Little | Self::Utf16Big => "UTF-16",
-            Self::Utf32Little | Self::Utf32Big => "UTF-32",
-        }
-    }
-
-    /// The code unit that ends a line.
-    pub const fn line_feed(self) -> &'static [u8] {
-        match self {
-            Self::Utf16Little => b"\n\0",
-            Self::Utf16Big => b"\0\n",
-            Self::Utf32Little => b"\n\0\0\0",
-            Self::Utf32Big => b"\0\0\0\n",
-        }
-    }
-
-    pub fn decode(self, bytes: &[u8]) -> Result<String, NotText> {
-        let text = match self {
-            Self::Utf16Little => utf16(bytes, u16::from_le_bytes),
-            Self::Utf16Big => utf16(bytes, u16::from_be_bytes),
-            Self::Utf32Little => utf32(bytes, u32::from_le_bytes),
-            Self::Utf32Big => utf32(bytes, u32::from_be_bytes),
-        };
-        text.ok_or(NotText::Damaged { encoding: self.name() })
-    }
-}
-
-fn utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Option<String> {
-    let (units, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(units.iter().copied().map(unit)).map(Result::ok).collect()
-}
-
-fn utf32(bytes: &[u8], unit: impl Fn([u8; 4]) -> u32) -> Option<String> {
-    let (units, []) = bytes.as_chunks() else { return None };
-    units.iter().copied().map(unit).map(char::from_u32).collect()
-}
-
-/// Decodes text in a legacy code page as Latin-1. Fails unless all non-ASCII letters are in [`SAME_EVERYWHERE`] and
-/// make up at most half of each word. A higher share suggests Greek or Cyrillic.
-fn decode_code_page(bytes: &[u8]) -> Result<String, NotText> {
-    let lines = bytes.split_inclusive(|byte| *byte == b'\n').zip(1..).map(|(bytes, line)| {
-        let text: String = bytes.iter().copied().map(char::from).collect();
-        let is_latin = |word: &str| {
-            let (ascii, others): (Vec<char>, Vec<char>) = word.chars().partition(char::is_ascii);
-            others.len() <= ascii.len() && others.iter().all(|c| SAME_EVERYWHERE.contains(*c))
-        };
-        let is_known = text.split(|c: char| c.is_ascii() && !c.is_alphabetic()).all(is_latin);
-        if is_known { Ok(text) } else { Err(NotText::Ambiguous { line }) }
-    });
-    lines.collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use encoding_rs::{UTF_16BE, UTF_16LE};
+
     use super::*;
 
     const TEXT: &str = "name = \"Zoë 名前 😀\"\r\n";
 
-    fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
-        text.encode_utf16().flat_map(bytes).collect()
+    fn utf16(text: &str) -> [Vec<u8>; 2] {
+        [u16::to_le_bytes, u16::to_be_bytes].map(|bytes| text.encode_utf16().flat_map(bytes).collect())
+    }
+
+    fn utf32(text: &str) -> [Vec<u8>; 2] {
+        [u32::to_le_bytes, u32::to_be_bytes].map(|bytes| text.chars().map(u32::from).flat_map(bytes).collect())
     }
 
     #[test]
-    fn unicode_is_decoded_with_and_without_its_mark() {
-        let marked = format!("\u{feff}{TEXT}");
-        let utf32 = marked.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect();
-        let (le, be) = (u16::to_le_bytes, u16::to_be_bytes);
-        for bytes in [
-            TEXT.into(),
-            marked.clone().into_bytes(),
-            utf16(TEXT, le),
-            utf16(TEXT, be),
-            utf16(&marked, le),
-            utf16(&marked, be),
-            utf32,
-            marked.chars().flat_map(|c| u32::from(c).to_be_bytes()).collect(),
-        ] {
-            assert_eq!(decode(&bytes).as_deref(), Ok(TEXT), "{bytes:x?}");
+    fn utf8_is_borrowed_and_marked_utf16_is_converted() {
+        for marks in ["", "\u{feff}", "\u{feff}\u{feff}"] {
+            let marked = format!("{marks}{TEXT}");
+            assert!(matches!(decode(marked.as_bytes()), Ok(Cow::Borrowed(TEXT))), "{marked:?}");
+            for bytes in utf16(&marked).iter().filter(|_| !marks.is_empty()) {
+                assert!(matches!(decode(bytes), Ok(Cow::Owned(text)) if text == TEXT), "{bytes:x?}");
+            }
         }
         assert_eq!(decode(b"").as_deref(), Ok(""));
     }
 
     #[test]
-    fn code_page_is_decoded_if_all_agree() {
-        assert_eq!(decode(b"M\xfcller\nGr\xf6\xdfe, caf\xe9").as_deref(), Ok("Müller\nGröße, café"));
-        for (bytes, line) in [
-            (&b"Stra\xe1e"[..], 1),                // "Straße" by `cmd`, or "Straáe"
-            (b"one\ntwo \xe8 cr\xe8me", 2),        // è, or č
-            (b"a\n\n\xcf\xf0\xe8\xe2\xe5\xf2", 3), // "Привет" of code page 1251
-            (b"\xed\xee", 1),                      // "но" likewise
-            (b"sch\x9an", 1),                      // "schön" by the classic Mac OS
-            (b"\x93quoted\x94", 1),                // Windows' quotation marks, or ô and ö of DOS
+    fn malformed_text_is_rejected_with_its_line() {
+        for (bytes, line, cause) in [
+            (&b"M\xfcller"[..], 1, Cause::Malformed(UTF_8)),
+            (b"a\r\nb\rc\nR\xeega", 4, Cause::Malformed(UTF_8)), // "Rīga" in Windows-1257
+            (b"\xef\xbb\xbfa\n\xff", 2, Cause::ContradictsMark(UTF_8)),
+            (b"\xff\xfea\0\n\0b", 2, Cause::ContradictsMark(UTF_16LE)), // Half a code unit
+            (b"\xfe\xff\0\n\0\n\xd8\x3d\0a", 3, Cause::ContradictsMark(UTF_16BE)), // A lone surrogate
         ] {
-            assert_eq!(decode(bytes), Err(NotText::Ambiguous { line }), "{bytes:x?}");
+            assert_eq!(decode(bytes), Err(NotText { line, cause }), "{bytes:x?}");
+        }
+        assert_eq!(decode(b"\n\xfc").unwrap_err().to_string(), "line 2 isn't UTF-8; save the file as UTF-8");
+    }
+
+    #[test]
+    fn utf32_and_unmarked_utf16_are_rejected() {
+        let cause = |decoded: Result<Cow<'_, str>, NotText>| decoded.unwrap_err().cause;
+        for bytes in [utf16(TEXT), utf16("\nx"), utf32(TEXT), utf32(&format!("\u{feff}{TEXT}"))].concat() {
+            assert_eq!([decode(&bytes), decode_as(&bytes, UTF_8)].map(cause), [Cause::ZeroByte; 2], "{bytes:x?}");
+        }
+        // As UTF-8, the first line of this text has no zero byte.
+        for bytes in utf16("你上\n") {
+            assert_eq!(cause(decode(&bytes)), Cause::ZeroByte, "{bytes:x?}");
         }
     }
 
     #[test]
-    fn what_is_no_text_is_refused() {
-        assert_eq!(decode(b"\0asm\x01\0\0\0"), Err(NotText::Binary));
-        assert_eq!(decode(b"const separator = '\0';"), Err(NotText::Binary));
-        assert_eq!(decode(b"\xff\xfea"), Err(NotText::Damaged { encoding: "UTF-16" }));
-        assert_eq!(decode(b"\xef\xbb\xbf\xff"), Err(NotText::Damaged { encoding: "UTF-8" }));
+    fn zero_in_a_value_needs_a_mark_or_a_format_that_allows_it() {
+        assert_eq!(decode(b"x = '\0';").unwrap_err().cause, Cause::ZeroByte);
+        assert_eq!(decode(b"\xef\xbb\xbfx = '\0';").as_deref(), Ok("x = '\0';"));
+        assert_eq!(decode_as(b"x = '\0';", UTF_8).as_deref(), Ok("x = '\0';"));
+    }
+
+    #[test]
+    fn mark_overrides_the_given_encoding() {
+        assert_eq!(decode_as(b"\x80\xfc", WINDOWS_1252).as_deref(), Ok("€ü"));
+        assert_eq!(decode_as("\u{feff}€ü".as_bytes(), WINDOWS_1252).as_deref(), Ok("€ü"));
     }
 }

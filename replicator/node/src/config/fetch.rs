@@ -136,7 +136,7 @@ impl FetchHost {
     }
 }
 
-/// Reads a secret from a text file, detecting its encoding, and trims surrounding whitespace.
+/// Reads a secret from a text file, and trims surrounding whitespace.
 ///
 /// # Errors
 /// If the file can't be read as text. The error reveals none of the contents.

@@ -1,12 +1,12 @@
-//! Reads the file of `--app-config`. A service's configuration is JSON in any encoding, and is converted to UTF-8. Any
-//! other module defines its own format, and gets the raw bytes without a UTF-8 byte order mark.
+//! Reads the file of `--app-config`. A service's configuration is JSON, which it gets in UTF-8. Any other module defines
+//! its own format, which may be binary. It gets the bytes of the file, except for the byte order mark of UTF-8 text.
 
-use std::path::Path;
+use std::{borrow::Cow, path::Path};
 
 use anyhow::Context as _;
 use bytes::Bytes;
 use replicator_offline::wasi;
-use replicator_terminal::{decode, marked_encoding};
+use replicator_terminal::{NotText, decode};
 
 use crate::{
     init,
@@ -18,27 +18,26 @@ use crate::{
 pub fn read(file: Option<&Path>, module: &[u8], format: Format) -> anyhow::Result<Bytes> {
     let Some(file) = file else { return Ok(Bytes::new()) };
     let name = file.display();
-    let config = convert(init::read(file)?, || is_service(module)).with_context(|| format!("can't read {name}"))?;
-    if let Some(encoding) = marked_encoding(&config).filter(|_| decode(&config).is_ok()) {
-        let note = format!("{name} seems to be {encoding}, and this module gets it so; if it expects text, use UTF-8");
+    let bytes = init::read(file)?;
+    let config = convert(&bytes, || is_service(module)).with_context(|| format!("can't read {name}"))?;
+    if matches!(decode(&config), Ok(Cow::Owned(_))) {
+        let note = format!("{name} is UTF-16, and this module gets it so; if it expects text, save the file as UTF-8");
         output::print_remark(format, &note);
     }
     Ok(config.into())
 }
 
-/// Converts a service's configuration to UTF-8. `is_service` compiles the module, so it is called only if the encoding
-/// isn't UTF-8 already.
-fn convert(bytes: Vec<u8>, is_service: impl FnOnce() -> bool) -> anyhow::Result<Vec<u8>> {
-    match decode(&bytes) {
-        // UTF-8 loses only its byte order mark.
-        Ok(text) if marked_encoding(&bytes) == Some("UTF-8") || text.as_bytes() == bytes => Ok(text.as_bytes().into()),
-        text if is_service() => Ok(text?.as_bytes().into()),
-        _ => Ok(bytes),
+/// Returns the bytes that the module gets. `is_service` compiles the module, so it isn't called for UTF-8.
+fn convert(bytes: &[u8], is_service: impl FnOnce() -> bool) -> Result<Vec<u8>, NotText> {
+    match decode(bytes) {
+        Ok(Cow::Borrowed(utf8)) => Ok(utf8.into()),
+        text if is_service() => Ok(text?.into_owned().into()),
+        _ => Ok(bytes.into()),
     }
 }
 
 /// Whether `module` describes its methods. False if it can't be loaded, which the command reports later.
-fn is_service(module: &[u8]) -> bool {
+pub(crate) fn is_service(module: &[u8]) -> bool {
     let linked = wasi::link(module).ok().flatten();
     matches!(Interface::of(linked.as_deref().unwrap_or(module)), Ok(Some(_)))
 }
@@ -49,17 +48,17 @@ mod tests {
 
     #[test]
     fn text_loses_its_byte_order_mark_and_binary_data_does_not() {
-        assert_eq!(convert(b"\xef\xbb\xbfmax = 1".to_vec(), || false).unwrap(), b"max = 1");
+        assert_eq!(convert(b"\xef\xbb\xbfmax = 1", || false).unwrap(), b"max = 1");
         for other in [&b"max = 1"[..], b"\xef\xbb\xbf\xff", b"\xff\xfe{\0}\0", b"\x01\0", b"K\xf6ln"] {
-            assert_eq!(convert(other.to_vec(), || false).unwrap(), other);
+            assert_eq!(convert(other, || false).unwrap(), other);
         }
     }
 
     #[test]
     fn service_gets_utf8_or_the_error_names_the_encoding() {
-        for file in [&b"\xff\xfeK\0\xf6\0l\0n\0"[..], b"\0K\0\xf6\0l\0n", b"K\xf6ln"] {
-            assert_eq!(convert(file.to_vec(), || true).unwrap(), "Köln".as_bytes());
+        assert_eq!(convert(b"\xff\xfeK\0\xf6\0l\0n\0", || true).unwrap(), "Köln".as_bytes());
+        for (file, cause) in [(&b"\xff\xfe{"[..], "UTF-16"), (b"\0K\0\xf6", "UTF-16"), (b"K\xf6ln", "isn't UTF-8")] {
+            assert!(convert(file, || true).unwrap_err().to_string().contains(cause), "{file:x?}");
         }
-        assert!(convert(b"\xff\xfe{".to_vec(), || true).unwrap_err().to_string().contains("UTF-16"));
     }
 }

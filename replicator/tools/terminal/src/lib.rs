@@ -12,7 +12,8 @@ mod variables;
 mod vote;
 
 pub use replicator_input::{
-    Lines, decode, duration, host, list, marked_encoding, milliseconds, read_text, seconds, size, unquoted,
+    BadLine, Cause, Encoding, Lines, NotText, UTF_8, decode, decode_as, duration, host, list, milliseconds, read_text,
+    seconds, size, unquoted,
 };
 
 pub use self::{

@@ -6,8 +6,9 @@ use std::{
 };
 
 use anstyle::{AnsiColor, Style};
+use bytesize::ByteSize;
 use comfy_table::{Table, presets};
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use crate::escape_output;
 
@@ -49,14 +50,7 @@ fn output_lines(text: impl Display) -> String {
 
 /// Formats a size, such as `1.5 MiB`.
 pub fn bytes(n: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut unit = 0;
-    let mut value = n as f64;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{n} B") } else { format!("{value:.1} {}", UNITS[unit]) }
+    ByteSize(n).display().iec().to_string()
 }
 
 /// Formats a number with its noun, such as `1 node` or `3 nodes`.
@@ -67,13 +61,7 @@ pub fn count(n: usize, noun: &str) -> String {
 /// Formats microseconds since 1970 as a time in UTC, such as `2026-12-20 10:38:31`. Returns the number itself if it is
 /// outside the range of dates.
 pub fn date_time(us: i64) -> String {
-    OffsetDateTime::from_unix_timestamp(us.div_euclid(1_000_000)).map_or_else(
-        |_| us.to_string(),
-        |at| {
-            let (date, (hours, minutes, seconds)) = (at.date(), at.to_hms());
-            format!("{date} {hours:02}:{minutes:02}:{seconds:02}")
-        },
-    )
+    Timestamp::from_microsecond(us).map_or_else(|_| us.to_string(), |at| at.strftime("%F %T").to_string())
 }
 
 /// Formats a time like [`date_time`], followed by `UTC`.
@@ -83,11 +71,11 @@ pub fn utc(us: i64) -> String {
 
 /// Formats a time in RFC 3339 with microseconds, so that `--at` and `--until` select exactly the state of that time.
 pub fn exact_utc(us: i64) -> String {
-    format!("{}.{:06}Z", date_time(us).replace(' ', "T"), us.rem_euclid(1_000_000))
+    Timestamp::from_microsecond(us).map_or_else(|_| us.to_string(), |at| format!("{at:.6}"))
 }
 
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    base16ct::lower::encode_string(bytes)
 }
 
 #[cfg(test)]
@@ -102,6 +90,8 @@ mod tests {
         assert_eq!(date_time(-1), "1969-12-31 23:59:59");
         assert_eq!(date_time(4_107_542_400_000_000), "2100-03-01 00:00:00");
         assert_eq!(date_time(i64::MAX), i64::MAX.to_string());
+        assert_eq!(exact_utc(1_797_763_111_000_000), "2026-12-20T10:38:31.000000Z");
+        assert_eq!(exact_utc(-1), "1969-12-31T23:59:59.999999Z");
     }
 
     #[test]

@@ -130,7 +130,7 @@ pub(crate) fn relative_path(file: &Path, folder: &Path) -> String {
     up.chain(file.iter().skip(shared).map(|part| part.to_string_lossy())).collect::<Vec<_>>().join("/")
 }
 
-/// Reads a text file, detecting its encoding. Converts CRLF to LF, so that builds don't depend on the author's OS.
+/// Reads a text file. Converts CRLF to LF, so that builds don't depend on the author's OS.
 pub(crate) fn read_text(file: &Path) -> Result<String> {
     let unreadable = || format!("can't read {}", file.display());
     if fs::metadata(file).with_context(unreadable)?.len() > FILE_BYTES_MAX {
@@ -141,9 +141,7 @@ pub(crate) fn read_text(file: &Path) -> Result<String> {
         );
     }
     let bytes = fs::read(file).with_context(unreadable)?;
-    // Fall back to plain UTF-8, because `decode` mistakes control characters in string literals for binary data.
-    let text =
-        replicator_input::decode(&bytes).or_else(|error| str::from_utf8(&bytes).map(Into::into).map_err(|_| error));
+    let text = replicator_input::decode_as(&bytes, replicator_input::UTF_8);
     Ok(text.with_context(unreadable)?.replace("\r\n", "\n"))
 }
 
@@ -152,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn migrations_are_read_in_any_encoding() {
+    fn migrations_are_read_in_utf8_and_utf16() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join(MAIN_FILE), "").unwrap();
         let project = Project::open(folder.path()).unwrap();

@@ -2,15 +2,15 @@
 
 use std::{io, thread};
 
-use anyhow::{Context as _, Result, anyhow};
-use replicator_terminal::decode;
+use anyhow::{Context as _, Result};
+use replicator_terminal::BadLine;
 use tokio::sync::mpsc;
 
 /// Limit on the length of a line. The chat module's own limit on a message is lower.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-/// Delivers the lines with their numbers, from 1. No line follows after an error.
-pub(crate) type Lines = mpsc::Receiver<(u64, Result<Vec<u8>>)>;
+/// Delivers the lines with their numbers, from 1. No line follows after an outer error, which is a failed read.
+pub(crate) type Lines = mpsc::Receiver<(u64, Result<Result<String, BadLine>>)>;
 
 /// Starts to read standard input, one line ahead.
 pub(crate) fn read() -> Lines {
@@ -18,7 +18,7 @@ pub(crate) fn read() -> Lines {
     thread::spawn(move || {
         let mut stdin = replicator_terminal::Lines::new(io::stdin().lock(), LINE_BYTES_MAX);
         for number in 1.. {
-            let Some(line) = stdin.next_line().context("cannot read standard input").transpose() else { return };
+            let Some(line) = stdin.next_text().context("cannot read standard input").transpose() else { return };
             let last = line.is_err();
             if lines.blocking_send((number, line)).is_err() || last {
                 return;
@@ -26,14 +26,4 @@ pub(crate) fn read() -> Lines {
         }
     });
     input
-}
-
-/// Decodes a line.
-///
-/// # Errors
-/// The line's encoding can't be determined.
-pub(crate) fn text(line: &[u8]) -> Result<String> {
-    let text = decode(line)
-        .map_err(|_| anyhow!("it isn't UTF-8, and which letters it has is unknown; save the input as UTF-8"));
-    Ok(text?.into_owned())
 }

@@ -2,12 +2,13 @@
 
 use std::{
     env,
+    fmt::Display,
     io::{self, BufRead},
     path::{Path, PathBuf},
     thread,
 };
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
 use replicator_client::Client;
@@ -127,7 +128,7 @@ impl RequestArgs {
             (None, Some(path)) => init::read(path)?,
             (None, None) => unreachable!("clap wants one of them"),
         };
-        let request = decode_request(bytes, self.hex)?;
+        let request = decode_request(bytes, self.hex, self.file_name().as_deref())?;
         // A service expects a JSON object, or a method's name as a string. Any other request is sent unchanged, without
         // asking the cluster for its interface.
         let is_object = request.contains(&b'{');
@@ -158,26 +159,30 @@ fn find_ambiguous_flag<'a>(
     flags.into_iter().find(|flag| known.iter().any(|one| one.name == flag[2..].replace('-', "_")))
 }
 
-/// Returns the bytes of a request, which are written in hexadecimal if `hex` is set.
-pub(crate) fn decode_request(written: Vec<u8>, hex: bool) -> Result<Bytes, Failure> {
-    let bytes = if hex { unhex(&written).map_err(|error| Failure::Usage(error.to_string()))? } else { written };
-    Ok(bytes.into())
+/// Returns the bytes of a request, which are written in hexadecimal if `hex` is set. `file` is the name of the request's
+/// file, for errors.
+pub(crate) fn decode_request(written: Vec<u8>, hex: bool, file: Option<&str>) -> Result<Bytes, Failure> {
+    if !hex {
+        return Ok(written.into());
+    }
+    let digits = decode(&written).map_err(|error| invalid_request(file, error))?;
+    Ok(unhex(digits.as_bytes()).map_err(|error| invalid_request(file, error))?.into())
 }
 
 /// Converts the request of a service to UTF-8. `file` is the name of the request's file, for errors.
 pub(crate) fn decode_json(request: &[u8], file: Option<&str>) -> Result<Bytes, Failure> {
-    let place = file.map(|file| format!("{file}: ")).unwrap_or_default();
-    let text = decode(request).map_err(|error| Failure::Usage(format!("{place}{error}")))?;
+    let text = decode(request).map_err(|error| invalid_request(file, error))?;
     Ok(text.trim().to_owned().into())
 }
 
+fn invalid_request(file: Option<&str>, why: impl Display) -> Failure {
+    Failure::Usage(file.map_or_else(|| why.to_string(), |file| format!("{file}: {why}")))
+}
+
 fn read_lines(input: impl BufRead, format: LineFormat, lines: &mpsc::Sender<Line>) {
-    let mut input = match format {
-        LineFormat::Bytes => Lines::of_bytes(input, READ_BYTES_MAX as usize),
-        LineFormat::Json | LineFormat::Hex => Lines::new(input, READ_BYTES_MAX as usize),
-    };
+    let mut input = Lines::new(input, READ_BYTES_MAX as usize);
     for number in 1.. {
-        let Some(line) = input.next_line().context("can't read standard input").transpose() else { return };
+        let Some(line) = next_line(&mut input, format).transpose() else { return };
         let Some(request) = line.and_then(|line| request(line, format)).transpose() else { continue };
         let item = request.map(|request| (number, request)).with_context(|| format!("line {number}"));
         let last = item.is_err();
@@ -187,14 +192,19 @@ fn read_lines(input: impl BufRead, format: LineFormat, lines: &mpsc::Sender<Line
     }
 }
 
+/// Returns the next line, in UTF-8 unless `format` is `Bytes`. None at the end of the input.
+fn next_line(input: &mut Lines<impl BufRead>, format: LineFormat) -> anyhow::Result<Option<Vec<u8>>> {
+    let unreadable = "can't read standard input";
+    Ok(match format {
+        LineFormat::Bytes => input.next_bytes().context(unreadable)?,
+        LineFormat::Json | LineFormat::Hex => {
+            input.next_text().context(unreadable)?.transpose()?.map(String::into_bytes)
+        }
+    })
+}
+
 /// Returns the request in a line. None if the line is blank.
 fn request(line: Vec<u8>, format: LineFormat) -> anyhow::Result<Option<Bytes>> {
-    let line = match format {
-        LineFormat::Bytes => line,
-        LineFormat::Json | LineFormat::Hex => {
-            decode(&line).map_err(|_| anyhow!("its encoding is unknown; save the input as UTF-8"))?.as_bytes().to_vec()
-        }
-    };
     match format {
         _ if line.trim_ascii().is_empty() => Ok(None),
         LineFormat::Hex => Ok(Some(unhex(&line)?.into())),
@@ -202,20 +212,10 @@ fn request(line: Vec<u8>, format: LineFormat) -> anyhow::Result<Option<Bytes>> {
     }
 }
 
-/// Decodes hexadecimal digits, ignoring whitespace. `text` may be in any supported encoding, such as UTF-16.
+/// Decodes hexadecimal digits, ignoring whitespace.
 pub(crate) fn unhex(text: &[u8]) -> anyhow::Result<Vec<u8>> {
-    let decoded = decode(text);
-    let text = decoded.as_ref().map_or(text, |text| text.as_bytes());
-    let digit = |byte: &u8| {
-        let digit = char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-        digit.with_context(|| format!("{:?} is not a hexadecimal digit", char::from(*byte)))
-    };
-    let digits =
-        text.iter().filter(|byte| !byte.is_ascii_whitespace()).map(digit).collect::<anyhow::Result<Vec<u8>>>()?;
-    if digits.len() % 2 == 1 {
-        bail!("{} hexadecimal digits are not whole bytes; give two for each", digits.len());
-    }
-    Ok(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+    let digits = Vec::from_iter(text.iter().copied().filter(|byte| !byte.is_ascii_whitespace()));
+    base16ct::mixed::decode_vec(digits).ok().context("expected two hexadecimal digits for each byte, such as 00ff")
 }
 
 #[cfg(test)]
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn hexadecimal_digits_are_bytes() {
         assert_eq!(unhex(b"00fF a1\n").unwrap(), [0, 0xff, 0xa1]);
-        assert_eq!(unhex(b"\xff\xfea\0b\0\r\0\n\0").unwrap(), [0xab]);
+        assert_eq!(decode_request(b"\xff\xfea\0b\0\r\0\n\0".into(), true, None).unwrap(), &[0xab][..]);
         assert_eq!(unhex(b"").unwrap(), [0_u8; 0]);
         for bad in [&b"0"[..], b"0g", b"0x00", b"\xff\xff"] {
             assert!(unhex(bad).is_err(), "{bad:?} was taken");
@@ -272,8 +272,8 @@ mod tests {
                 assert_eq!(lines(input, format), [Ok((2, "ਅ".into()))], "{input:x?}");
             }
         }
-        let unknown = "line 2: its encoding is unknown; save the input as UTF-8".to_owned();
-        assert_eq!(lines(b"K\xf6ln\nStra\xe1e\nlast", LineFormat::Json), [Ok((1, "Köln".into())), Err(unknown)]);
+        let rejected = "line 2: it isn't UTF-8; save the input as UTF-8".to_owned();
+        assert_eq!(lines(b"Bonn\nK\xf6ln\nlast", LineFormat::Json), [Ok((1, "Bonn".into())), Err(rejected)]);
     }
 
     #[test]

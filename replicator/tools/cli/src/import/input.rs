@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Context as _;
 
-use super::csv::{CsvOptions, decode_file};
+use super::csv::CsvOptions;
 use crate::export::{SQLITE_EXTENSIONS, has_extension};
 
 /// The first bytes of each SQLite file.
@@ -60,7 +60,7 @@ impl<'a> Input<'a> {
     }
 
     pub(super) fn text(&self, options: &CsvOptions) -> anyhow::Result<Option<Cow<'_, str>>> {
-        self.bytes.as_ref().map(|bytes| decode_file(bytes, options)).transpose().with_context(|| self.failed())
+        self.bytes.as_ref().map(|bytes| options.decode(bytes)).transpose().with_context(|| self.failed())
     }
 
     /// Returns the beginning of an error about this file.

@@ -2,7 +2,8 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
+use replicator_terminal::BadLine;
 use serde_json::{Value, json, value::RawValue};
 use statemachine_wire::surrogates::replace_halves;
 
@@ -60,7 +61,7 @@ impl Layout<'_> {
             let text = replace_halves(text.as_bytes());
             halved = halved.or(matches!(text, Cow::Owned(_)).then_some(line));
             let mut object: BTreeMap<String, &RawValue> =
-                serde_json::from_slice(&text).with_context(|| format!("line {line} is no JSON object"))?;
+                serde_json::from_slice(&text).map_err(|error| explain_syntax(line, &text, &error))?;
             if object.remove(COLLECTION).is_some_and(|collection| !parse(collection).is_ok_and(|name| name == *table)) {
                 foreign += 1;
                 continue;
@@ -117,6 +118,15 @@ impl Layout<'_> {
         self.keys.insert(key.to_owned(), at);
         Ok(at)
     }
+}
+
+/// Returns the error for a `line` whose `text` doesn't parse.
+fn explain_syntax(line: usize, text: &[u8], error: &serde_json::Error) -> anyhow::Error {
+    if text.trim_ascii().contains(&b'\r') {
+        return anyhow!("line {line}: {}", BadLine::CarriageReturn);
+    }
+    // serde_json has seen only this line, and calls it line 1.
+    anyhow!("line {line} is no JSON object: {}", error.to_string().replace(" at line 1 column", " at column"))
 }
 
 /// Returns `date` or `number` if the column expects that kind of value, but SQLite can't read `text` as such.
@@ -179,6 +189,14 @@ mod tests {
         let values = [r#"["1",null,null,false,true]"#, r#"[null,"n/a",null,false,true]"#, "[null,null,2,true,false]"];
         assert_eq!(Vec::from_iter(str::from_utf8(&rows.values).unwrap().lines()), values);
         assert_eq!(rows.remarks, ["line 2: column c is kept as it is, but SQLite can't read it as a number"]);
+    }
+
+    #[test]
+    fn syntax_error_names_its_line_and_cause() {
+        let table = serde_json::from_value(json!({ "name": "t", "sql": "", "indexes": [], "columns": [] })).unwrap();
+        let error = |text| read(text, &table, &[]).unwrap_err().to_string();
+        assert_eq!(error("{}\n{} x"), "line 2 is no JSON object: trailing characters at column 4");
+        assert!(error("{}\r{}\r").starts_with("line 1: it has a carriage return"));
     }
 
     #[test]

@@ -1,18 +1,18 @@
 //! `replicator module check`: finds problems of a module without a cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anstyle::AnsiColor;
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
 use replicator_offline::check::{CheckResult, Example, Finding, Report, Workload, check};
-use replicator_terminal::{decode, marked_encoding};
+use replicator_terminal::decode;
 use replicator_types::LogIndex;
 use serde_json::{Deserializer, Value, json};
 
 use crate::{
-    Failure, Output, init,
+    Failure, Output, app_config, init,
     output::{self, Format, paint},
     replay::{
         parse_user,
@@ -37,7 +37,7 @@ pub struct CheckArgs {
     /// The module
     #[arg(value_name = "FILE.wasm")]
     module: PathBuf,
-    /// Run the module with a real log: a fixture from `replicator replay --export FILE`, or a stopped node's folder
+    /// Run the module with a real log: a fixture from `replicator replay --export FILE`, or a stopped node's data directory
     #[arg(long, value_name = "DIR|FILE")]
     log: Option<PathBuf>,
     /// Number of requests to generate, or a file with example requests: JSON objects, or one request per line. Examples
@@ -68,17 +68,20 @@ fn parse_request_source(text: &str) -> Result<RequestSource, String> {
     }
 }
 
-/// Parses the example requests in a file: JSON objects, which may span several lines, or otherwise one request per
-/// line.
-fn examples(file: &[u8]) -> Result<Vec<Example>, Failure> {
-    let decoded = decode(file);
-    let text = decoded.as_ref().map_or(file, |text| text.as_bytes());
+/// Reads the example requests in `file`. A service's requests are text. Those of another module may be binary.
+fn read_examples(file: &Path, is_service: impl FnOnce() -> bool) -> Result<Vec<Example>, Failure> {
+    let bytes = init::read(file)?;
+    match decode(&bytes) {
+        Err(_) if !is_service() => examples(&bytes),
+        text => examples(text.with_context(|| format!("can't read {}", file.display()))?.as_bytes()),
+    }
+}
+
+/// Parses example requests: JSON objects, which may span several lines, or otherwise one request per line.
+fn examples(text: &[u8]) -> Result<Vec<Example>, Failure> {
     if let Some(objects) = json_objects(text)? {
         return Ok(objects);
     }
-    // Binary requests may look like UTF-16 or Latin-1, and stay unchanged.
-    let is_text = marked_encoding(file).is_some() || text.trim_ascii_start().starts_with(b"{\"");
-    let text = if is_text { text } else { file };
     let lines = text.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line)).zip(1..);
     let given = lines.filter(|(request, _)| !request.is_empty());
     let example = |(request, line)| Example { line, request: Bytes::copy_from_slice(request), user: None };
@@ -114,15 +117,15 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
         true => init::read_module(&args.module, args.output.output)?.into(),
         false => init::read(&args.module)?.into(),
     };
-    let config = crate::app_config::read(args.app_config.as_deref(), &module, args.output.output)?;
+    let config = app_config::read(args.app_config.as_deref(), &module, args.output.output)?;
     let source = args.log.as_deref().map(|log| Source::open(log, args.output.output)).transpose()?;
     let workload = match &source {
         None => {
             let (requests, given) = match &args.requests {
                 RequestSource::Generated(requests) => (*requests, Vec::new()),
-                RequestSource::Examples(file) => (REQUESTS, init::read(file)?),
+                RequestSource::Examples(file) => (REQUESTS, read_examples(file, || app_config::is_service(&module))?),
             };
-            Workload::Generated { requests, given: examples(&given)?, config }
+            Workload::Generated { requests, given, config }
         }
         Some(source) => Workload::Log(source.history()),
     };
@@ -202,19 +205,26 @@ mod tests {
 
     #[test]
     fn examples_are_lines_or_json_objects() {
-        let found = |file: &[u8]| -> Vec<(usize, String)> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let found = |content: &[u8]| -> Vec<(usize, String)> {
+            std::fs::write(&file, content).unwrap();
             let text = |example: Example| (example.line, String::from_utf8(example.request.to_vec()).unwrap());
-            examples(file).unwrap().into_iter().map(text).collect()
+            read_examples(file.path(), || false).unwrap().into_iter().map(text).collect()
         };
         let expected =
             |all: &[(usize, &str)]| all.iter().map(|(line, text)| (*line, (*text).to_owned())).collect::<Vec<_>>();
         assert_eq!(found(b"add x 1\r\n\nget x"), expected(&[(1, "add x 1"), (3, "get x")]));
         assert_eq!(found(b"\x01\0\x02\0"), expected(&[(1, "\x01\0\x02\0")]));
+        let Err(failure) = read_examples(file.path(), || true) else { panic!("a service got binary examples") };
+        assert!(failure.message().contains("save the file as UTF-8"), "{}", failure.message());
         assert_eq!(found(b"\xff\xfea\0"), expected(&[(1, "a")]));
         let objects = expected(&[(1, "{\n  \"free\": {}\n}"), (4, "{\"book\": {}}")]);
         let text = "{\n  \"free\": {}\n}\n{\"book\": {}}\n";
         assert_eq!(found(text.as_bytes()), objects);
-        assert_eq!(found(&text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()), objects);
+        assert_eq!(
+            found(&format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()),
+            objects
+        );
         assert_eq!(found(b"{\"a\": 1,}\n{}"), expected(&[(1, "{\"a\": 1,}"), (2, "{}")]));
         let named = examples(br#"{"$user": "account:ann", "book": {}}"#).unwrap();
         assert_eq!(named[0].request, r#"{"book":{}}"#);

@@ -230,7 +230,7 @@ fn parse_queries(args: &ReplayArgs, machine: &Machine, history: &dyn History) ->
 
 fn parse_query(text: &str, hex: bool, interface: Option<&Interface>) -> Result<Bytes, Failure> {
     if let Some(path) = text.strip_prefix('@') {
-        let request = decode_request(init::read(Path::new(path))?, hex)?;
+        let request = decode_request(init::read(Path::new(path))?, hex, Some(path))?;
         return if interface.is_some() && !hex { decode_json(&request, Some(path)) } else { Ok(request) };
     }
     match interface {
@@ -240,6 +240,6 @@ fn parse_query(text: &str, hex: bool, interface: Option<&Interface>) -> Result<B
             let request = interface.request(&method, &arguments);
             Ok(request.map_err(|error| Failure::Usage(format!("--query {text}: {error:#}")))?.into())
         }
-        _ => decode_request(text.as_bytes().to_vec(), hex),
+        _ => decode_request(text.as_bytes().to_vec(), hex, None),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path, time::Duration};
 
-use time::OffsetDateTime;
+use jiff::Timestamp;
 
 use crate::new_file::UNFINISHED;
 
@@ -10,9 +10,8 @@ use crate::new_file::UNFINISHED;
 const NAMED: (&str, &str) = ("replicator-", "Z.snapshot");
 
 /// Returns the file name for a snapshot that is saved at this time. The names sort by time.
-pub(super) fn name_of(now: OffsetDateTime) -> String {
-    let ((begin, end), date, (hours, minutes, seconds)) = (NAMED, now.date(), now.to_hms());
-    format!("{begin}{date}T{hours:02}{minutes:02}{seconds:02}{end}")
+pub(super) fn name_of(now: Timestamp) -> String {
+    format!("{}{}{}", NAMED.0, now.strftime("%FT%H%M%S"), NAMED.1)
 }
 
 /// Deletes the oldest snapshot files in `folder` until `keep` are left. Never deletes `saved`, the file just written,
@@ -52,7 +51,7 @@ mod tests {
     #[test]
     fn newest_saved_snapshots_are_kept() {
         let folder = tempfile::tempdir().unwrap();
-        let at = |day: u64| name_of(OffsetDateTime::UNIX_EPOCH + Duration::from_secs(86_400 * day + 3_661));
+        let at = |day: u64| name_of(Timestamp::UNIX_EPOCH + Duration::from_secs(86_400 * day + 3_661));
         assert_eq!(at(0), "replicator-1970-01-01T010101Z.snapshot");
         for name in [&at(9), &at(40), &at(10), "notes.txt", "replicator-mine.snapshot"] {
             fs::write(folder.path().join(name), "").unwrap();

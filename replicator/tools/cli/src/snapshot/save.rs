@@ -7,13 +7,13 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
+use jiff::Timestamp;
 use replicator_environment::Environment;
 use replicator_proto::replicator::v1 as pb;
 use replicator_storage::{
     NodeDir, SavedSnapshotHead, SavedSnapshotSource, SavedSnapshotWriter, StorageError, restrict_umask,
 };
 use replicator_types::LogIndex;
-use time::OffsetDateTime;
 
 use super::{
     images::saved_json,
@@ -76,7 +76,7 @@ pub(super) async fn run(mut args: SaveArgs) -> Result<(), Failure> {
     if let Some((folder, _)) = &kept {
         fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
         remove_unfinished(folder);
-        args.file = folder.join(name_of(OffsetDateTime::now_utc()));
+        args.file = folder.join(name_of(Timestamp::now()));
     }
     let new = NewFile::begin(&args.file, Some(args.force))?;
     let format = args.cluster.output.output;

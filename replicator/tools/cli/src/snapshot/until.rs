@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
+use jiff::{fmt::temporal::Pieces, tz::Offset};
 use replicator_environment::Environment;
 use replicator_machine::Machine;
 use replicator_offline::{History, PointInTime, Replay};
@@ -11,7 +12,6 @@ use replicator_storage::{
     StorageError,
 };
 use replicator_types::{ClusterId, LogIndex};
-use time::{Date, Month, PrimitiveDateTime, Time, UtcOffset};
 
 use super::save::copy;
 use crate::{
@@ -29,23 +29,10 @@ pub(crate) fn parse_time(text: &str) -> Result<i64, String> {
 }
 
 fn parse(text: &str) -> Option<i64> {
-    let (date, clock) = text.trim().split_once(['T', ' '])?;
-    let clock = clock.trim_end_matches("UTC").trim_end_matches('Z').trim_end();
-    let (clock, offset) = clock.find(['+', '-']).map_or((clock, "+00:00"), |at| clock.split_at(at));
-    let mut date = date.splitn(3, '-');
-    let (year, month, day) = (date.next()?.parse().ok()?, date.next()?.parse::<u8>().ok()?, date.next()?.parse().ok()?);
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
-    let mut clock = clock.splitn(3, ':');
-    let (hour, minute) = (clock.next()?.parse().ok()?, clock.next()?.parse().ok()?);
-    let second = clock.next().map_or(Some(0), |second| second.parse().ok())?;
-    let micros = format!("{fraction:0<6}").get(..6)?.parse().ok()?;
-    let (hours, minutes) = offset[1..].split_once(':')?;
-    let sign = if offset.starts_with('-') { -1 } else { 1 };
-    let signed = |part: &str| Some(sign * i8::try_from(part.parse::<u8>().ok()?).ok()?);
-    let offset = UtcOffset::from_hms(signed(hours)?, signed(minutes)?, 0).ok()?;
-    let date = Date::from_calendar_date(year, Month::try_from(month).ok()?, day).ok()?;
-    let at = PrimitiveDateTime::new(date, Time::from_hms_micro(hour, minute, second, micros).ok()?);
-    i64::try_from(at.assume_offset(offset).unix_timestamp_nanos() / 1_000).ok()
+    let pieces = Pieces::parse(text.trim().trim_end_matches("UTC").trim_end()).ok()?;
+    // A zone such as `[Europe/Berlin]` would need a time zone database, unless the offset is given too.
+    let offset = pieces.to_numeric_offset().or(pieces.time_zone_annotation().is_none().then_some(Offset::UTC))?;
+    Some(offset.to_timestamp(pieces.date().to_datetime(pieces.time()?)).ok()?.as_microsecond())
 }
 
 /// Saves the state that `history` had at `time_us` to `file`. `origin` is the cluster, name and mode of its node.
@@ -187,6 +174,7 @@ mod tests {
             "2026-12-20 25:00",
             "2026-12-20 10:38 CET",
             "2026-12-20 10:38--128:00",
+            "2026-12-20 10:38[Europe/Berlin]",
             "1 h ago",
         ] {
             assert!(parse_time(text).is_err_and(|why| why.contains("UTC")), "{text}");

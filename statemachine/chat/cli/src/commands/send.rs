@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use prost::Message as _;
 use replicator_client::{Error, Executed, Outcome};
 use replicator_proto::chat::v1::{self as chat, ChatRequest, chat_request};
+use replicator_terminal::BadLine;
 use serde_json::json;
 
 use crate::{
@@ -217,11 +218,11 @@ impl Sender<'_> {
         }
     }
 
-    fn text(&mut self, number: u64, line: Vec<u8>) -> Option<String> {
-        match lines::text(&line) {
+    fn text(&mut self, number: u64, line: Result<String, BadLine>) -> Option<String> {
+        match line {
             Ok(text) => Some(text).filter(|text| !text.is_empty()),
             Err(error) => {
-                self.report_refusal(number, &error);
+                self.report_refusal(number, &error.into());
                 None
             }
         }
@@ -269,9 +270,9 @@ mod tests {
     fn empty_lines_are_skipped_and_malformed_ones_refused() {
         let Cli { global, .. } = Cli::try_parse_from(["chat"]).unwrap();
         let mut sender = Sender { global: &global, to: bob(), sent: 0, failed: 0 };
-        assert_eq!(sender.text(1, b"hi ".to_vec()).as_deref(), Some("hi "));
-        assert_eq!((sender.text(2, Vec::new()), sender.failed), (None, 0));
-        assert_eq!((sender.text(3, b"\xff".to_vec()), sender.failed), (None, 1));
+        assert_eq!(sender.text(1, Ok("hi ".into())).as_deref(), Some("hi "));
+        assert_eq!((sender.text(2, Ok(String::new())), sender.failed), (None, 0));
+        assert_eq!((sender.text(3, Err(BadLine::CarriageReturn)), sender.failed), (None, 1));
     }
 
     #[test]

@@ -77,7 +77,7 @@ impl View {
             Self::Plain(lines) | Self::Json(lines) => match lines.recv().await {
                 None => Input::End,
                 Some((number, line)) => {
-                    let text = line.and_then(|line| lines::text(&line)).with_context(|| format!("line {number}"));
+                    let text = line.and_then(|line| Ok(line?)).with_context(|| format!("line {number}"));
                     text.map_or_else(Input::Failed, Input::Line)
                 }
             },

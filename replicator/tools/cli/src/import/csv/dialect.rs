@@ -4,6 +4,7 @@
 //! `--separator ';' --header-line 1 --decimal comma --remove spaces,empty-rows`.
 
 use clap::ValueEnum;
+use replicator_terminal::Encoding;
 
 use super::{
     CsvOptions,
@@ -12,8 +13,6 @@ use super::{
     records::{Field, Record},
 };
 use crate::export::RowFormat;
-
-const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
 
 /// What a file has besides its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -46,7 +45,7 @@ impl Dialect {
     /// separator.
     pub(super) fn of(file: &[u8], header: &Header<'_>, options: &CsvOptions) -> Self {
         let (separator, quotes_all) = (header.rows.separator, quotes_all(header));
-        let has_marks = BYTE_ORDER_MARKS.iter().any(|mark| file.starts_with(mark));
+        let has_marks = Encoding::for_bom(file).is_some();
         let has_spaces = header.names.fields.iter().any(Field::has_bare_spaces);
         // Databases write an all-null row as `,,`, and spreadsheets pad files with such rows. Tell them apart by the
         // file's style: databases write plain CSV with LF line ends.
@@ -79,7 +78,7 @@ impl Dialect {
         let quote = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
         let removals = if self.removals.is_empty() { &[Removal::Nothing] } else { &self.removals[..] };
         let flags = [
-            ("encoding", options.encoding.as_ref().map(value_name)),
+            ("encoding", options.encoding.map(|it| it.name().to_ascii_lowercase())),
             ("separator", self.separator.map(|it| if it == '\t' { "tab".into() } else { quote(&it.to_string()) })),
             ("header-line", Some(header_line.to_string())),
             ("decimal", self.decimal.as_ref().map(value_name)),

@@ -16,8 +16,8 @@ mod tests;
 use std::borrow::Cow;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use clap::{Args, ValueEnum};
-use replicator_terminal::decode;
+use clap::Args;
+use replicator_terminal::{Cause, Encoding, UTF_8, decode_as};
 use serde_json::Value;
 
 pub(crate) use self::{
@@ -36,8 +36,6 @@ use crate::{export::RowFormat, output::count, sql::protocol::Table};
 
 /// Labels that suggest that the last row holds totals instead of data.
 const TOTALS: [&str; 6] = ["total", "totals", "grand total", "sum", "summe", "gesamt"];
-/// The characters of the bytes 0x80 to 0x9f in Windows-1252. All other bytes are as in Unicode.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
 /// What a CSV file doesn't always show by itself.
 #[derive(Debug, Clone, Default, Args)]
@@ -66,9 +64,10 @@ pub(crate) struct CsvOptions {
     /// The decimal mark, if the numbers of a CSV file leave it open, as 1,234 does
     #[arg(long, value_enum, value_name = "MARK")]
     decimal: Option<DecimalMark>,
-    /// The encoding of a CSV file that isn't in Unicode
-    #[arg(long, value_enum, ignore_case = true)]
-    encoding: Option<Encoding>,
+    /// The encoding of a CSV file that isn't in Unicode, such as windows-1252, which Excel writes in Western Europe and
+    /// America, windows-1251 or shift_jis
+    #[arg(long, value_parser = parse_encoding)]
+    encoding: Option<&'static Encoding>,
     /// The line of the header, from 1. All lines above it are left out. Default: the first line of column names
     #[arg(long, value_name = "N")]
     header_line: Option<usize>,
@@ -88,17 +87,31 @@ impl CsvOptions {
             || !self.date_format.is_empty()
             || !self.date_column.is_empty()
     }
+
+    /// Decodes a file of rows, or a dump.
+    pub(super) fn decode<'a>(&self, file: &'a [u8]) -> anyhow::Result<Cow<'a, str>> {
+        decode_as(file, self.encoding_of(file).unwrap_or(UTF_8)).map_err(|error| match error.cause {
+            Cause::Malformed(_) => anyhow!("{error}, or name its encoding, as in --encoding windows-1252"),
+            Cause::ContradictsMark(_) | Cause::ZeroByte => error.into(),
+        })
+    }
+
+    /// Returns `--encoding`, unless `file` is in Unicode. One command may import files of both kinds, and UTF-8 that is
+    /// read in a code page gives wrong letters instead of an error.
+    fn encoding_of(&self, file: &[u8]) -> Option<&'static Encoding> {
+        // UTF-16 and ISO-2022-JP, which aren't ASCII-compatible, are often valid UTF-8 too.
+        let is_utf8 = |given: &'static Encoding| given.is_ascii_compatible() && str::from_utf8(file).is_ok();
+        self.encoding.filter(|given| Encoding::for_bom(file).is_none() && !is_utf8(given))
+    }
 }
 
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Encoding {
-    /// What Excel writes in Western Europe and America
-    #[value(name = "windows-1252", aliases = ["cp1252", "latin1", "iso-8859-1"])]
-    Windows1252,
+fn parse_encoding(label: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(label.as_bytes())
+        .ok_or("expected a name of the WHATWG Encoding Standard, such as windows-1252, iso-8859-2 or shift_jis")
 }
 
 pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::Result<Rows> {
-    let text = decode_file(file, options)?;
+    let text = options.decode(file)?;
     let header = Header::find(&text, table, options)?;
     let columns = header.columns.iter().map(|(at, column)| (*at, ColumnReader::new(column, options))).collect();
     let mut reader = RowReader { dialect: Dialect::of(file, &header, options), header, columns, options };
@@ -109,29 +122,15 @@ pub(crate) fn read(file: &[u8], table: &Table, options: &CsvOptions) -> anyhow::
     });
     let mut rows = Rows { header_line: reader.header.names.line, ..insert_into(table, values) };
     rows.remarks.push(format!("read as {}", reader.dialect.flags(rows.header_line, options)));
+    if options.encoding.is_some() && options.encoding_of(file).is_none() && !text.is_ascii() {
+        rows.remarks.push("the file is in Unicode, so --encoding doesn't apply to it".to_owned());
+    }
     rows.remarks.extend(reader.check_titles(&text)?);
     if options.date_format.iter().any(|format| format.contains("%y") || format.contains("%D")) {
         rows.remarks.push("years of two digits are taken as 1969 to 2068".to_owned());
     }
     reader.read_into(&mut rows)?;
     Ok(rows)
-}
-
-pub(super) fn decode_file<'a>(file: &'a [u8], options: &CsvOptions) -> anyhow::Result<Cow<'a, str>> {
-    // A zero byte in the first line suggests UTF-16. Later zero bytes are data.
-    let is_first_line_plain = |text: &&str| !text.lines().next().unwrap_or_default().contains('\0');
-    if let Some(text) = str::from_utf8(file).ok().filter(is_first_line_plain) {
-        return Ok(text.trim_start_matches('\u{feff}').into());
-    }
-    let is_unicode = file.contains(&0) || file.starts_with(b"\xef\xbb\xbf");
-    match options.encoding {
-        _ if is_unicode => Ok(decode(file)?),
-        None => decode(file).map_err(|error| anyhow!("{error}, or give --encoding windows-1252")),
-        Some(Encoding::Windows1252) => {
-            let special = |byte: u8| WINDOWS_1252.chars().nth(byte.checked_sub(0x80)?.into());
-            Ok(file.iter().map(|byte| special(*byte).unwrap_or(char::from(*byte))).collect())
-        }
-    }
 }
 
 /// Returns the position of `wanted` in `names`, ignoring case. Without an exact match, `First name` matches

@@ -47,8 +47,27 @@ fn each_way_of_saving_gives_the_same_rows() {
     ] {
         assert_eq!(read(file), expected, "{file}");
     }
-    assert_eq!(read(plain.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()), expected);
-    assert_eq!(read(plain.chars().map(|c| u8::try_from(c).unwrap()).collect::<Vec<_>>()), expected);
+    let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    assert_eq!(read(utf16(&format!("\u{feff}{plain}"))), expected);
+    assert!(read(utf16(plain)).unwrap_err().contains("UTF-16 without a byte order mark"));
+    assert_eq!(read_with(utf16(plain), &parse("--encoding utf-16le")), expected);
+    let latin1 = Vec::from_iter(plain.chars().map(|c| u8::try_from(c).unwrap()));
+    assert!(read(&latin1).unwrap_err().starts_with("line 2 isn't UTF-8"));
+    for label in ["windows-1252", "CP1252", "latin1", "ISO-8859-1"] {
+        assert_eq!(read_with(&latin1, &parse(&format!("--encoding {label}"))), expected, "{label}");
+    }
+}
+
+#[test]
+fn encoding_applies_only_to_a_file_that_is_not_in_unicode() {
+    let options = parse("--encoding windows-1257");
+    for (file, is_unicode) in [(&b"tag\nR\xeega"[..], false), ("tag\nRīga".as_bytes(), true)] {
+        assert_eq!(read_with(file, &options), Ok(json!([["Rīga"]])));
+        let remarks = super::read(file, &table(), &options).unwrap().remarks;
+        assert_eq!(remarks.iter().any(|remark| remark.contains("--encoding doesn't apply")), is_unicode);
+    }
+    assert!(read_with(b"tag\n\x82", &parse("--encoding shift_jis")).unwrap_err().starts_with("line 2 isn't Shift_JIS"));
+    assert!(parse_encoding("cp850").is_err());
 }
 
 #[test]
@@ -56,7 +75,7 @@ fn options_settle_what_a_file_leaves_open() {
     let file = b"first_name\tprice\tnote\ncr\xe8me \x80\x9f\t1,234\tx\n";
     let mut options = CsvOptions::default();
     assert!(read_with(file, &options).unwrap_err().contains("--encoding windows-1252"));
-    options.encoding = Some(Encoding::Windows1252);
+    options.encoding = parse_encoding("windows-1252").ok();
     assert!(read_with(file, &options).unwrap_err().contains("--skip-column \"note\""));
     options.skip_column = vec!["Note".into()];
     assert!(read_with(file, &options).unwrap_err().contains("can mean 1234 or 1.234: give --decimal"));
