@@ -17,6 +17,7 @@ mod distance;
 mod failure_detector;
 mod interface;
 mod order;
+mod planned;
 mod rejoin;
 mod round;
 mod slow;
