@@ -223,11 +223,12 @@ mod tests {
         fs::write(&path, old).unwrap();
         dir.erase_changes(LogIndex(5), 10).unwrap();
         let file = fs::read_to_string(&path).unwrap();
-        assert!(!file.contains("bob") && file.contains("\n3\t0\tn1\tann\tset limits: sessions 7\n"), "{file}");
+        assert!(!file.contains("bob"), "{file}");
         let records = dir.changes(Cluster).unwrap().records;
         let texts: Vec<_> = records.iter().map(|record| record.what.clone() + &record.data).collect();
         let erased = ["send a request as operator:sql: (erased)", "send queries as account:(erased)"];
         assert_eq!(texts, [erased, ["set limits: sessions 7", "log out openid:later"]].concat());
         assert_eq!((&*records[0].user, records[0].time_us, records[0].unknown), ("ann", 1, 1));
+        assert_eq!((&*records[2].node, &*records[2].user, records[2].time_us, records[2].number), ("n1", "ann", 3, 0));
     }
 }

@@ -28,6 +28,7 @@ mod spare;
 mod stopped_node;
 mod upgrade_hold;
 mod verify;
+mod vote;
 
 pub use changes::{ChangeList, KeptChanges, RecordedChange};
 pub use disk_log::{

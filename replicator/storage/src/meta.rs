@@ -3,9 +3,7 @@
 //!
 //! No peer has this data, so each file is the other's backup. An update replaces both before it returns, so either file
 //! alone contains every promise made. If they differ, the higher generation is newer. Votes are latency-critical, and
-//! go to a third file ([`vote`]).
-
-pub(crate) mod vote;
+//! go to a third file ([`crate::vote`]).
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -112,8 +110,8 @@ impl Meta {
     /// Returns the last log index at which this replica restarted without knowing another voter, if no member has
     /// validated any of its starts since (safety rule 2).
     ///
-    /// The index is stored in `peers`, under this replica's own id. Releases up to 0.7 don't maintain that record, so it
-    /// is valid only for the current incarnation. They may store their own `Hello` there, which has a nonce.
+    /// The index is stored in `peers`, under this replica's own id. The record is valid only for the current
+    /// incarnation and without a nonce, because a stored `meta` may have this node's own `Hello` there.
     #[must_use]
     pub fn lone_start(&self) -> Option<LogIndex> {
         self.peers

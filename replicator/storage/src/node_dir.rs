@@ -15,11 +15,9 @@ use replicator_types::{DiskId, Incarnation};
 use crate::{
     FirstFailure, Meta, Repair, StorageError, atomic_file,
     lock::{DirLock, LOCK_FILE},
-    meta::{
-        self, FoundMeta,
-        vote::{self, StoredVote},
-    },
+    meta::{self, FoundMeta},
     spare,
+    vote::VoteFile,
 };
 
 /// The prefix of the directories made by [`NodeDir::set_aside`]. A number follows.
@@ -56,40 +54,6 @@ pub(crate) struct MetaFiles {
     generation: u64,
     /// The first failed write of the `meta` files. After it, their content is unknown.
     failed: Option<FirstFailure>,
-}
-
-/// The cached state of the `vote` file.
-struct VoteFile {
-    stored: Option<StoredVote>,
-    /// The first failed write of the file. After it, its content is unknown.
-    failed: Option<FirstFailure>,
-}
-
-impl Drop for Shared {
-    /// Replaces the vote ceiling in `meta` by the actual last vote. Otherwise an older release, which ignores the
-    /// `vote` file, would start in the ceiling's term and force an election.
-    fn drop(&mut self) {
-        let files = self.meta_files.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let votes = self.vote_file.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let meta = self.meta.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let last = votes.last(meta);
-        if files.failed.is_some() || votes.failed.is_some() || last == meta.vote {
-            return;
-        }
-        let closed = Meta { vote: last, ..Meta::clone(meta) };
-        if let Err(error) = meta::write(&self.path, files.generation + 1, &closed) {
-            tracing::warn!(%error, "the last vote isn't in meta; an older program would begin in a later term");
-        }
-    }
-}
-
-impl VoteFile {
-    /// Returns the vote from the `vote` file if its ceiling matches `meta`, and otherwise the vote or ceiling in
-    /// `meta`.
-    fn last(&self, meta: &Meta) -> Option<Vec<u8>> {
-        let valid = self.stored.as_ref().filter(|stored| Some(&stored.ceiling) == meta.vote.as_ref());
-        valid.map(|stored| stored.vote.clone()).or_else(|| meta.vote.clone())
-    }
 }
 
 impl fmt::Debug for NodeDir {
@@ -192,7 +156,7 @@ impl NodeDir {
         }
         let meta = RwLock::new(Arc::new(meta));
         let meta_files = Mutex::new(MetaFiles { generation, failed: None });
-        let vote_file = Mutex::new(VoteFile { stored: vote::read(&path), failed: None });
+        let vote_file = Mutex::new(VoteFile::open(&path));
         let (file_locks, claimed) = (Default::default(), Mutex::default());
         let repaired = damages.into_iter().filter_map(|damage| match damage {
             StorageError::Damaged { path, offset, what } => {
@@ -285,47 +249,8 @@ impl NodeDir {
         Ok(())
     }
 
-    /// Returns the strategy's last vote in its own encoding, or the ceiling ([`Self::save_vote`]) if the `vote` file
-    /// was lost.
-    #[must_use]
-    pub fn vote(&self) -> Option<Vec<u8>> {
-        self.vote_file().last(&self.meta())
-    }
-
-    /// Persists `vote`, usually with a single flush. Blocks while the disk is full.
-    ///
-    /// `ceiling` is a higher vote that is never cast itself. It takes the place of `vote` if the `vote` file is lost or
-    /// corrupt. Reuse one ceiling for many votes, because each new ceiling costs an update of `meta`.
-    ///
-    /// # Errors
-    /// As [`Self::update`], except for a full disk.
-    pub fn save_vote(&self, vote: Vec<u8>, ceiling: Vec<u8>) -> Result<(), StorageError> {
-        let stored = StoredVote { ceiling, vote };
-        spare::wait_for_space(|| self.try_save_vote(&stored))
-    }
-
-    fn try_save_vote(&self, stored: &StoredVote) -> Result<(), StorageError> {
-        let mut file = self.vote_file();
-        if let Some(first) = &file.failed {
-            return Err(StorageError::failed(first.clone()));
-        }
-        // Write the vote even if it is unchanged. A vote that was read on open may be only in the page cache, if the
-        // previous process died during its flush.
-        if let Err(error) = vote::write(&self.shared.path, stored) {
-            if !error.is_full() {
-                file.failed = Some(FirstFailure::of(&error));
-            }
-            return Err(error);
-        }
-        file.stored = Some(stored.clone());
-        if self.meta().vote.as_ref() == Some(&stored.ceiling) {
-            return Ok(()); // Skip `update`, whose lock may be held for several flushes.
-        }
-        // Update `meta` last. In the opposite order, a crash could make a stale vote in the `vote` file valid again.
-        self.update(|meta| meta.vote = Some(stored.ceiling.clone()))
-    }
-
-    fn vote_file(&self) -> MutexGuard<'_, VoteFile> {
+    /// Locks the `vote` file.
+    pub(crate) fn vote_file(&self) -> MutexGuard<'_, VoteFile> {
         self.shared.vote_file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

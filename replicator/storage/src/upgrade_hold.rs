@@ -1,5 +1,5 @@
 //! Persists the *upgrade hold*: while it is set, this node keeps the cluster's feature level from rising, so that a
-//! downgrade stays possible. The marker is an empty file, which older releases ignore.
+//! downgrade stays possible. The marker is an empty file.
 
 use crate::{NodeDir, StorageError, atomic_file};
 

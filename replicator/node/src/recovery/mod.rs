@@ -128,7 +128,7 @@ impl Recovery {
             };
         }
         let found = Findings::of(&dir, &meta)?;
-        let plan = Plan::make(&meta, &found, environment)?;
+        let plan = Plan::make(&dir, &found, environment)?;
         let account = FolderSummary::of(&meta, &found, &BackupStores::read(&dir));
         Ok(Self { dir, account: Some(account), plan, opened_us })
     }

@@ -108,9 +108,10 @@ pub(crate) struct LineageStart<'a> {
 }
 
 impl Plan {
-    pub(super) fn make(meta: &Meta, found: &Findings, environment: &Environment) -> Result<Self, RecoveryError> {
+    pub(super) fn make(dir: &NodeDir, found: &Findings, environment: &Environment) -> Result<Self, RecoveryError> {
+        let meta = &dir.meta();
         let replaces = meta.cluster.map(|(_, lineage)| lineage).or(found.lineages.last().copied());
-        let voted = meta.vote.as_deref().map(offline::term_of).transpose();
+        let voted = dir.vote().as_deref().map(offline::term_of).transpose();
         let voted = voted.map_err(|source| RecoveryError::Unreadable { what: "vote", source })?.unwrap_or_default();
         let (term, chain) = match &found.chain {
             None => (voted, None),

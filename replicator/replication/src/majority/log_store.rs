@@ -76,7 +76,7 @@ impl LogStore {
     }
 
     /// Rewrites the last vote at startup to persist its ceiling, so that the next vote needs only one fsync. The
-    /// ceiling is missing after a clean shutdown, or if an older release wrote the vote.
+    /// ceiling is missing if `meta` holds the vote itself, as after a recovery.
     pub(super) async fn prepare_ceiling(&self) -> io::Result<()> {
         match self.last_vote()? {
             Some(vote) => self.write_vote(vote).await,
@@ -85,7 +85,7 @@ impl LogStore {
     }
 
     async fn write_vote(&self, vote: Vote) -> io::Result<()> {
-        // The ceiling names a replica id that doesn't exist, so it can't equal a real vote, even an older release's.
+        // The ceiling names a replica id that doesn't exist, so it can't equal a real vote.
         let nobody = DiskId(!self.own.0);
         let ceiling = Vote::new((vote.leader_id.term / CEILING_TERMS + 1) * CEILING_TERMS, nobody);
         let (own, ceiling) = (codec::encode(&SavedVote(vote)), codec::encode(&SavedVote(ceiling)));

@@ -1,7 +1,7 @@
 //! A record of the audit trail, and its encoding as a line of text.
 //!
 //! A line is `#`, then the tab-separated fields of [`RecordedChange`], then a last field `.`, whose absence reveals a
-//! torn line. Releases before 0.6 skip such lines. Their lines have only time, epoch, node, user and a text.
+//! torn line. Stored files may also have *old lines*, without the `#`: only time, epoch, node, user and a text.
 
 use replicator_types::LogIndex;
 
@@ -9,9 +9,9 @@ use replicator_types::LogIndex;
 pub(super) const LINE_BYTES_MAX: usize = 2_500;
 /// Replaces [`RecordedChange::data`] after an erasure.
 const ERASED: &str = "(erased)";
-/// Ends the text of a record with an unknown outcome, in releases before 0.6.
+/// Ends the text of a record with an unknown outcome, in an old line.
 const OLD_UNKNOWN: &str = " (it isn't known whether this happened)";
-/// Assumed maximum lead of a node's clock over log time. Records of releases before 0.6 have no log index, so an
+/// Assumed maximum lead of a node's clock over log time. Records from old lines have no log index, so an
 /// erasure selects them by their time.
 const CLOCK_AHEAD_MAX_US: i64 = 3_600 * 1_000_000;
 
@@ -20,7 +20,7 @@ const CLOCK_AHEAD_MAX_US: i64 = 3_600 * 1_000_000;
 pub struct RecordedChange {
     /// When the change began, in microseconds since 1970 on this node's clock.
     pub time_us: i64,
-    /// Identifies the record together with `time_us`. 0 for a record of a release before 0.6.
+    /// Identifies the record together with `time_us`. 0 for a record from an old line.
     pub number: u64,
     /// The term or epoch that began with the election. 0 for an operator's change.
     pub epoch: u64,
@@ -75,12 +75,6 @@ impl RecordedChange {
             (&self.error, 300),
         ];
         let texts = texts.map(|(text, max)| text[..text.floor_char_boundary(max)].replace(char::is_control, " "));
-        if *number == 0 {
-            // Keep the old format, because the node may be downgraded to the release that wrote this record.
-            let [node, user, _, what, data, _] = texts;
-            let remark = if *unknown > 0 { OLD_UNKNOWN } else { "" };
-            return format!("{time_us}\t{epoch}\t{node}\t{user}\t{what}{data}{remark}");
-        }
         let texts = texts.join("\t");
         format!("#{time_us}\t{number}\t{epoch}\t{index}\t{done}\t{refused}\t{unknown}\t{bulk_s}\t{texts}\t.")
     }
@@ -109,7 +103,7 @@ impl RecordedChange {
         fields.next()?.starts_with('.').then_some(record)
     }
 
-    /// Parses a line written by a release before 0.6, and splits the user data off its text.
+    /// Parses an old line, and splits the user data off its text.
     fn parse_old(line: &str) -> Option<Self> {
         let mut fields = line.splitn(5, '\t');
         let (time_us, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);

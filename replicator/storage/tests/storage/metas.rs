@@ -217,10 +217,9 @@ fn last_vote_survives_crashes_and_clean_stops() {
             assert_eq!((dir.vote(), vote_after_crash(&vote_files(scratch.path()))), (Some(vec![vote]), vote));
             last = Some(vec![vote]);
         }
-        assert_eq!(dir.meta().vote, Some(vec![ceiling(last.as_ref().unwrap()[0])]), "what an older program would read");
-        drop(dir);
-        assert_eq!(verify(scratch.path()).meta.unwrap().vote, last, "an older program continues in the same term");
+        assert_eq!(dir.meta().vote, Some(vec![ceiling(last.as_ref().unwrap()[0])]));
     }
+    assert_eq!(open_dir(scratch.path()).unwrap().vote(), last);
 }
 
 #[test]
@@ -264,11 +263,11 @@ fn crash_during_a_vote_forgets_no_earlier_one() {
 }
 
 #[test]
-fn vote_of_an_older_program_replaces_the_vote_file() {
+fn vote_in_meta_overrides_the_vote_file() {
     let scratch = folder();
     let dir = open_dir(scratch.path()).unwrap();
     save_vote(&dir, 3);
-    // An older program only knows `meta`.
+    // A recovery writes its vote to `meta`, and stored data directories may have their last vote there.
     dir.update(|meta| meta.vote = Some(vec![7])).unwrap();
     assert_eq!((dir.vote(), vote_after_crash(&vote_files(scratch.path()))), (Some(vec![7]), 7));
     save_vote(&dir, 8);
