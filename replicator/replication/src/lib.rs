@@ -274,7 +274,7 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// Removes a replica from the chain, and keeps it from rejoining until it is no longer a voter of the configuration
-    /// group. A coordinator running release 0.6 also removes the voter. Does nothing in majority mode.
+    /// group. Does nothing in majority mode.
     fn remove_from_chain(&self, _disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
         std::future::ready(Ok(())).boxed()
     }

@@ -18,7 +18,6 @@ use replicator_machine::Push;
 use replicator_node::{DamagedLogs, EnvelopeError, Node};
 use replicator_replication::{
     PeerMessageError,
-    steward::{Change, ChangeResult},
     transport::{
         self, AppendSender, Arrivals, Frame, Frames, Hello, ImagePart, Join, LogEntries, PEER_MESSAGE_BYTES_MAX,
         Payload, PeerRequest, TransportError,
@@ -89,46 +88,37 @@ async fn handle_request(
     let arrivals = request.extensions().get::<Arrivals>().cloned().unwrap_or_default();
     let mut messages = request.into_inner();
     let question = messages.message().await?.ok_or_else(|| Status::invalid_argument("there is no question"))?;
-    let version = question.first().copied().unwrap_or_default();
     let question = transport::decode(&question).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let node = match api {
         PeerApi::Node(node) => node,
         PeerApi::Damaged(logs) => return answer_damaged(&logs, question).await.map(Response::new),
     };
     if let Some(Caller::Known(subject)) = caller.as_deref()
-        && let Some(name) = borrowed_name(&question, &subject.name, || is_member(&node, &subject.name))
+        && let Some(name) = borrowed_name(&question, &subject.name)
     {
         let why = format!("a node called {name:?} shows the certificate of {subject}");
         tracing::warn!("refused: {why}");
         return Err(Status::permission_denied(why));
     }
-    answer(node, question, messages, version, arrivals).await.map(Response::new)
+    answer(node, question, messages, arrivals).await.map(Response::new)
 }
 
 /// Detects impersonation: returns the node name that `question` claims, if it differs from `caller`, the name in the
-/// certificate. Only a member may use another name, to forward an operator's request to add that node.
-fn borrowed_name<'a>(question: &'a PeerRequest, caller: &str, is_member: impl FnOnce() -> bool) -> Option<&'a str> {
-    let (name, passed_on) = match question {
-        PeerRequest::Hello(Hello { node, .. }) => (node, false),
-        PeerRequest::Join(Join { node, invited, .. }) | PeerRequest::PlacedJoin(Join { node, invited, .. }, _) => {
-            (node, *invited)
-        }
-        _ => return None,
-    };
-    (name != caller && !(passed_on && is_member())).then_some(name)
+/// certificate.
+fn borrowed_name<'a>(question: &'a PeerRequest, caller: &str) -> Option<&'a str> {
+    match question {
+        PeerRequest::Hello(Hello { node, .. })
+        | PeerRequest::Join(Join { node, .. })
+        | PeerRequest::PlacedJoin(Join { node, .. }, _) => (node != caller).then_some(node.as_str()),
+        _ => None,
+    }
 }
 
-fn is_member(node: &Node, name: &str) -> bool {
-    node.running().is_ok_and(|running| running.members().iter().any(|member| member.node == name))
-}
-
-/// Dispatches `question`, from a peer with protocol `version`. `messages` is the rest of the request stream, and
-/// `arrivals` tracks when its bytes arrive.
+/// Dispatches `question`. `messages` is the rest of the request stream, and `arrivals` tracks when its bytes arrive.
 async fn answer(
     node: Arc<Node>,
     question: PeerRequest,
     mut messages: Streaming<Bytes>,
-    version: u8,
     arrivals: Arrivals,
 ) -> Result<ResponseStream<Frame>, Status> {
     if !matches!(question, PeerRequest::Append(_) | PeerRequest::Messages(_)) {
@@ -140,21 +130,13 @@ async fn answer(
         PeerRequest::PlacedJoin(join, placement) => {
             single_answer(node.identity.on_join(Join { placement, ..join }).await)
         }
-        PeerRequest::ClaimPrimary { envelope, flush_latency } => {
-            let running = node.identity.admit_member(&envelope).map_err(envelope_error)?;
-            let steward = running.strategy.group().steward();
-            single_answer(match steward.ask_here(Change::Claim(envelope.from, flush_latency)).await {
-                ChangeResult::Done => Ok(()),
-                ChangeResult::Waiting(why) | ChangeResult::Refused(why) | ChangeResult::Unknown(why) => Err(why),
-                ChangeResult::Elsewhere(_) => Err("the primary has changed".to_owned()),
-            })
-        }
+        PeerRequest::Reserved => return Err(Status::invalid_argument("this kind of request is reserved")),
         PeerRequest::Invite(invitation) => single_answer(node.identity.on_invite(invitation).await),
         PeerRequest::Members(history) => single_answer(node.identity.on_members(history)),
         PeerRequest::Reach(nodes) => single_answer(node.identity.find_unreachable_nodes(&nodes).await),
         PeerRequest::Append(envelope) => {
             let running = node.identity.check_envelope(&envelope).map_err(envelope_error)?;
-            let sender = AppendSender { disk: envelope.from, version, arrivals };
+            let sender = AppendSender { disk: envelope.from, arrivals };
             running.strategy.group().on_append(sender, readable(messages)).map_err(message_error).boxed()
         }
         PeerRequest::Messages(envelope) => {
@@ -305,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_members_may_introduce_an_invited_node() {
+    fn node_joins_only_in_the_name_of_its_certificate() {
         let join = |invited| {
             PeerRequest::Join(Join {
                 node: "n4".into(),
@@ -318,11 +300,10 @@ mod tests {
                 invited,
             })
         };
-        assert_eq!(borrowed_name(&join(true), "n4", || false), None);
-        assert_eq!(borrowed_name(&join(false), "n4", || false), None);
-        assert_eq!(borrowed_name(&join(true), "n1", || true), None);
-        assert_eq!(borrowed_name(&join(true), "n1", || false), Some("n4"));
-        assert_eq!(borrowed_name(&join(false), "n1", || true), Some("n4"));
+        for invited in [false, true] {
+            assert_eq!(borrowed_name(&join(invited), "n4"), None);
+            assert_eq!(borrowed_name(&join(invited), "n1"), Some("n4"));
+        }
     }
 
     #[test]

@@ -69,9 +69,6 @@ pub enum MembershipState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Hand off leadership and leave the chain, because this process is shutting down. Never sent.
-    ///
-    /// Release 0.7 forwards `member add` under this variant's number. When that is rejected as malformed, it sends a
-    /// [`Self::Join`] in the new node's name.
     Stop,
     /// Remove this member permanently.
     Remove(DiskId),
@@ -82,9 +79,6 @@ pub enum Change {
     /// Advance this replica's join by one step. The replica repeats the request until its membership is as requested.
     /// The response comes immediately, or once the step's membership change has ended.
     Join(Join),
-    /// Transfer leadership to this preferred node, which runs release 0.6. Rejected if its flush latency, the
-    /// `Duration`, is much higher than the primary's.
-    Claim(DiskId, Duration),
 }
 
 /// The result of a [`Change`]. Sent between nodes, so new variants must be added last.
@@ -101,8 +95,8 @@ pub enum ChangeResult {
     Elsewhere(DiskId),
 }
 
-/// A command from the steward to its driver. The variants from `ChangeMembers` to `Claim` each start an operation,
-/// whose result the driver reports with [`Event::Ended`]. Only one operation runs at a time.
+/// A command from the steward to its driver. The variants from `ChangeMembers` to `RemoveFromChain` each start an
+/// operation, whose result the driver reports with [`Event::Ended`]. Only one operation runs at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Commit a membership change, unless the membership has changed since the last [`Event::Observed`].
@@ -116,8 +110,6 @@ pub enum Effect {
     LeaveChain,
     /// Remove this replica from the chain, ahead of its removal from the voters.
     RemoveFromChain(DiskId),
-    /// Ask this primary, which runs release 0.6, to transfer leadership to this node.
-    Claim(DiskId),
     /// Append a no-op entry to the Raft log, to test which members persist it.
     AppendCanary,
     /// Respond to the [`Event::Asked`] with this request number.

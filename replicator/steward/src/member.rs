@@ -74,7 +74,7 @@ pub struct Join {
     pub chain: bool,
     /// True if an operator is adding the node, so that its name needn't belong to an existing member.
     pub invited: bool,
-    /// Transmitted separately, because the released encoding of this struct can't gain fields.
+    /// Transmitted separately, because this struct is a wire format, and can't gain fields.
     #[serde(skip)]
     pub placement: Placement,
 }

@@ -12,7 +12,7 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use replicator_types::{DiskId, SLOW_FLUSH};
 
-use crate::{Member, Peer, Report, Steward};
+use crate::{Member, Report, Steward};
 
 /// Granularity for comparing round-trip times, so that jitter rarely changes the ranking.
 const DISTANCE_STEP: Duration = Duration::from_millis(10);
@@ -34,8 +34,6 @@ pub(crate) enum Fitness {
     #[default]
     Silent,
     Unfit,
-    /// The replica runs a release that sends no reports.
-    Unknown,
     Fit,
 }
 
@@ -56,12 +54,7 @@ impl Steward {
     pub(crate) fn rank(&self, member: &Member) -> Rank {
         let is_preferred = member.is_preferred();
         let Some(report) = self.report_of(member.disk) else {
-            let is_old = self.peer(member.disk) == &Peer::Old;
-            return Rank {
-                fitness: if is_old { Fitness::Unknown } else { Fitness::Silent },
-                is_preferred,
-                ..Rank::default()
-            };
+            return Rank { fitness: Fitness::Silent, is_preferred, ..Rank::default() };
         };
         let is_left_out = self.situation.chain.as_ref().is_some_and(|chain| !chain.contains(&member.disk));
         let others = self.voters().filter(|voter| voter.disk != member.disk && self.is_heard(voter.disk));

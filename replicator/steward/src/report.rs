@@ -78,8 +78,6 @@ pub enum Lag {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peer {
     Reported(Report),
-    /// The member runs release 0.6 or an earlier one, which has no steward and sends no report.
-    Old,
     /// The member didn't respond, or hasn't been polled yet.
     Silent,
 }

@@ -13,7 +13,7 @@ use replicator_types::DiskId;
 use crate::{
     Effect, Lag, Member, Peer, Steward,
     keeping_up::Need,
-    ranking::{Fitness, is_slower},
+    ranking::Fitness,
     steward::{Hold, Obstacle, Request, Step, Task, done, refused},
 };
 
@@ -73,13 +73,12 @@ impl Steward {
         }
     }
 
-    /// Returns the preferred replica that should replace `primary`, if this steward is responsible for the transfer.
-    /// The primary's steward is responsible, or the preferred node's if the primary runs a release without a steward.
+    /// Returns the preferred replica that should replace `primary`. `None` unless this node is `primary`, whose steward
+    /// decides the transfer.
     fn find_favourite(&self, primary: &Member) -> Option<DiskId> {
         self.possible_primaries().find(|member| member.is_preferred() && !primary.is_preferred())?;
         let best = *self.ranking().first().filter(|best| best.is_preferred())?;
-        let decides = primary.disk == self.own || best.disk == self.own && self.peer(primary.disk) == &Peer::Old;
-        (decides && self.rank(best).fitness == Fitness::Fit).then_some(best.disk)
+        (primary.disk == self.own && self.rank(best).fitness == Fitness::Fit).then_some(best.disk)
     }
 
     pub(crate) fn plan_transfer(&self, to: DiskId, request: &Request) -> Result<Step, Hold> {
@@ -109,7 +108,7 @@ impl Steward {
 
     /// Fails if `member` can't serve clients but another replica can.
     fn check_serves(&self, member: &Member) -> Result<(), Obstacle> {
-        let serves = self.report_of(member.disk).map_or(self.is_heard(member.disk), |report| report.serves());
+        let serves = self.report_of(member.disk).is_some_and(|report| report.serves());
         if serves || self.replica_reports().all(|(_, other)| !other.serves()) {
             return Ok(());
         }
@@ -166,11 +165,11 @@ impl Steward {
     /// In chain mode, returns the transfer of Raft leadership that must precede the leader's own removal. A canary
     /// shows only which voters the leader reaches, not whether they reach each other, so the new leader must decide the
     /// removal. Returns `None` in majority mode, where the primary's transfer has the same effect, or if no other voter
-    /// is caught up and runs a steward.
+    /// is caught up.
     pub(crate) fn plan_resignation(&self, request: &Request) -> Result<Option<Effect>, Hold> {
         let has_canary = |voter: &Member| request.has_canary(self.leadership().stored.get(&voter.disk));
         let able = self.voters().filter(|voter| voter.disk != self.own && self.check_keeps_up(voter, request).is_ok());
-        let mut able = Vec::from_iter(able.filter(|voter| self.peer(voter.disk) != &Peer::Old));
+        let mut able = Vec::from_iter(able);
         if self.situation.chain.is_none() || able.is_empty() {
             return Ok(None);
         }
@@ -205,7 +204,7 @@ impl Steward {
     pub(crate) fn plan_relief(&self, request: &Request) -> Result<Step, Hold> {
         let why = self.explain_unfitness().filter(|_| self.is_primary(self.own)).ok_or_else(done)?;
         let (best, own) = (self.find_successor(request)?, self.name(self.own));
-        if self.rank(best).fitness < Fitness::Unknown {
+        if self.rank(best).fitness != Fitness::Fit {
             return Err(done());
         }
         let what = format!("make {} the primary, as {own} {why}", best.node);
@@ -220,27 +219,10 @@ impl Steward {
     /// Plans a transfer to the preferred node `disk`, which has ranked first for long enough.
     pub(crate) fn plan_preference(&self, disk: DiskId, request: &Request) -> Result<Step, Hold> {
         let primary = self.primary().and_then(|primary| self.member(primary.disk));
-        let primary = primary.filter(|primary| self.find_favourite(primary) == Some(disk) && request.is_untried());
-        let effect = match primary.ok_or_else(done)?.disk {
-            primary if primary == self.own => self.plan_transfer(disk, request)?.effect,
-            primary => Effect::Claim(primary),
-        };
+        if primary.and_then(|primary| self.find_favourite(primary)) != Some(disk) || !request.is_untried() {
+            return Err(done());
+        }
+        let effect = self.plan_transfer(disk, request)?.effect;
         Ok(Step::recorded(effect, "prefer_primary", format!("make {} the primary", self.name(disk))))
-    }
-
-    /// Plans a transfer requested by a preferred node of release 0.6. That node checks its own health, waits, and
-    /// records the transfer itself.
-    pub(crate) fn plan_claim(&self, disk: DiskId, flush: Duration, request: &Request) -> Result<Step, Hold> {
-        let name = self.name(self.own);
-        if !self.is_primary(self.own) {
-            return Err(refused(format!("{name} is no longer the primary")));
-        }
-        if self.member(self.own).is_some_and(Member::is_preferred) {
-            return Err(refused(format!("{name} is preferred too")));
-        }
-        if is_slower(flush, self.report().condition.flush) {
-            return Err(refused(format!("its disk is much slower than that of {name}")));
-        }
-        self.plan_transfer(disk, request)
     }
 }

@@ -139,7 +139,6 @@ impl Steward {
             Task::Asked(Change::Promote(disk)) => self.plan_promotion(*disk, request),
             Task::Asked(Change::Transfer(disk)) => self.plan_transfer(*disk, request),
             Task::Asked(Change::Join(join)) => self.plan_join(join, request),
-            Task::Asked(Change::Claim(disk, flush)) => self.plan_claim(*disk, *flush, request),
             Task::Asked(Change::Stop) => self.plan_stop(request),
             Task::Vote(disk) => self.plan_vote(*disk, request),
             Task::Complete => self.plan_completion(),
@@ -240,7 +239,7 @@ impl Steward {
         let running = self.running.as_mut().expect("each change ends once, and only one runs at a time");
         assert!(running.handed_over_at.is_none(), "{:?} ends a second time", running.step);
         let starts_election = match running.step.effect {
-            Effect::Transfer(_) | Effect::Claim(_) => !is_chain,
+            Effect::Transfer(_) => !is_chain,
             Effect::Resign(_) => true,
             _ => false,
         };
@@ -260,9 +259,10 @@ impl Steward {
     /// responds, sends its caller [`ChangeResult::Unknown`] and leaves the step running.
     fn watch_running(&mut self) {
         let Some(Running { request, step, holder, handed_over_at }) = &self.running else { return };
-        let successor = if let Effect::Transfer(disk) | Effect::Resign(disk) = step.effect { disk } else { self.own };
-        let name = self.name(successor);
-        if let Some(at) = *handed_over_at {
+        if let Some(at) = *handed_over_at
+            && let Effect::Transfer(successor) | Effect::Resign(successor) = step.effect
+        {
+            let name = self.name(successor);
             // A primary with a hung disk can't persist the next term, so it learns of its successor only from reports.
             match self.holder_for(&step.effect).filter(|next| Some(*next) > *holder) {
                 Some(next) if next.disk == successor || matches!(step.effect, Effect::Resign(_)) => {

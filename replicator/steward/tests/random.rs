@@ -173,13 +173,11 @@ impl Run {
             return Some(Event::Ended(answer));
         }
         let change = match dice.below(if may_ask { 40 } else { 20 }) {
-            0 => return Some(Event::Reported(disk, Peer::Silent)),
-            1 => return Some(Event::Reported(disk, Peer::Old)),
+            0 | 1 => return Some(Event::Reported(disk, Peer::Silent)),
             2..15 if disk != OWN => return Some(Event::Reported(disk, Peer::Reported(dice.report()))),
             21 => Change::Remove(disk),
             22 => Change::Promote(disk),
             23 => Change::Transfer(disk),
-            24 => Change::Claim(disk, dice.duration()),
             25 if dice.one_in(20) => Change::Stop,
             20 | 26..34 => {
                 self.joined.entry(disk).or_insert(self.log.last);

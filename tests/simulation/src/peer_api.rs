@@ -15,7 +15,7 @@ use futures::{
 };
 use replicator_replication::{
     PeerMessageError, Strategy, steward,
-    transport::{self, AppendSender, Arrivals, Frame, Frames, PROTOCOL_VERSION, Payload, PeerRequest, TransportError},
+    transport::{self, AppendSender, Arrivals, Frame, Frames, Payload, PeerRequest, TransportError},
 };
 use tonic::{
     Request, Response, Status, Streaming,
@@ -86,7 +86,7 @@ async fn answer(node: Arc<Node>, request: Request<Streaming<Bytes>>) -> Result<R
         PeerRequest::Join(join) => stream::iter([Ok(Frame::new(steward::on_join(&*strategy, join).await))]).boxed(),
         PeerRequest::Clock => stream::iter([Ok(Frame::new(0_i64))]).boxed(),
         PeerRequest::Append(envelope) => {
-            let sender = AppendSender { disk: envelope.from, version: PROTOCOL_VERSION, arrivals };
+            let sender = AppendSender { disk: envelope.from, arrivals };
             strategy.group().on_append(sender, readable(messages)).map_err(message_error).boxed()
         }
         PeerRequest::Messages(envelope) => {

@@ -44,7 +44,7 @@ impl Distances {
         self.jumps.retain(|_, (_, at)| now - *at < VALID_TICKS);
     }
 
-    /// The last report of `disk`. Nodes of release 0.5 send none.
+    /// The last report of `disk`. `None` if none has arrived within [`VALID_TICKS`].
     pub(super) fn report(&self, disk: DiskId) -> Option<&Measurements> {
         self.reports.get(&disk).map(|(report, _)| report)
     }

@@ -35,7 +35,7 @@ impl Coordinator {
         if self.waiting_primary().is_none() {
             return;
         }
-        // A measurement from either end suffices, because a node of release 0.5 reports none.
+        // A measurement from either end suffices, because the other end's report may not have arrived.
         let is_probed = |a, b| self.distances.measured(a, b).or(self.distances.measured(b, a)).is_some();
         self.bad_links.remove_recovered(self.now, |a, b| is_probed(a, b) && !self.distances.is_cut(a, b));
     }

@@ -79,8 +79,13 @@ impl NodeIdentity {
         }
         match async { self.addresses.channel(&join.peer_address)?.invite(invitation, 2 * RPC_TIMEOUT).await }.await {
             Ok(answer) => answer,
-            // Releases up to 0.7 can't decode an invitation, so send the request in the node's name.
-            Err(TransportError::Refused(_)) => self.request_admission(&join, None).await,
+            Err(TransportError::Refused(why)) => {
+                let detail = format!(
+                    "{} has rejected the invitation: {why}. Check that it runs the same program as the other nodes",
+                    join.node
+                );
+                JoinAnswer { cluster: Some(history), detail, ..JoinAnswer::default() }
+            }
             Err(error) => JoinAnswer::failed(self.explain_unreachable(&join, &error)),
         }
     }
@@ -132,7 +137,7 @@ impl NodeIdentity {
             // Claim an empty log, because a peer with a shorter log never reports a replacement, and a witness has no
             // application log.
             let probe = Hello { last_log_index: LogIndex(0), ..self.probe() };
-            if join.disk == self.disk && self.was_added() && channel.hello(&probe, RPC_TIMEOUT).await?.replaced {
+            if self.was_added() && channel.hello(&probe, RPC_TIMEOUT).await?.replaced {
                 return Ok(JoinAnswer { cluster: probe.cluster, ..JoinAnswer::failed(self.replaced()) });
             }
             channel.join(join, RPC_TIMEOUT).await

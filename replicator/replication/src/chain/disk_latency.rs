@@ -23,7 +23,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Timeout of the `DiskLatency` RPC. The transport adds an allowance for network latency.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// An RPC between the nodes of a chain. Older releases reject unknown RPCs, so the sender must tolerate a failure.
+/// An RPC between the nodes of a chain.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ChainQuestion {
     /// Requests the receiver's current fsync latency. Response: [`Duration`].

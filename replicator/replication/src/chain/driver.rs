@@ -20,7 +20,6 @@ use replicator_chain::{
     ChangeRequest, CommandResult, ConfigurationCommand, ConfigurationRecord, Coordinator, CoordinatorEffect,
     CoordinatorEvent, Measurements, MemberId, Message, Replica, ReplicaEvent,
 };
-use replicator_steward::{Change, ChangeResult};
 use replicator_storage::Log;
 use replicator_types::{DiskId, Epoch, LogIndex, codec};
 use serde::{Deserialize, Serialize};
@@ -70,8 +69,6 @@ pub(super) enum Input {
     Read(oneshot::Sender<Option<LogIndex>>),
     /// The local steward's request to reconfigure the chain, and the channel for its result.
     ChangeRequest(ChangeRequest, oneshot::Sender<Result<(), ChangeError>>),
-    /// A message that a background task wants sent to another node's driver.
-    Reply(DiskId, DriverMessage),
     /// A command that the configuration group has committed.
     Decided(ConfigurationCommand),
     /// A command that this node proposed to the configuration group, and that was rejected or has an unknown outcome.
@@ -95,7 +92,7 @@ pub(super) enum DriverMessage {
     ChangeRequest(ChangeRequest),
     /// The coordinator's rejection of a change request, with the reason.
     Refused(ChangeRequest, String),
-    /// The sender's latency measurements. Requires protocol version 6.
+    /// The sender's latency measurements.
     Measured(Measurements),
 }
 
@@ -157,8 +154,6 @@ pub(super) struct Driver {
     stuck_entries: Option<(LogIndex, u64)>,
     /// The task that proposes the chain's first configuration.
     founding: Option<JoinHandle<()>>,
-    /// The task that forwards a removal request from a node of release 0.6 to the steward.
-    removal: Option<JoinHandle<()>>,
     /// The first fatal error, which stops the driver.
     failed: Option<String>,
 }
@@ -186,7 +181,6 @@ impl Driver {
             interrupted_ticks: 0,
             stuck_entries: None,
             founding: None,
-            removal: None,
             failed: None,
         }
     }
@@ -262,7 +256,6 @@ impl Driver {
                 self.change_requests.add(request, self.parts.view.borrow().epoch, done);
                 self.repeat_change_requests();
             }
-            Input::Reply(to, message) => self.send(to, message),
             Input::Decided(command) => self.apply_configuration_command(command),
             Input::ProposalRefused(command) => self.step_coordinator(CoordinatorEvent::ProposalRefused(command)),
             Input::Purge(through) => self.purge(through),
@@ -362,7 +355,7 @@ impl Driver {
     }
 
     /// Measures latencies. If they changed significantly or a periodic report is due, passes them to both state
-    /// machines and to the connected peers that support them.
+    /// machines and to the connected peers.
     fn measure(&mut self) {
         let is_news =
             self.meter.measure(self.parts.group.round_trips(), self.parts.log.flush_time(), self.parts.tick / 2);
@@ -370,8 +363,8 @@ impl Driver {
             return;
         }
         let measurements = self.meter.last.clone();
-        for disk in self.parts.mesh.measuring_disks() {
-            self.send(disk, DriverMessage::Measured(measurements.clone()));
+        for member in self.members.iter().filter(|member| member.disk != self.parts.own.disk) {
+            self.send(member.disk, DriverMessage::Measured(measurements.clone()));
         }
         self.step_replica(ReplicaEvent::Measured(measurements.clone()));
         self.step_coordinator(CoordinatorEvent::Measured { by: self.parts.own.disk, measurements });
@@ -398,7 +391,11 @@ impl Driver {
     fn on_change_request(&mut self, from: DiskId, request: ChangeRequest) {
         match request {
             _ if !self.leads() => {}
-            ChangeRequest::Remove(disk) if from != self.parts.own.disk => self.pass_on_removal(from, disk),
+            // Only the leader's steward checks a removal. The sender has lost the leadership since it began this
+            // removal, and redirects it after the rejection.
+            ChangeRequest::Remove(_) if from != self.parts.own.disk => {
+                self.send(from, DriverMessage::Refused(request, "another node coordinates the chain now".into()));
+            }
             _ if self.requesters.admit(from, request, self.ticks) => {
                 self.step_coordinator(CoordinatorEvent::ChangeRequested(request));
             }
@@ -460,22 +457,6 @@ impl Driver {
                 }
             }
         }
-    }
-
-    /// Forwards the removal of `disk` to the steward, one removal at a time. The sender `from` runs release 0.6, which
-    /// sends removals to the coordinator and retransmits them until it sees the result.
-    fn pass_on_removal(&mut self, from: DiskId, disk: DiskId) {
-        if self.removal.as_ref().is_some_and(|removal| !removal.is_finished()) {
-            return;
-        }
-        let (group, inputs, crossing) = (self.parts.group.clone(), self.parts.inputs.clone(), 2 * self.parts.tick);
-        self.removal = Some(tokio::spawn(async move {
-            if let ChangeResult::Refused(why) = group.steward().ask_here(Change::Remove(disk)).await {
-                // Sending fails only during shutdown.
-                let _ = inputs.send(Input::Reply(from, DriverMessage::Refused(ChangeRequest::Remove(disk), why)));
-                tokio::time::sleep(crossing + group.round_trip_max()).await; // Ignore retransmissions in flight.
-            }
-        }));
     }
 
     /// Proposes `command` to the configuration group in a background task. A committed command comes back as

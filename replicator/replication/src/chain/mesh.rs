@@ -14,7 +14,7 @@ use std::{
 
 use futures::{
     Stream, StreamExt,
-    future::{BoxFuture, try_join3},
+    future::{BoxFuture, try_join},
 };
 use replicator_chain::ReplicaEvent;
 use replicator_types::{DiskId, Incarnation};
@@ -36,8 +36,6 @@ const QUEUE_MESSAGES_MAX: usize = 1_024;
 /// Capacity of the entries connection's send queue: a full window of single-entry messages, and the heartbeats between
 /// them. Dropping one entry would force all later entries to be retransmitted.
 const QUEUE_ENTRIES_MAX: usize = 32_768;
-/// The first protocol version that understands `DriverMessage::Measured`. An older node would close the stream.
-const MEASUREMENTS_VERSION: u8 = 6;
 /// Timeout for opening a stream. The transport adds an allowance for network latency.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
@@ -67,8 +65,6 @@ struct OutgoingLink {
 
 /// The send queues of a link's two open streams, each on its own connection.
 struct Streams {
-    /// The protocol version of the peer.
-    version: u8,
     entries: mpsc::Sender<(Frame, Weak<()>)>,
     others: mpsc::Sender<Frame>,
 }
@@ -135,12 +131,6 @@ impl Mesh {
         self.links.get(&disk).is_some_and(OutgoingLink::is_open)
     }
 
-    /// Returns the connected peers whose protocol version supports `DriverMessage::Measured`.
-    pub(super) fn measuring_disks(&self) -> impl Iterator<Item = DiskId> {
-        let version = |link: &OutgoingLink| link.open.borrow().as_ref().map(|streams| streams.version);
-        self.links.iter().filter(move |(_, link)| version(link) >= Some(MEASUREMENTS_VERSION)).map(|(disk, _)| *disk)
-    }
-
     /// Discards all queued entries when an epoch ends. On a low-bandwidth link, they would delay the next epoch.
     pub(super) fn discard_entries(&mut self) {
         self.token = Arc::default();
@@ -151,7 +141,7 @@ impl Mesh {
     pub(super) fn send(&self, to: DiskId, message: Frame, with_entries: bool) {
         let Some(link) = self.links.get(&to) else { return };
         let open = link.open.borrow();
-        let Some(Streams { entries, others, .. }) = &*open else { return };
+        let Some(Streams { entries, others }) = &*open else { return };
         let is_lost = if with_entries {
             entries.try_send((message, Arc::downgrade(&self.token))).is_err()
         } else {
@@ -217,21 +207,18 @@ impl Keeper {
         let keep = |(frame, token): (Frame, Weak<()>)| ready(token.upgrade().map(|_| frame));
         let entries_sent = ReceiverStream::new(entries_sent).filter_map(keep);
         let others_sent = ReceiverStream::new(others_sent);
-        let version =
-            async { self.peers.member(self.envelope.to, &self.address)?.feature_level(None, CONNECT_MAX).await };
         // Always open a new connection for entries. An old connection may be dead, which its keepalive timeout would
         // hide for a minute.
         let entry_peers = self.peers.with_own_connections();
-        let opened = try_join3(
+        let opened = try_join(
             self.open_stream(&entry_peers, Lane::Bulk, entries_sent),
             self.open_stream(&self.peers, Lane::Control, others_sent),
-            version,
         );
-        let (entries_ended, others_ended, version) = opened.await?;
+        let (entries_ended, others_ended) = opened.await?;
         if !std::mem::replace(reached, true) {
             tracing::info!(node = self.node, "answers again");
         }
-        self.open.send_replace(Some(Streams { version, entries, others }));
+        self.open.send_replace(Some(Streams { entries, others }));
         let _ = self.inputs.send(Input::Replica(ReplicaEvent::Connected(self.envelope.to)));
         let why = tokio::select! {
             why = entries_ended => why,

@@ -267,8 +267,7 @@ pub(super) enum RaftRequest {
     /// these members. Response: `SnapshotResponse`, sent once the image is installed.
     Install(Vote, Position, Members),
     /// Reserves the log after this index for this replica, which is downloading an image or catching up after it.
-    /// Response: the index of the receiver's newest image, if any. Older releases reject the RPC, and keep the log
-    /// after their older image.
+    /// Response: the index of the receiver's newest image, if any.
     ReserveLog(DiskId, LogIndex),
 }
 

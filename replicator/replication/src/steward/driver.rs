@@ -14,8 +14,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{CHANGE_MAX, Host, StewardHandle, to_answer};
-use crate::{Member, Strategy, majority::MembersVersion, transport::Envelope};
+use super::{Host, StewardHandle, to_answer};
+use crate::{Member, Strategy, majority::MembersVersion};
 
 /// Maximum interval between two `Event::Observed`.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -159,7 +159,6 @@ impl Driver {
                 Effect::RemoveFromChain(disk) => {
                     self.start(async move { to_answer(strategy.remove_from_chain(disk).await) });
                 }
-                Effect::Claim(primary) => self.start(claim(strategy, primary, self.host.condition().flush)),
                 Effect::AppendCanary => drop(tokio::spawn(async move { strategy.group().append_blank().await })),
                 Effect::Answer(number, answer) => {
                     let caller = self.callers.remove(&number).expect("each request is answered once");
@@ -178,16 +177,5 @@ impl Driver {
     fn start(&self, change: impl Future<Output = ChangeResult> + Send + 'static) {
         let inputs = self.handle().inputs.clone();
         tokio::spawn(async move { inputs.send(Input::Ended(change.await)) });
-    }
-}
-
-/// Asks `primary`, which runs release 0.6, to transfer leadership to this node. `flush` is this node's fsync latency.
-async fn claim(strategy: Arc<dyn Strategy>, primary: DiskId, flush: Duration) -> ChangeResult {
-    let links = &strategy.group().steward().links;
-    let envelope = Envelope { to: primary, ..links.envelope };
-    match async { links.peers.member(primary, "")?.claim_primary(envelope, flush, CHANGE_MAX).await }.await {
-        Ok(Ok(())) => ChangeResult::Done,
-        Ok(Err(why)) => ChangeResult::Refused(why),
-        Err(error) => ChangeResult::Unknown(error.to_string()),
     }
 }

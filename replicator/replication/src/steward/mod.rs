@@ -54,7 +54,7 @@ pub trait Host: Send + Sync + 'static {
     fn record(&self, cause: String, what: String);
 }
 
-/// An RPC between stewards. Releases up to 0.6 reject it as malformed.
+/// An RPC between stewards.
 #[derive(Debug, Serialize, Deserialize)]
 enum StewardQuestion {
     /// Requests the receiver's status. Response: [`Report`].
@@ -78,24 +78,21 @@ struct StewardLinks {
 }
 
 impl StewardLinks {
-    /// Sends `question` to `member`, and returns the response. `None` if the member's release has no steward.
+    /// Sends `question` to `member`, and returns the response.
     async fn ask<A: DeserializeOwned>(
         &self,
         member: &Member,
         question: &StewardQuestion,
         bound: Duration,
-    ) -> Result<Option<A>, TransportError> {
+    ) -> Result<A, TransportError> {
         let channel = self.peers.member(member.disk, &member.peer_address)?;
         let envelope = Envelope { to: member.disk, ..self.envelope };
-        match channel.strategy(envelope, codec::encode(question).into(), bound).await {
-            Err(TransportError::Refused(why)) if why.starts_with("malformed") => Ok(None),
-            answer => answer.map(Some),
-        }
+        channel.strategy(envelope, codec::encode(question).into(), bound).await
     }
 
     async fn get_report(&self, member: &Member) -> Peer {
         let report = self.ask::<Report>(member, &StewardQuestion::Report, REPORT_MAX).await;
-        report.map_or(Peer::Silent, |report| report.map_or(Peer::Old, Peer::Reported))
+        report.map_or(Peer::Silent, Peer::Reported)
     }
 }
 
@@ -160,8 +157,8 @@ pub fn start(strategy: Arc<dyn Strategy>, host: Arc<dyn Host>) {
     handle.runtime.spawn(driver.run(inbox.expect("a node starts its steward once")));
 }
 
-/// Requests `change`, forwarding it to the leader's steward if necessary. Returns [`ChangeResult::Elsewhere`] only if
-/// the leader runs a release without a steward.
+/// Requests `change`, forwarding it to the leader's steward if necessary. Follows redirects, and so never returns
+/// [`ChangeResult::Elsewhere`].
 pub fn ask(strategy: Arc<dyn Strategy>, change: Change) -> BoxFuture<'static, ChangeResult> {
     let runtime = strategy.group().steward().runtime.clone();
     let (answer, answered) = oneshot::channel();
@@ -183,8 +180,7 @@ async fn pass_on(strategy: &dyn Strategy, change: Change) -> ChangeResult {
         let mut answer = handle.ask_here(change.clone()).await;
         if let ChangeResult::Elsewhere(leader) = answer {
             match ask_leader(strategy, leader, change.clone()).await {
-                Ok(Some(remote)) => answer = remote,
-                Ok(None) => return ask_without_steward(strategy, leader, &change).await,
+                Ok(remote) => answer = remote,
                 Err(TransportError::Refused(why)) => return ChangeResult::Refused(why),
                 Err(_) => may_have_begun = true,
             }
@@ -199,11 +195,7 @@ async fn pass_on(strategy: &dyn Strategy, change: Change) -> ChangeResult {
 }
 
 /// Forwards `change` to `leader`. Fails if `leader` doesn't respond soon after another leader is elected.
-async fn ask_leader(
-    strategy: &dyn Strategy,
-    leader: DiskId,
-    change: Change,
-) -> Result<Option<ChangeResult>, TransportError> {
+async fn ask_leader(strategy: &dyn Strategy, leader: DiskId, change: Change) -> Result<ChangeResult, TransportError> {
     let (group, question) = (strategy.group(), StewardQuestion::Change(change));
     let (mut view, silent) = (group.view(), || TransportError::Unreachable("the leader has changed".into()));
     let member = view.borrow_and_update().members.iter().find(|member| member.disk == leader).cloned();
@@ -215,14 +207,6 @@ async fn ask_leader(
     tokio::select! {
         answer = group.steward().links.ask(&member, &question, CHANGE_MAX) => answer,
         () = is_replaced => Err(silent()),
-    }
-}
-
-/// The fallback for a `leader` of release 0.6. Only a removal from the chain works; other changes return a redirect.
-async fn ask_without_steward(strategy: &dyn Strategy, leader: DiskId, change: &Change) -> ChangeResult {
-    match change {
-        Change::Remove(disk) if strategy.chain().is_some() => to_answer(strategy.remove_from_chain(*disk).await),
-        _ => ChangeResult::Elsewhere(leader),
     }
 }
 

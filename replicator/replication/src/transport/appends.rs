@@ -42,8 +42,6 @@ const DOUBLINGS_MAX: u32 = 3;
 const OPENING_ANSWERS: usize = 2;
 /// A flush that takes longer than this counts as hung, and no longer causes progress notes.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
-/// The first protocol version that understands progress notes.
-const NOTES_VERSION: u8 = 6;
 
 fn clock(period: Duration) -> Interval {
     let mut clock = tokio::time::interval_at(Instant::now() + period, period);
@@ -55,8 +53,6 @@ fn clock(period: Duration) -> Interval {
 #[derive(Debug)]
 pub struct AppendSender {
     pub disk: DiskId,
-    /// The sender's protocol version.
-    pub version: u8,
     /// When bytes last arrived on the stream.
     pub arrivals: Arrivals,
 }
@@ -79,7 +75,7 @@ impl AppendSender {
                 flushing = if is_flushing() { flushing + NOTE_PERIOD } else { Duration::ZERO };
                 let is_busy =
                     if flushing.is_zero() { self.arrivals.silence() <= PERIOD } else { flushing <= FLUSH_MAX };
-                if !std::mem::take(&mut has_answered) && is_busy && self.version >= NOTES_VERSION {
+                if !std::mem::take(&mut has_answered) && is_busy {
                     return Poll::Ready(Some(None));
                 }
             }
@@ -224,9 +220,9 @@ mod tests {
 
     /// Sends one append, which arrives for `crossing` seconds and is then flushed for `flush` seconds. Returns the
     /// second in which it is answered, or in which the sender gives up.
-    async fn append(version: u8, crossing: u64, flush: u64) -> Result<u64, u64> {
+    async fn append(crossing: u64, flush: u64) -> Result<u64, u64> {
         let (began, arrivals) = (Instant::now(), Arrivals::default());
-        let sender = AppendSender { disk: DiskId(1), version, arrivals: arrivals.clone() };
+        let sender = AppendSender { disk: DiskId(1), arrivals: arrivals.clone() };
         let answer = pin!(stream::once(async {
             for _ in 0..10 * crossing {
                 sleep(PERIOD / 10).await;
@@ -245,11 +241,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stream_lasts_while_bytes_arrive_or_the_disk_works() {
-        assert_eq!(append(NOTES_VERSION, 300, 0).await, Ok(300));
-        assert_eq!(append(NOTES_VERSION, 0, 20).await, Ok(20));
-        assert_eq!(append(NOTES_VERSION, 100, 20).await, Ok(120));
-        assert!(matches!(append(NOTES_VERSION, 0, 999).await, Err(30..40)), "the disk hangs");
-        assert_eq!(append(NOTES_VERSION - 1, 0, 20).await, Err(5), "an older sender can't read notes");
+        assert_eq!(append(300, 0).await, Ok(300));
+        assert_eq!(append(0, 20).await, Ok(20));
+        assert_eq!(append(100, 20).await, Ok(120));
+        assert!(matches!(append(0, 999).await, Err(30..40)), "the disk hangs");
     }
 
     #[tokio::test(start_paused = true)]

@@ -92,17 +92,6 @@ impl PeerChannel {
         self.ask(PeerRequest::Members(history), bound).await
     }
 
-    /// Asks the primary to transfer leadership to this node. The inner error is the primary's reason for rejecting
-    /// that.
-    pub async fn claim_primary(
-        &self,
-        envelope: Envelope,
-        flush_latency: Duration,
-        bound: Duration,
-    ) -> Result<Result<(), String>, TransportError> {
-        self.ask(PeerRequest::ClaimPrimary { envelope, flush_latency }, bound).await
-    }
-
     /// Opens a one-way stream of `messages`. The returned future completes with the reason when the stream ends.
     pub async fn messages(
         &self,

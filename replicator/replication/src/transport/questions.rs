@@ -112,18 +112,13 @@ pub enum PeerRequest {
     ProposeInOrder(Envelope, BatchOrder, Vec<Payload>),
     /// A [`Self::Join`] with a non-default [`Placement`]. Requires feature level [`Placement::LEVEL`].
     PlacedJoin(Join, Placement),
-    /// Asks the primary to transfer leadership to the sender, a preferred primary. Used only if either node runs
-    /// release 0.6. Response: `Ok(())` once the transfer has begun, or the reason for rejecting it, as text.
-    ClaimPrimary {
-        envelope: Envelope,
-        /// The sender's fsync latency.
-        flush_latency: Duration,
-    },
+    /// Never sent. It holds a number that is no longer in use, because variants are numbered by position.
+    Reserved,
     /// Requests the current members. Sent by a starting node that can't reach the voters it remembers. Response: a list
-    /// of [`Member`]s, or `None` if the receiver's view may be stale. Releases up to 0.6 reject it.
+    /// of [`Member`]s, or `None` if the receiver's view may be stale.
     Members((ClusterId, Lineage)),
     /// Tells a node to join the sender's cluster. Sent by the member that handles `member add`. Response: the
-    /// [`JoinAnswer`] that the node has got for its own [`Self::Join`]. Releases up to 0.7 reject it.
+    /// [`JoinAnswer`] that the node has got for its own [`Self::Join`].
     Invite(Invitation),
 }
 
@@ -354,4 +349,19 @@ pub struct PreparationStatus {
     pub ready: bool,
     /// The state of the module at each replica.
     pub nodes: Vec<NodeModuleStatus>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_keep_their_numbers() {
+        let number = |request: PeerRequest| {
+            let mut encoded = Vec::new();
+            codec::encode_body(&request, &mut encoded);
+            encoded[0]
+        };
+        assert_eq!([number(PeerRequest::Clock), number(PeerRequest::Members(Default::default()))], [14, 21]);
+    }
 }

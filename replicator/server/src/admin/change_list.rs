@@ -1,5 +1,5 @@
-//! Implements `ListChanges`, which returns the node's audit records. Each record's text also states its outcome, for
-//! older tools that don't know the `outcome` field.
+//! Implements `ListChanges`, which returns the node's audit records. Each record's text also states its outcome,
+//! with the details that the field `outcome` lacks.
 
 use replicator_node::Node;
 use replicator_proto::replicator::v1::{self as pb, ChangeOutcome};

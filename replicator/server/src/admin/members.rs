@@ -94,7 +94,6 @@ async fn is_confirmed(node: &Node) -> bool {
 /// Completes the audit `record` with the steward's `answer`, and converts that to the RPC's result. `refused` builds
 /// the error from a reason.
 async fn conclude(
-    node: &Node,
     record: OperatorChange,
     answer: Result<ChangeResult, Status>,
     refused: impl Fn(String) -> Status,
@@ -109,12 +108,7 @@ async fn conclude(
             status.metadata_mut().insert(WAITING_KEY, 1.into());
             status
         }
-        // The leader runs a release without a steward, so the change can't be forwarded.
-        ChangeResult::Elsewhere(_) => {
-            let primary =
-                node.redirect_target().map_or_else(|| "unknown".to_owned(), |(name, at)| format!("{name} at {at}"));
-            Status::failed_precondition(format!("this node isn't the primary; ask it: {primary}"))
-        }
+        ChangeResult::Elsewhere(leader) => unreachable!("the redirect to {leader} wasn't followed"),
     };
     record.end(Err(error)).await
 }
@@ -134,13 +128,13 @@ impl AdminApi {
     ) -> Result<(), Status> {
         let (until, disk) = (wait_until(request), find_member(name, "member", self.members()?.iter()));
         let (record, disk) = self.change(request, what).await.check(disk).await?;
-        conclude(&self.node, record, ask(&self.node, change(disk), until).await, Status::failed_precondition).await
+        conclude(record, ask(&self.node, change(disk), until).await, Status::failed_precondition).await
     }
 
     pub(super) async fn add_member<T: Sync>(&self, request: &Request<T>, member: Member) -> Result<(), Status> {
         let (node, until) = (&*self.node, wait_until(request));
         let record = self.change(request, format!("add {} at {}", member.node, member.client_address)).await;
-        conclude(node, record, invite(node, &member, until).await, Status::failed_precondition).await
+        conclude(record, invite(node, &member, until).await, Status::failed_precondition).await
     }
 
     pub(super) async fn transfer_role<T: Sync>(&self, request: &Request<T>, name: &str) -> Result<(), Status> {
@@ -155,6 +149,6 @@ impl AdminApi {
             return Ok(());
         }
         let (record, target) = self.change(request, format!("make {name} the primary")).await.check(target).await?;
-        conclude(node, record, ask(node, Change::Transfer(target), until).await, refused).await
+        conclude(record, ask(node, Change::Transfer(target), until).await, refused).await
     }
 }

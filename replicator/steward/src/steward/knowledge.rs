@@ -119,7 +119,7 @@ impl Steward {
         match self.peer(disk) {
             _ if disk == self.own => Some(self.report()),
             Peer::Reported(report) => Some(report),
-            Peer::Old | Peer::Silent => None,
+            Peer::Silent => None,
         }
     }
 

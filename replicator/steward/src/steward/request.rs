@@ -140,7 +140,6 @@ impl Obstacle {
         Self { why: why.into(), is_passing: false }
     }
 
-    /// Released CLI versions match the end of this message to decide to retry, so it must not change.
     pub(crate) fn another_change() -> Self {
         Self::passing("another change of the members is in progress")
     }

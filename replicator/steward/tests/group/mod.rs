@@ -13,7 +13,7 @@ use replicator_types::{DiskId, Epoch, LogIndex};
 
 const TICK: Duration = Duration::from_millis(100);
 
-pub(crate) const STATES: [&str; 12] = [
+pub(crate) const STATES: [&str; 11] = [
     "mute",      // Answers heartbeats and stores entries, but sends no report yet.
     "dead",      // Answers nothing.
     "hung",      // Answers heartbeats, but stores nothing, not even a new term.
@@ -24,7 +24,6 @@ pub(crate) const STATES: [&str; 12] = [
     "lagging",   // Stores a fifth of what clients write.
     "busy",      // Applies a fifth of what clients write.
     "unsound",   // Its state machine doesn't run.
-    "old",       // Runs a release without a steward.
     "reluctant", // Loses the election after a transfer.
 ];
 
@@ -121,7 +120,7 @@ impl Group {
         for _ in 0..seconds * 10 {
             self.ticks += 1;
             self.replicate();
-            let running: Vec<_> = self.nodes.keys().copied().filter(|disk| self.has_steward(*disk)).collect();
+            let running: Vec<_> = self.nodes.keys().copied().filter(|disk| !self.is(*disk, "dead")).collect();
             running.iter().for_each(|disk| self.step(*disk, None));
             running.iter().for_each(|disk| self.drive(*disk));
         }
@@ -129,10 +128,6 @@ impl Group {
 
     fn is(&self, disk: DiskId, state: &'static str) -> bool {
         self.states.contains(&(disk, state))
-    }
-
-    fn has_steward(&self, disk: DiskId) -> bool {
-        !self.is(disk, "dead") && !self.is(disk, "old")
     }
 
     fn reaches(&self, from: DiskId, to: DiskId) -> bool {
@@ -183,7 +178,6 @@ impl Group {
             for other in self.members.keys().copied().filter(|other| *other != at).collect::<Vec<_>>() {
                 let peer = match self.reaches(at, other) {
                     true if self.is(other, "mute") => Peer::Silent,
-                    true if self.is(other, "old") => Peer::Old,
                     true => Peer::Reported(self.nodes[&other].steward.report().clone()),
                     false => Peer::Silent,
                 };
@@ -211,7 +205,6 @@ impl Group {
             Effect::Transfer(to) | Effect::Resign(to) => {
                 self.elect(if self.is(to, "reluctant") { self.leader } else { to })
             }
-            Effect::Claim(_) => self.elect(at),
             _ => match chain_without(if let Effect::RemoveFromChain(disk) = effect { disk } else { at }) {
                 rest if rest.is_empty() => return ChangeResult::Refused("it has the chain's last copy".into()),
                 rest => self.link(rest),
@@ -275,7 +268,6 @@ impl Group {
             Effect::Resign(to) => format!("lets {} coordinate", label(*to)),
             Effect::LeaveChain => "leaves the chain".into(),
             Effect::RemoveFromChain(disk) => format!("takes {} out of the chain", label(*disk)),
-            Effect::Claim(primary) => format!("claims the role from {}", label(*primary)),
         };
         self.print(at, &text);
         let running = (effect, self.last.next());
@@ -300,7 +292,7 @@ impl Group {
         }
         self.print(at, &text);
         match *answer {
-            ChangeResult::Elsewhere(other) if self.has_steward(other) => self.ask(other, what, change),
+            ChangeResult::Elsewhere(other) if !self.is(other, "dead") => self.ask(other, what, change),
             _ if change == Change::Stop => drop(self.states.insert((at, "dead"))),
             _ => {}
         }

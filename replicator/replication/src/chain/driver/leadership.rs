@@ -80,9 +80,8 @@ impl Driver {
         let length = |disk| self.parts.coordinator.longest_chain(disk);
         let own_length = length(self.parts.own.disk).unwrap_or_default();
         // Skip a witness whose measurements are still due. It may reach fewer replicas, and would hand leadership back.
-        let is_late = |disk| own_length > 0 && self.parts.mesh.measuring_disks().any(|measuring| measuring == disk);
         let is_fit = |member: &&Member| {
-            member.witness && length(member.disk).map_or(!is_late(member.disk), |theirs| theirs >= own_length)
+            member.witness && length(member.disk).map_or(own_length == 0, |theirs| theirs >= own_length)
         };
         let (nearest, disk) = voters.clone().filter(is_fit).filter_map(measured).min()?;
         let (farthest, _) = voters.filter(|member| !member.witness).filter_map(measured).max().unwrap_or_default();
