@@ -64,7 +64,7 @@ fn refused(error: impl fmt::Display) -> Status {
 
 /// Returns the first 12 hex digits of a module's hash, as the CLI prints them.
 fn short(sha256: &[u8]) -> String {
-    sha256.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    base16ct::lower::encode_string(&sha256[..sha256.len().min(6)])
 }
 
 /// Converts the description of a node that an operator adds. It is never a preferred primary yet: the node reports that

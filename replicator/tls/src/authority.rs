@@ -70,7 +70,7 @@ impl Authority {
             let pair = KeyPair::generate()?;
             // Each CA needs a unique name: rustls looks up a certificate's revocation list by issuer name, and rejects
             // the certificate if another key signed that list.
-            let name = pair.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect::<String>();
+            let name = base16ct::lower::encode_string(&pair.public_key_raw()[pair.public_key_raw().len() - 4..]);
             let mut params = params(&format!("authority {name}"), cluster, AUTHORITY, Vec::new())?;
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -170,7 +170,7 @@ impl Authority {
         }
         let now = SystemTime::now();
         let number = |serial: &String| {
-            let bytes = serial.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect::<Result<Vec<_>, _>>();
+            let bytes = base16ct::mixed::decode_vec(serial.replace(':', ""));
             bytes.map_err(|_| TlsError::new(&file.with_extension(ISSUED), "a line of it is no serial number"))
         };
         let taken_back = serials.iter().map(|serial| Ok(revoked(number(serial)?.into(), now.into())));

@@ -13,11 +13,8 @@ pub struct HexError {
 }
 
 fn parse_hex<const N: usize>(text: &str) -> Result<[u8; N], HexError> {
-    let digits: Option<Vec<u8>> = text.chars().map(|digit| digit.to_digit(16)?.try_into().ok()).collect();
-    match digits {
-        Some(digits) if digits.len() == 2 * N => Ok(std::array::from_fn(|i| 16 * digits[2 * i] + digits[2 * i + 1])),
-        _ => Err(HexError { expected: 2 * N, got: text.to_owned() }),
-    }
+    let bytes = base16ct::mixed::decode_vec(text).ok().and_then(|bytes| bytes.try_into().ok());
+    bytes.ok_or_else(|| HexError { expected: 2 * N, got: text.to_owned() })
 }
 
 macro_rules! hexadecimal {
@@ -46,7 +43,7 @@ macro_rules! byte_identity {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+                f.write_str(&base16ct::lower::encode_string(&self.0))
             }
         }
 

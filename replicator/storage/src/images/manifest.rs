@@ -85,7 +85,7 @@ impl ImageManifest {
     /// Returns the data file's name. It depends on the content, so that two images of the same position have different
     /// files.
     pub(super) fn image_name(&self) -> String {
-        let content: String = self.data_sha256[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        let content = base16ct::lower::encode_string(&self.data_sha256[..8]);
         format!("{}.{content}{IMAGE_ENDING}", stem(self.position()))
     }
 }
