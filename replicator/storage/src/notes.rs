@@ -36,8 +36,7 @@ impl Note for BackupStores {
     const MAGIC: [u8; 8] = *b"RPLSTOR\n";
 }
 
-/// When the backup stores were last verified, encoded by the node. A note of its own, so that release 0.7 can still
-/// read [`BackupStores`].
+/// When the backup stores were last verified, encoded by the node.
 #[derive(Serialize, Deserialize)]
 struct BackupVerifications(Vec<u8>);
 
@@ -48,20 +47,6 @@ impl Format for BackupVerifications {
 impl Note for BackupVerifications {
     const FILE: &'static str = "backup-verifications";
     const MAGIC: [u8; 8] = *b"RPLVERI\n";
-}
-
-/// Written only by release 0.6: the time up to which the continuous backup is complete, in microseconds since 1970.
-/// `None` if the operator has ended the backup.
-#[derive(Serialize, Deserialize)]
-struct ContinuousBackup(Option<i64>);
-
-impl Format for ContinuousBackup {
-    const WHAT: &'static str = "note of a continuous backup";
-}
-
-impl Note for ContinuousBackup {
-    const FILE: &'static str = "continuous-backup";
-    const MAGIC: [u8; 8] = *b"RPLCONT\n";
 }
 
 /// The position of the last entry whose execution ended the process by a panic.
@@ -100,13 +85,6 @@ impl NodeDir {
     /// If the note can't be written.
     pub fn set_last_backup_us(&self, began_us: i64) -> Result<(), StorageError> {
         self.set_note(&LastBackup(began_us))
-    }
-
-    /// Returns the time up to which the continuous backup was complete, as recorded by release 0.6, in microseconds
-    /// since 1970.
-    #[must_use]
-    pub fn continuous_backup_us(&self) -> Option<i64> {
-        self.note().and_then(|ContinuousBackup(complete_us)| complete_us)
     }
 
     /// Returns the node's encoded records about the stores (buckets or directories) of continuous backups.

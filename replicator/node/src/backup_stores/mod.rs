@@ -67,22 +67,15 @@ impl BackupStores {
     /// Reads the records in a data directory. Unreadable records count as missing.
     #[must_use]
     pub fn read(dir: &NodeDir) -> Self {
-        let of_release_0_6 = || Some(Self::expecting(Some(dir.continuous_backup_us()?).filter(|us| *us > 0)));
-        let noted = dir.backup_stores().and_then(|encoded| codec::decode(&encoded).ok());
-        let stores = noted.or_else(of_release_0_6).unwrap_or_default();
+        let stores: Self = dir.backup_stores().and_then(|encoded| codec::decode(&encoded).ok()).unwrap_or_default();
         stores.with_verifications(&dir.backup_verifications().unwrap_or_default())
     }
 
-    /// Creates records that expect a backup in a store of unknown name, last complete at `complete_us`.
-    fn expecting(complete_us: Option<i64>) -> Self {
-        let unknown = RememberedStore { complete_us, ..RememberedStore::default() };
-        Self { by_name: [(String::new(), unknown)].into(), source: None }
-    }
-
-    /// Creates the records of a cluster restored from the backup history `source`. They expect a backup in any store.
+    /// Creates the records of a cluster restored from the backup history `source`. They expect a backup in any store,
+    /// by a record with an empty name.
     #[must_use]
     pub fn restored_from(source: String) -> Self {
-        Self { source: Some(source), ..Self::expecting(None) }
+        Self { by_name: [(String::new(), RememberedStore::default())].into(), source: Some(source) }
     }
 
     /// Returns the verification times, which the encoded form of `self` lacks.
@@ -102,13 +95,10 @@ impl BackupStores {
         self
     }
 
-    /// Merges the verification times that `backup follow` relays for the store `name`. `None` means that the command is
-    /// from release 0.7, so that no verifications are expected.
-    pub fn relay_verification(&mut self, name: &str, relayed: Option<&Verifications>, now_us: i64) {
-        let Some(store) = self.by_name.get_mut(name) else { return };
-        match relayed {
-            Some(relayed) => relayed.0.get(name).into_iter().for_each(|it| store.merge_verification(it, now_us)),
-            None => store.verification.iter_mut().for_each(|known| known.expected_since_us = None),
+    /// Merges the verification times that `backup follow` relays for the store `name`.
+    pub fn relay_verification(&mut self, name: &str, relayed: &Verifications, now_us: i64) {
+        if let Some((store, relayed)) = self.by_name.get_mut(name).zip(relayed.0.get(name)) {
+            store.merge_verification(relayed, now_us);
         }
     }
 
@@ -143,14 +133,11 @@ impl BackupStores {
         age: Option<Duration>,
         now_us: i64,
     ) -> Result<(), TooManyStores> {
-        // The unnamed store is exempt: its reports come from release 0.6, which knows no terms, and revive its record.
-        let is_stale = self.by_name.get(&report.name).is_some_and(|store| report.terms < store.record.terms);
-        if is_stale && !report.name.is_empty() {
+        if self.by_name.get(&report.name).is_some_and(|store| report.terms < store.record.terms) {
             return Ok(());
         }
         if self.by_name.get(&report.name).is_none_or(|store| store.is_forgotten) {
-            // Assume that this is the expected store of unknown name. If a `backup follow` of release 0.6 still runs,
-            // its next report recreates that record.
+            // Any store meets the expectation of a restored cluster.
             self.by_name.remove("");
             if self.by_name.len() >= STORES_MAX {
                 self.by_name.retain(|_, store| !store.is_forgotten);
@@ -238,8 +225,8 @@ impl RememberedStore {
             Some(_) => return faults,
         };
         let advice = if name.is_empty() {
-            "see whether `replicator backup follow` runs. If this cluster needs no backup, or a newer command has \
-             replaced that of release 0.6, run `replicator backup forget ''`"
+            "see whether `replicator backup follow` runs. If this cluster needs no backup, run \
+             `replicator backup forget ''`"
         } else {
             "see whether `replicator backup follow` runs, and what it prints. If this cluster isn't to use the store, \
              run `replicator backup forget STORE`"
@@ -264,13 +251,12 @@ mod tests {
 
     #[test]
     fn each_store_ages_by_itself_and_by_its_interval() {
-        let mut stores = BackupStores::expecting(None);
+        let mut stores = BackupStores::restored_from("old".into());
         assert_eq!(faulty(&stores, 0), [""]);
         let slow = StoreRecord { interval: Duration::from_mins(10), ..record("slow", 1) };
         for report in [record("dead", 1), slow] {
             stores.report(1, report, Some(Duration::ZERO), 0).unwrap();
         }
-        stores.report(1, record("", 0), Some(Duration::ZERO), 800_000_000).unwrap();
         assert_eq!(faulty(&stores, 800), ["dead"]);
         assert_eq!(faulty(&stores, 900), ["dead", "slow"]);
     }
@@ -286,17 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn late_report_of_a_forgotten_store_leaves_the_unnamed_store_expected() {
-        let mut stores = BackupStores::default();
-        stores.report(1, record("a", 3), None, 0).unwrap();
-        stores.forget(Some("a"));
-        stores.report(2, record("", 0), None, 0).unwrap();
-        stores.report(1, record("a", 3), None, 0).unwrap();
-        assert_eq!(faulty(&stores, 0), [""]);
-    }
-
-    #[test]
-    fn verification_is_expected_only_for_the_current_history_of_a_new_follower() {
+    fn verification_is_expected_only_for_the_current_history() {
         let of = |revision, history: &str| {
             let mut record = record("a", revision);
             record.terms.history = Some((history.to_owned(), replicator_types::Lineage(1)));
@@ -307,19 +283,17 @@ mod tests {
         let expected = Verification { history: "old".into(), expected_since_us: Some(5), passed_us: None };
         let relayed = Verifications([("a".to_owned(), expected)].into());
         stores.report(1, of(1, "old"), None, 0).unwrap();
-        stores.relay_verification("a", Some(&relayed), 5);
+        stores.relay_verification("a", &relayed, 5);
         assert_eq!(due_us(&stores), Some(5 + max_us));
         let is_overdue = |now_us| stores.get("a").unwrap().faults(now_us).contains_key(&FaultKind::Unverified);
         assert_eq!((is_overdue(5 + max_us), is_overdue(6 + max_us)), (false, true));
         stores.record_pass(&of(1, "old"), 10 * max_us);
         stores.record_pass(&of(1, "old"), 7);
-        stores.relay_verification("a", Some(&relayed), 8);
+        stores.relay_verification("a", &relayed, 8);
         assert_eq!(due_us(&stores), Some(7 + max_us), "the pass by a wrong clock is dropped");
 
         let decoded: BackupStores = codec::decode(&codec::encode(&stores)).unwrap();
         assert_eq!(due_us(&decoded.with_verifications(&codec::encode(&stores.verifications()))), Some(7 + max_us));
-        stores.relay_verification("a", None, 9);
-        assert_eq!(due_us(&stores), None);
         stores.report(1, of(2, "new"), None, 9).unwrap();
         stores.record_pass(&of(1, "old"), 9);
         assert_eq!(stores.verifications(), Verifications::default());

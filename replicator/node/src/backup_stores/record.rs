@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreRecord {
     /// The store's path or URL, unless the operator has named it. Empty for a store that is expected but unknown,
-    /// after a restore, or because its `backup follow` is from release 0.6.
+    /// as after a restore.
     pub name: String,
     pub terms: Terms,
     /// The time range that the store covers. `None` until it holds a base snapshot of the current history.

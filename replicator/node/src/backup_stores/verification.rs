@@ -1,7 +1,7 @@
 //! When `replicator backup verify` last passed for each backup store.
 //!
 //! `verify` reports a pass to the replicas that it reaches, and `backup follow` relays it to the others. These times
-//! are encoded apart from the [records](super::StoreRecord), whose layout release 0.7 must still be able to decode.
+//! are encoded apart from the [records](super::StoreRecord), whose stored layout can't gain fields.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,8 +16,7 @@ pub(super) const UNVERIFIED_MAX: Duration = Duration::from_hours(8 * 24);
 pub struct Verification {
     /// The history that the times are about. They say nothing about a later history in the same store.
     pub history: String,
-    /// Since when verifications are expected. `None` while `backup follow` is from release 0.7, because the
-    /// `backup verify` of that release reports no pass.
+    /// Since when verifications are expected. `None` until `backup follow` has reported the history.
     pub expected_since_us: Option<i64>,
     pub passed_us: Option<i64>,
 }

@@ -57,7 +57,7 @@ impl NodeImages {
     }
 
     /// Records a report of the backup process `reader`: it needs the log after `stored`, and its store was up to date
-    /// `age` ago. `relayed` has the store's verification times, unless the process is from release 0.7.
+    /// `age` ago. `relayed` has the store's verification times.
     ///
     /// # Errors
     /// If the store is new, and the limit on recorded stores is reached.
@@ -67,7 +67,7 @@ impl NodeImages {
         stored: LogIndex,
         record: StoreRecord,
         age: Option<Duration>,
-        relayed: Option<&Verifications>,
+        relayed: &Verifications,
     ) -> Result<(), TooManyStores> {
         self.backup.reserved.cancel(EXPECTED_READER);
         self.backup.reserved.renew(DiskId(reader), stored, Instant::now());

@@ -53,10 +53,10 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
     let known = node.images.backup_stores();
     let (stores, verifications) = (codec::encode(&known).into(), codec::encode(&known.verifications()).into());
     if is_history(status.cluster, &report.cluster_id, report.lineage) {
-        let record = if report.store.is_empty() { StoreRecord::default() } else { decode_store(&report.store)? };
+        let record = decode_store(&report.store)?;
         let age = report.age_ms.map(Duration::from_millis);
-        let relayed = codec::decode(&report.verifications).ok();
-        node.images.record_backup_report(report.reader_id, stored, record, age, relayed.as_ref()).map_err(refused)?;
+        let relayed = codec::decode(&report.verifications).unwrap_or_default();
+        node.images.record_backup_report(report.reader_id, stored, record, age, &relayed).map_err(refused)?;
     }
     let replicas =
         status.members.into_iter().filter(|(member, _)| !member.witness && !member.client_address.is_empty());

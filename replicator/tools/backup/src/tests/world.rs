@@ -183,7 +183,7 @@ impl Cluster for Node {
                 report.age_ms.map(Duration::from_millis),
                 time_us,
             )?;
-            disk.stores.relay_verification(NAME, codec::decode(&report.verifications).ok().as_ref(), time_us);
+            disk.stores.relay_verification(NAME, &codec::decode(&report.verifications)?, time_us);
         }
         let stored = disk.log.get(report.stored_log_index as usize);
         Ok(pb::ReportBackupResponse {
