@@ -22,7 +22,6 @@ pub struct Rules {
     pub has_timers: bool,
     /// Nodes can open shared sessions, which are invisible to the module.
     pub hides_shared_sessions: bool,
-    pub stores_logins: bool,
     /// Stored replies count with a fixed overhead, and a tick defers further work once its calls have produced
     /// `output_bytes` in total.
     pub counts_overhead: bool,
@@ -30,16 +29,12 @@ pub struct Rules {
     pub runs_large_programs: bool,
     /// A swap may stream the state through a host function (the *pipe*), and its limits scale with the module's memory.
     pub has_pipes: bool,
-    /// Log entries can erase the remnants of deleted data.
-    pub erases: bool,
     /// The log can record whether a fetch may have been sent, for at-most-once delivery.
     pub marks_fetches: bool,
     /// Pushes that report a [`StatePart`](crate::parts::StatePart) aren't retained.
     pub knows_parts: bool,
     /// A swap passes the log time and a random seed to the new instance.
     pub gives_setup: bool,
-    /// The primary appends the batches that a node forwards in their original order.
-    pub orders_batches: bool,
     /// Migrations and operators' long requests get extra fuel.
     pub allows_long_work: bool,
     /// The sending of fetches can be suspended until an operator resumes it.
@@ -59,15 +54,12 @@ impl Rules {
             names_memory_limit: level >= 2,
             has_timers: level >= 3,
             hides_shared_sessions: level >= 3,
-            stores_logins: level >= 3,
             counts_overhead: level >= 4,
             runs_large_programs: level >= 5,
             has_pipes: level >= 5,
-            erases: level >= 5,
             marks_fetches: level >= 5,
             knows_parts: level >= 5,
             gives_setup: level >= 6,
-            orders_batches: level >= 6,
             allows_long_work: level >= 6,
             holds_fetches: level >= 6,
         }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use replicator_machine::{Command, FetchMark, Outcome, PendingFetches, Rules};
+use replicator_machine::{Command, FetchMark, Outcome, PendingFetches};
 use replicator_replication::ReplicaRole;
 use replicator_storage::{DiskLog, Log as _};
 use replicator_types::FetchId;
@@ -94,7 +94,6 @@ impl FetchQueue {
     /// mark, the fetch stays pending instead of failing.
     pub async fn release(&self) -> Result<bool, NodeError> {
         self.catch_up().await?;
-        // Only an existing hold proves that the cluster's feature level supports `HoldFetches`.
         if !self.is_held() {
             return Ok(false);
         }
@@ -115,12 +114,6 @@ impl FetchQueue {
     /// Returns the cluster time that has elapsed since `began_us`, or zero if `began_us` is in the future.
     pub fn age(&self, began_us: i64) -> Duration {
         Duration::from_micros(u64::try_from(self.clocks.stamp().saturating_sub(began_us)).unwrap_or(0))
-    }
-
-    /// Whether the cluster has the feature level for [`Self::mark`].
-    #[must_use]
-    pub fn can_mark(&self) -> bool {
-        Rules::at(self.applier.state.borrow().level).marks_fetches
     }
 
     /// Compare-and-set of a fetch's mark, from `from` to `to`. Returns true if the mark is now `to`, so a retry after

@@ -175,8 +175,8 @@ impl ClusterSettings {
         };
         match submitted {
             Ok(done) if done.outcome == Outcome::Genesis => {
-                // The primary raises the feature level immediately. Wait for that, so that even the first requests are
-                // logged with their users. The wait times out if a node runs an older program.
+                // The primary raises the feature level immediately. Wait for that, so that this node serves clients
+                // when the bootstrap returns.
                 let mut applied = requests.applied();
                 let raised = applied.wait_for(|state| state.level >= FEATURE_LEVEL);
                 let _ = tokio::time::timeout(LEVEL_MAX + 3 * running.delays().write, raised).await;

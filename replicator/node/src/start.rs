@@ -93,7 +93,13 @@ pub(crate) async fn start(
     let group = environment.threads.start_replication_runtime("group")?;
     let log = logs.application.clone();
     let clocks = Arc::new(Clocks::new(environment.clock.clone(), log.ends().last.is_none()));
-    let health = HealthMonitor::new(config.witness, replica.clone(), applier.clone(), config.timing.round_trip_max());
+    let health = HealthMonitor::new(
+        config.witness,
+        replica.clone(),
+        applier.clone(),
+        config.timing.round_trip_max(),
+        config.level_floor,
+    );
     let requests = Requests::new(
         config.witness,
         environment.clone(),

@@ -147,7 +147,9 @@ impl Node {
             false if health.is_learner || role == ReplicaRole::Learner => "it doesn't belong to the chain yet",
             false if health.serves() => return None,
             false if !health.confirmed => "no primary has confirmed itself yet",
-            false if !health.started => "it still applies the log",
+            false if !health.started => {
+                return self.requests.why_below_floor().or_else(|| Some("it still applies the log".into()));
+            }
             false => describe_lag(health.lag?),
         };
         Some(why.to_owned())

@@ -13,12 +13,7 @@ use replicator_replication::{
 use replicator_storage::Log as _;
 use replicator_types::{LogIndex, is_planted};
 
-use crate::{
-    apply::ApplyHandle,
-    changes::Changes,
-    identity::{NodeIdentity, explain_low_level},
-    replica::RunningReplica,
-};
+use crate::{apply::ApplyHandle, changes::Changes, identity::NodeIdentity, replica::RunningReplica};
 
 /// The window in which this node's election wins are counted, to detect flapping leadership.
 const FLAPPING_PERIOD: Duration = Duration::from_secs(60 * 60);
@@ -108,14 +103,10 @@ pub(crate) async fn stop(identity: &NodeIdentity, running: &RunningReplica) {
 pub(crate) fn explain_placement(identity: &NodeIdentity) -> Option<String> {
     let running = identity.replica.running().ok()?;
     let own = running.members().iter().find(|member| member.disk == identity.disk)?.clone();
-    let level = identity.requests.applied().borrow().level;
     match identity.config.placement {
         Placement::Ordinary => None,
         Placement::NeverVotes => {
             own.voter.then(|| "it has a vote, and keeps it: take `votes = false` out of its configuration".into())
-        }
-        Placement::Preferred if !own.is_preferred() && (1..Placement::LEVEL).contains(&level) => {
-            Some(explain_low_level("prefer_primary"))
         }
         Placement::Preferred => {
             let why = running.strategy.group().steward().standing().borrow().passed_over.clone()?;

@@ -54,11 +54,6 @@ pub enum Placement {
     Preferred,
 }
 
-impl Placement {
-    /// The lowest feature level that allows placements other than [`Self::Ordinary`].
-    pub const LEVEL: u8 = 6;
-}
-
 /// A replica's request to become a member, or to update its addresses or placement. A new replica first becomes a
 /// learner. On promotion, it replaces any older replica with the same node name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -39,10 +39,7 @@ fn erased_customer_is_in_no_new_image_or_backup() {
         for mode in s.one_of(replicator_tests::MODES) {
             let cluster = shop_without_its_customer(s, mode, "").await?;
             ensure!(backup_has_name(s, &cluster, &[]).await?, "the test can't find the name in a backup");
-            let erased = wait_until("the feature level allows it", async || {
-                cluster.replicator(&["erase", "-o", "json"]).await?.exits(0)?.json()
-            });
-            let index = erased.await?["log_index"].as_u64();
+            let index = cluster.replicator(&["erase", "-o", "json"]).await?.exits(0)?.json()?["log_index"].as_u64();
             wait_until("each replica has taken an image", async || {
                 for replica in 0..3 {
                     ensure!(Some(cluster.status(replica).await?.snapshot_log_index) >= index);

@@ -26,7 +26,7 @@ fn full_database_can_be_read_swapped_and_emptied() {
         cluster.replicator(&["call", "fill", "--accounts", "150000"]).await?.complains_of(&["memory"])?;
 
         cluster.replicator(&["call", "transfer", "--from", "1", "--to", "2", "--amount", "3"]).await?.exits(0)?;
-        wait_until("the feature level allows it", async || cluster.replicator(&["erase"]).await?.exits(0)).await?;
+        cluster.replicator(&["erase"]).await?.exits(0)?;
         ensure!(cluster.replicator(&["query", "total"]).await?.exits(0)?.stdout.trim() == "100000000000000");
         let deleted = sql(&cluster, "delete from note where account >= 0").await?;
         ensure!(deleted.contains(&format!(r#""changes":{}"#, 300 * batches)), "{deleted}");
@@ -68,7 +68,7 @@ fn deleted_rows_free_memory_and_a_full_database_can_be_vacuumed() {
         sql(&cluster, "delete from note where id < (select max(id) / 2 from note)").await?;
         let freed = used_percent(&cluster).await?;
         ensure!((30..48).contains(&freed) && !warns().await?, "{freed} %");
-        wait_until("the feature level allows it", async || cluster.replicator(&["erase"]).await?.exits(0)).await?;
+        cluster.replicator(&["erase"]).await?.exits(0)?;
         let swapped = used_percent(&cluster).await?;
         cluster.replicator(&["sql", "--write", "vacuum"]).await?.exits(0)?;
         let last = used_percent(&cluster).await?;

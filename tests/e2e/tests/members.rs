@@ -5,7 +5,7 @@ use std::{fs, process::Command, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use replicator_client::proto::{AddNodeRequest, HoldUpgradeRequest, Member, StatusResponse};
 use replicator_tests::{
-    Cluster, Load, Scenario, free_ports, module, number, replicator, run, scenario, settle, until_reached, wait_until,
+    Cluster, Load, Scenario, free_ports, module, number, replicator, run, scenario, settle, wait_until,
 };
 
 /// Number of writes between two changes.
@@ -103,7 +103,7 @@ fn node_that_cannot_work_is_not_added_and_the_cause_is_named() {
             let status = cluster.start(new).await?;
             cluster.replicator(&["member", "add", &address]).await?.exits(1)?.complains_of(&[cause])?;
             if status.mode == "chain" {
-                // Released commands don't compare the modes, so the cluster must.
+                // The cluster compares the modes too, for callers other than the command.
                 let StatusResponse { node_id, disk_id, peer_address, .. } = status;
                 let node = Some(Member { node_id, disk_id, peer_address, ..Member::default() });
                 let mut admin = cluster.client_of(0)?.admin(&cluster[0].client_address).await?;
@@ -127,6 +127,7 @@ fn replica_without_a_vote_is_added_and_promoted() {
         cluster[0].start(&["--prefer-primary"])?;
         cluster.wait_answers(0).await?;
         let mut admin = cluster.client_of(0)?.admin(&cluster[0].client_address).await?;
+        // The hold doesn't keep the cluster below the level floor, which both placements need.
         admin.hold_upgrade(HoldUpgradeRequest { hold: true }).await?;
         cluster.replicator(&["init", "--module", &module("counter").to_string_lossy()]).await?.exits(0)?;
         let new = cluster.add_node("n2", false)?;
@@ -138,15 +139,6 @@ fn replica_without_a_vote_is_added_and_promoted() {
             .await?
             .exits(2)?
             .complains_of(&["one voter less"])?;
-        // Older programs can't read either placement, so both wait for the end of the upgrade.
-        until_reached("the refusal arrives before the timeout", async || {
-            let early = cluster.replicator(&["member", "add", &address, "--timeout", "1"]).await?.exits(1)?;
-            Ok(if early.stderr.contains("needs feature level 6") { Ok(()) } else { Err(early.stderr) })
-        })
-        .await?;
-        let held = cluster.status(0).await?;
-        ensure!(!held.members[0].prefer_primary && held.detail.contains("needs feature level 6"), "{held:?}");
-        admin.hold_upgrade(HoldUpgradeRequest { hold: false }).await?;
         cluster.wait_status(0, "is preferred", |status| status.members.iter().any(|one| one.prefer_primary)).await?;
         cluster.replicator(&["member", "add", &address]).await?.exits(0)?;
         let list = cluster.replicator(&["member", "list", "-o", "json"]).await?.exits(0)?.json()?;

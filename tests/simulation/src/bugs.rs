@@ -74,7 +74,7 @@ const IN_STRATEGIES: [&str; 23] = [
 ];
 
 /// Faults that only real nodes can have.
-const IN_NODES: [&str; 20] = [
+const IN_NODES: [&str; 19] = [
     // A session executes a repeated request again.
     "repeated-request",
     // A machine that continues from an image has no sessions.
@@ -97,8 +97,6 @@ const IN_NODES: [&str; 20] = [
     "strict-image-reader",
     // A node reports a refusal while another copy of the request may follow.
     "refused-but-executed",
-    // A starting node logs a request without its user.
-    "lost-user",
     // A node decides about topics and logins by the module that it has reached so far.
     "old-rules",
     // A node takes its state for current while it is cut off or replays its log.
@@ -139,7 +137,7 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
         // Only every fourth seed holds an upgrade.
         "ignored-hold" => &[("--script", "Image,FinishedUpgrade")],
         // Only this claim has two versions of the access rules.
-        "always-current" | "kept-subscription" | "lost-user" | "old-rules" => &[("--claim", "access")],
+        "always-current" | "kept-subscription" | "old-rules" => &[("--claim", "access")],
         // A story finds these with any seed.
         "late-answer-dropped" => &[("--story", "late_answer")],
         "heartbeat-behind-entries" => &[("--story", "large_entry")],

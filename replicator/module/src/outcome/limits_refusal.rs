@@ -11,9 +11,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum LimitsRefusal {
     /// The cluster's feature level is too low.
-    #[error(
-        "limits can be changed from feature level 2 on, and the cluster has level {level}: a member runs an older program"
-    )]
+    #[error("limits can be changed from feature level 2 on, and the cluster has level {level}")]
     Level {
         /// The cluster's feature level.
         level: u8,

@@ -27,10 +27,8 @@ pub struct AppliedState {
     pub(crate) replacements: u64,
     /// True if sessions that a node shares among many callers are hidden from the module.
     pub(crate) hides_shared_sessions: bool,
-    /// True if the module's description names the SDK that built it.
-    pub(crate) module_names_sdk: bool,
     pub sessions: u64,
-    /// Browser logins. Empty before feature level 3.
+    /// Browser logins.
     pub(crate) logins: LoginTable,
     /// The module's outgoing HTTP requests whose responses aren't logged yet.
     pub fetches: PendingFetches,
@@ -220,9 +218,6 @@ impl ApplyLoop {
         state.traps = traps;
         state.fuel = machine.fuel();
         state.longest_copy = machine.longest_copy();
-        if state.module != stats.module_description {
-            state.module_names_sdk = replicator_machine::description::word(&stats.module_description, "sdk").is_some();
-        }
         state.module = stats.module_description;
         state.fullness = stats.fullness;
         state.level = machine.level().unwrap_or_default();

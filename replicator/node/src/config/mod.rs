@@ -19,6 +19,7 @@ use std::{
 use clap::Args;
 use replicator_replication::{Placement, majority::RaftTiming, steward};
 use replicator_storage::NodeKind;
+use replicator_types::LEVEL_FLOOR;
 
 use self::file::File;
 pub(crate) use self::values::is_routable;
@@ -170,6 +171,8 @@ pub struct NodeConfig {
     pub tls_public: Option<PathBuf>,
     pub witness: bool,
     pub placement: Placement,
+    /// Always [`LEVEL_FLOOR`], except in tests. The simulation lowers it, so that it has a level to hold.
+    pub level_floor: u8,
 }
 
 /// Returns the default `client_memory_bytes`: a quarter of the cgroup memory limit, clamped to 64 MiB..=1 GiB. Without
@@ -229,6 +232,7 @@ impl NodeConfig {
             tls_public: tls_public.map(|path| from_home("tls.public_identity", path)).transpose()?,
             witness,
             placement: placement(flags.votes.or(file.votes), flags.prefer_primary.or(file.prefer_primary))?,
+            level_floor: LEVEL_FLOOR,
         };
         // Remove this node from `peers`, so that all nodes can be configured with the same list.
         config.peers.retain(|peer| (&peer.name, &peer.peer_address) != (&config.name, &config.peer_address));

@@ -28,13 +28,10 @@ const LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 impl NodeIdentity {
     /// Builds this node's join request from its current configuration.
     pub(super) fn as_member(&self) -> Join {
-        // Fall back to `Ordinary` if a voter would lose its vote, or the feature level doesn't support a preferred
-        // primary. After a restart, the membership is known before the replay of the log has restored the level.
+        // A voter keeps its vote, even if it is configured without one.
         let own = self.replica.running().ok().and_then(|running| running.member(self.disk));
-        let has_level = own.as_ref().is_some_and(Member::is_preferred) || self.level() >= Placement::LEVEL;
         let placement = match self.config.placement {
             Placement::NeverVotes if own.is_some_and(|own| own.voter) => Placement::Ordinary,
-            Placement::Preferred if !has_level => Placement::Ordinary,
             placement => placement,
         };
         Join {
@@ -53,10 +50,6 @@ impl NodeIdentity {
     /// hearing from a leader. If the membership no longer lists it, it was removed or replaced.
     fn was_added(&self) -> bool {
         self.replica.running().is_ok() || self.folder.dir.meta().vote.is_some()
-    }
-
-    fn level(&self) -> u8 {
-        self.requests.applied().borrow().level
     }
 
     /// Waits for [`RETRY`], requests membership for this node, and publishes the response for `status`.
@@ -142,19 +135,10 @@ impl NodeIdentity {
             }
             channel.join(join, RPC_TIMEOUT).await
         };
-        let error = match sending.await {
-            Ok(answer) => return answer,
-            Err(error) => error,
-        };
-        // A program below that feature level can't decode a request with a placement.
-        if join.placement == Placement::NeverVotes && self.level_at(address).await.is_ok_and(|it| it < Placement::LEVEL)
-        {
-            return JoinAnswer::failed(explain_low_level("votes = false"));
-        }
-        JoinAnswer::failed(format!(
-            "for {}, {address} doesn't answer as a member's peer address does: {error}",
-            join.node
-        ))
+        sending.await.unwrap_or_else(|error: TransportError| {
+            let node = &join.node;
+            JoinAnswer::failed(format!("for {node}, {address} doesn't answer as a member's peer address does: {error}"))
+        })
     }
 
     /// Handles a node's request to become a member, or to update its addresses or placement in the membership.
@@ -176,16 +160,15 @@ impl NodeIdentity {
     /// Checks that the joining node's mode and placement suit this cluster. A node that is no member yet must also be
     /// reachable, and its program must support the cluster's feature level.
     async fn check_settings(&self, join: &Join, is_member: bool) -> Result<(), String> {
-        let (mode, level, never_votes) = (self.config.mode, self.level(), join.placement == Placement::NeverVotes);
+        let (mode, never_votes) = (self.config.mode, join.placement == Placement::NeverVotes);
         if join.chain != (mode == Mode::Chain) {
             return Err(format!("the cluster replicates by {mode}: its node needs mode = \"{mode}\""));
         } else if never_votes && join.chain {
             return Err(CHAIN_NEEDS_VOTES.to_owned());
-        } else if never_votes && level < Placement::LEVEL && self.requests.health.get().started {
-            return Err(explain_low_level("votes = false"));
         } else if is_member || join.peer_address.is_empty() {
             return Ok(());
         }
+        let level = self.requests.applied().borrow().level.max(self.config.level_floor);
         match self.level_at(&join.peer_address).await.map_err(|error| self.explain_unreachable(join, &error))? {
             known if known < level => Err(format!(
                 "the cluster has feature level {level}, and the program of {} knows levels up to {known}; start it with the program that the other nodes run",
@@ -206,12 +189,4 @@ impl NodeIdentity {
             "{own} can't reach {node} at its peer address {peer_address}: {error}. Open that port, or correct the address"
         )
     }
-}
-
-/// Explains that the cluster's feature level is too low for the placement option `setting`.
-pub(crate) fn explain_low_level(setting: &str) -> String {
-    let level = Placement::LEVEL;
-    format!(
-        "`{setting}` needs feature level {level}: upgrade all nodes, and end a held upgrade with `replicator upgrade --finish`"
-    )
 }

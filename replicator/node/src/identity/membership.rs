@@ -13,7 +13,7 @@ use std::{
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use replicator_machine::Command;
-use replicator_replication::{Member, Placement};
+use replicator_replication::Member;
 use replicator_storage::{KnownMember, Meta, StorageError};
 use replicator_types::{ClusterId, Lineage, SessionId};
 use tokio::time::sleep;
@@ -30,8 +30,6 @@ const FORMER_MAX: usize = 100;
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of one attempt to commit a no-op.
 const NO_OP_TIMEOUT: Duration = Duration::from_secs(15);
-/// Interval at which a node with `prefer_primary` polls whether the cluster's feature level supports that setting.
-const LEVEL_PERIOD: Duration = Duration::from_secs(1);
 
 impl NodeIdentity {
     /// Persists each membership change in `meta` for the next start. Also repeats the join request while this node
@@ -50,11 +48,9 @@ impl NodeIdentity {
             }
             let own = members.iter().find(|member| member.disk == self.disk);
             let is_behind = own.is_some_and(|own| !own.voter && !own.never_votes() || join.differs_from(own));
-            let awaits_level = self.config.placement == Placement::Preferred && join.placement != Placement::Preferred;
             tokio::select! {
                 changed = view.changed() => changed.ok()?,
                 _ = self.ask_to_join(), if members.is_empty() || is_behind => {}
-                () = sleep(LEVEL_PERIOD), if awaits_level && !is_behind => {}
             }
         }
     }

@@ -36,7 +36,6 @@ use replicator_replication::transport::Envelope;
 use replicator_types::{ClusterId, DiskId, Incarnation, Lineage};
 use tokio::sync::mpsc;
 
-pub(crate) use self::joining::explain_low_level;
 use crate::{
     addresses::Addresses,
     config::NodeConfig,

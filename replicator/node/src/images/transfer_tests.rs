@@ -106,6 +106,7 @@ async fn server(
         images: replicator_node::config::ImageConfig { piece_bytes: 16 << 10, ..Default::default() },
         witness: false,
         placement: Placement::Ordinary,
+        level_floor: replicator_types::LEVEL_FLOOR,
     };
     let manifest = {
         let dir = NodeDir::open(&config.data_dir, name).expect("a folder");

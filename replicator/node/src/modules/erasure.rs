@@ -7,7 +7,7 @@ use std::{
 };
 
 use replicator_environment::Environment;
-use replicator_machine::{ActivationRefusal, Command, Outcome, Rules};
+use replicator_machine::{ActivationRefusal, Command, Outcome};
 use replicator_types::LogIndex;
 
 use super::{
@@ -31,10 +31,6 @@ pub enum EraseError {
     /// This node can't propose the erasure, or doesn't know its outcome.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// The cluster's feature level doesn't support erasures yet. The text names the members that keep the level from
-    /// rising. It begins with a comma, or is empty.
-    #[error("data can be erased once every member runs a program that knows how{0}. Nothing was done")]
-    Unsupported(String),
     #[error("a new instance of the module can't take over its state: {0}. Nothing was done")]
     Refused(ActivationRefusal),
     /// The dry run couldn't finish, for example because a replica lacks the memory for a second module instance.
@@ -57,12 +53,6 @@ impl Modules {
     }
 
     async fn erase_before(&self, before: LogIndex, deadline: Instant) -> Result<LogIndex, EraseError> {
-        if !Rules::at(self.applier.state.borrow().level).erases {
-            let running = self.replica.running()?;
-            return Err(EraseError::Unsupported(
-                self.lacking_level(&running, Rules::level_of(|rules| rules.erases)).await,
-            ));
-        }
         self.rehearse(Change::Erasure, deadline).await.map_err(|error| match error {
             RehearsalError::Node(error) => error.into(),
             RehearsalError::Refused(refusal) => EraseError::Refused(refusal),

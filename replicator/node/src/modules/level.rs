@@ -5,6 +5,10 @@
 //! report more than the cluster's level, the primary logs an entry that raises it. A new replica whose binary doesn't
 //! support the cluster's level can't join ([`crate::identity`]).
 //!
+//! Below the *floor* ([`replicator_types::LEVEL_FLOOR`]), a node serves no clients, and raises the level without a poll
+//! and despite a hold. A program that doesn't know the floor halts at that entry, and so never applies other rules than
+//! its peers.
+//!
 //! An operator can *hold* the level, so that a downgrade stays possible. A member persists the hold, and then reports
 //! [`HELD`] instead of its level. So a hold on one member suffices, whichever node and binary is the primary.
 
@@ -15,7 +19,6 @@ use std::{
 
 use futures::future::join_all;
 use replicator_machine::Command;
-use replicator_replication::Member;
 use replicator_storage::StorageError;
 use replicator_types::{FEATURE_LEVEL, is_planted};
 
@@ -32,14 +35,11 @@ const SUBMIT_MAX: Duration = Duration::from_secs(10);
 /// The level that a member reports during a hold. Lower than every real level.
 const HELD: u8 = 0;
 
-/// A member and its reported feature level, or `None` if it didn't respond.
-type MemberLevel = (Member, Option<u8>);
-
 impl Modules {
-    /// While this node is the primary, raises the cluster's feature level to the highest level that all members
-    /// support. Returns once the cluster has reached this binary's level.
+    /// Raises the cluster's feature level to the floor and then, while this node is the primary, to the highest level
+    /// that all members support. Returns once the cluster has reached this binary's level.
     pub(super) async fn keep_level(self: Arc<Self>) {
-        let mut applied = self.applier.state.clone();
+        let (mut applied, floor) = (self.applier.state.clone(), self.requests.health.level_floor);
         loop {
             let Ok(level) = applied.wait_for(|state| state.level > 0).await.map(|state| state.level) else { return };
             if level >= FEATURE_LEVEL {
@@ -48,10 +48,18 @@ impl Modules {
             if let Ok(running) = self.replica.running()
                 && running.is_primary()
             {
-                self.raise_level(&running, level).await;
+                let next = if level < floor { Some(floor) } else { self.poll_common_level(&running).await };
+                if let Some(next) = next.filter(|next| *next > level) {
+                    self.raise_level(next).await;
+                }
             }
+            // A follower leaves the raise to the primary for one period, which avoids duplicate entries. It must not
+            // wait longer: a primary with another program may have a lower floor.
             let raised = applied.wait_for(|state| state.level > level);
-            let _ = tokio::time::timeout(PERIOD, raised).await;
+            let is_late = tokio::time::timeout(PERIOD, raised).await.is_err();
+            if is_late && self.requests.why_below_floor().is_some() {
+                self.raise_level(floor).await;
+            }
         }
     }
 
@@ -78,48 +86,25 @@ impl Modules {
         Ok(())
     }
 
-    async fn raise_level(&self, running: &RunningReplica, from: u8) {
-        let levels = self.member_levels(running).await;
-        let common = levels.iter().map(|(_, level)| level.unwrap_or(from)).min().unwrap_or(from);
-        let asked: Vec<&Member> = levels.iter().map(|(member, _)| member).collect();
-        // A member may have joined during the poll, and its level is unknown.
-        let is_current = running.members().iter().all(|member| asked.iter().any(|asked| asked.disk == member.disk));
-        if common <= from || !is_current {
-            return;
-        }
-        let deadline = self.requests.deadline(SUBMIT_MAX);
-        match self.requests.submit(Command::RaiseLevel { level: common }, deadline).await {
-            Ok(done) => tracing::info!(level = common, index = done.position.index.0, "raised the feature level"),
+    async fn raise_level(&self, level: u8) {
+        match self.requests.submit(Command::RaiseLevel { level }, self.requests.deadline(SUBMIT_MAX)).await {
+            Ok(done) => tracing::info!(level, index = done.position.index.0, "raised the feature level"),
             Err(error) => tracing::debug!(%error, "the feature level isn't raised yet"),
         }
     }
 
-    async fn member_levels(&self, running: &RunningReplica) -> Vec<MemberLevel> {
-        let members = running.members();
-        let asked = members.iter().map(async |member| {
+    /// Returns the lowest level that any member reports. `None` if a member doesn't respond, or has joined during the
+    /// poll.
+    async fn poll_common_level(&self, running: &RunningReplica) -> Option<u8> {
+        let asked = running.members();
+        let levels = join_all(asked.iter().map(async |member| {
             if member.disk == running.envelope.from {
-                return (member.clone(), Some(self.reported_level()));
+                return Some(self.reported_level());
             }
-            let level = async {
-                let channel = self.addresses.member(member).ok()?;
-                channel.feature_level(Some(running.envelope_to(member.disk)), RPC_TIMEOUT).await.ok()
-            };
-            (member.clone(), level.await)
-        });
-        join_all(asked).await
-    }
-
-    /// Returns a suffix for an error message that names the members blocking `level`, such as
-    /// `, and n2 runs an older program`. Empty if no member blocks it, in which case the primary is about to raise the
-    /// level.
-    pub(super) async fn lacking_level(&self, running: &RunningReplica, level: u8) -> String {
-        let levels = self.member_levels(running).await;
-        let lacking = levels.iter().filter(|(_, known)| known.is_none_or(|known| known < level));
-        let lacking = lacking.map(|(Member { node, .. }, known)| match known {
-            Some(HELD) => format!(", and {node} holds the upgrade until `replicator upgrade --finish`"),
-            Some(_) => format!(", and {node} runs an older program"),
-            None => format!(", and {node} doesn't answer"),
-        });
-        lacking.collect()
+            let channel = self.addresses.member(member).ok()?;
+            channel.feature_level(Some(running.envelope_to(member.disk)), RPC_TIMEOUT).await.ok()
+        }));
+        let lowest = levels.await.into_iter().min()?; // `None` is less than every level.
+        lowest.filter(|_| running.members().iter().all(|member| asked.iter().any(|it| it.disk == member.disk)))
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use replicator_machine::{
-    Command, LimitsRefusal, Outcome, Rules,
+    Command, LimitsRefusal, Outcome,
     limits::{Limit, LimitUse},
 };
 use replicator_types::LogIndex;
@@ -20,12 +20,6 @@ pub enum SetLimitsError {
     /// This node can't propose the change, or doesn't know its outcome.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// The cluster's feature level doesn't support changing limits yet.
-    #[error("limits can be changed once every member runs a program that knows how{lacking}. Nothing was done")]
-    Unsupported {
-        /// Names the members that keep the level from rising. Begins with a comma, or is empty.
-        lacking: String,
-    },
     /// A limit is out of range, or too low for the application's state.
     #[error("{0}. Nothing was done")]
     Refused(LimitsRefusal),
@@ -52,12 +46,7 @@ impl Modules {
     /// # Errors
     /// After [`NodeError::OutcomeUnknown`], read the limits before retrying. After any other error nothing has changed.
     pub async fn set_limits(&self, changes: Vec<(Limit, u64)>, deadline: Instant) -> Result<LogIndex, SetLimitsError> {
-        let level = self.caught_up(deadline).await?.level;
-        if !Rules::at(level).changes_limits {
-            let running = self.replica.running()?;
-            let lacking = self.lacking_level(&running, Rules::level_of(|rules| rules.changes_limits)).await;
-            return Err(SetLimitsError::Unsupported { lacking });
-        }
+        self.caught_up(deadline).await?;
         // Only `RequestBytes` needs a new module instance, and so a dry run. Other changes shouldn't wait for a running
         // dry run.
         if changes.iter().any(|(limit, _)| *limit == Limit::RequestBytes) {

@@ -18,7 +18,7 @@ use futures::{
 };
 use replicator_environment::catch_panic;
 use replicator_machine::{
-    ActivationRefusal, Genesis, Halt, ModuleSource as _, ModuleSpan, Rules, SwapError, free_host_memory, limits::Limit,
+    ActivationRefusal, Genesis, Halt, ModuleSource as _, ModuleSpan, SwapError, free_host_memory, limits::Limit,
     prepare, with_apply_stack,
 };
 use replicator_replication::Member;
@@ -86,8 +86,7 @@ impl Modules {
             return Err(NodeError::NotReady(why.into()).into());
         };
         let needed = rehearsed?;
-        // Below the feature level of `has_pipes`, peers may not support the free memory RPC.
-        if needed == 0 || !Rules::at(self.applier.state.borrow().level).has_pipes {
+        if needed == 0 {
             return Ok(());
         }
         let answers = join_all(peers.into_iter().filter(|member| !member.witness).map(async |member| {

@@ -10,7 +10,6 @@
 
 use std::time::{Duration, Instant};
 
-use replicator_machine::Rules;
 use replicator_types::{LogIndex, ModuleHash, Position, is_planted};
 use tokio::sync::watch;
 
@@ -46,8 +45,6 @@ pub struct CurrentState {
     pub sessions_max: u64,
     /// True if sessions that a node shares among many callers are hidden from the module.
     pub hides_shared_sessions: bool,
-    /// True if the module's description names the SDK that built it. SDKs before release 0.7 omit their name.
-    pub module_names_sdk: bool,
     pub rules: RulesVersion,
 }
 
@@ -60,16 +57,15 @@ pub struct RulesVersion {
 }
 
 impl CurrentState {
-    /// Returns None before the genesis entry.
-    fn of(state: &AppliedState, contact: &Contact) -> Option<Self> {
+    /// Returns None before the genesis entry, and below the feature level `level_floor`.
+    fn of(state: &AppliedState, contact: &Contact, level_floor: u8) -> Option<Self> {
         let (active, limits) = (state.modules.last()?, &state.genesis.as_ref()?.limits);
-        Some(Self {
+        (state.level >= level_floor).then_some(Self {
             module: active.module,
             previous_module: state.previous_module(),
             request_bytes_max: limits.request_bytes.into(),
             sessions_max: limits.sessions.into(),
             hides_shared_sessions: state.hides_shared_sessions,
-            module_names_sdk: state.module_names_sdk,
             rules: RulesVersion { activation: active.from, contacts: contact.count() },
         })
     }
@@ -110,7 +106,7 @@ impl Requests {
         self.applier.quarantine.check().ok()?;
         let (state, contact) = (self.applier.state.borrow(), self.health.contact());
         let is_current = contact.is_current(&state, Instant::now()) || is_planted("always-current");
-        CurrentState::of(&state, &contact).filter(|_| is_current)
+        CurrentState::of(&state, &contact, self.health.level_floor).filter(|_| is_current)
     }
 
     /// Returns the state, once it includes every write that was acknowledged before this call.
@@ -123,11 +119,12 @@ impl Requests {
             self.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
         }
         let state = self.applier.state.borrow();
-        let current = CurrentState::of(&state, &self.health.contact());
+        let current = CurrentState::of(&state, &self.health.contact(), self.health.level_floor);
         current.ok_or_else(|| NodeError::NotReady("this node runs no module now".to_owned()))
     }
 
-    /// Waits until this replica's applied state satisfies `must_see`.
+    /// Waits until this replica's applied state satisfies `must_see` and, unless any state will do, has reached the level
+    /// floor.
     ///
     /// # Errors
     /// If `deadline` passes, the state machine has halted or is quarantined, this node is a witness, or no primary
@@ -149,7 +146,7 @@ impl Requests {
         let in_time = tokio::time::timeout_at(deadline.into(), reached).await.unwrap_or(false);
         self.check_halted()?;
         if in_time {
-            return Ok(());
+            return if self.has_reached_floor() { Ok(()) } else { Box::pin(self.wait_for_floor(deadline)).await };
         }
         let applied = self.applier.state.borrow().index().unwrap_or_default();
         Err(NodeError::NotReady(match self.swap() {
@@ -164,25 +161,20 @@ impl Requests {
         self.applier.state.borrow().swap
     }
 
-    /// Returns whether `holds` is true for the rules of the cluster's feature level. Levels only rise, so only a
-    /// negative result needs a linearizable read.
-    pub(super) async fn has_rule(&self, holds: fn(Rules) -> bool, deadline: Instant) -> Result<bool, NodeError> {
-        if !holds(Rules::at(self.applier.state.borrow().level)) {
-            self.latest(deadline).await?;
-        }
-        Ok(holds(Rules::at(self.applier.state.borrow().level)))
-    }
-
     /// Waits until this replica has caught up once since it started. Stale reads need no primary, but must not be
     /// served by an old module that is only active during the replay.
     pub(super) async fn wait_for_replay(&self, deadline: Instant) -> Result<(), NodeError> {
-        if !self.has_replayed() {
+        if !self.serves_stale_reads() {
             Box::pin(self.current(deadline)).await?;
         }
         Ok(())
     }
 
-    fn has_replayed(&self) -> bool {
+    fn serves_stale_reads(&self) -> bool {
+        self.has_replayed() && self.has_reached_floor()
+    }
+
+    pub(super) fn has_replayed(&self) -> bool {
         let applied = self.applier.state.borrow().index();
         self.health.contact().has_replayed(applied)
     }
@@ -194,7 +186,7 @@ impl Requests {
     /// As [`Self::current`], but only until this replica has caught up once.
     pub async fn module_for_local_reads(&self, deadline: Instant) -> Result<ModuleHash, NodeError> {
         self.current(deadline).await.map(|state| state.module).or_else(|error| {
-            self.has_replayed().then(|| self.applier.state.borrow().active_module()).flatten().ok_or(error)
+            self.serves_stale_reads().then(|| self.applier.state.borrow().active_module()).flatten().ok_or(error)
         })
     }
 

@@ -27,7 +27,7 @@ use crate::{error::EnvelopeError, replica::RunningReplica};
 const OUTCOME_WAIT_MAX: Duration = Duration::from_millis(20);
 
 impl Requests {
-    /// Proposes entries that a follower has forwarded.
+    /// Proposes entries that a follower has forwarded without an order, as only release 0.8 does.
     ///
     /// # Errors
     /// If an entry is undecodable or too large: once logged, it would halt every replica's state machine or log. Also

@@ -46,7 +46,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_millis(750);
 pub struct Health {
     /// True if the last health check got a read index, the genesis entry is applied, and the state machine is running.
     pub confirmed: bool,
-    /// True once the state machine has reached a confirmed read index since this node started.
+    /// True once the state machine has reached a confirmed read index and the level floor since this node started.
     pub started: bool,
     /// True if the node is a learner: it serves clients, but can't stand in for a voter that restarts.
     pub is_learner: bool,
@@ -77,6 +77,8 @@ pub struct HealthMonitor {
     health: watch::Sender<Health>,
     /// The round-trip time that the setting `heartbeat_ms` implies.
     configured_round_trip: Duration,
+    /// The lowest feature level at which this node serves clients.
+    pub(crate) level_floor: u8,
     contact: Mutex<Contact>,
     /// Batches reads for the task that requests read indexes. Set when this node becomes a member.
     readers: OnceLock<Arc<ReadGatherer>>,
@@ -88,6 +90,7 @@ impl HealthMonitor {
         replica: Replica,
         applier: ApplyHandle,
         configured_round_trip: Duration,
+        level_floor: u8,
     ) -> Arc<Self> {
         Arc::new(Self {
             is_witness,
@@ -95,6 +98,7 @@ impl HealthMonitor {
             applier,
             health: watch::Sender::new(Health::default()),
             configured_round_trip,
+            level_floor,
             contact: Mutex::default(),
             readers: OnceLock::new(),
         })
@@ -186,7 +190,8 @@ impl HealthMonitor {
     fn publish_health(&self, must_see: Option<LogIndex>) {
         let (applied, goes_on) = {
             let state = self.applier.state.borrow();
-            (state.index(), state.genesis.is_some() && state.awaited_module.is_none())
+            let applied = state.index().filter(|_| state.level >= self.level_floor);
+            (applied, state.genesis.is_some() && state.awaited_module.is_none())
         };
         let role = self.replica.running().ok().map(|running| running.strategy.view().borrow().role);
         self.health.send_if_modified(|health| {

@@ -11,20 +11,11 @@ use super::Requests;
 use crate::error::NodeError;
 
 impl Requests {
-    /// Returns true if the cluster's feature level supports logins. An older binary on any member, or an operator's
-    /// hold, keeps the level from rising.
-    ///
-    /// # Errors
-    /// As [`Self::latest`].
-    pub async fn supports_logins(&self, deadline: Instant) -> Result<bool, NodeError> {
-        self.has_rule(|rules| rules.stores_logins, deadline).await
-    }
-
     /// Stores a login of `user` that expires after `lasts`. `login` is the SHA-256 of a new random secret that only the
     /// user's browser gets. If the user has too many logins, the login that expires first is evicted.
     ///
     /// # Errors
-    /// As [`Self::execute`], and if [`Self::supports_logins`] is false.
+    /// As [`Self::execute`].
     pub async fn log_in(
         &self,
         login: LoginHash,
@@ -46,10 +37,6 @@ impl Requests {
 
     /// Executes a `LogIn` or `LogOut` command. Returns the number of logins that a `LogOut` ended, and 0 for a `LogIn`.
     async fn change_logins(&self, command: Command, deadline: Instant) -> Result<u32, NodeError> {
-        if !self.supports_logins(deadline).await? {
-            let why = "logins can't be stored before every member runs a program that knows them; try again later";
-            return Err(NodeError::NotReady(why.into()));
-        }
         match self.submit(command, deadline).await?.outcome {
             Outcome::LoggedIn => Ok(0),
             Outcome::LoggedOut { ended } => Ok(ended),

@@ -12,7 +12,7 @@ async fn login_belongs_to_its_user_until_the_log_out() {
     let [ann, bob] = ["ann", "bob"].map(|name| User::of_openid("https://id.example", name).expect("it is short"));
     let (hour, logins) = (Duration::from_hours(1), [1, 2, 3, 4].map(|number| LoginHash([number; 32])));
     for (login, user, lasts) in [(0, &ann, hour), (1, &ann, hour), (2, &bob, hour), (3, &bob, Duration::ZERO)] {
-        node.requests.log_in(logins[login], user.clone(), lasts, soon()).await.expect("the level is raised");
+        node.requests.log_in(logins[login], user.clone(), lasts, soon()).await.expect("it serves");
     }
     let user_of = async |login: LoginHash| node.requests.user_of_login(&login, soon()).await.expect("it serves");
     let users = async || {

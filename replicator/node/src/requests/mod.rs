@@ -9,6 +9,7 @@
 
 mod current;
 mod ephemerals;
+mod floor;
 mod forwarded;
 mod gate;
 mod health;

@@ -77,9 +77,8 @@ impl<T> Pipeline<T> {
         let (mut failed, mut proposals) = (Vec::new(), Vec::with_capacity(requests.len()));
         let from = self.first + self.pending.len() as u64;
         {
-            let has_user = requests.iter().any(|(_, request)| request.user.is_some());
             let bytes = requests.iter().map(|(_, request)| request.request.len()).max().unwrap_or(0);
-            let batch = match self.requests.begin_batch(has_user, bytes, deadline).await {
+            let batch = match self.requests.begin_batch(bytes, deadline).await {
                 Ok(batch) => batch,
                 Err(error) => return refuse_all(requests, &error),
             };

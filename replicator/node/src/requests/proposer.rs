@@ -16,7 +16,6 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use replicator_environment::Clock;
-use replicator_machine::Rules;
 use replicator_replication::{
     GroupView, Member, ProposalOutcome, ReplicaRole,
     transport::{BatchOrder, Envelope, ForwardResult},
@@ -298,9 +297,8 @@ impl Proposer {
             propose(&self.running, &*self.log, &self.clocks, batch).await.map(|outcome| (outcome, LogIndex(0))).boxed()
         } else {
             order.number += 1;
-            // At older feature levels the primary doesn't order forwarded batches, which rules out pipelining.
-            let batch_order = Rules::at(self.applied.borrow().level).orders_batches.then_some(*order);
-            order.follows = batch_order.is_some();
+            let batch_order = *order;
+            order.follows = true;
             let envelope = self.running.envelope_to(primary.disk);
             let factor = TRANSMISSION_FACTOR * u32::try_from(view.members.len()).unwrap_or(1);
             let timeout = RETRY_TIMEOUT_MAX + self.running.delays().write + factor * pending.transmission_time();
@@ -339,15 +337,11 @@ async fn forward_to_primary(
     addresses: Addresses,
     primary: Member,
     envelope: Envelope,
-    order: Option<BatchOrder>,
+    order: BatchOrder,
     batch: Vec<Bytes>,
     timeout: Duration,
 ) -> BatchResponse {
-    let proposed = match (addresses.member(&primary), order) {
-        (Ok(channel), Some(order)) => channel.propose_in_order(envelope, order, batch, timeout).await,
-        (Ok(channel), None) => channel.propose(envelope, batch, timeout).await.map(|result| (result, LogIndex(0))),
-        (Err(error), _) => Err(error),
-    };
+    let proposed = async { addresses.member(&primary)?.propose_in_order(envelope, order, batch, timeout).await }.await;
     match proposed {
         Ok((ForwardResult::Taken, last_index)) => (ProposalOutcome::Applied, last_index),
         Ok((ForwardResult::NotPrimary, last_index)) => (ProposalOutcome::Refused, last_index),

@@ -7,9 +7,9 @@ use std::{
 
 use bytes::Bytes;
 use replicator_environment::HeldMemory;
-use replicator_machine::{Command, Entry, Outcome, RequestRefusal, RequestResult, Rules};
+use replicator_machine::{Command, Entry, Outcome, RequestRefusal, RequestResult};
 use replicator_scheduler::{CallerId, Ticket};
-use replicator_types::{Digest, Position, Seed, Sequence, SessionId, User, is_planted};
+use replicator_types::{Digest, Position, Seed, Sequence, SessionId, User};
 use tokio::sync::oneshot;
 
 use super::{
@@ -69,9 +69,6 @@ pub(super) struct RequestBatch<'a> {
     deadline: Instant,
     /// Maximum size of a request, or 0 before the genesis entry is applied.
     request_bytes_max: u64,
-    /// True if the feature level lets entries carry their user. They then do so even if the active module ignores
-    /// users, because another module may be active when they execute.
-    names_users: bool,
     labels: RwLockReadGuard<'a, Arc<Methods>>,
 }
 
@@ -93,7 +90,7 @@ impl Requests {
     pub async fn execute(&self, request: Request, deadline: Instant) -> Result<ExecutedRequest, NodeError> {
         self.running_replica()?;
         let proposal = {
-            let batch = self.begin_batch(request.user.is_some(), request.request.len(), deadline).await?;
+            let batch = self.begin_batch(request.request.len(), deadline).await?;
             self.entry_of(request, &batch)?
         };
         outcome_of(self.propose_and_wait(proposal.kind(), proposal, deadline).await?)
@@ -102,26 +99,21 @@ impl Requests {
     /// Returns the context for requests of up to `bytes` bytes.
     ///
     /// A stale state suffices to pass a request on unchanged, because the state machine validates it on execution.
-    /// Rejecting it as too large or omitting its user needs the latest state, and so a linearizable read.
-    pub(super) async fn begin_batch(
-        &self,
-        has_user: bool,
-        bytes: usize,
-        deadline: Instant,
-    ) -> Result<RequestBatch<'_>, NodeError> {
-        let read = || {
+    /// Rejecting it as too large needs the latest state, and so a linearizable read. That read also waits for the level
+    /// floor.
+    pub(super) async fn begin_batch(&self, bytes: usize, deadline: Instant) -> Result<RequestBatch<'_>, NodeError> {
+        let read_bytes_max = || {
             let state = self.applier.state.borrow();
-            let bytes_max = state.genesis.as_ref().map_or(0, |genesis| u64::from(genesis.limits.request_bytes));
-            (Rules::at(state.level).names_users, bytes_max)
+            state.genesis.as_ref().map_or(0, |genesis| u64::from(genesis.limits.request_bytes))
         };
-        let (mut names_users, mut request_bytes_max) = read();
-        if (has_user && !names_users || bytes as u64 > request_bytes_max) && !is_planted("lost-user") {
+        let mut request_bytes_max = read_bytes_max();
+        if bytes as u64 > request_bytes_max || !self.has_reached_floor() {
             self.replica.check_primary()?;
             Box::pin(self.latest(deadline)).await?;
-            (names_users, request_bytes_max) = read();
+            request_bytes_max = read_bytes_max();
         }
         let labels = self.labels.read().unwrap_or_else(PoisonError::into_inner);
-        Ok(RequestBatch { time_us: self.clocks.stamp(), deadline, request_bytes_max, names_users, labels })
+        Ok(RequestBatch { time_us: self.clocks.stamp(), deadline, request_bytes_max, labels })
     }
 
     /// Builds a request's log entry and admission ticket. Fails if the request is too large or client memory is full.
@@ -132,7 +124,8 @@ impl Requests {
             return Err(RequestRefusal::TooLarge { bytes, max }.into());
         }
         let ticket = Some(Ticket { caller, session, method: batch.labels.label(&request), deadline: batch.deadline });
-        let command = match user.filter(|_| batch.names_users) {
+        // Log the user even if the active module ignores users, because another module may execute the entry.
+        let command = match user {
             Some(user) => Command::UserRequest { user, session, sequence, acked_below, request },
             None => Command::Request { session, sequence, acked_below, request },
         };
@@ -154,6 +147,10 @@ impl Requests {
         deadline: Instant,
     ) -> Result<EntryOutcome, NodeError> {
         self.running_replica()?;
+        if !self.has_reached_floor() && !matches!(command, Command::Genesis(_) | Command::RaiseLevel { .. }) {
+            self.replica.check_primary()?;
+            Box::pin(self.latest(deadline)).await?; // Waits for the level floor.
+        }
         let kind = match command {
             Command::OpenSession { .. }
             | Command::OpenSharedSession

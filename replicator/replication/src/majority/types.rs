@@ -58,8 +58,8 @@ pub(super) struct Address {
     pub(super) kind: MemberKind,
 }
 
-/// A member's role. Below feature level [`Placement::LEVEL`], this was a `bool` for witnesses, which encodes like the
-/// first two variants.
+/// A member's role. Stored memberships may have a `bool` for witnesses in its place, which encodes like the first two
+/// variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum MemberKind {
     Ordinary,

@@ -28,10 +28,7 @@ impl PeerChannel {
     /// Makes a unary RPC on the lane that suits its size, and returns the encoded response.
     async fn answer(&self, question: PeerRequest, bound: Duration) -> Result<Bytes, TransportError> {
         let call = self.call(match question {
-            PeerRequest::Propose(..)
-            | PeerRequest::ProposeInOrder(..)
-            | PeerRequest::Deliver(..)
-            | PeerRequest::FetchLog { .. } => Lane::Bulk,
+            PeerRequest::ProposeInOrder(..) | PeerRequest::Deliver(..) | PeerRequest::FetchLog { .. } => Lane::Bulk,
             _ => Lane::Control,
         });
         call.within(bound, call.answer(question).boxed()).await
@@ -127,16 +124,7 @@ impl PeerChannel {
     }
 
     /// Forwards clients' entries to the primary. After an error, they may or may not have been proposed.
-    pub async fn propose(
-        &self,
-        envelope: Envelope,
-        entries: Vec<Bytes>,
-        bound: Duration,
-    ) -> Result<ForwardResult, TransportError> {
-        self.ask(PeerRequest::Propose(envelope, entries.into_iter().map(Payload).collect()), bound).await
-    }
-
-    /// Like [`Self::propose`], for pipelined batches. Also returns the last index of the primary's log.
+    /// Also returns the last index of the primary's log.
     pub async fn propose_in_order(
         &self,
         envelope: Envelope,

@@ -30,8 +30,8 @@ pub enum PeerRequest {
     Messages(Envelope),
     /// An opaque RPC of a strategy or the steward, such as a vote request. They also define the response.
     Strategy(Envelope, Payload),
-    /// Forwards clients' entries from a follower to the primary. Response: [`ForwardResult`]. The follower learns the
-    /// outcome by applying the entries. The RPC fails if it is unknown whether they were proposed.
+    /// A [`Self::ProposeInOrder`] without an order. Response: [`ForwardResult`]. Only release 0.8 sends it, until it has
+    /// applied feature level 6.
     Propose(Envelope, Vec<Payload>),
     /// Requests the read index for a linearizable read. Response: an index confirmed after the request arrived, or
     /// `None` if the receiver can't confirm its leadership.
@@ -105,12 +105,13 @@ pub enum PeerRequest {
         log: String,
     },
     /// Asks how much memory the receiver has free for a module swap. Sent to each replica before an activation is
-    /// proposed, from feature level 5 on. Response: a `u64` of bytes.
+    /// proposed. Response: a `u64` of bytes.
     FreeMemory(Envelope),
-    /// The pipelined form of [`Self::Propose`], which it replaces from feature level 6 on. Response: a
-    /// [`ForwardResult`], and the primary's last log index after the proposal.
+    /// Forwards clients' entries from a follower to the primary. Response: a [`ForwardResult`], and the primary's last
+    /// log index after the proposal. The follower learns the outcome by applying the entries. The RPC fails if it is
+    /// unknown whether they were proposed.
     ProposeInOrder(Envelope, BatchOrder, Vec<Payload>),
-    /// A [`Self::Join`] with a non-default [`Placement`]. Requires feature level [`Placement::LEVEL`].
+    /// A [`Self::Join`] with a non-default [`Placement`].
     PlacedJoin(Join, Placement),
     /// Never sent. It holds a number that is no longer in use, because variants are numbered by position.
     Reserved,

@@ -54,10 +54,7 @@ fn exactly_the_deleted_texts_leave_folders_and_backups() {
             let settings = format!("[images]\nhistory = \"4s\"\n[[fetch_host]]\nhost = \"{host}\"\n");
             let mut cluster = s.blank_by(mode, &settings).await?;
             cluster.start_all().await?;
-            // `init` would wait for the newest feature level, and `PROGRAMS` may name an earlier release.
-            cluster.try_init(&module, &[]).await?.exits(0)?;
-            cluster.wait_all_serve().await?;
-            cluster.wait_status(0, "can erase", |status| status.feature_level >= 5).await?;
+            cluster.init(&module, &[]).await?;
             let marks = draw_marks(&mut random);
             import(&cluster, &marks).await?;
             write(&cluster, &marks, &host, &mut random).await?;

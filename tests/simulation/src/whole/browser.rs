@@ -32,7 +32,7 @@ use crate::{
 
 /// How long a browser waits for an answer.
 const ANSWER_MAX: Duration = Duration::from_secs(12);
-/// The beginning of a cookie with a login that the cluster stores. While an upgrade is held, cookies have tokens.
+/// The beginning of a cookie with a login that the cluster stores.
 const STORED: &str = "replicator-login=stored:";
 
 struct Browser {

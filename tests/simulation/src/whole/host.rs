@@ -117,7 +117,7 @@ pub(super) struct Settings {
     pub(super) replicas: usize,
     /// The number of witnesses, which follow the replicas.
     pub(super) witnesses: usize,
-    /// Whether the cluster begins with a held upgrade, at the first feature level.
+    /// Whether the cluster begins with a held upgrade, at [`upgrade::HELD_LEVEL`].
     pub(super) is_held: bool,
     /// Whether the cluster begins with one node. No configuration has `peers` then.
     pub(super) grows: bool,
@@ -232,7 +232,10 @@ pub(super) fn environment(host: usize) -> Environment {
 /// Starts the host's program. With `rejoins`, the program first moves the content of its folder aside.
 pub(super) fn start(folder: &Path, host: usize, settings: &Settings, rejoins: bool) {
     events::count_start(host);
-    let config = load_config(config_file(folder, host), host >= settings.replicas);
+    let mut config = load_config(config_file(folder, host), host >= settings.replicas);
+    if settings.is_held {
+        config.level_floor = upgrade::HELD_LEVEL;
+    }
     let stop = Arc::new(Notify::new());
     lock(&STOP_SIGNALS).insert(host, stop.clone());
     let run = move || {

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Mutex};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{limits, upgrade, web};
+use super::{limits, web};
 use crate::{
     events::{count, fail, one_in, pick, random},
     system::lock,
@@ -80,8 +80,6 @@ struct Record {
     user: Option<String>,
     /// The largest value of the counter that was answered before the write began.
     value_before: u64,
-    /// Whether the write may have been executed before the cluster had the feature level for fetches.
-    may_lack_level: bool,
     /// The value that an answer or an event has reported.
     value: Option<u64>,
     /// Why the write must never take effect.
@@ -114,7 +112,6 @@ pub(super) fn parse<T: DeserializeOwned>(json: &[u8]) -> T {
 
 /// Draws a new write of `user`, whose answer has `padding` more bytes.
 pub(super) fn begin_write(user: Option<String>, padding: u64) -> Write {
-    let may_lack_level = !upgrade::is_finished();
     let ledger = &mut *lock(&LEDGER);
     let (id, counter, ending) = (ledger.records.len() as u64 + 1, pick([0, 1]), Ending::draw());
     let sequel = one_in(4).then(|| match one_in(2) {
@@ -128,7 +125,6 @@ pub(super) fn begin_write(user: Option<String>, padding: u64) -> Write {
         write: write.clone(),
         user,
         value_before: ledger.seen[counter],
-        may_lack_level,
         value: None,
         refusal,
         has_event: false,
@@ -165,11 +161,7 @@ impl Write {
 
     /// Checks that the write had a reason to trap.
     pub(super) fn on_trap(&self, message: &str) {
-        let is_fetch = matches!(self.sequel, Some(Sequel::Fetch { .. }));
-        let lacks_level = is_fetch && lock(&LEDGER).record(self.id).may_lack_level;
-        if !lacks_level {
-            check_trap(self.ending, message);
-        }
+        check_trap(self.ending, message);
     }
 
     /// Records that a client was told that the write had no effect.

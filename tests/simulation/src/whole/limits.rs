@@ -20,7 +20,6 @@ use super::{
     crowd::{RawSession, pad_request},
     host::{self, Settings, client_address},
     operator::{Result, take_image, within_time},
-    upgrade,
 };
 use crate::events::{count, fail, one_in, pick, random, random_ms, tell};
 
@@ -77,19 +76,13 @@ pub(super) fn promises_no_effect(reason: ErrorReason) -> bool {
     matches!(reason, WindowFull | SessionsFull | NotReady | Overloaded | DiskFull)
 }
 
-/// Leaves little room for stored answers, as soon as limits can be changed.
+/// Leaves little room for stored answers.
 pub(super) async fn limit_answers(client: &Client, settings: Settings) {
-    while !upgrade::is_finished() {
-        sleep(Duration::from_millis(100)).await;
-    }
     Operator { client, settings, known: &mut *KNOWN.lock().await }.limit_answers().await;
 }
 
 /// Lowers limits to their use for some seconds. Meanwhile all replicas take an image, and one restarts and reads it.
 pub(super) async fn tighten(client: &Client, settings: Settings) -> Result<()> {
-    if !upgrade::is_finished() {
-        return Err("the feature level is too low".into());
-    }
     let mut operator = Operator { client, settings, known: &mut *KNOWN.try_lock()? };
     let tightened = operator.tighten().await;
     operator.widen().await;

@@ -1,4 +1,6 @@
 //! Holds the feature level of a new cluster, as during an upgrade, and lets it rise later.
+//!
+//! No hold keeps a cluster below the level floor, so these nodes get a floor below this program's level.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -18,19 +20,17 @@ use crate::{
     node::name,
 };
 
+/// The level floor of a cluster that begins with a hold, and so the level at which it is held.
+pub(super) const HELD_LEVEL: u8 = FEATURE_LEVEL - 1;
+
 /// Whether nodes hold the level, and no operator has begun to finish the upgrade.
 static IS_HELD: AtomicBool = AtomicBool::new(false);
 /// Whether a node has reached this program's level.
 static IS_FINISHED: AtomicBool = AtomicBool::new(false);
 
-/// Whether the cluster is known to have this program's feature level.
-pub(super) fn is_finished() -> bool {
-    IS_FINISHED.load(Relaxed)
-}
-
 /// Checks the feature level that a host has applied.
 pub(super) fn on_level(host: usize, level: u8) {
-    if level > 1 && IS_HELD.load(Relaxed) {
+    if level > HELD_LEVEL && IS_HELD.load(Relaxed) {
         fail(&format!("{} has feature level {level}, and the upgrade is held", name(host)));
     }
     IS_FINISHED.fetch_or(level == FEATURE_LEVEL, Relaxed);
@@ -58,7 +58,7 @@ pub(super) async fn finish(client: &Client, settings: Settings) {
             }
         }
     }
-    while !is_finished() {
+    while !IS_FINISHED.load(Relaxed) {
         sleep(Duration::from_millis(100)).await;
     }
 }

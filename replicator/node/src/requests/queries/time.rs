@@ -3,7 +3,7 @@
 //! A query runs at the log's time, so that all replicas return the same result, and no later request sees an earlier
 //! time. If the log's time is stale, the apply loop also evaluates the query at the current time. Usually the results
 //! are equal, and nothing is logged. Otherwise this node logs an entry that only advances the time, and evaluates the
-//! query again. This works with every module and feature level.
+//! query again. This works with every module.
 //!
 //! If the entry can't be committed (no quorum, or a full disk), queries use this node's estimate of the time.
 
