@@ -274,7 +274,7 @@ pub(crate) fn record_offline<E>(
     what: String,
     command: impl FnOnce() -> Result<(), E>,
 ) -> Result<(), E> {
-    let (node, user) = (dir.meta().node.clone(), "the folder's owner".to_owned());
+    let (node, user) = (dir.meta().node.clone(), "the data directory's owner".to_owned());
     let begun = RecordedChange { time_us, number: 1, unknown: 1, node, user, what, ..RecordedChange::default() };
     let write = |record: &RecordedChange| {
         if let Err(error) = dir.record_changes(ChangeList::Cluster, slice::from_ref(record)) {

@@ -64,7 +64,7 @@ pub(crate) async fn start(
     // A node may switch between majority mode, chain mode and witness only while it has no log entries and no vote.
     if let Some(stored) = meta.mode.filter(|stored| known.is_some() && *stored != config.node_kind()) {
         return Err(StartError::Refused(format!(
-            "the folder {} belongs to a node of mode {stored}, and this node is configured for mode {}. Correct `mode` in its configuration, or start it \
+            "the data directory {} belongs to a node of mode {stored}, and this node is configured for mode {}. Correct `mode` in its configuration, or start it \
              with the other command, `replicator node` or `replicator witness`",
             dir.path().display(),
             config.node_kind()

@@ -87,7 +87,7 @@ async fn handle_request(
     let caller = request.extensions().get::<ConnectionOrigin>().map(|origin| origin.caller.clone());
     let arrivals = request.extensions().get::<Arrivals>().cloned().unwrap_or_default();
     let mut messages = request.into_inner();
-    let question = messages.message().await?.ok_or_else(|| Status::invalid_argument("there is no question"))?;
+    let question = messages.message().await?.ok_or_else(|| Status::invalid_argument("the stream has no request"))?;
     let question = transport::decode(&question).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let node = match api {
         PeerApi::Node(node) => node,
@@ -234,7 +234,7 @@ async fn answer(
 /// Handles an RPC while the node is repairing its logs. Only `FetchLog` is served.
 async fn answer_damaged(logs: &DamagedLogs, question: PeerRequest) -> Result<ResponseStream<Frame>, Status> {
     let PeerRequest::FetchLog { history, log, entries, anchor } = question else {
-        return Err(Status::unavailable("this node is mending its log"));
+        return Err(Status::unavailable("this node is repairing its log"));
     };
     let matching = logs.serve(history, &log, entries, anchor).await.map_err(envelope_error)?;
     Ok(single_answer(log_answer(matching, anchor)))

@@ -117,7 +117,7 @@ impl Steward {
     pub(crate) fn check_keeps_up(&self, member: &Member, request: &Request) -> Result<(), Obstacle> {
         let (Member { node, disk, .. }, leadership) = (member, self.leadership());
         if *disk != self.own && !leadership.in_contact.contains(disk) {
-            return Err(Obstacle::lasting(format!("{node} doesn't answer. Start {node} first, or mend the network")));
+            return Err(Obstacle::lasting(format!("{node} doesn't answer. Start {node} first, or fix the network")));
         }
         self.check_report(member, request)?;
         let stored = leadership.stored.get(disk).copied().unwrap_or_default();

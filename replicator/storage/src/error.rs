@@ -6,8 +6,8 @@ use replicator_types::{ModuleHash, Position, codec::CodecError};
 
 /// Advice about a corrupt directory, for error messages.
 const DAMAGE_REMEDY: &str = "Nothing was changed. If the disk is healthy and other nodes have the data, start the node with --rejoin: it takes \
-                            everything from its peers, and keeps this folder's content. If this is the only copy, keep the folder, and restore a \
-                            backup into another one";
+                            everything from its peers, and keeps this data directory's content. If this is the only copy, keep it, and restore a \
+                            backup into another directory";
 
 /// Advice about a corrupt image.
 const IMAGE_DAMAGE_REMEDY: &str = "Nothing was changed. Fetch this snapshot again from a peer, or take an older one, if the log \
@@ -43,17 +43,17 @@ pub enum StorageError {
         what: String,
     },
     /// Another process has locked the data directory, or this process already has the log or image store open.
-    #[error("{} is in use by {}; two nodes can't share a folder", path.display(), holder(*pid))]
+    #[error("{} is in use by {}; two nodes can't share a data directory", path.display(), holder(*pid))]
     Locked {
         path: PathBuf,
         /// Process id of the lock's holder, if known.
         pid: Option<u32>,
     },
     /// The directory isn't a node's data directory: it has no `meta` file.
-    #[error("{} holds no node: it has no file {:?}; name the folder that is `data_dir` in the node's configuration", .0.display(), crate::meta::META_FILE)]
+    #[error("{} holds no node: it has no file {:?}; name the directory that is `data_dir` in the node's configuration", .0.display(), crate::meta::META_FILE)]
     NoNode(PathBuf),
     /// The directory isn't empty, but its files don't belong to a node.
-    #[error("{} is no node's folder: it holds {what}; name an empty folder, or the one that the node had", path.display())]
+    #[error("{} is no node's data directory: it holds {what}; name an empty directory, or the one that the node had", path.display())]
     Foreign {
         path: PathBuf,
         /// The names of some files in the directory.
@@ -61,13 +61,13 @@ pub enum StorageError {
     },
     /// An operator's recovery or restore of the data directory is unfinished.
     #[error(
-        "{}: a recovery or restore of this folder was begun and has not ended; run the same command with it again: `replicator recover`, or \
+        "{}: a recovery or restore of this data directory was begun and has not ended; run the same command with it again: `replicator recover`, or \
          `replicator snapshot restore`",
         .0.display()
     )]
     Recovering(PathBuf),
     /// The data directory belongs to another node, or lacks the requested log.
-    #[error("{}: {what}; give this node its own folder, or correct its configuration", path.display())]
+    #[error("{}: {what}; give this node its own data directory, or correct its configuration", path.display())]
     NotOurs {
         path: PathBuf,
         /// Description of the mismatch.
@@ -84,7 +84,7 @@ pub enum StorageError {
     /// may have the same file, so it must never be deleted or overwritten.
     #[error(
         "{}: this program can't read it, although its checksums are right: {what}. The program is at fault, and not the disk. Nothing was \
-         changed; keep the folder, report this, and start the node with a newer program",
+         changed; keep the data directory, report this, and start the node with a newer program",
         path.display()
     )]
     Misread { path: PathBuf, what: String },
@@ -122,7 +122,7 @@ pub enum StorageError {
     #[error("{} exists already, and is left as it is; name another file, or say that it may be replaced", .0.display())]
     Exists(PathBuf),
     /// The directory for a new node isn't empty.
-    #[error("{} isn't empty: it holds {what}. Nothing was changed; name an empty folder, or one that doesn't exist", path.display())]
+    #[error("{} isn't empty: it holds {what}. Nothing was changed; name an empty directory, or one that doesn't exist", path.display())]
     NotEmpty {
         path: PathBuf,
         /// The names of some files in the directory.
@@ -153,7 +153,7 @@ pub enum StorageError {
         what: &'static str,
     },
     /// The disk is full, or a quota or file size limit was reached. The operation may succeed once space is freed.
-    #[error("no room on the disk of {}: {needed} bytes are needed, and {free} are free; {}", path.display(), crate::disk_room::remedy(*needed, *free))]
+    #[error("the disk of {} is full: {needed} bytes are needed, and {free} are free; {}", path.display(), crate::disk_room::remedy(*needed, *free))]
     Full {
         path: PathBuf,
         /// How many bytes are needed.

@@ -158,14 +158,14 @@ impl Meta {
     /// Checks that the transition to `next` keeps the invariants of `Meta`. The error describes the violated invariant.
     pub(crate) fn may_become(&self, next: &Self) -> Result<(), String> {
         let require = |kept: bool, what: &str| if kept { Ok(()) } else { Err(what.to_owned()) };
-        require(self.node == next.node, "a folder keeps its node")?;
+        require(self.node == next.node, "a data directory keeps its node")?;
         if self.recovery.is_some() && next.recovery.is_none() {
             // A recovery starts a new history. With a new replica id and lineage, no promise from the old history can
             // be mistaken for a promise in the new history (safety rules 1 and 3).
             require(self.disk != next.disk, "a recovery ends with another disk id")?;
             require(self.cluster != next.cluster, "a recovery ends with another lineage")?;
         } else {
-            require(self.disk == next.disk, "a folder keeps its disk id")?;
+            require(self.disk == next.disk, "a data directory keeps its disk id")?;
         }
         let (old, new) = (self.incarnation, next.incarnation);
         require(old <= new, &format!("incarnation {new} after {old}"))?;

@@ -180,7 +180,7 @@ impl NodeDir {
         };
         if !dir.shared.repaired.is_empty() {
             for repair in &dir.shared.repaired {
-                tracing::warn!("mended {repair}");
+                tracing::warn!("repaired {repair}");
             }
             dir.note_repairs(&dir.shared.repaired)?;
         }
@@ -375,7 +375,7 @@ fn refuse_foreign(path: &Path) -> Result<(), StorageError> {
 /// Creates the identity of a new node, with a random disk id. Returns an error if the directory isn't blank.
 fn create_meta(path: &Path, node: &str) -> Result<FoundMeta, StorageError> {
     if let Some(others) = content(path)? {
-        let what = format!("the file is missing, though the folder holds {others}");
+        let what = format!("the file is missing, though the data directory holds {others}");
         return Err(StorageError::damaged(path.join(meta::META_FILE), None, what));
     }
     Ok(FoundMeta::blank(Meta::new(node, DiskId(random(path)?))))

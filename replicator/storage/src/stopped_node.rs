@@ -61,7 +61,7 @@ impl StoppedNode {
         };
         let dir = self.path.join(name);
         if !disk_log::is_log(&dir) {
-            return Err(StorageError::damaged(dir, None, "the log's folder is missing"));
+            return Err(StorageError::damaged(dir, None, "the log's directory is missing"));
         }
         StoppedLog::read_in(&dir, *tag)
     }

@@ -92,7 +92,7 @@ impl NodeDir {
         let logs: BTreeSet<_> = found.chain(known).cloned().collect();
         let mut unreadable = Vec::new();
         for name in logs.iter().filter(|name| meta.is_ok() && tag(name).is_none()) {
-            let what = "the folder holds a log that the meta file doesn't know";
+            let what = "the data directory holds a log that the meta file doesn't know";
             unreadable.push(StorageError::damaged(path.join(name), None, what));
         }
         let modules = module_store::check(path).unwrap_or_else(|error| {
@@ -151,7 +151,7 @@ fn read_meta(path: &Path) -> Result<FoundMeta, StorageError> {
 fn folders(path: &Path) -> Result<Vec<String>, StorageError> {
     if !path.is_dir() {
         let source = std::io::ErrorKind::NotFound.into();
-        return Err(StorageError::Io { path: path.to_owned(), action: "read the folder", source });
+        return Err(StorageError::Io { path: path.to_owned(), action: "read the directory", source });
     }
     let names = atomic_file::names(path)?.into_iter();
     Ok(names.filter(|name| !crate::node_dir::is_set_aside(name) && path.join(name).is_dir()).collect())

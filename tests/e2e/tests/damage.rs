@@ -59,7 +59,7 @@ async fn check_repaired(cluster: &mut Cluster, node: usize, file: &Path, words: 
     let status = cluster.restart(node).await?;
     let told = cluster[node].log_since(since)?;
     let named = file.display().to_string();
-    for word in [&["mended", named.as_str()], words].concat() {
+    for word in [&["repaired", named.as_str()], words].concat() {
         ensure!(told.contains(word), "it did not mention {word:?}: {told}");
     }
     let repaired = status.restart.context("no account of the start")?.repaired;

@@ -118,7 +118,7 @@ async fn write_on(cluster: &Cluster, residents: &mut Residents, full: Full, vict
             wait_until("the full node's log stands still, or the chain leaves it out", async || {
                 let (_, free, detail) = capacity_status(cluster, victim).await.context("the backup is silent")?;
                 ensure!(
-                    detail.contains("waits for room") || detail.contains("not in the chain"),
+                    detail.contains("waits for free space") || detail.contains("not in the chain"),
                     "{free} free: {detail}"
                 );
                 Ok(())
@@ -261,7 +261,7 @@ fn node_started_on_a_full_disk_serves_after_space_is_freed() {
                         return Ok(format!("{:?} {}", status.state(), status.detail));
                     }
                     let told = cluster[1].log_since(since)?;
-                    ensure!(told.contains("full") || told.contains("no room on the disk"), "{told}");
+                    ensure!(told.contains("full"), "{told}");
                     Ok(told)
                 })
                 .await
@@ -307,7 +307,7 @@ fn image_transfer_to_a_full_disk_completes_after_space_is_freed() {
             // In majority mode the primary reports it.
             let refused = wait_until_within(Duration::from_secs(15), "the image finds no room", async || {
                 let logs: Result<String> = cluster.replicas().map(|index| cluster[index].log_since(0)).collect();
-                ensure!(logs?.contains("no room on the disk"), "nobody says so");
+                ensure!(logs?.contains("bytes are needed, and"), "nobody says so");
                 Ok(())
             });
             let refused = refused.await;

@@ -354,7 +354,7 @@ fn two_processes_cannot_share_a_folder() {
         fs::write(&second.config, config.replace(&second.data_dir.display().to_string(), &folder))?;
         second.start(&[])?;
         let pid = cluster[0].pid().context("no pid")?.to_string();
-        second.wait_for_exit_code(1, 0, &[&folder, &pid, "can't share a folder"]).await?;
+        second.wait_for_exit_code(1, 0, &[&folder, &pid, "can't share a data directory"]).await?;
         cluster.counter_at(0, "x").await?;
         Ok(())
     });

@@ -71,7 +71,7 @@ impl Service<http::Request<Body>> for PeerApi {
 async fn answer(node: Arc<Node>, request: Request<Streaming<Bytes>>) -> Result<Response<Answers>, Status> {
     let arrivals = request.extensions().get::<Arrivals>().cloned().unwrap_or_default();
     let mut messages = request.into_inner();
-    let question = messages.message().await?.ok_or_else(|| Status::invalid_argument("there is no question"))?;
+    let question = messages.message().await?.ok_or_else(|| Status::invalid_argument("the stream has no request"))?;
     let question: PeerRequest =
         transport::decode(&question).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let strategy: Arc<dyn Strategy> =

@@ -52,7 +52,7 @@ impl Coordinator {
                 Err(format!("{disk} is not in the chain: see to its node, and wait until it has joined"))
             }
             ChangeRequest::Primary(disk) if !self.is_alive(disk) => {
-                Err(format!("{disk} is silent: wait until it is heard of, or choose another"))
+                Err(format!("{disk} sends no heartbeats: wait until it is back, or choose another"))
             }
             ChangeRequest::Primary(disk) if self.unable.contains(&disk) => Err(format!(
                 "{disk} can't answer clients yet: wait until its state machine is as far as the others', or choose another"

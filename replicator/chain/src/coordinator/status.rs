@@ -55,10 +55,10 @@ impl Coordinator {
             (Stage::Proposing(_), _) => CoordinatorPhase::Configuring,
         };
         let reason = self.reason.map(|reason| match reason {
-            Reason::Silent(disk) => format!("{disk} is silent"),
+            Reason::Silent(disk) => format!("{disk} sends no heartbeats"),
             Reason::Restarted(disk) => format!("{disk} has started again"),
             Reason::Sealed(disk) => format!("{disk} is sealed by an earlier attempt"),
-            Reason::Stuck(from, to) => format!("{from} doesn't hear {to}"),
+            Reason::Stuck(from, to) => format!("{from} gets no acknowledgements from {to}"),
             Reason::Stalled(disk) => format!("nothing that {disk} sends is committed"),
             Reason::Slow(disk) => format!("{disk} is slow"),
             Reason::Learner(disk) => format!("{disk} can be let in"),
@@ -109,11 +109,11 @@ impl Coordinator {
         if let Some((from, to)) = self.find_stuck_link(configuration).filter(|_| !self.bad_links.has_good_order(&there))
         {
             return Some(format!(
-                "{from} doesn't hear {to}, and no order of the chain avoids it: look at the network between them, or remove one"
+                "{from} gets no acknowledgements from {to}, and no order of the chain avoids it: look at the network between them, or remove one"
             ));
         }
         if !regressed.is_empty() {
-            return Some(format!("{} lost what it had confirmed: give it a new folder", join_ids(regressed)));
+            return Some(format!("{} lost what it had confirmed: give it a new data directory", join_ids(regressed)));
         }
         let length = configuration.chain.len();
         if length < self.record.least_chain as usize {

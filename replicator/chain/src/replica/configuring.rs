@@ -120,7 +120,8 @@ impl Replica {
         let named = configuration.member_id(self.member.disk)?;
         let Configuration { epoch, start, .. } = configuration;
         let (member, last) = (self.member, self.log_progress.last);
-        let remedy = "move the data folder away, so that this node returns with a new disk and learns from the others";
+        let remedy =
+            "move the data directory away, so that this node returns with a new disk and learns from the others";
         if named.incarnation > member.incarnation {
             return Some(format!(
                 "epoch {epoch} names {named}, and this is {member}: an old copy of the disk; {remedy}"

@@ -344,10 +344,10 @@ impl Transitions {
         if before.phase != CoordinatorPhase::Granting && after.phase == CoordinatorPhase::Granting {
             let reason = after.reason.as_deref().unwrap_or_default();
             for (says, name) in [
-                ("is silent", "watching → granting: silent"),
+                ("sends no heartbeats", "watching → granting: silent"),
                 ("has started again", "watching → granting: anew"),
                 ("is sealed", "watching → granting: sealed"),
-                ("doesn't hear", "watching → granting: stuck"),
+                ("gets no acknowledgements", "watching → granting: stuck"),
                 ("is committed", "watching → granting: stalled"),
                 ("is slow", "watching → granting: slow"),
                 ("can be let in", "watching → granting: learner"),

@@ -373,7 +373,7 @@ impl Comparison {
         quarantine.set_remedy(if outvoted {
             "its state is being made anew".into()
         } else {
-            "start a third replica, which decides (with an empty folder, if its own is lost). In a chain, an operator can: `member remove`".into()
+            "start a third replica, which decides (with an empty data directory, if its own is lost). In a chain, an operator can: `member remove`".into()
         });
         quarantine.mark_machine_wrong();
         self.applier.send_work(Work::DropClients).await;

@@ -108,7 +108,7 @@ impl NodeFolder {
         }
         let mut recent = self.recent_repairs.lock().unwrap_or_else(PoisonError::into_inner);
         for repair in repairs {
-            tracing::warn!("mended {repair}");
+            tracing::warn!("repaired {repair}");
             recent.push(repair.to_string());
         }
         let spare = recent.len().saturating_sub(SHOWN_REPAIRS_MAX);

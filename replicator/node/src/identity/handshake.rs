@@ -104,8 +104,8 @@ impl NodeIdentity {
         }
         let Some(proof) = proof else { return };
         self.folder.fail(StartError::Damage(format!(
-            "{} is an old copy of this node's folder: {node} {proof}. Its votes may be outdated, so it must not take part. Start the node with \
-             --rejoin: it sets the folder's content aside and joins as a new disk",
+            "{} is an old copy of this node's data directory: {node} {proof}. Its votes may be outdated, so it must not take part. Start the node with \
+             --rejoin: it sets the directory's content aside and joins as a new disk",
             self.folder.dir.path().display()
         )));
         std::future::pending().await
@@ -161,7 +161,7 @@ impl NodeIdentity {
             }
             Some((cluster, _)) => format!("{name} at {address} belongs to cluster {cluster}"),
             // A new replica knows nothing of this node's earlier starts, so its response doesn't count.
-            None => format!("{name} at {address} is blank: its disk is new"),
+            None => format!("{name} at {address} has a new, empty data directory"),
         };
         channel.resolve_again();
         Err(UnheardPeer::rejecting(name, why))

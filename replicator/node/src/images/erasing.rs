@@ -49,7 +49,7 @@ impl NodeImages {
                 Err(TakeImageError::Halted) => return,
                 Err(error) if error.is_busy() => Some(Duration::ZERO),
                 Err(error) => {
-                    tracing::warn!(%error, "erased data can't be removed from this node's folder yet");
+                    tracing::warn!(%error, "erased data can't be removed from this node's data directory yet");
                     Some(PAUSE_MAX)
                 }
             };

@@ -314,11 +314,11 @@ impl NodeImages {
                 }
                 Err(error) => {
                     let remedy = match error {
-                        ImageUnusable::Misread(_) => "keep the folder, report this, and use a newer program",
+                        ImageUnusable::Misread(_) => "keep the data directory, report this, and use a newer program",
                         _ => "use the program that wrote it",
                     };
                     return Err(StartError::Refused(format!(
-                        "can't go on from the image of {position} in this node's folder: {error}. It is left as it is; {remedy}"
+                        "can't go on from the image of {position} in this node's data directory: {error}. It is left as it is; {remedy}"
                     )));
                 }
             }

@@ -300,7 +300,7 @@ impl NodeImages {
         };
         let why = format!(
             "the cluster was upgraded to the wasm engine {engine:?}, and everything up to the barrier at log index {} is in a durable image: stop this \
-             program, and start the one with that engine on this folder",
+             program, and start the one with that engine on this data directory",
             taken.position.index
         );
         self.applier.send_work(Work::Halt(why)).await;

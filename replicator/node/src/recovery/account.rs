@@ -113,7 +113,7 @@ impl FolderSummary {
         losses.push(match (&self.chain, self.mode) {
             (Some(chain), _) => self.of_chain(chain),
             (None, Mode::Chain) => format!(
-                "this folder knows of no chain: whatever {others} acknowledged and this log doesn't hold is lost"
+                "this data directory knows of no chain: whatever {others} acknowledged and this log doesn't hold is lost"
             ),
             (None, Mode::Majority) if !self.others.iter().any(|member| member.voter) => {
                 "this disk is the only voter that it knows of: it holds everything that was acknowledged, unless others were made voters since".to_owned()

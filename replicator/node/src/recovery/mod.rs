@@ -56,7 +56,7 @@ pub enum RecoveryError {
     #[error(transparent)]
     Ledger(#[from] GroupHistoryError),
     /// A stored value outside the logs can't be decoded.
-    #[error("the folder's {what} can't be read: {source}")]
+    #[error("the data directory's {what} can't be read: {source}")]
     Unreadable { what: &'static str, source: codec::CodecError },
     /// The data directory is intact, but holds nothing to recover from, or an unfinished restore.
     #[error("{0}")]
@@ -121,8 +121,8 @@ impl Recovery {
                 PendingOperation::Restore(_)
                 | PendingOperation::RestoreWithLimits(..)
                 | PendingOperation::RestoreHoldingFetches(..) => Err(RecoveryError::Refused(format!(
-                    "{}: a restore of a saved snapshot was begun here and has not ended; run `replicator snapshot restore` with the same file and folder \
-                     again, or restore into another folder",
+                    "{}: a restore of a saved snapshot was begun here and has not ended; run `replicator snapshot restore` with the same file and directory \
+                     again, or restore into another directory",
                     path.display()
                 ))),
             };
@@ -176,7 +176,7 @@ impl Findings {
     fn of(dir: &NodeDir, meta: &Meta) -> Result<Self, RecoveryError> {
         let nothing = |why: &str| {
             RecoveryError::Refused(format!(
-                "{} holds nothing to go on from: {why}. Recover the folder of a node with the application's log, if there is one",
+                "{} holds nothing to go on from: {why}. Recover the data directory of a node with the application's log, if there is one",
                 meta.node
             ))
         };

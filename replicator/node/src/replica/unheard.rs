@@ -52,7 +52,7 @@ pub(crate) fn explain_unheard_peers(unheard: &[UnheardPeer], voters: usize) -> S
     let down: Vec<&str> = unheard.iter().filter(|peer| peer.is_down).map(|peer| peer.node.as_str()).collect();
     let start = match down.join(", ") {
         none if none.is_empty() => none,
-        names => format!(". Start {names}, or mend the network"),
+        names => format!(". Start {names}, or fix the network"),
     };
     let recover = match !down.is_empty() && 2 * down.len() >= voters {
         true => ". Only if too many nodes are lost for ever: `replicator recover`",
@@ -74,7 +74,7 @@ mod tests {
         let told = explain_unheard_peers(&[unheard("n2", true), unheard("n3", true)], 3);
         assert!(told.contains("Start n2, n3") && told.contains("replicator recover"), "{told}");
         let told = explain_unheard_peers(&[unheard("n2", true), unheard("n3", false)], 3);
-        assert_eq!(told, "n2 doesn't answer; n3 has an outdated certificate. Start n2, or mend the network");
+        assert_eq!(told, "n2 doesn't answer; n3 has an outdated certificate. Start n2, or fix the network");
         assert_eq!(explain_unheard_peers(&[unheard("n3", false)], 3), "n3 has an outdated certificate");
         assert_eq!(explain_unheard_peers(&[], 0), "");
     }

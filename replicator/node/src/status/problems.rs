@@ -218,11 +218,11 @@ fn disk_full(status: &NodeStatus) -> Option<String> {
     let free = status.room.free_bytes >> 20;
     match status.condition {
         _ if status.room.open => None,
-        NodeCondition::Running(ReplicaRole::Primary) => {
-            Some(format!("its disk is full ({free} MiB free): writes are refused until there is room, reads go on"))
-        }
+        NodeCondition::Running(ReplicaRole::Primary) => Some(format!(
+            "its disk is full ({free} MiB free): writes are refused until there is free space, reads go on"
+        )),
         _ if status.room.stalled => {
-            Some(format!("its disk is full ({free} MiB free): its log waits for room, and it goes on by itself"))
+            Some(format!("its disk is full ({free} MiB free): its log waits for free space, and it goes on by itself"))
         }
         _ => Some(format!("its disk is full ({free} MiB free): as primary it would refuse writes")),
     }

@@ -31,7 +31,7 @@ pub(super) enum ChainQuestion {
 }
 
 impl Format for ChainQuestion {
-    const WHAT: &'static str = "question of a chain";
+    const WHAT: &'static str = "request of a chain";
     /// Distinguishes these RPCs from Raft's and the steward's, which also arrive as `PeerRequest::Strategy`.
     const VERSION: u8 = 128;
 }

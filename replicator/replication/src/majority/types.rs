@@ -272,7 +272,7 @@ pub(super) enum RaftRequest {
 }
 
 impl Format for RaftRequest {
-    const WHAT: &'static str = "question of a group";
+    const WHAT: &'static str = "request of a group";
 }
 
 #[cfg(test)]

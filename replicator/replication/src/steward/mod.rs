@@ -64,7 +64,7 @@ enum StewardQuestion {
 }
 
 impl Format for StewardQuestion {
-    const WHAT: &'static str = "question of a steward";
+    const WHAT: &'static str = "request of a steward";
     /// Distinguishes these RPCs from the strategies' RPCs, which also arrive as `PeerRequest::Strategy`.
     const VERSION: u8 = 129;
 }

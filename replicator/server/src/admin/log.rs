@@ -45,7 +45,7 @@ pub(super) fn report_backup(node: &Node, report: &pb::ReportBackupRequest) -> Re
     let (status, stored) = (node.status(), LogIndex(report.stored_log_index));
     let applied = status.applied.index().filter(|_| status.applied.active_module().is_some());
     let Some(((cluster, lineage), applied)) = status.cluster.zip(applied) else {
-        return Err(refused("this node has no state: it is a witness, blank, or starting"));
+        return Err(refused("this node has no state: it is a witness, new, or starting"));
     };
     let digests = node.trusted_digests(stored, stored).map_err(refused)?;
     // Encode the stores before applying this report, so that the backup command can detect a data directory that was

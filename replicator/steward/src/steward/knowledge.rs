@@ -164,7 +164,7 @@ impl Steward {
             return Ok(());
         }
         Err(Hold::Blocked(Obstacle::lasting(format!(
-            "no majority of the nodes that vote answers without {names}, and each change needs one. Start {names}, or mend the network. Only if too \
+            "no majority of the nodes that vote answers without {names}, and each change needs one. Start {names}, or fix the network. Only if too \
              many nodes are lost for ever: `replicator recover`",
             names = silent.join(", ")
         ))))

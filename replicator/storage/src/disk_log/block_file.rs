@@ -160,7 +160,7 @@ impl BlockFile {
     pub(crate) fn reserve(&self, bytes: u64) -> Result<(), StorageError> {
         match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
-            reserved => reserved.map_err(|error| StorageError::io("reserve room for", &self.path)(error.into())),
+            reserved => reserved.map_err(|error| StorageError::io("reserve space for", &self.path)(error.into())),
         }
     }
 }

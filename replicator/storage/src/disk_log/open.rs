@@ -72,12 +72,16 @@ impl DiskLog {
 fn open_or_create_tag(dir: &NodeDir, name: &str, path: &Path) -> Result<(LogTag, bool), StorageError> {
     if let Some(tag) = dir.meta().logs.get(name) {
         if !path.try_exists().map_err(StorageError::io("look for", path))? {
-            return Err(StorageError::damaged(path, None, "the log's folder is missing"));
+            return Err(StorageError::damaged(path, None, "the log's directory is missing"));
         }
         return Ok((*tag, false));
     }
     if !segment::files(path)?.is_empty() {
-        return Err(StorageError::damaged(path, None, "the folder holds a log that the meta file doesn't know"));
+        return Err(StorageError::damaged(
+            path,
+            None,
+            "the data directory holds a log that the meta file doesn't know",
+        ));
     }
     atomic_file::create_dir(path)?;
     let tag = LogTag(node_dir::random(path)?);

@@ -207,7 +207,7 @@ impl Shared {
             let Some(left) = deadline.checked_duration_since(Instant::now()) else { return Ok(()) };
             state = self.work.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
-        Err(StorageError::failed(format!("the log was closed while it waited for room on its disk: {error}")))
+        Err(StorageError::failed(format!("the log was closed while it waited for free space on its disk: {error}")))
     }
 
     /// Runs the callbacks of a completed flush. If a callback panics, the log fails and the remaining callbacks get an

@@ -146,7 +146,10 @@ fn child_closes_its_log_on_a_full_disk() {
     assert!((8..10).contains(&(next - 601)), "64 MiB: {next}");
     drop(log);
     let error = waiting.recv_timeout(PATIENCE).unwrap().unwrap_err();
-    assert!(matches!(error, StorageError::Failed { .. }) && error.to_string().contains("room"), "{error}");
+    assert!(
+        matches!(error, StorageError::Failed { .. }) && error.to_string().contains("waited for free space"),
+        "{error}"
+    );
     println!("it was closed");
 }
 

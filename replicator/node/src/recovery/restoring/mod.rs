@@ -214,7 +214,7 @@ impl Restore {
         let begun = dir.meta().recovery.clone().unwrap_or_default();
         let refused = |why: String| RestoreError::Begun(format!("{}: {why}", path.display()));
         let begun = codec::decode(&begun).map_err(|error| {
-            refused(format!("what was begun here can't be read: {error}. Restore into another folder"))
+            refused(format!("what was begun here can't be read: {error}. Restore into another directory"))
         })?;
         let other = |what: &str, instead: &str| {
             Err(refused(format!("{what} was begun here and has not ended. Nothing was changed; {instead}")))
@@ -226,12 +226,12 @@ impl Restore {
             PendingOperation::RestoreHoldingFetches(plan, limits) => (plan, limits, true),
         };
         if plan.seal != self.saved.seal() {
-            return other("the restore of another file", "name that file, or another folder");
+            return other("the restore of another file", "name that file, or another directory");
         }
         if plan.asked != asked || limits != self.limits || holds_fetches != self.holds_fetches {
             return other(
                 "a restore with other settings",
-                "give the same name, addresses, peers, mode, limits and --hold-fetches, or another folder",
+                "give the same name, addresses, peers, mode, limits and --hold-fetches, or another directory",
             );
         }
         let what = "restore a saved snapshot as a new cluster".to_owned();
@@ -267,7 +267,7 @@ fn commands(limits: &[(Limit, u64)]) -> Vec<Command> {
 fn check(config: &NodeConfig, witnesses: &[String]) -> Result<(), RestoreError> {
     let refused = |why: &str| Err(RestoreError::Settings(why.to_owned()));
     if config.witness {
-        return refused("a witness holds no data: restore into a replica's folder");
+        return refused("a witness holds no data: restore into a replica's data directory");
     }
     let peers: BTreeSet<&str> = config.peers.iter().map(|peer| peer.name.as_str()).collect();
     if let Some(stranger) = witnesses.iter().find(|name| !peers.contains(name.as_str())) {

@@ -41,7 +41,7 @@ impl Driver {
         };
         Some(format!(
             "no majority of the {count} nodes that decide about the chain can be reached ({} away): it can't be changed, so writes and linearizable reads wait \
-             while a member of it is dead. Start nodes again, or mend this one's network, until it \
+             while a member of it is dead. Start nodes again, or fix this node's network, until it \
              reaches {} of the {count}{help}",
             away.join(", "),
             count / 2 + 1

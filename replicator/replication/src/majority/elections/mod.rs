@@ -127,7 +127,7 @@ impl Elections {
             Err(error) => format!("can't be asked ({error})"),
             Ok(answer) if answer.vote_granted => "agrees".to_owned(),
             Ok(answer) if answer.last_log_id > request.last_log_id => "has entries that this node lacks".to_owned(),
-            Ok(answer) if answer.vote.committed => "hears a primary that this node doesn't hear".to_owned(),
+            Ok(answer) if answer.vote.committed => "follows a primary that doesn't reach this node".to_owned(),
             Ok(_) => "supports another candidate".to_owned(),
         };
         lock(&self.answers).insert(node.to_owned(), text);

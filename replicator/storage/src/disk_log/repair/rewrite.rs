@@ -83,7 +83,7 @@ impl RewritePlan {
         }
         for segment in self.segments.iter().rev() {
             fs::rename(segment.unfinished_path(), &segment.path)
-                .map_err(StorageError::io("rename the mended", &segment.path))?;
+                .map_err(StorageError::io("rename the repaired", &segment.path))?;
             atomic_file::sync_dir(dir)?;
         }
         for path in self.unused_files.iter().rev() {
