@@ -136,6 +136,7 @@ fn code_in_the_guide_is_from_the_example() {
     let files = ["examples/checkout/app.ts", "examples/checkout/app.test.ts", "typescript/tests/payment/app.ts"];
     let example = files.map(|file| read(&format!("statemachine/{file}"))).concat();
     let example = example + &read("tests/e2e/tests/typescript/subscription.ts");
+    let example = example + &read("tests/e2e/tests/typescript/stopping/contract.ts");
     let page = read("docs/guide/workflows.md");
     let blocks = Vec::from_iter(page.split("```").filter_map(|block| block.strip_prefix("ts\n")));
     assert!(!blocks.is_empty());

@@ -1,6 +1,7 @@
 import { query, refuse, request, service, sql, t } from "replicator";
 import { workflow } from "replicator/workflows";
 
+import { contract, finance, legal } from "./contract";
 import { note, number } from "./effects";
 import { jobs, reportIsDue } from "./jobs";
 import { program } from "./program.mjs";
@@ -16,7 +17,7 @@ const random = workflow({ seed: t.int, depth: t.int }, t.string, (cx, { seed, de
 
 export default service({
   app: "stopping",
-  workflows: { ...jobs, random, scripted, signalled },
+  workflows: { ...jobs, contract, random, scripted, signalled },
   timers: { reportIsDue },
   methods: {
     begin: request({ ...Script, again: t.boolean.optional() }, (cx, { again, ...script }) => {
@@ -26,6 +27,8 @@ export default service({
     begin_all: request({ names: t.list(t.string) }, (cx, { names }) => {
       for (const name of names) cx.start(scripted, { name });
     }),
+    begin_contract: request({}, (cx) => void cx.start(contract, {}, { id: "it" })),
+    approve: request({ by: t.string }, (cx, { by }) => void cx.signal("it", { legal, finance }[by], 1)),
     begin_job: request({ job: t.string }, (cx, { job }) => void cx.start(jobs[job], {}, { id: "it" })),
     begin_random: request({ seed: t.int }, (cx, { seed }) => void cx.start(random, { seed, depth: 4 }, { id: "it" })),
     begin_signalled: request({ seed: t.int }, (cx, { seed }) => void cx.start(signalled, { seed }, { id: "it" })),

@@ -1,7 +1,8 @@
 // A plain `cx.waitFor` must be all that a run waits for. `cx.peek` and `always` may be open beside other waits.
 
-import { expect, test } from "replicator/test";
+import { expect, start, test } from "replicator/test";
 
+import app from "./app";
 import { begun } from "./begun";
 import { others, races } from "./racing";
 
@@ -33,6 +34,16 @@ for (const other of Object.keys(others)) {
     const { pending } = await begun("beside", other);
     await expect(pending()).rejects.toThrow(`${RULE}, but the run also waits for ${other}.`);
     expect(await pending()).toEqual([]);
+  });
+}
+
+for (const [status, approvers] of Object.entries({ done: ["finance", "legal"], refused: ["legal"] })) {
+  test(`the guide's contract is ${status} after the approval of ${approvers.join(" and ")}`, async () => {
+    const service = start(app);
+    await service.anonymous.begin_contract();
+    for (const by of approvers) await service.anonymous.approve({ by });
+    await service.advance({ days: 2 });
+    expect([await service.runs(), await service.logs()]).toMatchObject([[{ status }], []]);
   });
 }
 
