@@ -42,7 +42,7 @@ for (const [status, approvers] of Object.entries({ done: ["finance", "legal"], r
     const service = start(app);
     await service.anonymous.begin_contract();
     for (const by of approvers) await service.anonymous.approve({ by });
-    await service.advance({ days: 2 });
+    await service.advance({ hours: status === "done" ? 0 : 25 });
     expect([await service.runs(), await service.logs()]).toMatchObject([[{ status }], []]);
   });
 }
