@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Read as _};
 
-use statemachine_wire::text::{Cause, decode};
+use statemachine_wire::text::{Cause, Encoding, decode};
 
 /// The byte order mark and the line feed of UTF-16, in little and in big endian.
 const UTF16: [(&[u8], &[u8]); 2] = [(b"\xff\xfe", b"\n\0"), (b"\xfe\xff", b"\0\n")];
@@ -101,10 +101,10 @@ fn decode_line(line: &[u8]) -> Result<String, BadLine> {
 /// Fails if the `start` of an input has a line feed of UTF-16, but no byte order mark. Decoding line by line can't see
 /// that: in little endian, `你好` and its line end are the valid UTF-8 line `` `O}Y ``, and then a zero byte.
 fn reject_unmarked_utf16(start: &[u8]) -> io::Result<()> {
-    let is_marked = UTF16.iter().any(|(mark, _)| start.starts_with(mark));
+    let is_marked = Encoding::for_bom(start).is_some();
     let has_line_feed = start.windows(2).any(|pair| UTF16.iter().any(|(_, line_feed)| pair == *line_feed));
     if has_line_feed && !is_marked {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, BadLine::NotText(Cause::ZeroByte)));
+        decode(start)?; // Fails, and names the line of the first zero byte.
     }
     Ok(())
 }
@@ -162,6 +162,8 @@ mod tests {
             let error = Lines::new(&input[..], 100).next_text().unwrap_err();
             assert!(error.to_string().contains("UTF-16 without a byte order mark"), "{input:x?}: {error}");
         }
+        let error = Lines::new(&b"a\nb\0\n"[..], 100).next_text().unwrap_err();
+        assert!(error.to_string().starts_with("line 2 has a zero byte"), "{error}");
         let utf32 = Vec::from_iter("\u{feff}a\nb\n".chars().map(u32::from).flat_map(u32::to_le_bytes));
         assert!(lines(&utf32).iter().all(|line| line.contains("UTF-32")), "{:?}", lines(&utf32));
     }

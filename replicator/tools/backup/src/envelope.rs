@@ -31,7 +31,7 @@ impl Key {
         let key = match read_text(file) {
             Err(error) if error.kind() != ErrorKind::InvalidData => Err(error.to_string()),
             text => Self::parse(&text.unwrap_or_default())
-                .ok_or("it must have 32 bytes, in hexadecimal or Base64".to_owned()),
+                .ok_or("it must have 32 bytes, in hexadecimal or Base64, and be saved as UTF-8".to_owned()),
         };
         key.map_err(|why| {
             BackupError::Usage(format!(
