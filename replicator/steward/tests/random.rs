@@ -173,9 +173,9 @@ impl Run {
             return Some(Event::Ended(answer));
         }
         let change = match dice.below(if may_ask { 40 } else { 20 }) {
-            0 | 1 => return Some(Event::Reported(disk, Peer::Silent)),
-            2..15 if disk != OWN => return Some(Event::Reported(disk, Peer::Reported(dice.report()))),
-            21 => Change::Remove(disk),
+            0 => return Some(Event::Reported(disk, Peer::Silent)),
+            1..15 if disk != OWN => return Some(Event::Reported(disk, Peer::Reported(dice.report()))),
+            21 | 24 | 34 => Change::Remove(disk),
             22 => Change::Promote(disk),
             23 => Change::Transfer(disk),
             25 if dice.one_in(20) => Change::Stop,
