@@ -21,9 +21,10 @@ async fn level_rises_to_the_floor_despite_a_hold() {
 async fn node_below_the_floor_serves_nobody_and_says_why() {
     let scratch = tempfile::tempdir().expect("a directory");
     let [original, copy] = ["original", "copy"].map(|name| scratch.path().join(name));
-    let _founder = founding_tests::alone(&original, Limits::default(), Environment::real()).await;
+    let founder = founding_tests::alone(&original, Limits::default(), Environment::real()).await;
+    // The copy starts from this image, at this program's level. No node raises that level, so it stays below the floor.
+    founder.take_image().await.expect("an image");
     assert!(process::Command::new("cp").arg("-R").args([&original, &copy]).status().expect("cp runs").success());
-    // No node raises the level beyond its program's, so this floor is never reached.
     let config = NodeConfig { level_floor: FEATURE_LEVEL + 1, ..founding_tests::config(&copy) };
     let node = Node::start(config, Environment::real(), DamagedLogs::default()).await.expect("it starts");
     drop(node.health.subscribe().wait_for(|health| health.confirmed).await.expect("the node runs"));
