@@ -142,12 +142,14 @@ mod tests {
             (&b"\r\n"[..], "the file is empty"),
             (b"LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0t", "it is still in base64"),
             (b"\x30\x82\x01\x0a\x02", "it seems to be DER"),
-            (b"-\0-\0", "save the file as UTF-8"),
             (b"ssh-ed25519 AAAA", "it needs a line \"-----BEGIN CERTIFICATE-----\""),
         ] {
             fs::write(&file, content).unwrap();
             let error = crate::Tls::read(&file).unwrap_err().to_string();
             assert!(error.starts_with(&format!("{}: no PEM: {expected}", file.display())), "{error}");
         }
+        fs::write(&file, b"-\0-\0").unwrap();
+        let error = crate::Tls::read(&file).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("{}: line 1 has a zero byte", file.display())), "{error}");
     }
 }
