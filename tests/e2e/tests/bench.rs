@@ -59,6 +59,8 @@ fn bench_runs_several_loads_on_an_existing_cluster() {
         let endpoints = cluster.endpoints().join(",");
         let add = r#"{"add":{"name":"n{random:1000}","amount":1}}"#;
         let args = ["bench", "--endpoints", &endpoints, "--clients", "1,16", "--seconds", "1", "--request", add];
+        let without_request = run(&replicator(), &args[..args.len() - 2], &[]).await?;
+        without_request.exits(1)?.complains_of(&["rejects random bytes", "--request"])?;
         let table = run(&replicator(), args, &[]).await?.exits(0)?.stdout;
         ensure!(table.contains("app=tally"), "another module: {table}");
         ensure!(table.contains("; the load has "), "not how many threads make the load: {table}");

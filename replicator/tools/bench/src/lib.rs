@@ -24,7 +24,7 @@ use std::{env, path::PathBuf, sync::Arc};
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use futures::future::LocalBoxFuture;
-use replicator_cli::{Failure, output, run_until_signal, status};
+use replicator_cli::{Failure, interface::fetch_interface, output, run_until_signal, status};
 use replicator_client::{Client, ClientBuilder, Consistency};
 use replicator_cluster::Cluster;
 use replicator_proto::replicator::v1::{NodeState, StatusResponse};
@@ -168,6 +168,10 @@ async fn measure(args: &BenchArgs, own: Option<&Cluster>) -> anyhow::Result<Repo
     let machine = HostInfo::here(own.map(Cluster::dir));
     let (consistency, consistency_name) = args.consistency.consistency();
     let (first, status) = primary(&builder, &endpoints).await?;
+    let at_primary = builder.clone().endpoints([&first]).deadline(DEADLINE);
+    if args.request.is_none() && fetch_interface(&at_primary.clone().build()?).await?.is_some() {
+        bail!(r#"a service rejects random bytes; give a call of one of its methods: --request '{{"METHOD":{{…}}}}'"#);
+    }
     let work = args.request.map_or(Payload::Random(args.bytes), Payload::Template);
     let bytes = work.request(&mut SeededRandom::new(0, 0), args.query).len();
     // If this command has started the cluster, describe its mode by the flags, which say more than the node's status.
@@ -206,7 +210,6 @@ async fn measure(args: &BenchArgs, own: Option<&Cluster>) -> anyhow::Result<Repo
         }),
         runs: Vec::new(),
     };
-    let at_primary = builder.clone().endpoints([&first]).deadline(DEADLINE);
     let _listening = args.idle.open(&at_primary, &servers, &mut report.notes).await?;
     for clients in &args.clients {
         let clients = *clients as usize;
