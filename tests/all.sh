@@ -91,7 +91,10 @@ step_package() {
     tests/package.sh "$target"/packages/*.deb
 }
 step_interface() { tests/released/interface.sh; }
-step_stored() { printf '%s\n' tests/released/stored/*.tar.xz | tests/share.sh | xargs -r -L 1 tests/released/open.sh; }
+step_stored() {
+  { printf 'tests/released/open.sh %s\n' tests/released/stored/*.tar.xz; echo tests/released/signals.sh; } | tests/share.sh |
+    xargs -r -L 1 env
+}
 step_released() { tests/released.sh ${RELEASED:+"$RELEASED"}; } # Includes the steps `interface` and `stored`.
 
 run() { # run STEP…: keeps each step's output and time, and adds the steps that fail to the file $failed.

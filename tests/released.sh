@@ -49,6 +49,7 @@ fi
 check $here/interface.sh
 for mode in chain majority; do check $here/upgrade.sh $mode ${folder:+"$folder/$last"}; done
 check $here/accounts.sh ${folder:+"$folder/$last"}
+check $here/signals.sh
 for archive in "$here"/stored/*.tar.xz; do check $here/open.sh "$archive"; done
 wait
 [ ! -s "$failed" ] || { cat "$failed"; exit 1; }
