@@ -100,10 +100,10 @@ export class Accounts {
     await attempt((request) => this.#execute(request));
   }
 
-  /** Throws the refusal that `request` would get, and changes nothing. Modules built with 0.7 can't tell. */
+  /** Throws the refusal that `request` would get, and changes nothing. */
   async #try(/** @type {object} */ request) {
     await this.#execute({ try: request }).catch((error) => {
-      if (error instanceof Refused ? error.error !== WOULD_SUCCEED : !/unknown variant/.test(error.message)) throw error;
+      if (!(error instanceof Refused) || error.error !== WOULD_SUCCEED) throw error;
     });
   }
 

@@ -25,7 +25,7 @@ const RESEND_MS = 60_000;
 /** Abort reason: the stream no longer fits the subscriptions or the login. It is replaced without a backoff. */
 const CHANGED = "the subscriptions have changed";
 
-/** A random text that changes with each login and logout of this browser. Released nodes don't send it. */
+/** A random text that changes with each login and logout of this browser. */
 const loginMark = () => /replicator-login-changed=(\w+)/.exec(globalThis.document?.cookie ?? "")?.[1];
 
 /** The connection of a tab to the cluster. */
@@ -47,11 +47,11 @@ export class Connection {
   /** Whether this tab reads the stream. */
   #isLeader = false;
   /**
-   * What the current stream was opened for: copies of the subscriptions and their keys, the live queries, the log
-   * position of each topic, and the oldest one of them.
-   * @type {{ subscriptions: Subscription[], keys: string[], requests: string[], positions: Record<string, string>, after: string }}
+   * What the current stream was opened for: copies of the subscriptions and their keys, the live queries, and the log
+   * position of each topic.
+   * @type {{ subscriptions: Subscription[], keys: string[], requests: string[], positions: Record<string, string> }}
    */
-  #stream = { subscriptions: [], keys: [], requests: [], positions: {}, after: "" };
+  #stream = { subscriptions: [], keys: [], requests: [], positions: {} };
   #abort = new AbortController();
   /** Ends the current backoff, and reconnects at once. */
   #wake = () => {};
@@ -209,7 +209,6 @@ export class Connection {
       const abort = (this.#abort = new AbortController());
       offline ??= setTimeout(() => this.#broadcast({ isOnline: false }), OFFLINE_AFTER_MS);
       const began = Date.now();
-      let canReopen = false;
       try {
         for await (const message of readStream(`${endpoint}/v1/watch`, this.#request(), abort, Math.max(delay, patienceMs))) {
           if (offline) this.#broadcast({ isOnline: true });
@@ -218,9 +217,9 @@ export class Connection {
           this.#handleNodeMessage(message);
         }
       } catch (error) {
-        if (error instanceof StreamRefused) canReopen = this.#handleRefusal(error);
+        if (error instanceof StreamRefused) this.#handleRefusal(error);
       }
-      if (canReopen || abort.signal.reason === CHANGED) continue;
+      if (abort.signal.reason === CHANGED) continue;
       // If the stream didn't open, the cluster may be slow: the next node gets as much longer as this one has taken.
       if (offline) patienceMs = Math.max(patienceMs, Math.min(Date.now() - began, DELAY_MAX_MS));
       this.endpoints.leave(endpoint); // The node may be running, but disconnected from the others.
@@ -243,13 +242,13 @@ export class Connection {
     const topics = [...new Set(events.map(({ topic }) => topic))];
     const positions = Object.fromEntries(topics.map((topic) => [topic, oldest(events.filter((one) => one.topic === topic))]));
     const requests = [...new Set(liveQueries.map(({ request }) => request))];
-    this.#stream = { subscriptions, keys: subscriptions.map(({ key }) => key), requests, positions, after: oldest(events) };
+    this.#stream = { subscriptions, keys: subscriptions.map(({ key }) => key), requests, positions };
     // If all tabs with this query have the same result, the node needn't send that again.
     const queries = requests.map((request) => {
       const tags = new Set(liveQueries.filter((query) => query.request === request).map(({ tag }) => tag));
       return { request, known: tags.size === 1 ? [...tags][0] : "" };
     });
-    const body = JSON.stringify({ topics, after: this.#stream.after, positions, queries }); // `after` is for released nodes.
+    const body = JSON.stringify({ topics, positions, queries });
     const headers = { ...this.headers, "content-type": "application/json" };
     return { method: "POST", headers, body, credentials: this.endpoints.credentials };
   }
@@ -263,25 +262,15 @@ export class Connection {
     else this.#refuseTopic(data.answer, data.topic);
   }
 
-  /**
-   * Handles the response of a node that refuses to open the stream. Returns true if topics were the reason, so that a
-   * stream without them can be opened at once.
-   */
+  /** Handles the response of a node that refuses to open the stream. */
   #handleRefusal(/** @type {StreamRefused} */ { status, message }) {
-    // Another node may succeed: this one may be overloaded, or too old for this kind of stream.
-    if (status >= 500 || [404, 405, 429].includes(status)) return false;
+    // Another node may succeed: this one may be overloaded, or its proxy may have no route to it while it is down.
+    if (status >= 500 || [404, 429].includes(status)) return;
     let answer = answerOf(message);
     if (!(answer?.failed?.message ?? answer?.invalid)) answer = { invalid: `status ${status}: ${firstLine(message)}` }; // from a proxy
-    const { subscriptions, positions, after } = this.#stream;
-    // Released nodes refuse the whole stream because of one topic.
-    const isRefused = (/** @type {string} */ topic) =>
-      isMissed(answer) ? positions[topic] === after : answer.failed?.message.includes(JSON.stringify(topic));
-    const topics = Object.keys(positions).filter(isRefused);
-    for (const topic of topics) this.#refuseTopic(answer, topic);
-    if (topics.length > 0) return true;
+    const { subscriptions } = this.#stream;
     const [events, liveQueries] = [subscriptions.filter((one) => "topic" in one), subscriptions.filter((one) => "request" in one)];
     this.#refuse(answer, events, liveQueries);
-    return false;
   }
 
   #refuseTopic(/** @type {any} */ answer, /** @type {string} */ topic) {

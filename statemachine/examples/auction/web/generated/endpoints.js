@@ -62,7 +62,7 @@ export class Endpoints {
     const known = this.list.map(plain);
     if (!this.isOwn || !nodes.some((node) => known.includes(plain(node)))) return;
     this.list = [...this.list, ...nodes.filter((node) => !known.includes(plain(node)))];
-    if (!this.#isAtNode) setTimeout(() => void registerWorker().catch(() => {}), WORKER_DELAY_MS); // Released nodes have none.
+    if (!this.#isAtNode) setTimeout(() => void registerWorker().catch(() => {}), WORKER_DELAY_MS);
     this.#isAtNode = true;
   }
 
@@ -83,7 +83,7 @@ export class Endpoints {
 
 /**
  * What the node has sent with this page in the header `Server-Timing`: the id of the page, the path that the node was
- * asked for, and the addresses of all nodes. `here` is the path in the browser. Released nodes send only the id.
+ * asked for, and the addresses of all nodes. `here` is the path in the browser.
  * @typedef {{ here: string, page?: string, path?: string, nodes?: string }} ServedPage
  */
 

@@ -3,7 +3,7 @@
 import { SILENCE_MS, textParts } from "./exchange.js";
 import { parse } from "./json.js";
 
-/** How long a stream may be silent. Nodes send something every 3 seconds, and released ones every 5 seconds. */
+/** How long a stream may be silent. Nodes send a heartbeat every 3 seconds. */
 const HEARTBEAT_TIMEOUT_MS = 8_000;
 
 /** A node refuses to open a stream. `text` is its response. */
