@@ -298,7 +298,8 @@ fn one_time_code_sets_a_new_password_once<S: Service>() {
     let late = browsers.forgot(&user).unwrap();
     browsers.club.advance(Duration::from_hours(1));
     assert_eq!(browsers.set_password(phone, "ann", &late, "9999"), wrong);
-    let state = serde_json::to_string(browsers.club.state()).unwrap();
+    let rows = browsers.call_as("operator:sql", &json!({ "$sql": { "sql": "select * from rsm_accounts" } }));
+    let state = format!("{} {rows:?}", serde_json::to_string(browsers.club.state()).unwrap());
     assert!(state.contains("until_ms"), "{state}");
     assert!(!codes.iter().chain([&late]).any(|code| state.contains(code)));
 }

@@ -66,12 +66,13 @@ impl<S: Service> Browsers<S> {
     /// Returns the existing accounts as a module built with 0.8 copies them into its field, without the mark.
     fn field(&mut self) -> Value {
         let select = "select json_object('freed', json_object(),
-            'logins', (select json_group_object(login, folded) from rsm_logins join rsm_accounts using (user)),
+            'logins', json((select json_group_object(login, folded) from rsm_logins join rsm_accounts using (user))),
             'accounts', json_group_object(folded, json_object(
                 'name', substr(user, length('account:') + 1), 'ended', ended, 'codes', json(ifnull(codes, '[]')),
                 'password', json_object('salt', ifnull(salt, '1'), 'key', ifnull(key, '')),
-                'logins', (select json_group_array(json_object('user', login, 'device', device, 'since_ms', since_ms))
-                           from rsm_logins where user = account.user))))
+                'logins', json((
+                    select json_group_array(json_object('user', login, 'device', device, 'since_ms', since_ms))
+                    from rsm_logins where user = account.user)))))
             from rsm_accounts as account";
         serde_json::from_str(self.sql(select).unwrap()[0][0].as_str().unwrap()).unwrap()
     }
