@@ -156,6 +156,8 @@ impl Search {
     fn compare(&mut self, old: Packed<'_>, new: Packed<'_>, is_same_item: bool) {
         match (old.token(), new.token()) {
             _ if old == new || old.is_blank() || old.is_copy_of_tables() => {}
+            // The new version has moved the accounts into its tables.
+            _ if old.is_field_of_accounts() && new.is_copy_of_tables() => {}
             // Single-entry maps may be different variants of an enum.
             (Token::Map(1), Token::Map(1)) if !is_same_item => {}
             (Token::Map(_), Token::Map(_)) => self.compare_maps(old, new, is_same_item),
@@ -271,6 +273,15 @@ mod tests {
         let mut search = Search::new(migrates);
         search.compare(encode(old).value(), encode(new).value(), true);
         search.finish().list.iter().map(Loss::to_string).collect::<Vec<_>>().join("; ")
+    }
+
+    #[test]
+    fn accounts_that_move_into_tables_are_not_lost() {
+        let marked = json!({ "members": { "is_copy_of_tables": null } });
+        let accounts =
+            json!({ "members": { "accounts": { "ann": { "name": "Ann" } }, "logins": { "login:1": "ann" } } });
+        assert_eq!(lost(&accounts, &marked, false), "");
+        assert_ne!(lost(&json!({ "members": { "ann": 1, "bob": 2, "eve": 3 } }), &marked, true), "");
     }
 
     #[test]

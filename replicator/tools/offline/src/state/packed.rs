@@ -127,9 +127,17 @@ impl<'a> Packed<'a> {
     /// Returns true for the field of a service whose accounts are in tables. It has a mark, and at most a copy of them
     /// (`statemachine/service/src/sql/accounts/field.rs`).
     pub(super) fn is_copy_of_tables(self) -> bool {
+        self.has_first_key(b"is_copy_of_tables")
+    }
+
+    /// Returns true for a service's accounts in a field (`statemachine/service/src/accounts/maps.rs`).
+    pub(super) fn is_field_of_accounts(self) -> bool {
+        self.has_first_key(b"accounts")
+    }
+
+    fn has_first_key(self, key: &[u8]) -> bool {
         let mut rest = self.0;
-        matches!(Token::read(&mut rest), Some(Token::Map(1..)))
-            && Token::read(&mut rest) == Some(Token::Text(b"is_copy_of_tables"))
+        matches!(Token::read(&mut rest), Some(Token::Map(1..))) && Token::read(&mut rest) == Some(Token::Text(key))
     }
 
     /// Returns the items of an array, or the keys and values of a map in turn.
