@@ -358,13 +358,14 @@ pub(crate) async fn list(
 pub(crate) async fn find(
     global: &Global,
     client: &Client,
-    session: Option<&Session>,
+    caller: Option<&Account>,
     typed: &str,
 ) -> Result<Option<String>> {
     if typed.is_empty() || typed.contains(['*', '?']) {
         return Ok(None);
     }
-    let found = list(global, client, session, typed, typed).await?;
+    let (session, account) = caller.map_or((None, typed), |caller| (Some(&caller.session), &caller.name));
+    let found = list(global, client, session, typed, account).await?;
     let mut same = found.iter().filter(|name| forms::is_same_name(name, typed));
     let only = same.next().filter(|_| same.next().is_none()).cloned();
     Ok(forms::name_forms(typed).into_iter().find(|form| found.contains(form)).or(only))

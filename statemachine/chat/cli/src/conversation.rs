@@ -58,7 +58,7 @@ impl Conversation {
         let find_account = async {
             let is_wanted = matches!(kind, "" | "account");
             let Account { global, session, .. } = &reader;
-            if is_wanted { account::find(global, session.client(), Some(session), name).await } else { Ok(None) }
+            if is_wanted { account::find(global, session.client(), Some(&reader), name).await } else { Ok(None) }
         };
         let (mut listed, peer) = tokio::try_join!(inbox::conversations(&reader, list, 0), find_account)?;
         listed.retain(|one| match kind {
