@@ -14,5 +14,5 @@ pub use self::{
     host::host,
     lines::{BadLine, Lines},
     list::{list, unquoted},
-    quantity::{duration, milliseconds, seconds, size},
+    quantity::{DURATION_RULES, duration, milliseconds, seconds, size},
 };

@@ -6,7 +6,8 @@ use bytesize::{ByteSize, Unit};
 use jiff::{Span, SpanRelativeTo};
 
 /// The rules of jiff's durations that people are most likely to break.
-const DURATION_RULES: &str = "larger units come first, and 1.5d is written as 36h";
+/// What an error says about the forms of a duration that are rejected.
+pub const DURATION_RULES: &str = "larger units come first, and 1.5d is written as 36h";
 
 /// Parses a number of bytes, with or without a unit. `10 MB` is 10,000,000 bytes, and `10 MiB` is 10,485,760 bytes.
 /// A fraction of a byte, as in `1.1 GiB`, is dropped.

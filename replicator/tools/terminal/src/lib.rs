@@ -12,8 +12,8 @@ mod variables;
 mod vote;
 
 pub use replicator_input::{
-    BadLine, Cause, Encoding, Lines, NotText, UTF_8, decode, decode_as, duration, host, list, milliseconds, read_text,
-    seconds, size, unquoted,
+    BadLine, Cause, DURATION_RULES, Encoding, Lines, NotText, UTF_8, decode, decode_as, duration, host, list,
+    milliseconds, read_text, seconds, size, unquoted,
 };
 
 pub use self::{

@@ -8,7 +8,7 @@
 use std::{str::FromStr, sync::Arc, time::Duration};
 
 use replicator_node::backup_stores::{Consent, FaultKind, Terms};
-use replicator_terminal::{duration, utc};
+use replicator_terminal::{DURATION_RULES, duration, utc};
 
 use super::{Job, Offers, PERIOD};
 use crate::{
@@ -36,7 +36,9 @@ impl FromStr for Keep {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let time = duration(text).map_err(|_| "expected a time such as 90min, 12h, 14d or 8w; a month is 30d")?;
+        // The parser's own error has an example with a bare `m`, which is ambiguous here.
+        let time = duration(text)
+            .map_err(|_| format!("expected a time such as 90min, 12h, 14d or 8w; a month is 30d, {DURATION_RULES}"))?;
         let has_bare_m = text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "m");
         Ok(if has_bare_m { Self::Ambiguous(text.trim().to_owned()) } else { Self::For(time) })
     }
