@@ -108,7 +108,7 @@ async fn conclude(
             status.metadata_mut().insert(WAITING_KEY, 1.into());
             status
         }
-        ChangeResult::Elsewhere(leader) => unreachable!("the redirect to {leader} wasn't followed"),
+        ChangeResult::Elsewhere(leader) => Status::internal(format!("the redirect to {leader} wasn't followed")),
     };
     record.end(Err(error)).await
 }
