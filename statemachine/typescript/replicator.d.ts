@@ -462,7 +462,7 @@ declare module "replicator/workflows" {
     waitFor<T>(signal: Signal<T>, options?: { timeoutMs?: undefined; always?: boolean }): Promise<T>;
     /** Takes the oldest value of a signal, or returns undefined after the timeout. The run may wait for nothing else. */
     waitFor<T>(signal: Signal<T>, options: { timeoutMs?: number; always?: boolean }): Promise<T | undefined>;
-    /** Waits for the oldest value of a signal, and leaves it queued. Use it in a race, a `Promise.all` or a callback. */
+    /** Waits for the oldest value of a signal, and leaves it queued. For a signal that comes once, in a race or callback. */
     peek<T>(signal: Signal<T>, options?: { timeoutMs?: undefined }): Promise<T>;
     /** Waits for the oldest value of a signal, and leaves it queued. Returns undefined after the timeout. */
     peek<T>(signal: Signal<T>, options: { timeoutMs?: number }): Promise<T | undefined>;

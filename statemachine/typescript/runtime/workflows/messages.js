@@ -95,6 +95,12 @@ export function notePeek(id, { name, number }) {
   store(id, PEEKED + name, `${number}`);
 }
 
+/** Deletes the queued signals that a `cx.peek` has got. @type {(id: string) => void} */
+export function deletePeeked(id) {
+  const peeked = `select cast(value as integer) from rsm_messages where run = ?1 and name glob '${PEEKED}*'`;
+  change(`delete from rsm_messages where run = ?1 and number in (${peeked})`, id);
+}
+
 /** Returns the names of a run's queued signals, unless a `cx.peek` has got all values. @type {(id: string) => string[]} */
 export function unreadSignals(id) {
   const newest = `select name, max(number) number from rsm_messages where ${OWN_ROWS} and name not glob '[$#]*'

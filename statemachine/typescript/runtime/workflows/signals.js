@@ -17,8 +17,8 @@ import { hasMessage } from "./tables.js";
 /** @typedef {{name: string, type: import("../types.js").Type}} Signal */
 
 const REMEDIES =
-  "In a race, a Promise.all or a callback, write cx.peek, which leaves the signal queued. For a deadline, use " +
-  "cx.waitFor's timeoutMs. Give { always: true } to a handler that must take the signal";
+  "If the signal comes only once, write cx.peek, which leaves it queued. For several values or a deadline, await each " +
+  "cx.waitFor by itself, with timeoutMs. Give { always: true } only to a wait whose value your code always uses";
 
 /** @type {(signal: Signal) => Signal} */
 export function asSignal(signal) {
@@ -78,7 +78,8 @@ export function checkAlone(execution) {
   const other = waits.values().find((wait) => wait !== alone && !isLeftOver(wait));
   if (!other) return;
   const label = other.kind === "deadline" ? "AbortSignal.timeout" : other.label;
-  throw failNotAlone(execution, alone, `the run also waits for ${label}`);
+  const origin = Number(other.step) < Number(alone.step) ? ", which is still open from an earlier step" : "";
+  throw failNotAlone(execution, alone, `the run also waits for ${label}${origin}`);
 }
 
 /** Returns the error for a `wait` that breaks the rule. @type {(execution: Execution, wait: Wait, how: string) => Error} */

@@ -68,8 +68,9 @@ impl Workflows {
         );
         ensure!(
             !self.is_imported || self.raced_waits.is_empty(),
-            "{}In a race, a Promise.all or a callback, write cx.peek, which leaves the signal queued. For a deadline, \
-             use cx.waitFor's timeoutMs. Give {{ always: true }} to a handler that must take the signal",
+            "{}If the signal comes only once, write cx.peek, which leaves it queued. For several values or a deadline, \
+             await each cx.waitFor by itself, with timeoutMs. Give {{ always: true }} only to a wait whose value your \
+             code always uses",
             self.raced_waits
         );
         // Without workflows, these calls pass the type check but throw, and the author's `catch` would hide that.

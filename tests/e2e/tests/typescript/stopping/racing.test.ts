@@ -141,12 +141,23 @@ test("the log doesn't name a signal that an earlier round has peeked at", async 
   expect(await service.sql`select * from rsm_messages`).toEqual([]);
 });
 
-test("a signal that came with a start and was only peeked at gets one further run", async () => {
+test("a signal that came with a start and was peeked at has its effect once", async () => {
   const { ann, answer, pending } = await begun("peekingOnce");
   await ann.begin({ name: "peekingOnce", again: true });
   await ann.tell({ value: 7 });
-  await answer("mail/7").then(() => answer("mail/7"));
+  await answer("mail/7");
   expect([await pending(), (await ann.find()).status]).toEqual([[], "done"]);
+});
+
+test("a further run inherits the signals that no cx.peek has got, and no others", async () => {
+  const { service, ann, answer, pending } = await begun("peekingOnce");
+  await ann.begin({ name: "peekingOnce", again: true });
+  await ann.tell({ value: 7 });
+  await service.advance({ ms: 0 });
+  await ann.begin({ name: "peekingOnce", again: true });
+  await ann.tell({ value: 8 });
+  await answer("mail/7").then(() => answer("mail/8"));
+  expect([await pending(), (await ann.find()).status, await service.logs()]).toEqual([[], "done", []]);
 });
 
 test("each open cx.peek gets a signal before a handler takes it", async () => {
