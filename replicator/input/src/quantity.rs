@@ -23,8 +23,9 @@ pub fn size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
             "{unit} has two meanings: write {unit}B for powers of 1000, or {unit}iB for powers of 1024"
         ));
     }
-    let bytes = match unit.is_empty() {
-        true => text.parse().ok(),
+    let bytes = match unit.is_empty() || unit == "B" {
+        // `ByteSize` would read `65.536 B` as 65 bytes.
+        true => text[..text.len() - unit.len()].trim_end().parse().ok(),
         // `ByteSize` saturates on overflow.
         false => text.parse().ok().map(|ByteSize(bytes)| bytes).filter(|bytes| *bytes < u64::MAX),
     };
@@ -106,7 +107,7 @@ mod tests {
         }
         assert_eq!(size::<u32>("5 GB"), Err("the size is too large".to_owned()));
         assert!(size::<u64>("10M").unwrap_err().contains("write MB for powers of 1000, or MiB"));
-        for bad in ["", "MB", "-1", "1,5 GB", "1.5", "10 MB 5", "10 XB", "1e3", "10 €", "99999999 TB"] {
+        for bad in ["", "MB", "-1", "1,5 GB", "1.5", "65.536 B", "10 MB 5", "10 XB", "1e3", "10 €", "99999999 TB"] {
             assert!(size::<u64>(bad).is_err(), "{bad:?} was accepted");
         }
     }

@@ -99,8 +99,8 @@ impl CsvOptions {
     /// Returns `--encoding`, unless `file` is in Unicode. One command may import files of both kinds, and UTF-8 that is
     /// read in a code page gives wrong letters instead of an error.
     fn encoding_of(&self, file: &[u8]) -> Option<&'static Encoding> {
-        // UTF-16 and ISO-2022-JP, which aren't ASCII-compatible, are often valid UTF-8 too.
-        let is_utf8 = |given: &'static Encoding| given.is_ascii_compatible() && str::from_utf8(file).is_ok();
+        // Text in a multi-byte encoding, such as GBK or UTF-16, is often valid UTF-8 too.
+        let is_utf8 = |given: &'static Encoding| given.is_single_byte() && str::from_utf8(file).is_ok();
         self.encoding.filter(|given| Encoding::for_bom(file).is_none() && !is_utf8(given))
     }
 }

@@ -67,6 +67,8 @@ fn encoding_applies_only_to_a_file_that_is_not_in_unicode() {
         assert_eq!(remarks.iter().any(|remark| remark.contains("--encoding doesn't apply")), is_unicode);
     }
     assert!(read_with(b"tag\n\x82", &parse("--encoding shift_jis")).unwrap_err().starts_with("line 2 isn't Shift_JIS"));
+    // These bytes are valid UTF-8 too.
+    assert_eq!(read_with(b"tag\n\xd1\xa7", &parse("--encoding gbk")), Ok(json!([["学"]])));
     assert!(parse_encoding("cp850").is_err());
 }
 
