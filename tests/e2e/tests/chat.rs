@@ -131,6 +131,7 @@ fn version_1_rejects_only_new_reactions_and_edits() {
         bob.enter().await?;
         alice.json(&["group", "invite", "team", "bob"]).await?;
         bob.json(&["react", &id, "👍"]).await?;
+        bob.json(&["read"]).await?; // The notice of his invitation.
         let history = alice.json(&["history", "team"]).await?;
 
         let v1 = module("chat-v1").display().to_string();
