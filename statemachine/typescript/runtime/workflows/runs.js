@@ -4,18 +4,7 @@ import { checkOptions } from "../errors.js";
 import { t } from "../types.js";
 import { ANSWER, CHILD, SINGLE } from "./batches.js";
 import { START, wakeCall } from "./execution.js";
-import {
-  CANCEL_MESSAGE,
-  LARGE,
-  NEXT_RUN,
-  NOTE,
-  OWN_ROWS,
-  deletePeeked,
-  deleteRows,
-  hasMessages,
-  send,
-  unreadSignals,
-} from "./messages.js";
+import { CANCEL_MESSAGE, LARGE, NEXT_RUN, NOTE, OWN_ROWS, deleteRows, hasMessages, send, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
 import { askForSuccessor, decideSuccessor, noteBeginning } from "./successors.js";
 import { change, findRun, select } from "./tables.js";
@@ -191,8 +180,6 @@ export function end(run, status, result) {
   if (run.parent !== null) send(run.parent, CHILD + run.id, JSON.stringify([status, result]));
   native.every(HOUR_MS, `{"${FORGET}":{}}`);
   if (!hasMessages(run.id)) return;
-  // The run's code has had these values. A successor that inherited them would repeat their effects.
-  deletePeeked(run.id);
   const next = decideSuccessor(run.id);
   for (const signal of status === "done" ? unreadSignals(run.id) : [])
     native.log(`run ${JSON.stringify(run.id)} has ended without taking the signal ${signal}`);

@@ -3,7 +3,7 @@
 // For example, a customer's queue is sending its last mail when a request starts it again, and signals a task. The old
 // run will never read that signal, so a new one follows. Until then, the row `NEXT_RUN` among the messages describes it.
 
-import { NEXT_RUN, deleteRows, readRows, store } from "./messages.js";
+import { NEXT_RUN, deletePeeked, deleteRows, readRows, store } from "./messages.js";
 import { change, select } from "./tables.js";
 
 /**
@@ -62,10 +62,12 @@ export function noteBeginning(id, what) {
 }
 
 /**
- * Returns the successor of a run that is ending, and drops a needless one.
+ * Returns the successor of a run that is ending, and drops a needless one. First deletes the signals that a `cx.peek` has
+ * got, as a successor would repeat their effects.
  * @type {(id: string) => Successor["run"] | undefined}
  */
 export function decideSuccessor(id) {
+  deletePeeked(id);
   const known = read(id);
   if (!known || known.isCertain) return known?.run;
   const unread = countUnread(id, known);

@@ -151,12 +151,12 @@ test("a signal that came with a start and was peeked at has its effect once", as
 
 test("a further run inherits the signals that no cx.peek has got, and no others", async () => {
   const { service, ann, answer, pending } = await begun("peekingOnce");
-  await ann.begin({ name: "peekingOnce", again: true });
-  await ann.tell({ value: 7 });
-  await service.advance({ ms: 0 });
-  await ann.begin({ name: "peekingOnce", again: true });
-  await ann.tell({ value: 8 });
-  await answer("mail/7").then(() => answer("mail/8"));
+  for (const value of [6, 7, 8, 9]) {
+    await ann.begin({ name: "peekingOnce", again: true });
+    await ann.tell({ value });
+    await service.advance({ ms: 0 });
+  }
+  for (const value of [6, 7, 8, 9]) await answer(`mail/${value}`);
   expect([await pending(), (await ann.find()).status, await service.logs()]).toEqual([[], "done", []]);
 });
 
