@@ -95,10 +95,15 @@ export function notePeek(id, { name, number }) {
   store(id, PEEKED + name, `${number}`);
 }
 
-/** Deletes the queued signals that a `cx.peek` has got. @type {(id: string) => void} */
-export function deletePeeked(id) {
+/**
+ * Returns the names of the signals that a `cx.peek` has got, and that are still queued after the row `NEXT_RUN`.
+ * @type {(id: string) => string[]}
+ */
+export function peekedForNextRun(id) {
   const peeked = `select cast(value as integer) from rsm_messages where run = ?1 and name glob '${PEEKED}*'`;
-  change(`delete from rsm_messages where run = ?1 and number in (${peeked})`, id);
+  /** @type {{name: string}[]} */
+  const rows = select(`select name from rsm_messages where run = ?1 and number in (${peeked}) and not (${OWN_ROWS})`, id);
+  return rows.map(({ name }) => name);
 }
 
 /** Returns the names of a run's queued signals, unless a `cx.peek` has got all values. @type {(id: string) => string[]} */

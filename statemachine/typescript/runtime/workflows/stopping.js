@@ -13,7 +13,7 @@ import { t } from "../types.js";
 import { isEnding } from "./execution.js";
 import { NOTE, cancelChildren, hasMessages, store, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
-import { decideSuccessor } from "./successors.js";
+import { checkInheritance } from "./successors.js";
 
 /** @import { Execution, Wait } from "./execution.js" */
 
@@ -245,11 +245,11 @@ export class Stopping {
       if (!next.isUndo || !this.#hasReturned) await next.action();
   }
 
-  /** Notes the signals that the run leaves unread. */
+  /** Notes the signals that the run leaves unread. Throws if the next run with its id would get a signal twice. */
   onEnded() {
     const { run, nextRound } = this.#execution;
     if ((nextRound && this.#hasReturned) || !hasMessages(run.id)) return;
-    decideSuccessor(run.id);
+    checkInheritance(this.#execution);
     // The end of a run that is done logs this anyway.
     for (const name of unreadSignals(run.id))
       this.#note(`has ended without taking the signal ${name}`, !this.#hasReturned);

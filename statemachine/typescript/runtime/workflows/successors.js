@@ -3,7 +3,7 @@
 // For example, a customer's queue is sending its last mail when a request starts it again, and signals a task. The old
 // run will never read that signal, so a new one follows. Until then, the row `NEXT_RUN` among the messages describes it.
 
-import { NEXT_RUN, deletePeeked, deleteRows, readRows, store } from "./messages.js";
+import { NEXT_RUN, deleteRows, peekedForNextRun, readRows, store } from "./messages.js";
 import { change, select } from "./tables.js";
 
 /**
@@ -62,12 +62,25 @@ export function noteBeginning(id, what) {
 }
 
 /**
- * Returns the successor of a run that is ending, and drops a needless one. First deletes the signals that a `cx.peek` has
- * got, as a successor would repeat their effects.
+ * Throws if the successor of a run that is ending would inherit a signal that a `cx.peek` has got. Only the author knows
+ * whether the run has handled that value: if so, the successor would repeat its effect, and if not, it needs the value.
+ * @param {import("./execution.js").Execution} execution
+ */
+export function checkInheritance(execution) {
+  const { id } = execution.run;
+  const names = decideSuccessor(id) ? peekedForNextRun(id) : [];
+  if (names.length === 0) return;
+  throw execution.fail(
+    `the run leaves the signal ${names.join(" and ")} queued after a cx.peek, so the run that follows by again: true ` +
+      "would get it too. Before the run ends, take each such signal by cx.waitFor with { timeoutMs: 0, always: true }",
+  );
+}
+
+/**
+ * Returns the successor of a run that is ending, and drops a needless one.
  * @type {(id: string) => Successor["run"] | undefined}
  */
 export function decideSuccessor(id) {
-  deletePeeked(id);
   const known = read(id);
   if (!known || known.isCertain) return known?.run;
   const unread = countUnread(id, known);

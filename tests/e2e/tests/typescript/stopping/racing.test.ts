@@ -141,22 +141,25 @@ test("the log doesn't name a signal that an earlier round has peeked at", async 
   expect(await service.sql`select * from rsm_messages`).toEqual([]);
 });
 
-test("a signal that came with a start and was peeked at has its effect once", async () => {
-  const { ann, answer, pending } = await begun("peekingOnce");
-  await ann.begin({ name: "peekingOnce", again: true });
-  await ann.tell({ value: 7 });
-  await answer("mail/7");
-  expect([await pending(), (await ann.find()).status]).toEqual([[], "done"]);
-});
+for (const way of ["won", "lost at once", "lost later"])
+  test(`a run can't leave a signal to the next run after a cx.peek that has ${way}`, async () => {
+    const { service, ann, answer, pending } = await begun("peekingAgain", way);
+    if (way === "lost later") await service.advance({ minutes: 2 });
+    await ann.begin({ name: "peekingAgain", text: way, again: true });
+    await ann.tell({ value: 7 });
+    expect(String(await answer("bye").catch((error) => error))).toContain("the run leaves the signal number queued");
+    await service.swap();
+    await service.advance({ minutes: 2 });
+    expect([await pending(), await ann.find()]).toMatchObject([[], { status: "done", result: 7 }]);
+  });
 
-test("a further run inherits the signals that no cx.peek has got, and no others", async () => {
+test("a signal that was peeked at before a start doesn't reach the next run", async () => {
   const { service, ann, answer, pending } = await begun("peekingOnce");
-  for (const value of [6, 7, 8, 9]) {
-    await ann.begin({ name: "peekingOnce", again: true });
-    await ann.tell({ value });
-    await service.advance({ ms: 0 });
-  }
-  for (const value of [6, 7, 8, 9]) await answer(`mail/${value}`);
+  await ann.tell({ value: 7 });
+  await service.advance({ seconds: 1 });
+  await ann.begin({ name: "peekingOnce", again: true });
+  await ann.tell({ value: 8 });
+  for (const value of [7, 8]) await answer(`mail/${value}`);
   expect([await pending(), (await ann.find()).status, await service.logs()]).toEqual([[], "done", []]);
 });
 

@@ -129,6 +129,11 @@ export const racing: Record<string, (cx: WorkflowContext, text: string) => unkno
     return [...peeked, await cx.waitFor(number), await cx.peek(number), (await cx.peek(signals.a, { timeoutMs: 1 })) ?? null];
   },
   peekingOnce: (cx) => cx.peek(number).then((value) => post(`mail/${value}`)),
+  async peekingAgain(cx, way) {
+    await Promise.race([cx.peek(number), way === "lost at once" ? Promise.resolve() : cx.sleep(MINUTE_MS)]);
+    await post("bye");
+    if (!version.isFirst) return cx.waitFor(number, { timeoutMs: 0, always: true });
+  },
   peekingForRound: (cx) => cx.peek(number).then(() => nextRound(cx, "deaf")),
   peekingBesideHandler: (cx) => Promise.all([waits.always(cx), waits.peek(cx), waits.peek(cx)]),
   async holding(cx) {
