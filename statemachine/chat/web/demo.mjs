@@ -24,7 +24,7 @@ export const launch = () =>
     args: ["--disable-background-networking", "--disable-component-update"],
   });
 
-/** Creates an account in a browser of its own. */
+/** Creates an account in a browser of its own. The chat needs `registration=open`, as in the demo. */
 export async function enter(browser, address, name, shape) {
   const context = await browser.newContext({ locale: "en-GB", ...shape });
   const page = await context.newPage();

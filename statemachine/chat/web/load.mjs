@@ -1,5 +1,6 @@
 // Measures the page in a group with 100,000 messages, while 1,000 new ones arrive each second:
 // node load.mjs FOLDER [ADDRESS], with the folder of the programs, and the address of a node or else a new demo.
+// The chat at ADDRESS needs the setting `registration=open`.
 
 import { execFileSync, spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";

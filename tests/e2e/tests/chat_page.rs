@@ -1,13 +1,18 @@
 //! The chat's web page, as two people use it in a browser.
 
 use anyhow::{Context as _, Result, ensure};
-use replicator_tests::{Browser, DEFAULT_TIMEOUT, Tab, Way, chat, module, run, scenario};
+use replicator_tests::{
+    Browser, Cluster, DEFAULT_TIMEOUT, Scenario, Tab, Way, chat, module, replicator, run, scenario,
+};
 use serde_json::json;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpListener,
     time::timeout,
 };
+
+/// The text of the page's first error or notice.
+const ALERT: &str = "document.querySelector('[role=alert]')?.innerText";
 
 /// Helps to type and click as people do.
 const HANDS: &str = r#"
@@ -17,6 +22,8 @@ window.type = (name, text) => {
   field.dispatchEvent(new Event("input", { bubbles: true }));
 };
 window.click = (selector) => document.querySelector(selector).click();
+window.press = (text) => [...document.querySelectorAll("button")].find((button) => button.textContent === text).click();
+window.visit = (route) => (history.pushState(null, "", `#${route}`), dispatchEvent(new PopStateEvent("popstate")));
 window.said = () => [...document.querySelectorAll(".message:not(.pending) .text")].map((text) => text.innerText).join("|");
 true"#;
 
@@ -62,16 +69,43 @@ async fn take_notification(service: &TcpListener) -> Result<(String, Vec<u8>)> {
     Ok((head, body))
 }
 
-/// Opens the page in a tab, and makes an account there.
-async fn enter(browser: &mut Browser, url: &str, name: &str) -> Result<Tab> {
+/// Starts a chat on one node, at which anybody can register. Returns the cluster and the page's URL.
+async fn start_open_chat(s: &Scenario, settings: &str) -> Result<(Cluster, String)> {
+    let config = s.file("chat.conf", format!("registration=open\n{settings}"))?.display().to_string();
+    let cluster = s.cluster_with(1, &module("chat"), &["--app-config", &config]).await?;
+    let url = format!("http://{}", cluster[0].client_address);
+    Ok((cluster, url))
+}
+
+/// Opens the login form on another device.
+async fn open_login(browser: &mut Browser, url: &str) -> Result<Tab> {
     let tab = browser.open_apart(&format!("{url}/#/login")).await?;
     browser.shows(&tab, "!!document.querySelector('[name=password]')", json!(true)).await?;
     browser.evaluate(&tab, HANDS).await?;
+    Ok(tab)
+}
+
+/// Submits the login form, and waits for the account's conversations.
+async fn submit_login(browser: &mut Browser, tab: &Tab, name: &str, password: &str) -> Result<()> {
+    browser
+        .evaluate(tab, &format!("type('name', '{name}'); type('password', '{password}'); click('.primary')"))
+        .await?;
+    browser.shows(tab, "document.querySelector('.me bdi')?.innerText", json!(name)).await
+}
+
+/// Opens the page in a tab, and makes an account there.
+async fn enter(browser: &mut Browser, url: &str, name: &str) -> Result<Tab> {
+    let tab = open_login(browser, url).await?;
     browser.evaluate(&tab, "click('#register')").await?;
     browser.shows(&tab, "document.querySelector('h1').innerText", json!("Create an account")).await?;
-    browser.evaluate(&tab, &format!("type('name', '{name}'); type('password', 'secret'); click('.primary')")).await?;
-    browser.shows(&tab, "document.querySelector('.me bdi')?.innerText", json!(name)).await?;
+    submit_login(browser, &tab, name, "secret").await?;
     Ok(tab)
+}
+
+/// Opens the conversation with the account `name`.
+async fn write_to(browser: &mut Browser, tab: &Tab, name: &str) -> Result<()> {
+    browser.evaluate(tab, &format!("visit('/to/{name}')")).await?;
+    browser.shows(tab, "document.querySelector('.title h2')?.innerText", json!(name)).await
 }
 
 async fn say(browser: &mut Browser, tab: &Tab, text: &str) -> Result<()> {
@@ -90,7 +124,8 @@ fn two_people_talk_in_browsers_while_a_node_dies() {
         let push_host = push_service.local_addr()?.to_string();
         let mut cluster = s.prepare_with(3, 0, &format!("[[fetch_host]]\nhost = \"{push_host}\"\n")).await?;
         cluster.start_all().await?;
-        let config = s.file("chat.conf", "web_push_contact=mailto:ops@example.org")?.display().to_string();
+        let settings = "registration=open\nweb_push_contact=mailto:ops@example.org";
+        let config = s.file("chat.conf", settings)?.display().to_string();
         cluster.init(&module("chat"), &["--app-config", &config]).await?;
         let (first, second) = (s.address(&cluster, 0).await?, s.address(&cluster, 1).await?);
         let alice = enter(&mut browser, &first.url, "alice").await?;
@@ -100,9 +135,7 @@ fn two_people_talk_in_browsers_while_a_node_dies() {
         browser.evaluate(&carol, &SUBSCRIPTION.replace("URL", &format!("http://{push_host}/carol"))).await?;
         let is_subscribed = "document.querySelector('dialog')?.innerText.includes('even if this page is closed')";
         browser.shows(&carol, is_subscribed, json!(true)).await?;
-        let to_bob = "history.pushState(null, '', '#/to/bob'); dispatchEvent(new PopStateEvent('popstate'))";
-        browser.evaluate(&alice, to_bob).await?;
-        browser.shows(&alice, "!!document.querySelector('.composer')", json!(true)).await?;
+        write_to(&mut browser, &alice, "bob").await?;
         let hostile = "<img src=x onerror=document.title=1> \u{1b}[31m";
         say(&mut browser, &alice, hostile).await?;
         browser.shows(&bob, "document.querySelector('.badge')?.innerText", json!("1")).await?;
@@ -134,9 +167,7 @@ fn two_people_talk_in_browsers_while_a_node_dies() {
         browser.evaluate(&bob, "document.querySelector('dialog').close()").await?;
         browser.shows(&bob, badge, json!("none")).await?;
 
-        let to_carol = "history.pushState(null, '', '#/to/carol'); dispatchEvent(new PopStateEvent('popstate'))";
-        browser.evaluate(&bob, to_carol).await?;
-        browser.shows(&bob, "document.querySelector('.title h2')?.innerText", json!("carol")).await?;
+        write_to(&mut browser, &bob, "carol").await?;
         say(&mut browser, &bob, "A message that nobody reads").await?;
         let (head, body) =
             timeout(DEFAULT_TIMEOUT, take_notification(&push_service)).await.context("no notification")??;
@@ -158,7 +189,8 @@ fn people_need_no_certificate_once_the_chat_is_public() {
         let mut cluster = s.prepare(1).await?;
         cluster.certify()?;
         cluster.start_all().await?;
-        cluster.init(&module("chat"), &[]).await?;
+        let settings = s.file("chat.conf", "registration=open")?.display().to_string();
+        cluster.init(&module("chat"), &["--app-config", &settings]).await?;
         let url = format!("https://{}", cluster[0].client_address);
         let tab = browser.open(&url).await?;
         let advice = "!!document.querySelector('[role=alert]')?.innerText.includes('public = true')";
@@ -178,15 +210,12 @@ fn people_need_no_certificate_once_the_chat_is_public() {
 fn page_asks_for_an_invitation_and_ends_when_its_account_is_blocked() {
     scenario(async |s| {
         let mut browser = Browser::start(s).await?;
-        let config = s.file("chat.conf", "registration=invited")?.display().to_string();
-        let cluster = s.cluster_with(1, &module("chat"), &["--app-config", &config]).await?;
+        let cluster = s.cluster(1, &module("chat")).await?;
         let (endpoint, home) = (&cluster[0].client_address, s.dir().join("operator").display().to_string());
         let operate = async |args: &[&str]| {
             run(&chat(), args, &[("CHAT_ENDPOINTS", endpoint), ("CHAT_STATE_DIR", &home)]).await?.exits(0)
         };
-        let tab = browser.open(&format!("http://{endpoint}/#/login")).await?;
-        browser.shows(&tab, "!!document.querySelector('[name=password]')", json!(true)).await?;
-        browser.evaluate(&tab, HANDS).await?;
+        let tab = open_login(&mut browser, &format!("http://{endpoint}")).await?;
         browser.evaluate(&tab, "click('#register')").await?;
         browser.shows(&tab, "document.querySelector('h1').innerText", json!("Create an account")).await?;
         browser.evaluate(&tab, "type('name', 'bob'); type('password', 'secret'); click('.primary')").await?;
@@ -196,10 +225,115 @@ fn page_asks_for_an_invitation_and_ends_when_its_account_is_blocked() {
         browser.shows(&tab, "document.querySelector('.me bdi')?.innerText", json!("bob")).await?;
 
         operate(&["block", "bob"]).await?;
-        let alert = "document.querySelector('[role=alert]')?.innerText";
-        browser.shows(&tab, alert, json!("This browser has been logged out.")).await?;
+        browser.shows(&tab, ALERT, json!("This browser has been logged out.")).await?;
         browser.evaluate(&tab, "type('name', 'bob'); type('password', 'secret'); click('.primary')").await?;
-        browser.shows(&tab, &format!("{alert}.includes('is blocked')"), json!(true)).await?;
+        browser.shows(&tab, &format!("{ALERT}.includes('is blocked')"), json!(true)).await?;
         Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
+fn full_chat_keeps_the_refused_text_and_file_and_marks_all_as_read() {
+    scenario(async |s| {
+        let mut browser = Browser::start(s).await?;
+        let (_cluster, url) = start_open_chat(s, "max_stored_bytes=65536\nmax_file_bytes=65536").await?;
+        let (ann, bob) = (enter(&mut browser, &url, "ann").await?, enter(&mut browser, &url, "bob").await?);
+        write_to(&mut browser, &ann, "bob").await?;
+
+        // A refused file stays in the conversation, also while another conversation is open.
+        let attach = "const files = new DataTransfer(), picker = document.querySelector('[type=file]');
+            files.items.add(new File([new Uint8Array(100000)], 'plan.bin'));
+            picker.files = files.files;
+            picker.dispatchEvent(new Event('change'))";
+        browser.evaluate(&ann, &format!("{{ {attach} }}")).await?;
+        browser.shows(&ann, "!!document.querySelector('.composer .about')", json!(true)).await?;
+        say(&mut browser, &ann, "The plan").await?;
+        browser.shows(&ann, &format!("{ALERT}.includes('max_file_bytes')"), json!(true)).await?;
+        write_to(&mut browser, &ann, "ann").await?;
+        write_to(&mut browser, &ann, "bob").await?;
+        browser.shows(&ann, "document.querySelector('.pending .upload bdi')?.innerText", json!("plan.bin")).await?;
+        browser.evaluate(&ann, "press('Remove')").await?;
+
+        // Four of these texts fit. The fifth returns to the input field.
+        let text = "word ".repeat(2_800) + "end";
+        for count in 1..=4 {
+            say(&mut browser, &ann, &text).await?;
+            browser.shows(&ann, "document.querySelectorAll('.message:not(.pending)').length", json!(count)).await?;
+        }
+        say(&mut browser, &ann, &text).await?;
+        browser.shows(&ann, &format!("{ALERT}.includes('max_stored_bytes')"), json!(true)).await?;
+        browser.shows(&ann, "document.querySelector('[name=message]').value", json!(text)).await?;
+
+        let badge = "document.querySelector('.badge')?.innerText ?? 'none'";
+        browser.shows(&bob, badge, json!("4")).await?;
+        browser.evaluate(&bob, "press('Mark all as read')").await?;
+        browser.shows(&bob, badge, json!("none")).await
+    });
+}
+
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
+fn used_recovery_code_logs_out_other_devices_and_is_replaced() {
+    scenario(async |s| {
+        let mut browser = Browser::start(s).await?;
+        let (_cluster, url) = start_open_chat(s, "").await?;
+        let code = "document.querySelector('.recovery-code code')?.innerText";
+        let lost = enter(&mut browser, &url, "ann").await?;
+        browser.evaluate(&lost, "press('Show my code')").await?;
+        browser.shows(&lost, &format!("{code}.length"), json!(29)).await?;
+        let used = browser.evaluate(&lost, code).await?;
+
+        let tab = open_login(&mut browser, &url).await?;
+        browser.evaluate(&tab, "click('#recover')").await?;
+        browser.shows(&tab, "!!document.querySelector('[name=code]')", json!(true)).await?;
+        browser.evaluate(&tab, &format!("type('code', {used})")).await?;
+        submit_login(&mut browser, &tab, "ann", "another").await?;
+        browser.shows(&tab, "document.querySelector('.offer')?.innerText.includes('is used up')", json!(true)).await?;
+        browser.evaluate(&tab, "press('Make a new code')").await?;
+        browser.shows(&tab, &format!("{code}.length === 29 && {code} !== {used}"), json!(true)).await?;
+        browser.shows(&lost, ALERT, json!("This browser has been logged out.")).await?;
+
+        // The other device logs in and out while the list of logins is open.
+        submit_login(&mut browser, &lost, "ann", "another").await?;
+        let others = "document.querySelectorAll('.logins button').length";
+        for tab in [&tab, &lost] {
+            browser.evaluate(tab, "click('.me')").await?;
+            browser.shows(tab, others, json!(1)).await?;
+        }
+        browser.evaluate(&lost, "click('dialog .row button:last-child')").await?;
+        browser.shows(&lost, "document.querySelector('h1').innerText", json!("Log in")).await?;
+        browser.evaluate(&tab, "click('.logins button')").await?;
+        browser
+            .shows(&tab, "document.querySelector('.error')?.innerText", json!("That login had already ended."))
+            .await?;
+        browser.shows(&tab, others, json!(0)).await
+    });
+}
+
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
+fn restore_asks_for_the_password_and_keeps_an_unsent_message() {
+    scenario(async |s| {
+        let mut browser = Browser::start(s).await?;
+        let (mut cluster, url) = start_open_chat(s, "").await?;
+        let tab = enter(&mut browser, &url, "ann").await?;
+        write_to(&mut browser, &tab, "ann").await?;
+        say(&mut browser, &tab, "Saved").await?;
+        browser.shows(&tab, "said()", json!("Saved")).await?;
+        let (file, config) = (s.dir().join("saved").display().to_string(), cluster[0].config.display().to_string());
+        cluster.replicator(&["snapshot", "save", &file]).await?.exits(0)?;
+
+        cluster[0].kill()?;
+        say(&mut browser, &tab, "Unsent").await?;
+        std::fs::remove_dir_all(&cluster[0].data_dir)?;
+        run(&replicator(), ["snapshot", "restore", &file, "--config", &config], &[]).await?.exits(0)?;
+        cluster[0].start(&[])?;
+        browser.shows(&tab, ALERT, json!("This browser has been logged out.")).await?;
+        submit_login(&mut browser, &tab, "ann", "secret").await?;
+        write_to(&mut browser, &tab, "ann").await?;
+        browser
+            .shows(&tab, "[said(), document.querySelector('[name=message]').value]", json!(["Saved", "Unsent"]))
+            .await
     });
 }

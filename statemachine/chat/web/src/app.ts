@@ -18,8 +18,10 @@ export const chat = signal<Chat>();
 export const isStarting = signal(true);
 /** Why the user has to log in again, for the login form. */
 export const loginReason = signal("");
-/** Creates a recovery code for a new account. Undefined if the account isn't new, or has answered this offer. */
-export const recoveryOffer = signal<() => Promise<string>>();
+/** The offer to create a recovery code, for a new account or one that has just used up its code. Undefined once answered. */
+export const recoveryOffer = signal<{ isUsedUp: boolean; create: () => Promise<string> }>();
+/** The unsent messages of closed chats, by account. They return to the outbox at the account's next login in this page. */
+const unsent = new Map<string, readonly Outgoing[]>();
 
 /** The route: `/` for the list, `/c/ID` or `/c/ID/MESSAGE` for a conversation, `/to/NAME` for one without messages. */
 export const path = signal(routeOf(location));
@@ -51,17 +53,28 @@ export async function start() {
   isStarting.value = false;
 }
 
-/** Logs in with a password. If `isNew` is true, creates the account first. */
-export async function enterWith(name: string, password: string, how: { isNew: boolean; invitation: string; staysLoggedIn: boolean }) {
+interface LoginOptions {
+  /** Whether to create the account first. */
+  isNew: boolean;
+  /** The code of an invitation for the new account, or empty. */
+  invitation: string;
+  staysLoggedIn: boolean;
+  /** The account whose recovery code the login form has used up, if any. */
+  recoveredAccount?: string;
+}
+
+/** Logs in with a password. */
+export async function enterWith(name: string, password: string, how: LoginOptions) {
   const login = await (how.isNew ? register(name, password, how.invitation) : logIn(name, password));
   const device = await addDevice(login);
   storeLogin(device, how.staysLoggedIn);
   // Use the device's key for later sessions, so that the password's key needn't stay in memory.
   enter({ ...login, again: async () => (await logInAsDevice(device)).session });
-  if (how.isNew) recoveryOffer.value = () => setRecoveryCode(chat.value!.client, login.account, password);
+  const isUsedUp = how.recoveredAccount === login.account;
+  if (how.isNew || isUsedUp) recoveryOffer.value = { isUsedUp, create: () => setRecoveryCode(chat.value!.client, login.account, password) };
 }
 
-function enter(login: LoggedIn, unsent?: readonly Outgoing[]) {
+function enter(login: LoggedIn) {
   if (path.value === LOGIN) go("/");
   useInTab(login.account);
   loginReason.value = "";
@@ -69,18 +82,20 @@ function enter(login: LoggedIn, unsent?: readonly Outgoing[]) {
   const ended = (error: unknown) => {
     if (error instanceof Restored) {
       // Ids have another meaning now, also the route's. So begin again, and keep only the unsent messages.
-      chat.value!.close();
-      go("/");
-      return enter({ ...login, session: error.session }, chat.value!.outbox.items.value);
+      leave();
+      return enter({ ...login, session: error.session });
     }
+    // The device key was removed: by another login, a new password, an operator or a restore.
     if (error instanceof Refused) forgetLogin(login.account);
     leave(error instanceof Refused ? "This browser has been logged out." : String(error));
   };
-  chat.value = new Chat(login, announce, ended, unsent);
+  chat.value = new Chat(login, announce, ended, unsent.get(login.account));
+  unsent.delete(login.account);
 }
 
 /** Closes the chat, and shows the login form with a reason. */
 export function leave(reason = "", to = "/") {
+  if (chat.value) unsent.set(chat.value.account, chat.value.outbox.items.value);
   chat.value?.close();
   chat.value = recoveryOffer.value = undefined;
   leaveTab();

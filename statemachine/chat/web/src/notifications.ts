@@ -69,5 +69,5 @@ export async function announceMessage(message: Message, { id: where, name, isGro
 }
 
 export function showUnread(unread: number) {
-  document.title = unread > 0 ? `(${unread > 99 ? "99+" : unread}) Chat` : "Chat";
+  document.title = unread > 0 ? `(${unread}) Chat` : "Chat";
 }

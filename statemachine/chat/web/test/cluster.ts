@@ -65,15 +65,18 @@ export class Cluster {
   /** Called before the module executes a request of the page. */
   beforeRequest?: (request: Uint8Array) => void;
   #index = 1n;
-  #leader = new Module();
+  #leader: Module;
   /** A replica that applies an entry only if a query's `minLogIndex` demands it. */
-  #follower = { module: new Module(), index: 1n, backlog: [] as Input[] };
+  #follower: { module: Module; index: bigint; backlog: Input[] };
   /** The open sessions, with their stored responses. */
   #sessions = new Map<string, Map<bigint, object>>();
   #opened = 0;
   #streams = new Set<Stream>();
 
-  constructor() {
+  /** `config` is the application's configuration: `key=value` lines. */
+  constructor(config: string) {
+    this.#leader = new Module(config);
+    this.#follower = { module: new Module(config), index: this.#index, backlog: [] };
     type Request = { sessionId: Uint8Array; request: Uint8Array; sequence: bigint; minLogIndex: bigint; topics: string[] };
     const remote = (handle: (request: Request) => object) => async (request: Request) => {
       await this.#travel();
@@ -106,8 +109,8 @@ export class Cluster {
   }
 
   open() {
-    const session = new Uint8Array(16);
-    new DataView(session.buffer).setUint32(0, ++this.#opened);
+    // The module detects a restore by the first four bytes of a session's id.
+    const session = new Uint8Array(Uint32Array.of(Number(this.lineage), ++this.#opened, 0, 0).buffer);
     this.#sessions.set(hex(session), new Map());
     this.#append(Kind.connect, session);
     return session;

@@ -3,7 +3,7 @@
 
 import "./browser";
 
-import { deepEqual, equal, ok } from "node:assert/strict";
+import { deepEqual, equal, ok, rejects } from "node:assert/strict";
 import { createPrivateKey, sign } from "node:crypto";
 import { afterEach, test } from "node:test";
 
@@ -45,7 +45,7 @@ afterEach(() => closePage());
 
 class World {
   readonly advance: (ms: number) => Promise<void>;
-  readonly cluster = new Cluster();
+  readonly cluster: Cluster;
   chat!: Chat;
   /** The open conversation. */
   timeline: Timeline | undefined;
@@ -61,8 +61,9 @@ class World {
   #texts = 0;
   #restore: () => void;
 
-  constructor(seed: number) {
+  constructor(seed: number, settings = "") {
     this.advance = simulate(seed);
+    this.cluster = new Cluster(`registration=open\n${settings}`);
     const user = new EventTarget();
     Object.assign(globalThis, { addEventListener: user.addEventListener.bind(user), dispatchEvent: user.dispatchEvent.bind(user) });
     for (const account of ACCOUNTS) {
@@ -106,6 +107,23 @@ class World {
     const request = toBinary(ChatRequestSchema, create(ChatRequestSchema, { action }));
     const { result } = fromBinary(ChatResponseSchema, this.cluster.execute(this.#sessions.get(account)!, request));
     if (result.case === "sent" && account !== ME && this.chat?.isReady.value) this.#due.add(result.value.messageId);
+    return result;
+  }
+
+  /** Creates an account, which sends one message to `ME`. */
+  greetAs(account: string) {
+    const session = this.cluster.open();
+    this.#sessions.set(account, session);
+    this.request(account, { case: "register", value: { account, publicKey: keys.public } });
+    this.request(account, login(account, session));
+    equal(this.request(account, { case: "post", value: { to: ME, text: "Hello" } }).case, "sent");
+  }
+
+  /** Gives an account a new password, which has the same key as the old one. */
+  changePassword(account: string) {
+    const signed = Buffer.concat([Buffer.from("chat.v1 password\0"), this.#sessions.get(account)!, keys.public, Buffer.from(account)]);
+    const value = { account, publicKey: keys.public, signature: sign(null, signed, privateKey) };
+    equal(this.request(account, { case: "changePassword", value }).case, "done");
   }
 
   conversations(account: string) {
@@ -216,6 +234,7 @@ class World {
       () => (cluster.lossRate = pick([0.3, 1])!),
       () => cluster.expire(this.chat.client.session.id),
       () => cluster.swap(),
+      () => this.changePassword(pick(ACCOUNTS)!),
       () => (chance(0.5) ? (this.#restore = cluster.backUp()) : restore()),
       () => (chance(0.5) ? this.load() : logOut()),
     ])!();
@@ -304,8 +323,8 @@ for (let seed = first; seed <= last; seed += 1) {
 }
 
 /** Opens a page, and lets ann send three messages to the group. */
-async function withThreeUnread() {
-  const world = new World(1);
+async function withThreeUnread(settings?: string) {
+  const world = new World(1, settings);
   await world.load();
   const [{ id: conversation, last }] = world.conversations(ME);
   world.request(ME, { case: "readUpTo", value: { conversation, messageId: last!.id } });
@@ -346,4 +365,83 @@ test("the page says that it is stale while the module has no feed, and catches u
   world.cluster.swap();
   await world.advance(35_000);
   deepEqual([world.chat.feed.isUnsupported.value, world.chat.unread.value], [false, 4]);
+});
+
+test("the page follows a group's topic after a member has changed the password", async () => {
+  const { world, conversation } = await withThreeUnread();
+  const { topic } = world.chat.conversation(conversation)!;
+  world.changePassword("carl");
+  await world.advance(3_000);
+  ok(world.chat.conversation(conversation)!.topic !== topic);
+  world.request("ann", { case: "post", value: { conversation, text: "four" } });
+  await world.advance(3_000); // That is before the next poll.
+  equal(world.chat.unread.value, 4);
+});
+
+test("counts of unread messages and mentions are exact above 100", async () => {
+  const { world, conversation } = await withThreeUnread();
+  for (let sent = 0; sent < 150; sent += 1) world.request("ann", { case: "post", value: { conversation, text: `@${ME}` } });
+  await world.advance(3_000);
+  deepEqual([world.chat.unread.value, world.chat.conversation(conversation)!.mentions], [153, 150]);
+});
+
+test("marking all as read takes one request, and leaves a message that the page doesn't know", async () => {
+  const { world, conversation } = await withThreeUnread();
+  world.greetAs("dora");
+  await world.advance(3_000);
+  equal(world.chat.unread.value, 4);
+  const requests: unknown[] = [];
+  world.cluster.beforeRequest = (request) => requests.push(fromBinary(ChatRequestSchema, request).action.case);
+  world.request("ann", { case: "post", value: { conversation, text: "four" } });
+  await Promise.all([world.chat.markAllRead(), world.advance(3_000)]);
+  deepEqual([requests, world.chat.unread.value, world.chat.conversation(conversation)!.unread], [["readMany"], 1, 1]);
+});
+
+test("marking all as read continues after 1,000 conversations", async () => {
+  const { world } = await withThreeUnread();
+  // Digits would make some names look alike.
+  for (let n = 0; n < 1_001; n += 1) world.greetAs(`guest-${String(n).replace(/\d/g, (digit) => "abcdefghkp"[Number(digit)])}`);
+  await world.advance(10_000);
+  equal(world.chat.unread.value, 1_004);
+  await Promise.all([world.chat.markAllRead(), world.advance(10_000)]);
+  equal(world.chat.unread.value, 0);
+});
+
+test("a full chat's refusals keep the text and the file, which can be sent once there is space", async () => {
+  const { world, conversation } = await withThreeUnread("max_stored_bytes=65536\nmax_file_bytes=65536");
+  const [text, file] = ["x".repeat(10_000), new File([new Uint8Array(40_000)], "photo.jpg")];
+  const { outbox } = world.chat;
+  /** Reading a file isn't on the virtual clock, so this waits for the outbox and not for a time. */
+  const flush = async () => {
+    while (outbox.items.value.some(({ error }) => !error)) await world.advance(1_000);
+  };
+  outbox.add({ conversation, to: "team", text: "", file });
+  await flush();
+  const post = () => world.request("ann", { case: "post", value: { conversation, text } });
+  let refusal = post();
+  for (let left = 10; left > 0 && refusal.case === "sent"; left -= 1) refusal = post();
+  ok(refusal.case === "error");
+  equal(refusal.value.code, ChatErrorCode.LIMIT_REACHED);
+
+  outbox.add({ conversation, to: "team", text });
+  outbox.add({ conversation, to: "team", text: "", file });
+  await flush();
+  const [refusedText, refusedFile] = outbox.items.value;
+  deepEqual([refusedText.text, refusedText.error], [text, refusal.value.message]);
+  ok(refusedFile.file === file && refusedFile.error);
+
+  for (const { id: messageId, from } of world.history(ME, conversation)) world.request(from, { case: "unsend", value: { messageId } });
+  for (const { key } of outbox.items.value) outbox.retry(key, conversation);
+  await flush();
+  const stored = world.history(ME, conversation).filter(({ notice }) => !notice);
+  deepEqual([outbox.items.value, stored.map(({ text, file }) => file?.name ?? text).sort()], [[], ["photo.jpg", text]]);
+});
+
+test("ending a login that has already ended fails, and updates the list of logins", async () => {
+  const { world } = await withThreeUnread();
+  const others = () => world.chat.details.value!.logins.filter(({ isThis }) => !isThis);
+  const [{ id: loginId }] = others();
+  equal(world.request(ME, { case: "endLogin", value: { loginId } }).case, "done");
+  await Promise.all([rejects(world.chat.endLogin(loginId), /already ended/), world.advance(3_000)]);
+  deepEqual(others(), []);
 });

@@ -42,8 +42,10 @@ export class Module {
   #exports = new WebAssembly.Instance(code).exports as unknown as Exports;
   #input = this.#exports.rsm_input(HEADER_BYTES + INPUT_BYTES);
 
-  constructor() {
-    equal(this.#exports.rsm_init(this.#input, 0), 0);
+  /** `config` is the application's configuration: `key=value` lines. */
+  constructor(private readonly config: string) {
+    const length = this.#memory().write(config, this.#input);
+    equal(this.#exports.rsm_init(this.#input, length), 0);
   }
 
   call(name: "rsm_apply" | "rsm_query", { kind, index, session, timeUs, request }: Input) {
@@ -70,7 +72,7 @@ export class Module {
 
   /** Returns an instance with a copy of the memory, as from a backup. */
   copy() {
-    const [copy, memory] = [new Module(), this.#memory()];
+    const [copy, memory] = [new Module(this.config), this.#memory()];
     copy.#exports.memory.grow((memory.length - copy.#memory().length) / PAGE_BYTES);
     memory.copy(copy.#memory());
     return copy;
@@ -78,7 +80,7 @@ export class Module {
 
   /** Returns a new instance with the logical state, as after a swap. */
   swap() {
-    const next = new Module();
+    const next = new Module(this.config);
     const schema = Number(/schema=(\d+)/.exec(String(this.#region(this.#exports.rsm_describe())))![1]);
     for (;;) {
       const chunk = this.#region(this.#exports.rsm_snapshot(INPUT_BYTES));

@@ -41,7 +41,8 @@ export const needsInvitation = (error: unknown): boolean => isRefused(error, Cha
 export async function accountsFor(session: Session, typedName: string): Promise<string[]> {
   const forms = nameForms(typedName);
   const pattern = normalizedName(typedName);
-  if (/[*?]/.test(pattern)) return forms;
+  // Without a login, only one literal name can be looked up. An empty pattern would match all names.
+  if (!pattern || /[*?]/.test(pattern)) return forms;
   const { accounts } = await query(session, { case: "listAccounts", value: { pattern, pageSize: 2 } }, "accounts");
   const isUnique = accounts.length === 1 && !forms.includes(accounts[0]);
   return isUnique ? [accounts[0], ...forms] : forms;

@@ -31,23 +31,24 @@ export async function setRecoveryCode(client: Client, account: string, password:
   return code;
 }
 
-async function setPassword(session: Session, account: string, keys: KeyPair, typed: string, endOtherLogins: boolean) {
+async function setPassword(session: Session, account: string, keys: KeyPair, typed: string) {
   const { public: publicKey } = await derivedKeys(account, normalizedPassword(typed));
   const signature = sign(keys, "chat.v1 password\0", session.id, publicKey, account);
-  await execute(session, { case: "changePassword", value: { account, publicKey, signature, endOtherLogins } }, "done");
+  await execute(session, { case: "changePassword", value: { account, publicKey, signature } }, "done");
 }
 
-export const changePassword = (client: Client, account: string, old: string, next: string, endOtherLogins: boolean) =>
-  withPassword(account, old, (keys) => setPassword(client.session, account, keys, next, endOtherLogins));
+/** Sets a new password with the old one, and ends all other logins. */
+export const changePassword = (client: Client, account: string, old: string, next: string) =>
+  withPassword(account, old, (keys) => setPassword(client.session, account, keys, next));
 
-/** Sets a new password with the recovery code, and ends all other logins. Returns the name of the account. */
+/** Sets a new password with the recovery code, which is then used up. Ends all logins. Returns the account's name. */
 export async function recover(typedName: string, code: string, password: string) {
   const session = await Session.open();
   let failure: unknown;
   try {
     for (const account of await accountsFor(session, typedName)) {
       try {
-        await setPassword(session, account, codeKeys(code), password, true);
+        await setPassword(session, account, codeKeys(code), password);
         return account;
       } catch (error) {
         failure ??= error;

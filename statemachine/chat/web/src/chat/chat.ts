@@ -66,7 +66,7 @@ export class Chat {
     private readonly came: (message: Message, conversation: Conversation) => void,
     /** Called when the login has ended and logging in again has failed, or with `Restored`. */
     private readonly ended: (error: unknown) => void,
-    /** The unsent messages of the `Chat` that this one replaces after a restore. */
+    /** The unsent messages of the account's previous `Chat` in this page. */
     unsent: readonly Outgoing[] = [],
   ) {
     this.account = login.account;
@@ -127,6 +127,13 @@ export class Chat {
     }
   }
 
+  /** Marks all conversations as read, up to the newest message that the page knows. Later messages stay unread. */
+  async markAllRead() {
+    const allUpTo = this.#listed.value.reduce((newest, { last }) => (last && last.id > newest ? last.id : newest), 0n);
+    for (let more = true; more; ) ({ more } = await this.client.execute({ case: "readMany", value: { allUpTo } }, "marked"));
+    await this.feed.sync();
+  }
+
   /** Executes an idempotent request, and waits until the page shows its effect. */
   async execute(action: Action, expected: Result["case"]) {
     await this.client.execute(action, expected);
@@ -137,8 +144,19 @@ export class Chat {
     this.details.value = await this.client.query({ case: "getAccount", value: {} }, "accountDetails");
   }
 
+  /** Ends another login of the account. If it has already ended, updates the list in `details`, and throws. */
+  async endLogin(loginId: bigint) {
+    try {
+      await this.client.execute({ case: "endLogin", value: { loginId } }, "done");
+    } catch (error) {
+      if (!isRefused(error, ChatErrorCode.NO_SUCH_LOGIN)) throw error;
+      await this.loadDetails();
+      throw new Error("That login had already ended.", { cause: error });
+    }
+  }
+
   /** Ends the login of this browser. Call `close` afterwards. */
-  async endLogin() {
+  async logOut() {
     this.feed.stop(); // This page needn't tell its user that it was logged out.
     const { logins } = await this.client.query({ case: "getAccount", value: {} }, "accountDetails");
     const loginId = logins.find(({ isThis }) => isThis)?.id;

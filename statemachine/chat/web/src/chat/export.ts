@@ -1,4 +1,4 @@
-// Saves conversations and files as ZIP archives.
+// Saves a conversation and its files as a ZIP archive.
 
 import type { Conversation, Message } from "../generated/chat/v1/chat_pb";
 import type { Chat } from "./chat";
@@ -18,10 +18,10 @@ const pathPart = (name: string) => name.replace(/[\\/:*?"<>|]/g, "_").replace(/^
 const dateOf = ({ timeUs }: Message) => new Date(Number(timeUs / 1_000n));
 
 /** Returns the path of a message's file in an archive. The message's id keeps files of the same name apart. */
-const pathOf = ({ id, file }: Message) => `${id} ${pathPart(file!.name)}`;
+const pathOf = ({ id, file }: Message) => `files/${id} ${pathPart(file!.name)}`;
 
-/** Downloads the files of these messages. Leaves out those that the servers have deleted. */
-async function download(chat: Chat, messages: readonly Message[], pathOf: (message: Message) => string, progress: Progress) {
+/** Downloads the files of these messages. Leaves out files that the servers no longer have. */
+async function download(chat: Chat, messages: readonly Message[], progress: Progress) {
   const files: Entry[] = [];
   for (const [done, message] of messages.entries()) {
     progress(done, messages.length);
@@ -41,18 +41,12 @@ function save(name: string, content: Blob) {
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
 }
 
-/** Saves the files of these messages, in a folder for each conversation. */
-export async function saveFiles(chat: Chat, messages: readonly Message[], progress: Progress) {
-  const folder = ({ conversation }: Message) => pathPart(chat.conversation(conversation)?.name ?? String(conversation));
-  save("files.zip", await zip(await download(chat, messages, (message) => `${folder(message)}/${pathOf(message)}`, progress)));
-}
-
 /** Writes a message as a line of text. */
 export function lineOf(message: Message, account: string) {
   const { from, text, file, notice } = message;
   const time = dateOf(message).toLocaleString("sv-SE");
   if (notice) return `${time} ${noticeText(message, account)}`;
-  return `${time} ${from}: ${[text, file && `[files/${pathOf(message)}]`].filter(Boolean).join(" ")}`;
+  return `${time} ${from}: ${[text, file && `[${pathOf(message)}]`].filter(Boolean).join(" ")}`;
 }
 
 /** Saves a whole conversation with its files. */
@@ -65,6 +59,6 @@ export async function saveConversation(chat: Chat, { id: conversation, name }: C
     beforeId = page.nextId;
   }
   const text = messages.map((message) => `${lineOf(message, chat.account)}\n`);
-  const files = await download(chat, messages.filter(({ file }) => file), (message) => `files/${pathOf(message)}`, progress);
+  const files = await download(chat, messages.filter(({ file }) => file), progress);
   save(`${pathPart(name)}.zip`, await zip([{ name: "messages.txt", content: new Blob(text), date: new Date() }, ...files]));
 }

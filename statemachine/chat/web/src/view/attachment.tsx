@@ -13,9 +13,6 @@ const PICTURES = new Set(["image/png", "image/jpeg", "image/gif", "image/webp", 
 export const sizeText = (bytes: number) =>
   bytes < 1_000_000 ? `${Math.ceil(bytes / 1_000)} KB` : `${(bytes / 1_000_000).toFixed(1)} MB`;
 
-/** Warns that a file is among the oldest ones, which make room for new files. */
-const Expiring = ({ file }: { file: File }) => (file.isExpiring ? <small class="expiring">Will soon be deleted. Save it if you need it.</small> : null);
-
 /** Waits until the browser knows the size of a picture, so that the messages below it move only once. */
 const decode = (url: string) => Object.assign(new Image(), { src: url }).decode();
 
@@ -54,7 +51,6 @@ export function Attachment({ messageId, file }: { messageId: bigint; file: File 
         <button type="button" class="picture" onClick={() => enlarge(url !== "")} title={name}>
           {url ? <img src={url} alt={name} /> : <span class="waiting">{name}</span>}
         </button>
-        <Expiring file={file} />
         {isLarge && (
           <Dialog title={name} class="large" close={() => enlarge(false)}>
             <img src={url} alt={name} />
@@ -72,7 +68,6 @@ export function Attachment({ messageId, file }: { messageId: bigint; file: File 
       <span>
         <bdi>{name}</bdi>
         <small>{error || sizeText(Number(file.bytes))}</small>
-        <Expiring file={file} />
       </span>
     </button>
   );

@@ -166,8 +166,9 @@ function useReadUpTo(chat: Chat, about: About | undefined) {
 }
 
 /**
- * Returns refused messages to the input field. If it isn't empty, they wait until the user edits them. Without `draftKey`
- * there is no input field, or it has the text of an edited message, which isn't a draft.
+ * Returns refused texts to the input field. If it isn't empty, they wait until the user edits them. Without `draftKey`
+ * there is no input field, or it has the text of an edited message, which isn't a draft. A refused file stays in the
+ * outbox, because the input field drops its files when the user opens another conversation, for example to free space.
  */
 function useReturned(chat: Chat, outgoing: readonly Outgoing[], draftKey: string | undefined, setReplyTo: (to?: Quoted) => void) {
   const [returned, setReturned] = useState<Returned>();
@@ -176,7 +177,7 @@ function useReturned(chat: Chat, outgoing: readonly Outgoing[], draftKey: string
     setReplyTo(item.replyTo);
     setReturned(item);
   };
-  const refused = outgoing.find(({ error }) => error);
+  const refused = outgoing.find(({ error, file }) => error && !file);
   useEffect(() => {
     if (refused && takeBack && !localStorage.getItem(draftKey!)) takeBack(refused);
   }, [refused?.key, draftKey]);

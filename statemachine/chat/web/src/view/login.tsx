@@ -1,4 +1,4 @@
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 
 import { needsInvitation } from "../account/login";
 import { recover } from "../account/password";
@@ -19,21 +19,29 @@ export function Login() {
   const [isBusy, setBusy] = useState(false);
   const [problem, setProblem] = useState("");
   const [asksForInvitation, setAsksForInvitation] = useState(false);
+  const recoveredAccount = useRef<string | undefined>(undefined);
   // Find out whether the nodes admit this page, before anybody types.
   useEffect(() => void call((node, options) => node.describeApplication({}, options)).catch(() => {}), []);
   const submit = async (event: SubmitEvent) => {
     event.preventDefault();
     const form = new FormData(event.target as HTMLFormElement);
     const field = (name: string) => (form.get(name) as string | null) ?? "";
-    let [name, password] = [field("name").trim(), field("password")];
+    let name = field("name").trim();
+    const password = field("password");
     setBusy(true);
     try {
       if (mode === "recover") {
         const code = readCode(field("code"));
         if (!code) throw new Error("A recovery code has 25 letters and digits.");
-        name = await recover(name, code, password);
+        name = recoveredAccount.current = await recover(name, code, password);
+        setMode("login"); // The code is used up, so a retry after a failed login must not send it again.
       }
-      await enterWith(name, password, { isNew: mode === "register", invitation: field("invitation").trim(), staysLoggedIn: form.has("stays") });
+      await enterWith(name, password, {
+        isNew: mode === "register",
+        invitation: field("invitation").trim(),
+        staysLoggedIn: form.has("stays"),
+        recoveredAccount: recoveredAccount.current,
+      });
     } catch (error) {
       setProblem((error as Error).message);
       if (needsInvitation(error)) setAsksForInvitation(true);
@@ -74,6 +82,7 @@ export function Login() {
           {mode === "recover" ? "New password" : "Password"}
           <input name="password" type="password" required autocomplete={mode === "login" ? "current-password" : "new-password"} />
         </label>
+        {mode === "recover" && <p class="hint">A new password logs out all your other devices.</p>}
         {mode === "register" && asksForInvitation && (
           <label class="field">
             Invitation code

@@ -85,7 +85,7 @@ export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, 
   const isOwnLast = last?.from === chat.account && !last.notice;
   const isAway = timeline.hasNewer.value || scroller?.isAway.value;
   const { unread = 0, readUpTo: readMark = 0n } = chat.conversation(timeline.conversation) ?? {};
-  const unreadText = `${unread > 99 ? "99+" : unread} unread`;
+  const unreadText = `${unread.toLocaleString()} unread`;
   const hasSkipped = unread > 0 && timeline.hasSkipped.value;
   return (
     <div class="history">

@@ -47,7 +47,7 @@ function Row({ chat, conversation, item, isContinued, takeBack }: Omit<Props, "i
           </header>
         )}
         {item.text && <Text of={item.text} />}
-        {file && !error && <Upload chat={chat} item={item} file={file} />}
+        {file && <Upload chat={chat} item={item} file={file} />}
         {error && (
           <p class="error" role="alert">
             Not sent: {error}{" "}
@@ -70,7 +70,7 @@ function Row({ chat, conversation, item, isContinued, takeBack }: Omit<Props, "i
   );
 }
 
-/** Shows how much of a file has been uploaded. */
+/** Shows a file, and unless it was refused, how much of it has been uploaded. */
 function Upload({ chat, item, file }: { chat: Chat; item: Outgoing; file: File }) {
   const { key, bytes } = chat.outbox.upload.value;
   const uploaded = key === item.key ? bytes : 0;
@@ -79,12 +79,10 @@ function Upload({ chat, item, file }: { chat: Chat; item: Outgoing; file: File }
       <Icon name="file" />
       <span>
         <bdi>{visible(file.name)}</bdi>
-        <progress max={file.size} value={uploaded} aria-label="Uploaded" />
-        <small>
-          {sizeText(uploaded)} of {sizeText(file.size)}
-        </small>
+        {!item.error && <progress max={file.size} value={uploaded} aria-label="Uploaded" />}
+        <small>{item.error ? sizeText(file.size) : `${sizeText(uploaded)} of ${sizeText(file.size)}`}</small>
       </span>
-      {uploaded < file.size && (
+      {!item.error && uploaded < file.size && (
         <button type="button" onClick={() => chat.outbox.remove(item.key)}>
           Cancel
         </button>

@@ -6,12 +6,12 @@ import { setRecoveryCode } from "../account/password";
 import { recoveryOffer } from "../app";
 import type { Chat } from "../chat/chat";
 
-/** Offers a recovery code to somebody who has just created an account. */
+/** Offers a recovery code to somebody who has just created an account, or used up a code. */
 export function RecoveryOffer() {
   const [code, setCode] = useState("");
   const [problem, setProblem] = useState("");
-  const create = recoveryOffer.value;
-  if (!create) return null;
+  if (!recoveryOffer.value) return null;
+  const { isUsedUp, create } = recoveryOffer.value;
   const close = () => (recoveryOffer.value = undefined);
   const show = () => create().then(setCode, (error: Error) => setProblem(error.message));
   return (
@@ -19,7 +19,11 @@ export function RecoveryOffer() {
       {code ? (
         <RecoveryCode code={code} />
       ) : (
-        <p>If you forget your password, only a recovery code lets you in again.</p>
+        <p>
+          {isUsedUp
+            ? "Your recovery code is used up. Make a new one, in case you forget your password again."
+            : "If you forget your password, only a recovery code lets you in again."}
+        </p>
       )}
       {problem && (
         <p class="error" role="alert">
@@ -29,7 +33,7 @@ export function RecoveryOffer() {
       <div class="row">
         {!code && (
           <button type="button" class="primary" onClick={show}>
-            Show my code
+            {isUsedUp ? "Make a new code" : "Show my code"}
           </button>
         )}
         <button type="button" onClick={close}>
@@ -43,7 +47,7 @@ export function RecoveryOffer() {
 const RecoveryCode = ({ code }: { code: string }) => (
   <p class="recovery-code" role="status">
     <code>{code}</code>
-    <small>Write it down and keep it in a safe place. It isn't shown again.</small>
+    <small>Write it down and keep it in a safe place. It works once, and isn't shown again.</small>
   </p>
 );
 

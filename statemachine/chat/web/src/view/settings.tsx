@@ -35,7 +35,7 @@ export function Settings({ chat, close }: { chat: Chat; close: () => void }) {
   const parts = { chat, attempt };
   const logOut = async () => {
     forgetLogin(chat.account);
-    await Promise.race([chat.endLogin().catch(() => {}), pause(LOGOUT_MS)]);
+    await Promise.race([chat.logOut().catch(() => {}), pause(LOGOUT_MS)]);
     leave();
   };
   return (
@@ -52,8 +52,7 @@ export function Settings({ chat, close }: { chat: Chat; close: () => void }) {
       <Deletion {...parts} />
       {details && details.fileBytesMax > 0n && (
         <p class="hint">
-          The files on this server take {sizeText(Number(details.fileBytes))} of {sizeText(Number(details.fileBytesMax))}. When it is
-          full, the oldest are deleted.
+          The files on this server take {sizeText(Number(details.fileBytes))} of {sizeText(Number(details.fileBytesMax))}.
         </p>
       )}
       <details>
@@ -100,10 +99,6 @@ function Notifications({ chat }: { chat: Chat }) {
 }
 
 function Logins({ chat, attempt, logins }: Part & { logins: readonly LoginInfo[] }) {
-  const end = (loginId: bigint) =>
-    attempt(async () => {
-      await chat.client.execute({ case: "endLogin", value: { loginId } }, "done");
-    });
   return (
     <details>
       <summary>Where you are logged in</summary>
@@ -115,7 +110,7 @@ function Logins({ chat, attempt, logins }: Part & { logins: readonly LoginInfo[]
               <small>{isThis ? "This browser" : lastLoginUs > 0n && `Last used: ${shortText(dateOf(lastLoginUs))}`}</small>
             </span>
             {!isThis && (
-              <button type="button" onClick={() => end(id)}>
+              <button type="button" onClick={() => attempt(() => chat.endLogin(id))}>
                 Log out
               </button>
             )}
@@ -138,8 +133,8 @@ function Password({ chat, attempt }: Part) {
   const submit = (event: SubmitEvent) => {
     const field = fieldsOf(event);
     void attempt(async () => {
-      await changePassword(chat.client, chat.account, field("old"), field("new"), field("others") === "on");
-      return "The password is changed.";
+      await changePassword(chat.client, chat.account, field("old"), field("new"));
+      return "The password is changed, and your other devices are logged out.";
     });
   };
   return (
@@ -149,9 +144,7 @@ function Password({ chat, attempt }: Part) {
         <AccountName of={chat.account} />
         <input type="password" name="old" required placeholder="Old password" aria-label="Old password" autocomplete="current-password" />
         <input type="password" name="new" required placeholder="New password" aria-label="New password" autocomplete="new-password" />
-        <label class="check">
-          <input type="checkbox" name="others" /> Log out everywhere else
-        </label>
+        <p class="hint">A new password logs out all your other devices.</p>
         <button>Change</button>
       </form>
     </details>

@@ -10,7 +10,6 @@ import { Avatar } from "./avatar";
 import { FoundElsewhere } from "./found";
 import { Icon, IconButton } from "./icons";
 import { RecoveryOffer } from "./recovery";
-import { ExpiringFiles } from "./saving";
 import { Settings } from "./settings";
 import { isStartingChat, StartChat } from "./start-chat";
 import { Name, visible } from "./text";
@@ -60,7 +59,6 @@ export function Sidebar({ chat }: { chat: Chat }) {
         <input ref={search} type="search" value={filter} onInput={(event) => setFilter(event.currentTarget.value)} placeholder="Search" aria-label="Search people, groups and messages" onKeyDown={(event) => event.key === "Escape" && setFilter("")} />
       </form>
       <RecoveryOffer />
-      <ExpiringFiles chat={chat} />
       {chat.isReady.value && all.length === 0 && !sought ? (
         <div class="empty">
           <p>No conversations yet.</p>
@@ -78,9 +76,28 @@ export function Sidebar({ chat }: { chat: Chat }) {
           {sought && <FoundElsewhere chat={chat} sought={filter.trim()} close={() => setFilter("")} />}
         </div>
       )}
+      {!sought && all.some(({ unread }) => unread > 0) && <MarkAllRead chat={chat} />}
       {isStartingChat.value && <StartChat chat={chat} />}
       {showsSettings && <Settings chat={chat} close={() => showSettings(false)} />}
     </nav>
+  );
+}
+
+/** The button that marks all conversations as read. It is below the list, so that no entry moves when it appears. */
+function MarkAllRead({ chat }: { chat: Chat }) {
+  const [problem, setProblem] = useState("");
+  const mark = () => chat.markAllRead().then(() => setProblem(""), (error: Error) => setProblem(error.message));
+  return (
+    <footer>
+      {problem && (
+        <p class="error" role="alert">
+          {problem}
+        </p>
+      )}
+      <button type="button" class="link" onClick={mark}>
+        Mark all as read
+      </button>
+    </footer>
   );
 }
 

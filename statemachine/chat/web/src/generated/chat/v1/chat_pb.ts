@@ -10,7 +10,7 @@ import type { Message as Message$1 } from "@bufbuild/protobuf";
  * Describes the file chat/v1/chat.proto.
  */
 export const file_chat_v1_chat: GenFile = /*@__PURE__*/
-  fileDesc("ChJjaGF0L3YxL2NoYXQucHJvdG8SB2NoYXQudjEiygoKC0NoYXRSZXF1ZXN0EiUKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlckgAEh8KBWxvZ2luGAIgASgLMg4uY2hhdC52MS5Mb2dpbkgAEiEKBmxvZ291dBgDIAEoCzIPLmNoYXQudjEuTG9nb3V0SAASHQoEc2VuZBgEIAEoCzINLmNoYXQudjEuU2VuZEgAEiYKCXJlYWRfbmV4dBgFIAEoCzIRLmNoYXQudjEuUmVhZE5leHRIABImCgltYXJrX3JlYWQYBiABKAsyES5jaGF0LnYxLk1hcmtSZWFkSAASMgoPZGVsZXRlX21lc3NhZ2VzGAcgASgLMhcuY2hhdC52MS5EZWxldGVNZXNzYWdlc0gAEjAKDmRlbGV0ZV9hY2NvdW50GAggASgLMhYuY2hhdC52MS5EZWxldGVBY2NvdW50SAASHwoFcmVhY3QYCSABKAsyDi5jaGF0LnYxLlJlYWN0SAASHQoEZWRpdBgKIAEoCzINLmNoYXQudjEuRWRpdEgAEh0KBHBvc3QYCyABKAsyDS5jaGF0LnYxLlBvc3RIABIhCgZ1bnNlbmQYDCABKAsyDy5jaGF0LnYxLlVuc2VuZEgAEicKCnJlYWRfdXBfdG8YDSABKAsyES5jaGF0LnYxLlJlYWRVcFRvSAASLAoMY3JlYXRlX2dyb3VwGA4gASgLMhQuY2hhdC52MS5DcmVhdGVHcm91cEgAEiEKBmludml0ZRgPIAEoCzIPLmNoYXQudjEuSW52aXRlSAASKgoLbGVhdmVfZ3JvdXAYECABKAsyEy5jaGF0LnYxLkxlYXZlR3JvdXBIABIsCgxyZW5hbWVfZ3JvdXAYESABKAsyFC5jaGF0LnYxLlJlbmFtZUdyb3VwSAASIQoGdXBsb2FkGBIgASgLMg8uY2hhdC52MS5VcGxvYWRIABIyCg9jaGFuZ2VfcGFzc3dvcmQYEyABKAsyFy5jaGF0LnYxLkNoYW5nZVBhc3N3b3JkSAASMwoQc2V0X3JlY292ZXJ5X2tleRgUIAEoCzIXLmNoYXQudjEuU2V0UmVjb3ZlcnlLZXlIABIoCgphZGRfZGV2aWNlGBUgASgLMhIuY2hhdC52MS5BZGREZXZpY2VIABIsCgxkZXZpY2VfbG9naW4YFiABKAsyFC5jaGF0LnYxLkRldmljZUxvZ2luSAASJgoJZW5kX2xvZ2luGBcgASgLMhEuY2hhdC52MS5FbmRMb2dpbkgAEi4KDWVyYXNlX2FjY291bnQYGCABKAsyFS5jaGF0LnYxLkVyYXNlQWNjb3VudEgAEi4KDXJlbW92ZV9tZW1iZXIYGSABKAsyFS5jaGF0LnYxLlJlbW92ZU1lbWJlckgAEh0KBG11dGUYGiABKAsyDS5jaGF0LnYxLk11dGVIABImCglzZXRfYWRtaW4YGyABKAsyES5jaGF0LnYxLlNldEFkbWluSAASMgoPY2hhbmdlX3NldHRpbmdzGBwgASgLMhcuY2hhdC52MS5DaGFuZ2VTZXR0aW5nc0gAEisKDHNldF93ZWJfcHVzaBgdIAEoCzITLmNoYXQudjEuU2V0V2ViUHVzaEgAEjQKEHJlZ2lzdGVyX2ludml0ZWQYHiABKAsyGC5jaGF0LnYxLlJlZ2lzdGVySW52aXRlZEgAEjAKDnNldF9pbnZpdGF0aW9uGB8gASgLMhYuY2hhdC52MS5TZXRJbnZpdGF0aW9uSAASHwoFYmxvY2sYICABKAsyDi5jaGF0LnYxLkJsb2NrSABCCAoGYWN0aW9uIi8KCFJlZ2lzdGVyEg8KB2FjY291bnQYASABKAkSEgoKcHVibGljX2tleRgCIAEoDCIrCgVMb2dpbhIPCgdhY2NvdW50GAEgASgJEhEKCXNpZ25hdHVyZRgCIAEoDCIICgZMb2dvdXQiIAoEU2VuZBIKCgJ0bxgBIAEoCRIMCgR0ZXh0GAIgASgJIhkKCFJlYWROZXh0Eg0KBWxpbWl0GAEgASgNIh8KCE1hcmtSZWFkEhMKC21lc3NhZ2VfaWRzGAEgAygEIiUKDkRlbGV0ZU1lc3NhZ2VzEhMKC21lc3NhZ2VfaWRzGAEgAygEIg8KDURlbGV0ZUFjY291bnQiLQoFUmVhY3QSEgoKbWVzc2FnZV9pZBgBIAEoBBIQCghyZWFjdGlvbhgCIAEoCSI0CgRFZGl0EgoKAnRvGAEgASgJEhIKCm1lc3NhZ2VfaWQYAiABKAQSDAoEdGV4dBgDIAEoCSJlCgRQb3N0EhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIKCgJ0bxgCIAEoCRIMCgR0ZXh0GAMgASgJEhAKCHJlcGx5X3RvGAQgASgEEhsKBGZpbGUYBSABKAsyDS5jaGF0LnYxLkZpbGUiHAoGVW5zZW5kEhIKCm1lc3NhZ2VfaWQYASABKAQiNAoIUmVhZFVwVG8SFAoMY29udmVyc2F0aW9uGAEgASgEEhIKCm1lc3NhZ2VfaWQYAiABKAQiLAoLQ3JlYXRlR3JvdXASDAoEbmFtZRgBIAEoCRIPCgdtZW1iZXJzGAIgAygJIjUKDFJlbW92ZU1lbWJlchIUCgxjb252ZXJzYXRpb24YASABKAQSDwoHYWNjb3VudBgCIAEoCSJDCghTZXRBZG1pbhIUCgxjb252ZXJzYXRpb24YASABKAQSDwoHYWNjb3VudBgCIAEoCRIQCghpc19hZG1pbhgDIAEoCCIuCgRNdXRlEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIQCghpc19tdXRlZBgCIAEoCCIwCgZJbnZpdGUSFAoMY29udmVyc2F0aW9uGAEgASgEEhAKCGFjY291bnRzGAIgAygJIiIKCkxlYXZlR3JvdXASFAoMY29udmVyc2F0aW9uGAEgASgEIjEKC1JlbmFtZUdyb3VwEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIMCgRuYW1lGAIgASgJIiYKBlVwbG9hZBIOCgZvZmZzZXQYASABKAQSDAoEZGF0YRgCIAEoDCJiCg5DaGFuZ2VQYXNzd29yZBIPCgdhY2NvdW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwSEQoJc2lnbmF0dXJlGAMgASgMEhgKEGVuZF9vdGhlcl9sb2dpbnMYBCABKAgiSAoOU2V0UmVjb3ZlcnlLZXkSEgoKcHVibGljX2tleRgBIAEoDBIRCglzaWduYXR1cmUYAiABKAwSDwoHYWNjb3VudBgDIAEoCSItCglBZGREZXZpY2USEgoKcHVibGljX2tleRgBIAEoDBIMCgRuYW1lGAIgASgJIkMKC0RldmljZUxvZ2luEg8KB2FjY291bnQYASABKAkSEAoIbG9naW5faWQYAiABKAQSEQoJc2lnbmF0dXJlGAMgASgMIhwKCEVuZExvZ2luEhAKCGxvZ2luX2lkGAEgASgEIg4KDEVyYXNlQWNjb3VudCI0Cg5DaGFuZ2VTZXR0aW5ncxIiCghzZXR0aW5ncxgBIAMoCzIQLmNoYXQudjEuU2V0dGluZyJHCgpTZXRXZWJQdXNoEhAKCGVuZHBvaW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwSEwoLYXV0aF9zZWNyZXQYAyABKAwiRAoPUmVnaXN0ZXJJbnZpdGVkEiMKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlchIMCgRjb2RlGAIgASgJIjwKDVNldEludml0YXRpb24SDAoEY29kZRgBIAEoCRIMCgR1c2VzGAIgASgNEg8KB3ZhbGlkX3MYAyABKA0iLAoFQmxvY2sSDwoHYWNjb3VudBgBIAEoCRISCgppc19ibG9ja2VkGAIgASgIIr0FCglDaGF0UXVlcnkSLgoNbGlzdF9hY2NvdW50cxgBIAEoCzIVLmNoYXQudjEuTGlzdEFjY291bnRzSAASLgoNbGlzdF9tZXNzYWdlcxgCIAEoCzIVLmNoYXQudjEuTGlzdE1lc3NhZ2VzSAASIwoId2hvX2FtX2kYAyABKAsyDy5jaGF0LnYxLldob0FtSUgAEiEKBnR5cGluZxgEIAEoCzIPLmNoYXQudjEuVHlwaW5nSAASJQoIYW5ub3VuY2UYBSABKAsyES5jaGF0LnYxLkFubm91bmNlSAASOAoSbGlzdF9jb252ZXJzYXRpb25zGAYgASgLMhouY2hhdC52MS5MaXN0Q29udmVyc2F0aW9uc0gAEiwKDGxpc3RfaGlzdG9yeRgHIAEoCzIULmNoYXQudjEuTGlzdEhpc3RvcnlIABIsCgxsaXN0X21lbWJlcnMYCCABKAsyFC5jaGF0LnYxLkxpc3RNZW1iZXJzSAASKgoLZ2V0X2FjY291bnQYCSABKAsyEy5jaGF0LnYxLkdldEFjY291bnRIABImCglyZWFkX2ZpbGUYCiABKAsyES5jaGF0LnYxLlJlYWRGaWxlSAASJgoJdHlwaW5nX2luGAsgASgLMhEuY2hhdC52MS5UeXBpbmdJbkgAEi4KDWxpc3Rfc2V0dGluZ3MYDCABKAsyFS5jaGF0LnYxLkxpc3RTZXR0aW5nc0gAEjkKE2xpc3RfZXhwaXJpbmdfZmlsZXMYDSABKAsyGi5jaGF0LnYxLkxpc3RFeHBpcmluZ0ZpbGVzSAASLAoMbGlzdF9ibG9ja2VkGA4gASgLMhQuY2hhdC52MS5MaXN0QmxvY2tlZEgAEiwKDGxpc3RfY2hhbmdlcxgPIAEoCzIULmNoYXQudjEuTGlzdENoYW5nZXNIAEIICgZhY3Rpb24iWwoLTGlzdENoYW5nZXMSJAoFYWZ0ZXIYASABKAsyFS5jaGF0LnYxLkNoYW5nZUN1cnNvchIRCglwYWdlX3NpemUYAiABKA0SEwoLdW5yZWFkX29ubHkYAyABKAgiRgoMQ2hhbmdlQ3Vyc29yEhIKCm1lc3NhZ2VfaWQYASABKAQSEQoJbG9nX2luZGV4GAIgASgEEg8KB29yZGluYWwYAyABKA0iDQoLTGlzdEJsb2NrZWQiRgoMTGlzdEFjY291bnRzEg8KB3BhdHRlcm4YASABKAkSEQoJcGFnZV9zaXplGAIgASgNEhIKCnBhZ2VfdG9rZW4YAyABKAkiVgoMTGlzdE1lc3NhZ2VzEhMKC3VucmVhZF9vbmx5GAEgASgIEhEKCXBhZ2Vfc2l6ZRgCIAEoDRIQCghhZnRlcl9pZBgDIAEoBBIMCgRsYXN0GAQgASgIIggKBldob0FtSSIUCgZUeXBpbmcSCgoCdG8YASABKAkiSQoIQW5ub3VuY2USIwoIcHJlc2VuY2UYASABKA4yES5jaGF0LnYxLlByZXNlbmNlEgoKAnRvGAIgAygJEgwKBGFza3MYAyABKAgiXgoRTGlzdENvbnZlcnNhdGlvbnMSEQoJcGFnZV9zaXplGAEgASgNEhIKCnBhZ2VfdG9rZW4YAiABKAQSFAoMY29udmVyc2F0aW9uGAMgASgEEgwKBG5hbWUYBCABKAkiawoLTGlzdEhpc3RvcnkSFAoMY29udmVyc2F0aW9uGAEgASgEEhEKCWJlZm9yZV9pZBgCIAEoBBIQCghhZnRlcl9pZBgDIAEoBBIRCglwYWdlX3NpemUYBCABKA0SDgoGc2VhcmNoGAUgASgJIiMKC0xpc3RNZW1iZXJzEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCIMCgpHZXRBY2NvdW50Ii4KCFJlYWRGaWxlEhIKCm1lc3NhZ2VfaWQYASABKAQSDgoGb2Zmc2V0GAIgASgEIiAKCFR5cGluZ0luEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCIOCgxMaXN0U2V0dGluZ3MiJQoRTGlzdEV4cGlyaW5nRmlsZXMSEAoIYWZ0ZXJfaWQYASABKAQijgcKDENoYXRSZXNwb25zZRIjCgVlcnJvchgBIAEoCzISLmNoYXQudjEuQ2hhdEVycm9ySAASKQoKcmVnaXN0ZXJlZBgCIAEoCzITLmNoYXQudjEuUmVnaXN0ZXJlZEgAEiYKCWxvZ2dlZF9pbhgDIAEoCzIRLmNoYXQudjEuTG9nZ2VkSW5IABIoCgpsb2dnZWRfb3V0GAQgASgLMhIuY2hhdC52MS5Mb2dnZWRPdXRIABIdCgRzZW50GAUgASgLMg0uY2hhdC52MS5TZW50SAASJQoIbWVzc2FnZXMYBiABKAsyES5jaGF0LnYxLk1lc3NhZ2VzSAASIQoGbWFya2VkGAcgASgLMg8uY2hhdC52MS5NYXJrZWRIABIjCgdkZWxldGVkGAggASgLMhAuY2hhdC52MS5EZWxldGVkSAASMgoPYWNjb3VudF9kZWxldGVkGAkgASgLMhcuY2hhdC52MS5BY2NvdW50RGVsZXRlZEgAEiUKCGFjY291bnRzGAogASgLMhEuY2hhdC52MS5BY2NvdW50c0gAEiUKCG5vdGlmaWVkGAsgASgLMhEuY2hhdC52MS5Ob3RpZmllZEgAEiMKB3JlYWN0ZWQYDCABKAsyEC5jaGF0LnYxLlJlYWN0ZWRIABIhCgZlZGl0ZWQYDSABKAsyDy5jaGF0LnYxLkVkaXRlZEgAEh0KBGRvbmUYDiABKAsyDS5jaGF0LnYxLkRvbmVIABItCgxjb252ZXJzYXRpb24YDyABKAsyFS5jaGF0LnYxLkNvbnZlcnNhdGlvbkgAEi8KDWNvbnZlcnNhdGlvbnMYECABKAsyFi5jaGF0LnYxLkNvbnZlcnNhdGlvbnNIABIlCgh1cGxvYWRlZBgRIAEoCzIRLmNoYXQudjEuVXBsb2FkZWRIABIsCgxkZXZpY2VfYWRkZWQYEiABKAsyFC5jaGF0LnYxLkRldmljZUFkZGVkSAASMgoPYWNjb3VudF9kZXRhaWxzGBMgASgLMhcuY2hhdC52MS5BY2NvdW50RGV0YWlsc0gAEiYKCWZpbGVfZGF0YRgUIAEoCzIRLmNoYXQudjEuRmlsZURhdGFIABIlCghzZXR0aW5ncxgVIAEoCzIRLmNoYXQudjEuU2V0dGluZ3NIABIjCgdjaGFuZ2VzGBYgASgLMhAuY2hhdC52MS5DaGFuZ2VzSABCCAoGcmVzdWx0IkIKCUNoYXRFcnJvchIkCgRjb2RlGAEgASgOMhYuY2hhdC52MS5DaGF0RXJyb3JDb2RlEg8KB21lc3NhZ2UYAiABKAkiDAoKUmVnaXN0ZXJlZCJfCghMb2dnZWRJbhIPCgdhY2NvdW50GAEgASgJEg4KBnVucmVhZBgCIAEoBBIdChB1bnJlYWRfaW5fZ3JvdXBzGAMgASgESACIAQFCEwoRX3VucmVhZF9pbl9ncm91cHMinQEKB0NoYW5nZXMSIAoHY2hhbmdlcxgBIAMoCzIPLmNoYXQudjEuQ2hhbmdlEiwKDWNvbnZlcnNhdGlvbnMYAiADKAsyFS5jaGF0LnYxLkNvbnZlcnNhdGlvbhIjCgRuZXh0GAMgASgLMhUuY2hhdC52MS5DaGFuZ2VDdXJzb3ISDAoEbW9yZRgEIAEoCBIPCgdoYXNfZ2FwGAUgASgIIsIBCgZDaGFuZ2USIQoEa2luZBgBIAEoDjITLmNoYXQudjEuQ2hhbmdlS2luZBIUCgxjb252ZXJzYXRpb24YAiABKAQSEgoKbWVzc2FnZV9pZBgDIAEoBBIhCgdtZXNzYWdlGAQgASgLMhAuY2hhdC52MS5NZXNzYWdlEg8KB2FjY291bnQYBSABKAkSEAoIcmVhY3Rpb24YBiABKAkSJQoGY3Vyc29yGAcgASgLMhUuY2hhdC52MS5DaGFuZ2VDdXJzb3IiCwoJTG9nZ2VkT3V0IlQKBFNlbnQSEgoKbWVzc2FnZV9pZBgBIAEoBBIRCglwdXNoZWRfdG8YAiABKA0SFAoMY29udmVyc2F0aW9uGAMgASgEEg8KB3RpbWVfdXMYBCABKAMiXQoITWVzc2FnZXMSIgoIbWVzc2FnZXMYASADKAsyEC5jaGF0LnYxLk1lc3NhZ2USDgoGdW5yZWFkGAIgASgEEgwKBG1vcmUYAyABKAgSDwoHbmV4dF9pZBgEIAEoBCLAAgoHTWVzc2FnZRIKCgJpZBgBIAEoBBIMCgRmcm9tGAIgASgJEhQKDGZyb21fZGVsZXRlZBgDIAEoCBIMCgR0ZXh0GAQgASgJEg8KB3RpbWVfdXMYBSABKAMSDgoGdW5yZWFkGAYgASgIEhAKCHJlYWN0aW9uGAcgASgJEhEKCWVkaXRlZF91cxgIIAEoAxIUCgxjb252ZXJzYXRpb24YCSABKAQSIAoIcmVwbHlfdG8YCiABKAsyDi5jaGF0LnYxLlF1b3RlEhsKBGZpbGUYCyABKAsyDS5jaGF0LnYxLkZpbGUSJAoJcmVhY3Rpb25zGAwgAygLMhEuY2hhdC52MS5SZWFjdGlvbhIQCghtZW50aW9ucxgNIAMoCRIkCgZub3RpY2UYDiABKAsyFC5jaGF0LnYxLkdyb3VwTm90aWNlIlMKC0dyb3VwTm90aWNlEiQKBmNoYW5nZRgBIAEoDjIULmNoYXQudjEuR3JvdXBDaGFuZ2USEAoIYWNjb3VudHMYAiADKAkSDAoEbmFtZRgDIAEoCSI3CgVRdW90ZRISCgptZXNzYWdlX2lkGAEgASgEEgwKBGZyb20YAiABKAkSDAoEdGV4dBgDIAEoCSJMCgRGaWxlEgwKBG5hbWUYASABKAkSEgoKbWVkaWFfdHlwZRgCIAEoCRINCgVieXRlcxgDIAEoBBITCgtpc19leHBpcmluZxgEIAEoCCIqCghSZWFjdGlvbhIMCgRmcm9tGAEgASgJEhAKCHJlYWN0aW9uGAIgASgJIgYKBERvbmUi1gEKDENvbnZlcnNhdGlvbhIKCgJpZBgBIAEoBBIMCgRuYW1lGAIgASgJEhAKCGlzX2dyb3VwGAMgASgIEhIKCmlzX2RlbGV0ZWQYBCABKAgSDwoHbWVtYmVycxgFIAEoDRINCgV0b3BpYxgGIAEoCRIOCgZ1bnJlYWQYByABKA0SEgoKcmVhZF91cF90bxgIIAEoBBIeCgRsYXN0GAkgASgLMhAuY2hhdC52MS5NZXNzYWdlEhAKCG1lbnRpb25zGAogASgNEhAKCGlzX211dGVkGAsgASgIIlYKDUNvbnZlcnNhdGlvbnMSLAoNY29udmVyc2F0aW9ucxgBIAMoCzIVLmNoYXQudjEuQ29udmVyc2F0aW9uEhcKD25leHRfcGFnZV90b2tlbhgCIAEoBCIZCghVcGxvYWRlZBINCgVieXRlcxgBIAEoBCIfCgtEZXZpY2VBZGRlZBIQCghsb2dpbl9pZBgBIAEoBCKtAgoOQWNjb3VudERldGFpbHMSDwoHYWNjb3VudBgBIAEoCRIKCgJpZBgCIAEoBBIYChBoYXNfcmVjb3Zlcnlfa2V5GAMgASgIEiIKBmxvZ2lucxgEIAMoCzISLmNoYXQudjEuTG9naW5JbmZvEhgKEG1haWxib3hfbWVzc2FnZXMYBSABKAQSHAoUbWFpbGJveF9tZXNzYWdlc19tYXgYBiABKAQSEgoKZmlsZV9ieXRlcxgHIAEoBBIWCg5maWxlX2J5dGVzX21heBgIIAEoBBIWCg50ZXh0X2J5dGVzX21heBgJIAEoBBITCgtpc19vcGVyYXRvchgKIAEoCBIUCgx3ZWJfcHVzaF9rZXkYCyABKAwSGQoRd2ViX3B1c2hfZW5kcG9pbnQYDCABKAkiLgoIU2V0dGluZ3MSIgoIc2V0dGluZ3MYASADKAsyEC5jaGF0LnYxLlNldHRpbmciQQoHU2V0dGluZxILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAkSEQoEdXNlZBgDIAEoBEgAiAEBQgcKBV91c2VkInMKCUxvZ2luSW5mbxIKCgJpZBgBIAEoBBIOCgZkZXZpY2UYAiABKAkSEAoIc2luY2VfdXMYAyABKAMSFQoNbGFzdF9sb2dpbl91cxgEIAEoAxIQCghzZXNzaW9ucxgFIAEoDRIPCgdpc190aGlzGAYgASgIIicKCEZpbGVEYXRhEgwKBGRhdGEYASABKAwSDQoFYnl0ZXMYAiABKAQiFwoGTWFya2VkEg0KBWNvdW50GAEgASgNIhgKB0RlbGV0ZWQSDQoFY291bnQYASABKA0iMgoOQWNjb3VudERlbGV0ZWQSEAoIbWVzc2FnZXMYASABKAQSDgoGdW5yZWFkGAIgASgEIkUKCEFjY291bnRzEhAKCGFjY291bnRzGAEgAygJEhcKD25leHRfcGFnZV90b2tlbhgCIAEoCRIOCgZhZG1pbnMYAyADKAkiHAoITm90aWZpZWQSEAoIc2Vzc2lvbnMYASABKA0iHAoHUmVhY3RlZBIRCglwdXNoZWRfdG8YASABKA0iGwoGRWRpdGVkEhEKCXB1c2hlZF90bxgBIAEoDSLDAwoIQ2hhdFB1c2gSIwoHbWVzc2FnZRgBIAEoCzIQLmNoYXQudjEuTWVzc2FnZUgAEjIKD2FjY291bnRfZGVsZXRlZBgCIAEoCzIXLmNoYXQudjEuQWNjb3VudERlbGV0ZWRIABInCgZ0eXBpbmcYAyABKAsyFS5jaGF0LnYxLlR5cGluZ05vdGljZUgAEisKCHByZXNlbmNlGAQgASgLMhcuY2hhdC52MS5QcmVzZW5jZU5vdGljZUgAEisKCHJlYWN0aW9uGAUgASgLMhcuY2hhdC52MS5SZWFjdGlvbk5vdGljZUgAEiIKBmVkaXRlZBgGIAEoCzIQLmNoYXQudjEuTWVzc2FnZUgAEigKCmxvZ2dlZF9vdXQYByABKAsyEi5jaGF0LnYxLkxvZ2dlZE91dEgAEiMKB3VwZGF0ZWQYCCABKAsyEC5jaGF0LnYxLk1lc3NhZ2VIABIhCgZ1bnNlbnQYCSABKAsyDy5jaGF0LnYxLlVuc2VudEgAEjwKFGNvbnZlcnNhdGlvbl9jaGFuZ2VkGAogASgLMhwuY2hhdC52MS5Db252ZXJzYXRpb25DaGFuZ2VkSABCBwoFZXZlbnQiMgoGVW5zZW50EhQKDGNvbnZlcnNhdGlvbhgBIAEoBBISCgptZXNzYWdlX2lkGAIgASgEIisKE0NvbnZlcnNhdGlvbkNoYW5nZWQSFAoMY29udmVyc2F0aW9uGAEgASgEIkQKDlJlYWN0aW9uTm90aWNlEhIKCm1lc3NhZ2VfaWQYASABKAQSDAoEZnJvbRgCIAEoCRIQCghyZWFjdGlvbhgDIAEoCSIyCgxUeXBpbmdOb3RpY2USDAoEZnJvbRgBIAEoCRIUCgxjb252ZXJzYXRpb24YAiABKAQiVAoOUHJlc2VuY2VOb3RpY2USDwoHYWNjb3VudBgBIAEoCRIjCghwcmVzZW5jZRgCIAEoDjIRLmNoYXQudjEuUHJlc2VuY2USDAoEYXNrcxgDIAEoCCpKCghQcmVzZW5jZRIYChRQUkVTRU5DRV9VTlNQRUNJRklFRBAAEhEKDVBSRVNFTkNFX0hFUkUQARIRCg1QUkVTRU5DRV9HT05FEAIqwQQKDUNoYXRFcnJvckNvZGUSHwobQ0hBVF9FUlJPUl9DT0RFX1VOU1BFQ0lGSUVEEAASGwoXQ0hBVF9FUlJPUl9DT0RFX0lOVkFMSUQQARIiCh5DSEFUX0VSUk9SX0NPREVfQUNDT1VOVF9FWElTVFMQAhIjCh9DSEFUX0VSUk9SX0NPREVfTk9fU1VDSF9BQ0NPVU5UEAMSIgoeQ0hBVF9FUlJPUl9DT0RFX1dST05HX1BBU1NXT1JEEAQSIQodQ0hBVF9FUlJPUl9DT0RFX05PVF9MT0dHRURfSU4QBRIlCiFDSEFUX0VSUk9SX0NPREVfQUxSRUFEWV9MT0dHRURfSU4QBhIgChxDSEFUX0VSUk9SX0NPREVfTUFJTEJPWF9GVUxMEAcSIQodQ0hBVF9FUlJPUl9DT0RFX0xJTUlUX1JFQUNIRUQQCBIiCh5DSEFUX0VSUk9SX0NPREVfVU5LTk9XTl9BQ1RJT04QCRIjCh9DSEFUX0VSUk9SX0NPREVfTk9fU1VDSF9NRVNTQUdFEAoSKAokQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfQ09OVkVSU0FUSU9OEAsSIAocQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfRklMRRAMEh0KGUNIQVRfRVJST1JfQ09ERV9OT1RfQURNSU4QDRIlCiFDSEFUX0VSUk9SX0NPREVfSU5WSVRBVElPTl9ORUVERUQQDhIbChdDSEFUX0VSUk9SX0NPREVfQkxPQ0tFRBAPKrwBCgpDaGFuZ2VLaW5kEhsKF0NIQU5HRV9LSU5EX1VOU1BFQ0lGSUVEEAASEwoPQ0hBTkdFX0tJTkRfTkVXEAESFgoSQ0hBTkdFX0tJTkRfRURJVEVEEAISFwoTQ0hBTkdFX0tJTkRfUkVBQ1RFRBADEhcKE0NIQU5HRV9LSU5EX0RFTEVURUQQBBIcChhDSEFOR0VfS0lORF9DT05WRVJTQVRJT04QBRIUChBDSEFOR0VfS0lORF9MRUZUEAYq4AEKC0dyb3VwQ2hhbmdlEhwKGEdST1VQX0NIQU5HRV9VTlNQRUNJRklFRBAAEhgKFEdST1VQX0NIQU5HRV9DUkVBVEVEEAESFgoSR1JPVVBfQ0hBTkdFX0FEREVEEAISGAoUR1JPVVBfQ0hBTkdFX1JFTU9WRUQQAxIVChFHUk9VUF9DSEFOR0VfTEVGVBAEEhgKFEdST1VQX0NIQU5HRV9SRU5BTUVEEAUSGgoWR1JPVVBfQ0hBTkdFX0FQUE9JTlRFRBAGEhoKFkdST1VQX0NIQU5HRV9ESVNNSVNTRUQQB2IGcHJvdG8z");
+  fileDesc("ChJjaGF0L3YxL2NoYXQucHJvdG8SB2NoYXQudjEi8goKC0NoYXRSZXF1ZXN0EiUKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlckgAEh8KBWxvZ2luGAIgASgLMg4uY2hhdC52MS5Mb2dpbkgAEiEKBmxvZ291dBgDIAEoCzIPLmNoYXQudjEuTG9nb3V0SAASHQoEc2VuZBgEIAEoCzINLmNoYXQudjEuU2VuZEgAEiYKCXJlYWRfbmV4dBgFIAEoCzIRLmNoYXQudjEuUmVhZE5leHRIABImCgltYXJrX3JlYWQYBiABKAsyES5jaGF0LnYxLk1hcmtSZWFkSAASMgoPZGVsZXRlX21lc3NhZ2VzGAcgASgLMhcuY2hhdC52MS5EZWxldGVNZXNzYWdlc0gAEjAKDmRlbGV0ZV9hY2NvdW50GAggASgLMhYuY2hhdC52MS5EZWxldGVBY2NvdW50SAASHwoFcmVhY3QYCSABKAsyDi5jaGF0LnYxLlJlYWN0SAASHQoEZWRpdBgKIAEoCzINLmNoYXQudjEuRWRpdEgAEh0KBHBvc3QYCyABKAsyDS5jaGF0LnYxLlBvc3RIABIhCgZ1bnNlbmQYDCABKAsyDy5jaGF0LnYxLlVuc2VuZEgAEicKCnJlYWRfdXBfdG8YDSABKAsyES5jaGF0LnYxLlJlYWRVcFRvSAASLAoMY3JlYXRlX2dyb3VwGA4gASgLMhQuY2hhdC52MS5DcmVhdGVHcm91cEgAEiEKBmludml0ZRgPIAEoCzIPLmNoYXQudjEuSW52aXRlSAASKgoLbGVhdmVfZ3JvdXAYECABKAsyEy5jaGF0LnYxLkxlYXZlR3JvdXBIABIsCgxyZW5hbWVfZ3JvdXAYESABKAsyFC5jaGF0LnYxLlJlbmFtZUdyb3VwSAASIQoGdXBsb2FkGBIgASgLMg8uY2hhdC52MS5VcGxvYWRIABIyCg9jaGFuZ2VfcGFzc3dvcmQYEyABKAsyFy5jaGF0LnYxLkNoYW5nZVBhc3N3b3JkSAASMwoQc2V0X3JlY292ZXJ5X2tleRgUIAEoCzIXLmNoYXQudjEuU2V0UmVjb3ZlcnlLZXlIABIoCgphZGRfZGV2aWNlGBUgASgLMhIuY2hhdC52MS5BZGREZXZpY2VIABIsCgxkZXZpY2VfbG9naW4YFiABKAsyFC5jaGF0LnYxLkRldmljZUxvZ2luSAASJgoJZW5kX2xvZ2luGBcgASgLMhEuY2hhdC52MS5FbmRMb2dpbkgAEi4KDWVyYXNlX2FjY291bnQYGCABKAsyFS5jaGF0LnYxLkVyYXNlQWNjb3VudEgAEi4KDXJlbW92ZV9tZW1iZXIYGSABKAsyFS5jaGF0LnYxLlJlbW92ZU1lbWJlckgAEh0KBG11dGUYGiABKAsyDS5jaGF0LnYxLk11dGVIABImCglzZXRfYWRtaW4YGyABKAsyES5jaGF0LnYxLlNldEFkbWluSAASMgoPY2hhbmdlX3NldHRpbmdzGBwgASgLMhcuY2hhdC52MS5DaGFuZ2VTZXR0aW5nc0gAEisKDHNldF93ZWJfcHVzaBgdIAEoCzITLmNoYXQudjEuU2V0V2ViUHVzaEgAEjQKEHJlZ2lzdGVyX2ludml0ZWQYHiABKAsyGC5jaGF0LnYxLlJlZ2lzdGVySW52aXRlZEgAEjAKDnNldF9pbnZpdGF0aW9uGB8gASgLMhYuY2hhdC52MS5TZXRJbnZpdGF0aW9uSAASHwoFYmxvY2sYICABKAsyDi5jaGF0LnYxLkJsb2NrSAASJgoJcmVhZF9tYW55GCEgASgLMhEuY2hhdC52MS5SZWFkTWFueUgAQggKBmFjdGlvbiIvCghSZWdpc3RlchIPCgdhY2NvdW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwiKwoFTG9naW4SDwoHYWNjb3VudBgBIAEoCRIRCglzaWduYXR1cmUYAiABKAwiCAoGTG9nb3V0IiAKBFNlbmQSCgoCdG8YASABKAkSDAoEdGV4dBgCIAEoCSIZCghSZWFkTmV4dBINCgVsaW1pdBgBIAEoDSIfCghNYXJrUmVhZBITCgttZXNzYWdlX2lkcxgBIAMoBCIlCg5EZWxldGVNZXNzYWdlcxITCgttZXNzYWdlX2lkcxgBIAMoBCIPCg1EZWxldGVBY2NvdW50Ii0KBVJlYWN0EhIKCm1lc3NhZ2VfaWQYASABKAQSEAoIcmVhY3Rpb24YAiABKAkiNAoERWRpdBIKCgJ0bxgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgEEgwKBHRleHQYAyABKAkiZQoEUG9zdBIUCgxjb252ZXJzYXRpb24YASABKAQSCgoCdG8YAiABKAkSDAoEdGV4dBgDIAEoCRIQCghyZXBseV90bxgEIAEoBBIbCgRmaWxlGAUgASgLMg0uY2hhdC52MS5GaWxlIhwKBlVuc2VuZBISCgptZXNzYWdlX2lkGAEgASgEIjQKCFJlYWRVcFRvEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBISCgptZXNzYWdlX2lkGAIgASgEIkcKCFJlYWRNYW55EigKDWNvbnZlcnNhdGlvbnMYASADKAsyES5jaGF0LnYxLlJlYWRVcFRvEhEKCWFsbF91cF90bxgCIAEoBCIsCgtDcmVhdGVHcm91cBIMCgRuYW1lGAEgASgJEg8KB21lbWJlcnMYAiADKAkiNQoMUmVtb3ZlTWVtYmVyEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIPCgdhY2NvdW50GAIgASgJIkMKCFNldEFkbWluEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIPCgdhY2NvdW50GAIgASgJEhAKCGlzX2FkbWluGAMgASgIIi4KBE11dGUSFAoMY29udmVyc2F0aW9uGAEgASgEEhAKCGlzX211dGVkGAIgASgIIjAKBkludml0ZRIUCgxjb252ZXJzYXRpb24YASABKAQSEAoIYWNjb3VudHMYAiADKAkiIgoKTGVhdmVHcm91cBIUCgxjb252ZXJzYXRpb24YASABKAQiMQoLUmVuYW1lR3JvdXASFAoMY29udmVyc2F0aW9uGAEgASgEEgwKBG5hbWUYAiABKAkiJgoGVXBsb2FkEg4KBm9mZnNldBgBIAEoBBIMCgRkYXRhGAIgASgMImAKDkNoYW5nZVBhc3N3b3JkEg8KB2FjY291bnQYASABKAkSEgoKcHVibGljX2tleRgCIAEoDBIRCglzaWduYXR1cmUYAyABKAxKBAgEEAVSEGVuZF9vdGhlcl9sb2dpbnMiSAoOU2V0UmVjb3ZlcnlLZXkSEgoKcHVibGljX2tleRgBIAEoDBIRCglzaWduYXR1cmUYAiABKAwSDwoHYWNjb3VudBgDIAEoCSItCglBZGREZXZpY2USEgoKcHVibGljX2tleRgBIAEoDBIMCgRuYW1lGAIgASgJIkMKC0RldmljZUxvZ2luEg8KB2FjY291bnQYASABKAkSEAoIbG9naW5faWQYAiABKAQSEQoJc2lnbmF0dXJlGAMgASgMIhwKCEVuZExvZ2luEhAKCGxvZ2luX2lkGAEgASgEIg4KDEVyYXNlQWNjb3VudCI0Cg5DaGFuZ2VTZXR0aW5ncxIiCghzZXR0aW5ncxgBIAMoCzIQLmNoYXQudjEuU2V0dGluZyJHCgpTZXRXZWJQdXNoEhAKCGVuZHBvaW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwSEwoLYXV0aF9zZWNyZXQYAyABKAwiRAoPUmVnaXN0ZXJJbnZpdGVkEiMKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlchIMCgRjb2RlGAIgASgJIjwKDVNldEludml0YXRpb24SDAoEY29kZRgBIAEoCRIMCgR1c2VzGAIgASgNEg8KB3ZhbGlkX3MYAyABKA0iLAoFQmxvY2sSDwoHYWNjb3VudBgBIAEoCRISCgppc19ibG9ja2VkGAIgASgIIp0FCglDaGF0UXVlcnkSLgoNbGlzdF9hY2NvdW50cxgBIAEoCzIVLmNoYXQudjEuTGlzdEFjY291bnRzSAASLgoNbGlzdF9tZXNzYWdlcxgCIAEoCzIVLmNoYXQudjEuTGlzdE1lc3NhZ2VzSAASIwoId2hvX2FtX2kYAyABKAsyDy5jaGF0LnYxLldob0FtSUgAEiEKBnR5cGluZxgEIAEoCzIPLmNoYXQudjEuVHlwaW5nSAASJQoIYW5ub3VuY2UYBSABKAsyES5jaGF0LnYxLkFubm91bmNlSAASOAoSbGlzdF9jb252ZXJzYXRpb25zGAYgASgLMhouY2hhdC52MS5MaXN0Q29udmVyc2F0aW9uc0gAEiwKDGxpc3RfaGlzdG9yeRgHIAEoCzIULmNoYXQudjEuTGlzdEhpc3RvcnlIABIsCgxsaXN0X21lbWJlcnMYCCABKAsyFC5jaGF0LnYxLkxpc3RNZW1iZXJzSAASKgoLZ2V0X2FjY291bnQYCSABKAsyEy5jaGF0LnYxLkdldEFjY291bnRIABImCglyZWFkX2ZpbGUYCiABKAsyES5jaGF0LnYxLlJlYWRGaWxlSAASJgoJdHlwaW5nX2luGAsgASgLMhEuY2hhdC52MS5UeXBpbmdJbkgAEi4KDWxpc3Rfc2V0dGluZ3MYDCABKAsyFS5jaGF0LnYxLkxpc3RTZXR0aW5nc0gAEiwKDGxpc3RfYmxvY2tlZBgOIAEoCzIULmNoYXQudjEuTGlzdEJsb2NrZWRIABIsCgxsaXN0X2NoYW5nZXMYDyABKAsyFC5jaGF0LnYxLkxpc3RDaGFuZ2VzSABCCAoGYWN0aW9uSgQIDRAOUhNsaXN0X2V4cGlyaW5nX2ZpbGVzIlsKC0xpc3RDaGFuZ2VzEiQKBWFmdGVyGAEgASgLMhUuY2hhdC52MS5DaGFuZ2VDdXJzb3ISEQoJcGFnZV9zaXplGAIgASgNEhMKC3VucmVhZF9vbmx5GAMgASgIIkYKDENoYW5nZUN1cnNvchISCgptZXNzYWdlX2lkGAEgASgEEhEKCWxvZ19pbmRleBgCIAEoBBIPCgdvcmRpbmFsGAMgASgNIg0KC0xpc3RCbG9ja2VkIkYKDExpc3RBY2NvdW50cxIPCgdwYXR0ZXJuGAEgASgJEhEKCXBhZ2Vfc2l6ZRgCIAEoDRISCgpwYWdlX3Rva2VuGAMgASgJIlYKDExpc3RNZXNzYWdlcxITCgt1bnJlYWRfb25seRgBIAEoCBIRCglwYWdlX3NpemUYAiABKA0SEAoIYWZ0ZXJfaWQYAyABKAQSDAoEbGFzdBgEIAEoCCIICgZXaG9BbUkiFAoGVHlwaW5nEgoKAnRvGAEgASgJIkkKCEFubm91bmNlEiMKCHByZXNlbmNlGAEgASgOMhEuY2hhdC52MS5QcmVzZW5jZRIKCgJ0bxgCIAMoCRIMCgRhc2tzGAMgASgIIl4KEUxpc3RDb252ZXJzYXRpb25zEhEKCXBhZ2Vfc2l6ZRgBIAEoDRISCgpwYWdlX3Rva2VuGAIgASgEEhQKDGNvbnZlcnNhdGlvbhgDIAEoBBIMCgRuYW1lGAQgASgJImsKC0xpc3RIaXN0b3J5EhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIRCgliZWZvcmVfaWQYAiABKAQSEAoIYWZ0ZXJfaWQYAyABKAQSEQoJcGFnZV9zaXplGAQgASgNEg4KBnNlYXJjaBgFIAEoCSIjCgtMaXN0TWVtYmVycxIUCgxjb252ZXJzYXRpb24YASABKAQiDAoKR2V0QWNjb3VudCIuCghSZWFkRmlsZRISCgptZXNzYWdlX2lkGAEgASgEEg4KBm9mZnNldBgCIAEoBCIgCghUeXBpbmdJbhIUCgxjb252ZXJzYXRpb24YASABKAQiDgoMTGlzdFNldHRpbmdzIo4HCgxDaGF0UmVzcG9uc2USIwoFZXJyb3IYASABKAsyEi5jaGF0LnYxLkNoYXRFcnJvckgAEikKCnJlZ2lzdGVyZWQYAiABKAsyEy5jaGF0LnYxLlJlZ2lzdGVyZWRIABImCglsb2dnZWRfaW4YAyABKAsyES5jaGF0LnYxLkxvZ2dlZEluSAASKAoKbG9nZ2VkX291dBgEIAEoCzISLmNoYXQudjEuTG9nZ2VkT3V0SAASHQoEc2VudBgFIAEoCzINLmNoYXQudjEuU2VudEgAEiUKCG1lc3NhZ2VzGAYgASgLMhEuY2hhdC52MS5NZXNzYWdlc0gAEiEKBm1hcmtlZBgHIAEoCzIPLmNoYXQudjEuTWFya2VkSAASIwoHZGVsZXRlZBgIIAEoCzIQLmNoYXQudjEuRGVsZXRlZEgAEjIKD2FjY291bnRfZGVsZXRlZBgJIAEoCzIXLmNoYXQudjEuQWNjb3VudERlbGV0ZWRIABIlCghhY2NvdW50cxgKIAEoCzIRLmNoYXQudjEuQWNjb3VudHNIABIlCghub3RpZmllZBgLIAEoCzIRLmNoYXQudjEuTm90aWZpZWRIABIjCgdyZWFjdGVkGAwgASgLMhAuY2hhdC52MS5SZWFjdGVkSAASIQoGZWRpdGVkGA0gASgLMg8uY2hhdC52MS5FZGl0ZWRIABIdCgRkb25lGA4gASgLMg0uY2hhdC52MS5Eb25lSAASLQoMY29udmVyc2F0aW9uGA8gASgLMhUuY2hhdC52MS5Db252ZXJzYXRpb25IABIvCg1jb252ZXJzYXRpb25zGBAgASgLMhYuY2hhdC52MS5Db252ZXJzYXRpb25zSAASJQoIdXBsb2FkZWQYESABKAsyES5jaGF0LnYxLlVwbG9hZGVkSAASLAoMZGV2aWNlX2FkZGVkGBIgASgLMhQuY2hhdC52MS5EZXZpY2VBZGRlZEgAEjIKD2FjY291bnRfZGV0YWlscxgTIAEoCzIXLmNoYXQudjEuQWNjb3VudERldGFpbHNIABImCglmaWxlX2RhdGEYFCABKAsyES5jaGF0LnYxLkZpbGVEYXRhSAASJQoIc2V0dGluZ3MYFSABKAsyES5jaGF0LnYxLlNldHRpbmdzSAASIwoHY2hhbmdlcxgWIAEoCzIQLmNoYXQudjEuQ2hhbmdlc0gAQggKBnJlc3VsdCJCCglDaGF0RXJyb3ISJAoEY29kZRgBIAEoDjIWLmNoYXQudjEuQ2hhdEVycm9yQ29kZRIPCgdtZXNzYWdlGAIgASgJIgwKClJlZ2lzdGVyZWQiXwoITG9nZ2VkSW4SDwoHYWNjb3VudBgBIAEoCRIOCgZ1bnJlYWQYAiABKAQSHQoQdW5yZWFkX2luX2dyb3VwcxgDIAEoBEgAiAEBQhMKEV91bnJlYWRfaW5fZ3JvdXBzIp0BCgdDaGFuZ2VzEiAKB2NoYW5nZXMYASADKAsyDy5jaGF0LnYxLkNoYW5nZRIsCg1jb252ZXJzYXRpb25zGAIgAygLMhUuY2hhdC52MS5Db252ZXJzYXRpb24SIwoEbmV4dBgDIAEoCzIVLmNoYXQudjEuQ2hhbmdlQ3Vyc29yEgwKBG1vcmUYBCABKAgSDwoHaGFzX2dhcBgFIAEoCCLCAQoGQ2hhbmdlEiEKBGtpbmQYASABKA4yEy5jaGF0LnYxLkNoYW5nZUtpbmQSFAoMY29udmVyc2F0aW9uGAIgASgEEhIKCm1lc3NhZ2VfaWQYAyABKAQSIQoHbWVzc2FnZRgEIAEoCzIQLmNoYXQudjEuTWVzc2FnZRIPCgdhY2NvdW50GAUgASgJEhAKCHJlYWN0aW9uGAYgASgJEiUKBmN1cnNvchgHIAEoCzIVLmNoYXQudjEuQ2hhbmdlQ3Vyc29yIgsKCUxvZ2dlZE91dCJUCgRTZW50EhIKCm1lc3NhZ2VfaWQYASABKAQSEQoJcHVzaGVkX3RvGAIgASgNEhQKDGNvbnZlcnNhdGlvbhgDIAEoBBIPCgd0aW1lX3VzGAQgASgDIl0KCE1lc3NhZ2VzEiIKCG1lc3NhZ2VzGAEgAygLMhAuY2hhdC52MS5NZXNzYWdlEg4KBnVucmVhZBgCIAEoBBIMCgRtb3JlGAMgASgIEg8KB25leHRfaWQYBCABKAQiwAIKB01lc3NhZ2USCgoCaWQYASABKAQSDAoEZnJvbRgCIAEoCRIUCgxmcm9tX2RlbGV0ZWQYAyABKAgSDAoEdGV4dBgEIAEoCRIPCgd0aW1lX3VzGAUgASgDEg4KBnVucmVhZBgGIAEoCBIQCghyZWFjdGlvbhgHIAEoCRIRCgllZGl0ZWRfdXMYCCABKAMSFAoMY29udmVyc2F0aW9uGAkgASgEEiAKCHJlcGx5X3RvGAogASgLMg4uY2hhdC52MS5RdW90ZRIbCgRmaWxlGAsgASgLMg0uY2hhdC52MS5GaWxlEiQKCXJlYWN0aW9ucxgMIAMoCzIRLmNoYXQudjEuUmVhY3Rpb24SEAoIbWVudGlvbnMYDSADKAkSJAoGbm90aWNlGA4gASgLMhQuY2hhdC52MS5Hcm91cE5vdGljZSJTCgtHcm91cE5vdGljZRIkCgZjaGFuZ2UYASABKA4yFC5jaGF0LnYxLkdyb3VwQ2hhbmdlEhAKCGFjY291bnRzGAIgAygJEgwKBG5hbWUYAyABKAkiNwoFUXVvdGUSEgoKbWVzc2FnZV9pZBgBIAEoBBIMCgRmcm9tGAIgASgJEgwKBHRleHQYAyABKAkiSgoERmlsZRIMCgRuYW1lGAEgASgJEhIKCm1lZGlhX3R5cGUYAiABKAkSDQoFYnl0ZXMYAyABKARKBAgEEAVSC2lzX2V4cGlyaW5nIioKCFJlYWN0aW9uEgwKBGZyb20YASABKAkSEAoIcmVhY3Rpb24YAiABKAkiBgoERG9uZSLWAQoMQ29udmVyc2F0aW9uEgoKAmlkGAEgASgEEgwKBG5hbWUYAiABKAkSEAoIaXNfZ3JvdXAYAyABKAgSEgoKaXNfZGVsZXRlZBgEIAEoCBIPCgdtZW1iZXJzGAUgASgNEg0KBXRvcGljGAYgASgJEg4KBnVucmVhZBgHIAEoDRISCgpyZWFkX3VwX3RvGAggASgEEh4KBGxhc3QYCSABKAsyEC5jaGF0LnYxLk1lc3NhZ2USEAoIbWVudGlvbnMYCiABKA0SEAoIaXNfbXV0ZWQYCyABKAgiVgoNQ29udmVyc2F0aW9ucxIsCg1jb252ZXJzYXRpb25zGAEgAygLMhUuY2hhdC52MS5Db252ZXJzYXRpb24SFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgEIhkKCFVwbG9hZGVkEg0KBWJ5dGVzGAEgASgEIh8KC0RldmljZUFkZGVkEhAKCGxvZ2luX2lkGAEgASgEIq0CCg5BY2NvdW50RGV0YWlscxIPCgdhY2NvdW50GAEgASgJEgoKAmlkGAIgASgEEhgKEGhhc19yZWNvdmVyeV9rZXkYAyABKAgSIgoGbG9naW5zGAQgAygLMhIuY2hhdC52MS5Mb2dpbkluZm8SGAoQbWFpbGJveF9tZXNzYWdlcxgFIAEoBBIcChRtYWlsYm94X21lc3NhZ2VzX21heBgGIAEoBBISCgpmaWxlX2J5dGVzGAcgASgEEhYKDmZpbGVfYnl0ZXNfbWF4GAggASgEEhYKDnRleHRfYnl0ZXNfbWF4GAkgASgEEhMKC2lzX29wZXJhdG9yGAogASgIEhQKDHdlYl9wdXNoX2tleRgLIAEoDBIZChF3ZWJfcHVzaF9lbmRwb2ludBgMIAEoCSIuCghTZXR0aW5ncxIiCghzZXR0aW5ncxgBIAMoCzIQLmNoYXQudjEuU2V0dGluZyJBCgdTZXR0aW5nEgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCRIRCgR1c2VkGAMgASgESACIAQFCBwoFX3VzZWQicwoJTG9naW5JbmZvEgoKAmlkGAEgASgEEg4KBmRldmljZRgCIAEoCRIQCghzaW5jZV91cxgDIAEoAxIVCg1sYXN0X2xvZ2luX3VzGAQgASgDEhAKCHNlc3Npb25zGAUgASgNEg8KB2lzX3RoaXMYBiABKAgiJwoIRmlsZURhdGESDAoEZGF0YRgBIAEoDBINCgVieXRlcxgCIAEoBCIlCgZNYXJrZWQSDQoFY291bnQYASABKA0SDAoEbW9yZRgCIAEoCCIYCgdEZWxldGVkEg0KBWNvdW50GAEgASgNIjIKDkFjY291bnREZWxldGVkEhAKCG1lc3NhZ2VzGAEgASgEEg4KBnVucmVhZBgCIAEoBCJFCghBY2NvdW50cxIQCghhY2NvdW50cxgBIAMoCRIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAkSDgoGYWRtaW5zGAMgAygJIhwKCE5vdGlmaWVkEhAKCHNlc3Npb25zGAEgASgNIhwKB1JlYWN0ZWQSEQoJcHVzaGVkX3RvGAEgASgNIhsKBkVkaXRlZBIRCglwdXNoZWRfdG8YASABKA0iwwMKCENoYXRQdXNoEiMKB21lc3NhZ2UYASABKAsyEC5jaGF0LnYxLk1lc3NhZ2VIABIyCg9hY2NvdW50X2RlbGV0ZWQYAiABKAsyFy5jaGF0LnYxLkFjY291bnREZWxldGVkSAASJwoGdHlwaW5nGAMgASgLMhUuY2hhdC52MS5UeXBpbmdOb3RpY2VIABIrCghwcmVzZW5jZRgEIAEoCzIXLmNoYXQudjEuUHJlc2VuY2VOb3RpY2VIABIrCghyZWFjdGlvbhgFIAEoCzIXLmNoYXQudjEuUmVhY3Rpb25Ob3RpY2VIABIiCgZlZGl0ZWQYBiABKAsyEC5jaGF0LnYxLk1lc3NhZ2VIABIoCgpsb2dnZWRfb3V0GAcgASgLMhIuY2hhdC52MS5Mb2dnZWRPdXRIABIjCgd1cGRhdGVkGAggASgLMhAuY2hhdC52MS5NZXNzYWdlSAASIQoGdW5zZW50GAkgASgLMg8uY2hhdC52MS5VbnNlbnRIABI8ChRjb252ZXJzYXRpb25fY2hhbmdlZBgKIAEoCzIcLmNoYXQudjEuQ29udmVyc2F0aW9uQ2hhbmdlZEgAQgcKBWV2ZW50IjIKBlVuc2VudBIUCgxjb252ZXJzYXRpb24YASABKAQSEgoKbWVzc2FnZV9pZBgCIAEoBCIrChNDb252ZXJzYXRpb25DaGFuZ2VkEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCJECg5SZWFjdGlvbk5vdGljZRISCgptZXNzYWdlX2lkGAEgASgEEgwKBGZyb20YAiABKAkSEAoIcmVhY3Rpb24YAyABKAkiMgoMVHlwaW5nTm90aWNlEgwKBGZyb20YASABKAkSFAoMY29udmVyc2F0aW9uGAIgASgEIlQKDlByZXNlbmNlTm90aWNlEg8KB2FjY291bnQYASABKAkSIwoIcHJlc2VuY2UYAiABKA4yES5jaGF0LnYxLlByZXNlbmNlEgwKBGFza3MYAyABKAgqSgoIUHJlc2VuY2USGAoUUFJFU0VOQ0VfVU5TUEVDSUZJRUQQABIRCg1QUkVTRU5DRV9IRVJFEAESEQoNUFJFU0VOQ0VfR09ORRACKuQECg1DaGF0RXJyb3JDb2RlEh8KG0NIQVRfRVJST1JfQ09ERV9VTlNQRUNJRklFRBAAEhsKF0NIQVRfRVJST1JfQ09ERV9JTlZBTElEEAESIgoeQ0hBVF9FUlJPUl9DT0RFX0FDQ09VTlRfRVhJU1RTEAISIwofQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfQUNDT1VOVBADEiIKHkNIQVRfRVJST1JfQ09ERV9XUk9OR19QQVNTV09SRBAEEiEKHUNIQVRfRVJST1JfQ09ERV9OT1RfTE9HR0VEX0lOEAUSJQohQ0hBVF9FUlJPUl9DT0RFX0FMUkVBRFlfTE9HR0VEX0lOEAYSIAocQ0hBVF9FUlJPUl9DT0RFX01BSUxCT1hfRlVMTBAHEiEKHUNIQVRfRVJST1JfQ09ERV9MSU1JVF9SRUFDSEVEEAgSIgoeQ0hBVF9FUlJPUl9DT0RFX1VOS05PV05fQUNUSU9OEAkSIwofQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfTUVTU0FHRRAKEigKJENIQVRfRVJST1JfQ09ERV9OT19TVUNIX0NPTlZFUlNBVElPThALEiAKHENIQVRfRVJST1JfQ09ERV9OT19TVUNIX0ZJTEUQDBIdChlDSEFUX0VSUk9SX0NPREVfTk9UX0FETUlOEA0SJQohQ0hBVF9FUlJPUl9DT0RFX0lOVklUQVRJT05fTkVFREVEEA4SGwoXQ0hBVF9FUlJPUl9DT0RFX0JMT0NLRUQQDxIhCh1DSEFUX0VSUk9SX0NPREVfTk9fU1VDSF9MT0dJThAQKrwBCgpDaGFuZ2VLaW5kEhsKF0NIQU5HRV9LSU5EX1VOU1BFQ0lGSUVEEAASEwoPQ0hBTkdFX0tJTkRfTkVXEAESFgoSQ0hBTkdFX0tJTkRfRURJVEVEEAISFwoTQ0hBTkdFX0tJTkRfUkVBQ1RFRBADEhcKE0NIQU5HRV9LSU5EX0RFTEVURUQQBBIcChhDSEFOR0VfS0lORF9DT05WRVJTQVRJT04QBRIUChBDSEFOR0VfS0lORF9MRUZUEAYq4AEKC0dyb3VwQ2hhbmdlEhwKGEdST1VQX0NIQU5HRV9VTlNQRUNJRklFRBAAEhgKFEdST1VQX0NIQU5HRV9DUkVBVEVEEAESFgoSR1JPVVBfQ0hBTkdFX0FEREVEEAISGAoUR1JPVVBfQ0hBTkdFX1JFTU9WRUQQAxIVChFHUk9VUF9DSEFOR0VfTEVGVBAEEhgKFEdST1VQX0NIQU5HRV9SRU5BTUVEEAUSGgoWR1JPVVBfQ0hBTkdFX0FQUE9JTlRFRBAGEhoKFkdST1VQX0NIQU5HRV9ESVNNSVNTRUQQB2IGcHJvdG8z");
 
 /**
  * @generated from message chat.v1.ChatRequest
@@ -211,6 +211,12 @@ export type ChatRequest = Message$1<"chat.v1.ChatRequest"> & {
      */
     value: Block;
     case: "block";
+  } | {
+    /**
+     * @generated from field: chat.v1.ReadMany read_many = 33;
+     */
+    value: ReadMany;
+    case: "readMany";
   } | { case: undefined; value?: undefined };
 };
 
@@ -490,6 +496,28 @@ export const ReadUpToSchema: GenMessage<ReadUpTo> = /*@__PURE__*/
   messageDesc(file_chat_v1_chat, 13);
 
 /**
+ * @generated from message chat.v1.ReadMany
+ */
+export type ReadMany = Message$1<"chat.v1.ReadMany"> & {
+  /**
+   * @generated from field: repeated chat.v1.ReadUpTo conversations = 1;
+   */
+  conversations: ReadUpTo[];
+
+  /**
+   * @generated from field: uint64 all_up_to = 2;
+   */
+  allUpTo: bigint;
+};
+
+/**
+ * Describes the message chat.v1.ReadMany.
+ * Use `create(ReadManySchema)` to create a new message.
+ */
+export const ReadManySchema: GenMessage<ReadMany> = /*@__PURE__*/
+  messageDesc(file_chat_v1_chat, 14);
+
+/**
  * @generated from message chat.v1.CreateGroup
  */
 export type CreateGroup = Message$1<"chat.v1.CreateGroup"> & {
@@ -509,7 +537,7 @@ export type CreateGroup = Message$1<"chat.v1.CreateGroup"> & {
  * Use `create(CreateGroupSchema)` to create a new message.
  */
 export const CreateGroupSchema: GenMessage<CreateGroup> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 14);
+  messageDesc(file_chat_v1_chat, 15);
 
 /**
  * @generated from message chat.v1.RemoveMember
@@ -531,7 +559,7 @@ export type RemoveMember = Message$1<"chat.v1.RemoveMember"> & {
  * Use `create(RemoveMemberSchema)` to create a new message.
  */
 export const RemoveMemberSchema: GenMessage<RemoveMember> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 15);
+  messageDesc(file_chat_v1_chat, 16);
 
 /**
  * @generated from message chat.v1.SetAdmin
@@ -558,7 +586,7 @@ export type SetAdmin = Message$1<"chat.v1.SetAdmin"> & {
  * Use `create(SetAdminSchema)` to create a new message.
  */
 export const SetAdminSchema: GenMessage<SetAdmin> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 16);
+  messageDesc(file_chat_v1_chat, 17);
 
 /**
  * @generated from message chat.v1.Mute
@@ -580,7 +608,7 @@ export type Mute = Message$1<"chat.v1.Mute"> & {
  * Use `create(MuteSchema)` to create a new message.
  */
 export const MuteSchema: GenMessage<Mute> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 17);
+  messageDesc(file_chat_v1_chat, 18);
 
 /**
  * @generated from message chat.v1.Invite
@@ -602,7 +630,7 @@ export type Invite = Message$1<"chat.v1.Invite"> & {
  * Use `create(InviteSchema)` to create a new message.
  */
 export const InviteSchema: GenMessage<Invite> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 18);
+  messageDesc(file_chat_v1_chat, 19);
 
 /**
  * @generated from message chat.v1.LeaveGroup
@@ -619,7 +647,7 @@ export type LeaveGroup = Message$1<"chat.v1.LeaveGroup"> & {
  * Use `create(LeaveGroupSchema)` to create a new message.
  */
 export const LeaveGroupSchema: GenMessage<LeaveGroup> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 19);
+  messageDesc(file_chat_v1_chat, 20);
 
 /**
  * @generated from message chat.v1.RenameGroup
@@ -641,7 +669,7 @@ export type RenameGroup = Message$1<"chat.v1.RenameGroup"> & {
  * Use `create(RenameGroupSchema)` to create a new message.
  */
 export const RenameGroupSchema: GenMessage<RenameGroup> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 20);
+  messageDesc(file_chat_v1_chat, 21);
 
 /**
  * @generated from message chat.v1.Upload
@@ -663,7 +691,7 @@ export type Upload = Message$1<"chat.v1.Upload"> & {
  * Use `create(UploadSchema)` to create a new message.
  */
 export const UploadSchema: GenMessage<Upload> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 21);
+  messageDesc(file_chat_v1_chat, 22);
 
 /**
  * @generated from message chat.v1.ChangePassword
@@ -683,11 +711,6 @@ export type ChangePassword = Message$1<"chat.v1.ChangePassword"> & {
    * @generated from field: bytes signature = 3;
    */
   signature: Uint8Array;
-
-  /**
-   * @generated from field: bool end_other_logins = 4;
-   */
-  endOtherLogins: boolean;
 };
 
 /**
@@ -695,7 +718,7 @@ export type ChangePassword = Message$1<"chat.v1.ChangePassword"> & {
  * Use `create(ChangePasswordSchema)` to create a new message.
  */
 export const ChangePasswordSchema: GenMessage<ChangePassword> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 22);
+  messageDesc(file_chat_v1_chat, 23);
 
 /**
  * @generated from message chat.v1.SetRecoveryKey
@@ -722,7 +745,7 @@ export type SetRecoveryKey = Message$1<"chat.v1.SetRecoveryKey"> & {
  * Use `create(SetRecoveryKeySchema)` to create a new message.
  */
 export const SetRecoveryKeySchema: GenMessage<SetRecoveryKey> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 23);
+  messageDesc(file_chat_v1_chat, 24);
 
 /**
  * @generated from message chat.v1.AddDevice
@@ -744,7 +767,7 @@ export type AddDevice = Message$1<"chat.v1.AddDevice"> & {
  * Use `create(AddDeviceSchema)` to create a new message.
  */
 export const AddDeviceSchema: GenMessage<AddDevice> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 24);
+  messageDesc(file_chat_v1_chat, 25);
 
 /**
  * @generated from message chat.v1.DeviceLogin
@@ -771,7 +794,7 @@ export type DeviceLogin = Message$1<"chat.v1.DeviceLogin"> & {
  * Use `create(DeviceLoginSchema)` to create a new message.
  */
 export const DeviceLoginSchema: GenMessage<DeviceLogin> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 25);
+  messageDesc(file_chat_v1_chat, 26);
 
 /**
  * @generated from message chat.v1.EndLogin
@@ -788,7 +811,7 @@ export type EndLogin = Message$1<"chat.v1.EndLogin"> & {
  * Use `create(EndLoginSchema)` to create a new message.
  */
 export const EndLoginSchema: GenMessage<EndLogin> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 26);
+  messageDesc(file_chat_v1_chat, 27);
 
 /**
  * @generated from message chat.v1.EraseAccount
@@ -801,7 +824,7 @@ export type EraseAccount = Message$1<"chat.v1.EraseAccount"> & {
  * Use `create(EraseAccountSchema)` to create a new message.
  */
 export const EraseAccountSchema: GenMessage<EraseAccount> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 27);
+  messageDesc(file_chat_v1_chat, 28);
 
 /**
  * @generated from message chat.v1.ChangeSettings
@@ -818,7 +841,7 @@ export type ChangeSettings = Message$1<"chat.v1.ChangeSettings"> & {
  * Use `create(ChangeSettingsSchema)` to create a new message.
  */
 export const ChangeSettingsSchema: GenMessage<ChangeSettings> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 28);
+  messageDesc(file_chat_v1_chat, 29);
 
 /**
  * @generated from message chat.v1.SetWebPush
@@ -845,7 +868,7 @@ export type SetWebPush = Message$1<"chat.v1.SetWebPush"> & {
  * Use `create(SetWebPushSchema)` to create a new message.
  */
 export const SetWebPushSchema: GenMessage<SetWebPush> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 29);
+  messageDesc(file_chat_v1_chat, 30);
 
 /**
  * @generated from message chat.v1.RegisterInvited
@@ -867,7 +890,7 @@ export type RegisterInvited = Message$1<"chat.v1.RegisterInvited"> & {
  * Use `create(RegisterInvitedSchema)` to create a new message.
  */
 export const RegisterInvitedSchema: GenMessage<RegisterInvited> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 30);
+  messageDesc(file_chat_v1_chat, 31);
 
 /**
  * @generated from message chat.v1.SetInvitation
@@ -894,7 +917,7 @@ export type SetInvitation = Message$1<"chat.v1.SetInvitation"> & {
  * Use `create(SetInvitationSchema)` to create a new message.
  */
 export const SetInvitationSchema: GenMessage<SetInvitation> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 31);
+  messageDesc(file_chat_v1_chat, 32);
 
 /**
  * @generated from message chat.v1.Block
@@ -916,7 +939,7 @@ export type Block = Message$1<"chat.v1.Block"> & {
  * Use `create(BlockSchema)` to create a new message.
  */
 export const BlockSchema: GenMessage<Block> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 32);
+  messageDesc(file_chat_v1_chat, 33);
 
 /**
  * @generated from message chat.v1.ChatQuery
@@ -999,12 +1022,6 @@ export type ChatQuery = Message$1<"chat.v1.ChatQuery"> & {
     case: "listSettings";
   } | {
     /**
-     * @generated from field: chat.v1.ListExpiringFiles list_expiring_files = 13;
-     */
-    value: ListExpiringFiles;
-    case: "listExpiringFiles";
-  } | {
-    /**
      * @generated from field: chat.v1.ListBlocked list_blocked = 14;
      */
     value: ListBlocked;
@@ -1023,7 +1040,7 @@ export type ChatQuery = Message$1<"chat.v1.ChatQuery"> & {
  * Use `create(ChatQuerySchema)` to create a new message.
  */
 export const ChatQuerySchema: GenMessage<ChatQuery> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 33);
+  messageDesc(file_chat_v1_chat, 34);
 
 /**
  * @generated from message chat.v1.ListChanges
@@ -1050,7 +1067,7 @@ export type ListChanges = Message$1<"chat.v1.ListChanges"> & {
  * Use `create(ListChangesSchema)` to create a new message.
  */
 export const ListChangesSchema: GenMessage<ListChanges> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 34);
+  messageDesc(file_chat_v1_chat, 35);
 
 /**
  * @generated from message chat.v1.ChangeCursor
@@ -1077,7 +1094,7 @@ export type ChangeCursor = Message$1<"chat.v1.ChangeCursor"> & {
  * Use `create(ChangeCursorSchema)` to create a new message.
  */
 export const ChangeCursorSchema: GenMessage<ChangeCursor> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 35);
+  messageDesc(file_chat_v1_chat, 36);
 
 /**
  * @generated from message chat.v1.ListBlocked
@@ -1090,7 +1107,7 @@ export type ListBlocked = Message$1<"chat.v1.ListBlocked"> & {
  * Use `create(ListBlockedSchema)` to create a new message.
  */
 export const ListBlockedSchema: GenMessage<ListBlocked> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 36);
+  messageDesc(file_chat_v1_chat, 37);
 
 /**
  * @generated from message chat.v1.ListAccounts
@@ -1117,7 +1134,7 @@ export type ListAccounts = Message$1<"chat.v1.ListAccounts"> & {
  * Use `create(ListAccountsSchema)` to create a new message.
  */
 export const ListAccountsSchema: GenMessage<ListAccounts> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 37);
+  messageDesc(file_chat_v1_chat, 38);
 
 /**
  * @generated from message chat.v1.ListMessages
@@ -1149,7 +1166,7 @@ export type ListMessages = Message$1<"chat.v1.ListMessages"> & {
  * Use `create(ListMessagesSchema)` to create a new message.
  */
 export const ListMessagesSchema: GenMessage<ListMessages> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 38);
+  messageDesc(file_chat_v1_chat, 39);
 
 /**
  * @generated from message chat.v1.WhoAmI
@@ -1162,7 +1179,7 @@ export type WhoAmI = Message$1<"chat.v1.WhoAmI"> & {
  * Use `create(WhoAmISchema)` to create a new message.
  */
 export const WhoAmISchema: GenMessage<WhoAmI> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 39);
+  messageDesc(file_chat_v1_chat, 40);
 
 /**
  * @generated from message chat.v1.Typing
@@ -1179,7 +1196,7 @@ export type Typing = Message$1<"chat.v1.Typing"> & {
  * Use `create(TypingSchema)` to create a new message.
  */
 export const TypingSchema: GenMessage<Typing> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 40);
+  messageDesc(file_chat_v1_chat, 41);
 
 /**
  * @generated from message chat.v1.Announce
@@ -1206,7 +1223,7 @@ export type Announce = Message$1<"chat.v1.Announce"> & {
  * Use `create(AnnounceSchema)` to create a new message.
  */
 export const AnnounceSchema: GenMessage<Announce> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 41);
+  messageDesc(file_chat_v1_chat, 42);
 
 /**
  * @generated from message chat.v1.ListConversations
@@ -1238,7 +1255,7 @@ export type ListConversations = Message$1<"chat.v1.ListConversations"> & {
  * Use `create(ListConversationsSchema)` to create a new message.
  */
 export const ListConversationsSchema: GenMessage<ListConversations> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 42);
+  messageDesc(file_chat_v1_chat, 43);
 
 /**
  * @generated from message chat.v1.ListHistory
@@ -1275,7 +1292,7 @@ export type ListHistory = Message$1<"chat.v1.ListHistory"> & {
  * Use `create(ListHistorySchema)` to create a new message.
  */
 export const ListHistorySchema: GenMessage<ListHistory> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 43);
+  messageDesc(file_chat_v1_chat, 44);
 
 /**
  * @generated from message chat.v1.ListMembers
@@ -1292,7 +1309,7 @@ export type ListMembers = Message$1<"chat.v1.ListMembers"> & {
  * Use `create(ListMembersSchema)` to create a new message.
  */
 export const ListMembersSchema: GenMessage<ListMembers> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 44);
+  messageDesc(file_chat_v1_chat, 45);
 
 /**
  * @generated from message chat.v1.GetAccount
@@ -1305,7 +1322,7 @@ export type GetAccount = Message$1<"chat.v1.GetAccount"> & {
  * Use `create(GetAccountSchema)` to create a new message.
  */
 export const GetAccountSchema: GenMessage<GetAccount> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 45);
+  messageDesc(file_chat_v1_chat, 46);
 
 /**
  * @generated from message chat.v1.ReadFile
@@ -1327,7 +1344,7 @@ export type ReadFile = Message$1<"chat.v1.ReadFile"> & {
  * Use `create(ReadFileSchema)` to create a new message.
  */
 export const ReadFileSchema: GenMessage<ReadFile> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 46);
+  messageDesc(file_chat_v1_chat, 47);
 
 /**
  * @generated from message chat.v1.TypingIn
@@ -1344,7 +1361,7 @@ export type TypingIn = Message$1<"chat.v1.TypingIn"> & {
  * Use `create(TypingInSchema)` to create a new message.
  */
 export const TypingInSchema: GenMessage<TypingIn> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 47);
+  messageDesc(file_chat_v1_chat, 48);
 
 /**
  * @generated from message chat.v1.ListSettings
@@ -1357,23 +1374,6 @@ export type ListSettings = Message$1<"chat.v1.ListSettings"> & {
  * Use `create(ListSettingsSchema)` to create a new message.
  */
 export const ListSettingsSchema: GenMessage<ListSettings> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 48);
-
-/**
- * @generated from message chat.v1.ListExpiringFiles
- */
-export type ListExpiringFiles = Message$1<"chat.v1.ListExpiringFiles"> & {
-  /**
-   * @generated from field: uint64 after_id = 1;
-   */
-  afterId: bigint;
-};
-
-/**
- * Describes the message chat.v1.ListExpiringFiles.
- * Use `create(ListExpiringFilesSchema)` to create a new message.
- */
-export const ListExpiringFilesSchema: GenMessage<ListExpiringFiles> = /*@__PURE__*/
   messageDesc(file_chat_v1_chat, 49);
 
 /**
@@ -1902,11 +1902,6 @@ export type File = Message$1<"chat.v1.File"> & {
    * @generated from field: uint64 bytes = 3;
    */
   bytes: bigint;
-
-  /**
-   * @generated from field: bool is_expiring = 4;
-   */
-  isExpiring: boolean;
 };
 
 /**
@@ -2262,6 +2257,11 @@ export type Marked = Message$1<"chat.v1.Marked"> & {
    * @generated from field: uint32 count = 1;
    */
   count: number;
+
+  /**
+   * @generated from field: bool more = 2;
+   */
+  more: boolean;
 };
 
 /**
@@ -2689,6 +2689,11 @@ export enum ChatErrorCode {
    * @generated from enum value: CHAT_ERROR_CODE_BLOCKED = 15;
    */
   BLOCKED = 15,
+
+  /**
+   * @generated from enum value: CHAT_ERROR_CODE_NO_SUCH_LOGIN = 16;
+   */
+  NO_SUCH_LOGIN = 16,
 }
 
 /**
