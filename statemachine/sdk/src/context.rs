@@ -16,6 +16,15 @@ pub(crate) const USER_FIELD_BYTES_MAX: usize = 4 + USER_BYTES_MAX + 4;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct SessionId(pub [u8; 16]);
 
+impl SessionId {
+    /// Identifies the *lineage* of the cluster in which the session was opened. An operator's restore or recovery closes
+    /// all sessions, and begins a new lineage.
+    pub fn lineage(&self) -> u32 {
+        let [a, b, c, d, ..] = self.0;
+        u32::from_le_bytes([a, b, c, d])
+    }
+}
+
 impl fmt::Debug for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))

@@ -5,7 +5,8 @@
 /// Use it once, in a crate with `crate-type = ["cdylib", "rlib"]` that is built for `wasm32-unknown-unknown`. On other
 /// targets it only checks the machine's constants, so that several such crates can be linked into one native program.
 ///
-/// `export!(Machine, piped)` also exports the methods of [`Piped`](crate::Piped).
+/// `export!(Machine, piped)` also exports the methods of [`Piped`](crate::Piped). `export!(Machine, planned)` also
+/// exports `rsm_plan`, which [`setup::is_swap`](crate::setup::is_swap) needs.
 #[macro_export]
 macro_rules! export {
     (@piped $guest:ident) => {
@@ -22,6 +23,13 @@ macro_rules! export {
         #[unsafe(no_mangle)]
         extern "C" fn rsm_read_state(schema: i32) -> i32 {
             $guest.read_state(schema)
+        }
+    };
+    (@planned $guest:ident) => {
+        #[unsafe(no_mangle)]
+        extern "C" fn rsm_plan(is_swap: i32) -> i32 {
+            $crate::setup::plan(is_swap != 0);
+            0
         }
     };
     ($machine:ty $(, $option:ident)?) => {

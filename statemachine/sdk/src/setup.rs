@@ -24,6 +24,20 @@ thread_local! {
     static SETUP: Cell<Setup> = const { Cell::new([0; 4]) };
     /// Number of `next_seed` calls so far. Mixed into each seed to make it unique.
     static DRAWN: Cell<u64> = const { Cell::new(0) };
+    static IS_SWAP: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether a restore follows this `init`, so that the cluster isn't new. Always false below feature level 6, and in a
+/// module without `export!(Machine, planned)`.
+#[must_use]
+pub fn is_swap() -> bool {
+    IS_SWAP.get()
+}
+
+/// Stores the argument of the export `rsm_plan`.
+#[doc(hidden)]
+pub fn plan(is_swap: bool) {
+    IS_SWAP.set(is_swap);
 }
 
 /// Returns the time of the log entry that initialises the cluster or swaps the module, in microseconds since 1970.

@@ -53,6 +53,8 @@ pub struct Harness<M> {
     users: BTreeMap<SessionId, UserName>,
     /// How many sessions were opened so far.
     opened: u64,
+    /// The first four bytes of new session ids.
+    lineage: u32,
     /// HTTP requests of the state machine that await a response, oldest first.
     fetches: Vec<Fetch>,
     /// The most recent queries that have declared dependencies, oldest first. Re-evaluated after every call.
@@ -211,6 +213,7 @@ impl<M: StateMachine> Harness<M> {
             sequences: BTreeMap::new(),
             users: BTreeMap::new(),
             opened: 0,
+            lineage: 0x5e5e_5e5e,
             fetches: Vec::new(),
             watched: Vec::new(),
         })
@@ -228,6 +231,7 @@ impl<M: StateMachine> Harness<M> {
         swapped.sequences = self.sequences;
         swapped.users = self.users;
         swapped.opened = self.opened;
+        swapped.lineage = self.lineage;
         swapped.fetches = self.fetches;
         Ok(swapped)
     }
@@ -240,6 +244,14 @@ impl<M: StateMachine> Harness<M> {
         let config = self.initial.config.clone();
         setup::begin([2, self.time_us as u64, 0, 0]);
         self.swap(&config)
+    }
+
+    /// Closes all sessions and begins a new [lineage](SessionId::lineage), as an operator's restore or recovery does.
+    pub fn recover(&mut self) {
+        while let Some((&session, _)) = self.sequences.first_key_value() {
+            let _ = self.disconnect(session);
+        }
+        self.lineage += 1;
     }
 
     /// Returns the machine, to inspect its state.
@@ -256,6 +268,7 @@ impl<M: StateMachine> Harness<M> {
     pub fn connect(&mut self) -> Outcome {
         self.opened += 1;
         let mut id = [0x5e; 16];
+        id[..4].copy_from_slice(&self.lineage.to_le_bytes());
         id[8..].copy_from_slice(&self.opened.to_be_bytes());
         let session = SessionId(id);
         self.sequences.insert(session, 0);
@@ -445,6 +458,7 @@ impl<M: StateMachine> Harness<M> {
 fn begin<M: StateMachine>(initial: &InitialState) -> Result<Guest<M>, String> {
     let InitialState { config, schema, chunks, time_us, seed } = initial;
     setup::begin([1, *time_us as u64, *seed, 0]);
+    setup::plan(!chunks.is_empty());
     let mut guest = Guest::new();
     guest.allocate_input(INPUT_BYTES_MAX);
     guest.input()[..config.len()].copy_from_slice(config);
