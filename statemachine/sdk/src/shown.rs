@@ -17,6 +17,7 @@ pub enum Shown<'a> {
     /// A pushed event, as `{"TYPE": …}`.
     Event(&'a [u8]),
     /// A record of the [snapshot](crate::StateMachine::snapshot), as a row of a table: `{"COLLECTION": {"FIELD": …}}`.
+    /// A record with any other number of rows is an array of these objects.
     Record(&'a [u8]),
 }
 

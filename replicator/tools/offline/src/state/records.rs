@@ -26,26 +26,27 @@ const UNKNOWN: &str = "_unknown";
 pub(super) fn readable(state: &ModuleState) -> Result<Option<Bytes>, OfflineError> {
     let mut presenter = Presenter::new(state.module.clone());
     let mut collections: BTreeMap<String, (u32, Spool)> = BTreeMap::new();
-    for record in state.stream.records() {
-        let mut encoded = Vec::new();
-        let name = match show(&mut presenter, record)? {
-            Some((name, Row(fields))) => {
-                put_map(&mut encoded, fields.len());
-                for (name, value) in fields {
-                    put_text(&mut encoded, &name);
-                    rmp_serde::encode::write(&mut encoded, &value).expect("JSON can be encoded");
-                }
-                name
-            }
-            None => {
-                encoded = [&[0xc6][..], &(record.len() as u32).to_be_bytes(), record].concat();
-                UNKNOWN.to_owned()
-            }
-        };
-        debug_assert!(Packed::validate(&mut &encoded[..]).is_some());
+    let mut add = |name: String, mut encoded: &[u8]| {
         let (count, rows) = collections.entry(name).or_insert((0, Spool::new()));
         *count += 1;
-        rows.write_all(&encoded).map_err(OfflineError::Scratch)?;
+        rows.write_all(encoded).map_err(OfflineError::Scratch)?;
+        debug_assert!(Packed::validate(&mut encoded).is_some());
+        Ok::<(), OfflineError>(())
+    };
+    for record in state.stream.records() {
+        let Some(rows) = show(&mut presenter, record)? else {
+            add(UNKNOWN.to_owned(), &[&[0xc6][..], &(record.len() as u32).to_be_bytes(), record].concat())?;
+            continue;
+        };
+        for (name, Row(fields)) in rows {
+            let mut encoded = Vec::new();
+            put_map(&mut encoded, fields.len());
+            for (name, value) in fields {
+                put_text(&mut encoded, &name);
+                rmp_serde::encode::write(&mut encoded, &value).expect("JSON can be encoded");
+            }
+            add(name, &encoded)?;
+        }
     }
     if collections.keys().all(|name| name == UNKNOWN) {
         return Ok(None);
@@ -83,7 +84,7 @@ enum Kind {
     Unnamed(Option<u8>),
 }
 
-/// Returns, for each kind of record, how many fewer records `kept` has than `written`. `migrates` is true if their
+/// Returns, for each kind of record, how many fewer rows or records `kept` has than `written`. `migrates` is true if their
 /// schema versions differ.
 pub(super) fn count_lost(
     written: &ModuleState,
@@ -104,8 +105,12 @@ pub(super) fn count_lost(
             let Some(left) = surplus.get_mut(&xxh3_64(record)).filter(|left| left.signum() == step) else { continue };
             *left -= step;
             let shown = presenters.iter_mut().find_map(|presenter| show(presenter, record).transpose()).transpose()?;
-            let kind = shown.map_or(Kind::Unnamed(record.first().copied()), |(name, _)| Kind::Named(name));
-            *lost.entry(kind).or_default() += step;
+            match shown {
+                Some(rows) => {
+                    rows.into_iter().for_each(|(name, _)| *lost.entry(Kind::Named(name)).or_default() += step)
+                }
+                None => *lost.entry(Kind::Unnamed(record.first().copied())).or_default() += step,
+            }
         }
     }
     // A new schema may use different first bytes, so in a migration unnamed records count as lost only if their total
@@ -120,12 +125,16 @@ pub(super) fn count_lost(
     Ok(named.collect())
 }
 
-/// Has the module render `record` as `{"COLLECTION": {…}}`, and returns the collection's name and the row. Returns
-/// `None` for any other rendering.
-fn show(presenter: &mut Presenter, record: &[u8]) -> Result<Option<(String, Row)>, OfflineError> {
-    let shown = presenter.show(Shown::Record(record)).map_err(OfflineError::Query)?;
-    let shown = shown.and_then(|shown| serde_json::from_str::<BTreeMap<String, Row>>(&shown).ok());
-    Ok(shown.filter(|shown| shown.len() == 1).and_then(|mut shown| shown.pop_first()))
+/// Has the module render `record` as a row, `{"COLLECTION": {…}}`, or as an array of rows. Returns each row with the name
+/// of its collection, or `None` for any other rendering.
+fn show(presenter: &mut Presenter, record: &[u8]) -> Result<Option<Vec<(String, Row)>>, OfflineError> {
+    let Some(shown) = presenter.show(Shown::Record(record)).map_err(OfflineError::Query)? else { return Ok(None) };
+    let rows: serde_json::Result<Vec<BTreeMap<String, Row>>> = match shown.trim_start().starts_with('[') {
+        true => serde_json::from_str(&shown),
+        false => serde_json::from_str(&shown).map(|row| vec![row]),
+    };
+    let rows = rows.ok().filter(|rows| rows.iter().all(|row| row.len() == 1));
+    Ok(rows.map(|rows| rows.into_iter().flatten().collect()))
 }
 
 /// The fields of a JSON object in their order, which a [`Value`] would lose.
