@@ -17,7 +17,8 @@ use tonic::Status;
 
 use super::{
     losses::{
-        LossCheck, VERSION_ADVICE, announce_pause, changed_past_text, confirm, losses_json, losses_text, stranded_text,
+        LossCheck, VERSION_ADVICE, announce_pause, changed_past_text, confirm, losses_json, losses_text, one_way_text,
+        stranded_text,
     },
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
     quoted, store, upload,
@@ -134,7 +135,9 @@ impl SwitchArgs {
         {
             return Ok(None);
         }
-        Ok(Some(LossCheck::run(&self.cluster, module, self.timeout).await?))
+        let check = LossCheck::run(&self.cluster, module, self.timeout).await?;
+        one_way_text(&check.rehearsal).iter().for_each(|text| output::print_remark(self.cluster.format(), text));
+        Ok(Some(check))
     }
 
     async fn print_dry_run(&self, nodes: &Nodes, incoming: Incoming<'_>, expected: &Bytes) -> Result<(), Failure> {

@@ -17,7 +17,10 @@ use replicator_types::{LogIndex, ModuleHash};
 use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
 use serde_json::{Value, json};
 
-use super::online::{Reach, Replica};
+use super::{
+    nodes::word,
+    online::{Reach, Replica},
+};
 use crate::{
     ClusterArgs, Failure,
     new_file::NewFile,
@@ -141,6 +144,13 @@ pub(super) fn losses_text(losses: &Losses) -> String {
     let may_have_moved =
         |loss: &Loss| !matches!(loss.kind, LossKind::Table | LossKind::Column | LossKind::Rows | LossKind::Risk);
     if losses.migrates && losses.list.iter().any(may_have_moved) { lines + doubt } else { lines }
+}
+
+/// Says that the swap can't be rolled back. None if the active module reads the schema of the new module.
+pub(super) fn one_way_text(Rehearsal { old, new, .. }: &Rehearsal) -> Option<String> {
+    let (schema, version) = (word(&new.1, "schema")?, word(&old.1, "version")?);
+    let is_read = word(&old.1, "accepts_from")?.split(',').any(|accepted| accepted == schema);
+    (!is_read).then(|| format!("this swap can't be rolled back, because version {version} can't read schema {schema}"))
 }
 
 /// Lists the waiting workflow runs that the new module can't resume. None if there are none.
