@@ -13,7 +13,7 @@ failed=0
 "${test[@]}" --exclude replicator-tests >"$output/other.txt" 2>&1 &
 others=$!
 tests/precompile.sh "$target"/modules/{chat,chat-v1,hall,shop,tally}.wasm statemachine/typescript/tests/app.ts \
-  statemachine/chat/tests/stored/schema-1.wasm || failed=1
+  statemachine/chat/tests/stored/schema-{1,4}.wasm || failed=1
 "${test[@]}" --test end_to_end | tee "$output/end-to-end.txt" || failed=1
 wait "$others" || { failed=1; grep -avE '^(test .* \.\.\. (ok|ignored.*)|test result: ok.*|running [0-9]+ tests?|)$' "$output/other.txt"; }
 

@@ -10,12 +10,11 @@ gone=$(for program in chat replicator; do
 done)
 # The flags of a command that is gone aren't listed.
 gone=$(awk 'NF && !(command && index($0, command " ") == 1) { print; command = /--/ ? "" : $0 }' <<<"$gone")
-
-failed=0
-diff --unchanged-line-format= --old-line-format="FAIL: gone, but not in breaks.txt: %L" \
-  --new-line-format="FAIL: in breaks.txt, but not gone: %L" <(sort <<<"$gone" | grep .) <(grep '^[^#]' $here/breaks.txt | sort) ||
-  failed=1
 buf=tests/tools/node_modules/.bin/buf
 [ -x $buf ] || npm ci --silent --prefix tests/tools
-$buf breaking proto --against $here/last/proto || failed=1
-exit $failed
+# buf exits with 100 if it finds a break. Positions are cut, as each edit of a proto moves them.
+protos=$($buf breaking proto --against $here/last/proto) || [ $? = 100 ]
+gone+=$'\n'$(sed -E 's/:[0-9]+:[0-9]+:/: /' <<<"$protos")
+
+diff --unchanged-line-format= --old-line-format="FAIL: gone, but not in breaks.txt: %L" \
+  --new-line-format="FAIL: in breaks.txt, but not gone: %L" <(sort <<<"$gone" | grep .) <(grep '^[^#]' $here/breaks.txt | sort)

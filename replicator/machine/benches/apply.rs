@@ -79,7 +79,7 @@ impl Node {
             cluster: ClusterId([1; 16]),
             lineage: Lineage(7),
             module: hash,
-            app_config: Bytes::new(),
+            app_config: Bytes::from_static(if name == "chat_module.wasm" { b"registration=open" } else { b"" }),
             limits: Limits::default(),
             engine: engine_fingerprint(),
         })));

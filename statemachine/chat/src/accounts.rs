@@ -9,7 +9,7 @@ use std::{
 use statemachine::SessionId;
 
 use crate::{
-    conversations::Seat, credentials::PublicKey, devices::Device, mailbox::Mailbox, messages::ConversationId,
+    conversations::Seat, credentials::PublicKey, devices::Device, mailbox::Mailbox, message::ConversationId,
     names::looks, wildcard::Pattern,
 };
 
@@ -25,7 +25,7 @@ const RESERVED_MAX: usize = 10_000;
 /// An account's permanent id. Ids are never reused, even if a deleted account's name is registered again.
 pub(crate) type AccountId = u64;
 
-/// An account's id and name, as stored in messages and logins. The name is shared, so that a clone is cheap.
+/// An account's id and name, as stored in logins. The name is shared, so that a clone is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) id: AccountId,
@@ -46,6 +46,13 @@ pub(crate) struct Account {
     pub(crate) mailbox: Mailbox,
     /// The account's per-conversation state, such as its read position, for each conversation that it is a member of.
     pub(crate) seats: BTreeMap<ConversationId, Seat>,
+}
+
+impl Account {
+    /// Iterates over the groups of which the account is a member.
+    pub(crate) fn group_ids(&self) -> impl Iterator<Item = ConversationId> {
+        self.seats.iter().filter(|(_, seat)| seat.peer.is_none()).map(|(id, _)| *id)
+    }
 }
 
 /// An account name as a sort key, ordered so that names that differ only in case are adjacent.
@@ -161,6 +168,10 @@ impl Accounts {
     /// All accounts, in the order of their names.
     pub(crate) fn by_name(&self) -> impl Iterator<Item = &Account> {
         self.ids.values().map(|id| &*self.by_id[id])
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Account> {
+        self.by_id.values_mut().map(|account| &mut **account)
     }
 
     pub(crate) fn take_id(&mut self) -> u64 {

@@ -3,7 +3,7 @@
 use replicator_proto::chat::v1::{GroupChange, RemoveMember, SetAdmin};
 use statemachine::{Context, Output, SessionId};
 
-use crate::{Chat, accounts::Identity, messages::ConversationId, refusal::Refusal};
+use crate::{Chat, accounts::Identity, message::ConversationId, refusal::Refusal};
 
 /// Number of a group's oldest messages whose authors are candidates when a new admin must be chosen.
 const OLDEST_MAX: usize = 100;
@@ -49,21 +49,12 @@ impl Chat {
         member.ok_or_else(|| Refusal::no_such_member(account))
     }
 
-    /// Appoints an admin in each group that has none. Needed after restoring a snapshot of schema 3, which has no
-    /// admins.
-    pub(crate) fn appoint_missing_admins(&mut self) {
-        let without = self.groups.iter().filter(|(_, group)| group.admins.is_empty());
-        for id in without.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.appoint_successor(id);
-        }
-    }
-
     /// Appoints an admin in a group that has none: the current member who wrote first among the group's `OLDEST_MAX`
     /// oldest messages, or else the member with the oldest account.
     pub(crate) fn appoint_successor(&mut self, id: ConversationId) {
         let group = self.groups.get_mut(&id).expect("the group has members");
-        let oldest = group.messages.iter().take(OLDEST_MAX).filter_map(|id| self.messages.get(*id));
-        let first = oldest.map(|message| message.from.id).find(|from| group.members.contains(from));
+        let oldest = group.messages.after(0).take(OLDEST_MAX).filter_map(|id| self.messages.get(id));
+        let first = oldest.map(|message| message.from).find(|from| group.members.contains(from));
         group.admins.extend(first.or(group.members.first().copied()));
     }
 }

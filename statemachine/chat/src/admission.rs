@@ -1,4 +1,4 @@
-//! Access control: invitations for new accounts, and blocked accounts. The cluster's operators manage both.
+//! Access control: who may register, invitations, and blocked accounts. The cluster's operators manage these.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +8,7 @@ use statemachine::{Context, Output};
 use crate::{
     Chat,
     accounts::AccountId,
+    config::Registration,
     encode::reply,
     records::{Fields, record},
     refusal::Refusal,
@@ -67,13 +68,24 @@ impl Admission {
 }
 
 impl Chat {
+    /// Whether the caller may register only with an invitation.
+    fn needs_invitation(&self, context: &Context) -> bool {
+        // Only an operator can issue a certificate. Other users may be anybody, such as those of a login provider.
+        let has_certificate = context.user().is_some_and(|user| user.starts_with("certificate:"));
+        match self.config.registration {
+            Registration::Open => false,
+            Registration::Known => !has_certificate && check_operator(context).is_err(),
+            Registration::Invited => true,
+        }
+    }
+
     pub(crate) fn register_uninvited(
         &mut self,
         context: &Context,
         register: &Register,
         output: &mut Output,
     ) -> Result<(), Refusal> {
-        if self.config.needs_invitation {
+        if self.needs_invitation(context) {
             return Err(Refusal::INVITATION_NEEDED);
         }
         self.register(context, register, output)
@@ -86,7 +98,7 @@ impl Chat {
         output: &mut Output,
     ) -> Result<(), Refusal> {
         let (code, register) = (normalized(&invited.code), invited.register.unwrap_or_default());
-        if !self.config.needs_invitation {
+        if !self.needs_invitation(context) {
             return self.register(context, &register, output);
         }
         if self.admission.invitations.get(&code).is_none_or(|invitation| invitation.until_us <= context.time_us) {
@@ -142,15 +154,12 @@ impl Chat {
     }
 
     /// Cuts a blocked account off from new messages: ends its sessions, removes its devices and their Web Push
-    /// subscriptions, and rotates its groups' topics, because anybody who knows a topic's name can subscribe to it.
+    /// subscriptions, and replaces its groups' topics.
     fn shut_out(&mut self, context: &Context, id: AccountId, output: &mut Output) {
         let account = self.accounts.get_mut(id).expect("the account was found");
         account.devices.clear();
         let sessions = account.sessions.clone();
-        let groups: Vec<_> = account.seats.iter().filter(|(_, seat)| seat.peer.is_none()).map(|(id, _)| *id).collect();
-        for group in groups {
-            self.replace_topic(context, group, output);
-        }
+        self.replace_topics_of(context, id, output);
         self.end_sessions(&sessions, output);
     }
 

@@ -8,9 +8,10 @@ use statemachine::{Context, Output, SessionId};
 use crate::{
     Chat,
     accounts::Identity,
+    capacity::ITEM_BYTES,
     encode::{push, push_to_topic, reply},
     journal::Entry,
-    messages::{REACTION_COUNTED_BYTES, StoredMessage},
+    message::{StoredMessage, StoredReaction},
     refusal::Refusal,
 };
 
@@ -23,7 +24,7 @@ impl Chat {
     /// requesting `session` isn't notified.
     pub(crate) fn take_back(&mut self, session: SessionId, id: u64, output: &mut Output) {
         let Some(message) = self.messages.get(id) else { return };
-        let (from, to) = (message.from.id, message.to);
+        let (from, to) = (message.from, message.to);
         let unsent = |conversation| Event::Unsent(Unsent { conversation, message_id: id });
         match self.groups.get(&to) {
             Some(group) => push_to_topic(output, group.topic.id, unsent(to)),
@@ -35,14 +36,14 @@ impl Chat {
                 }
             }
         }
-        self.record_for_readers(Entry::new(ChangeKind::Deleted, 0, id, &message.from.name));
+        self.record_for_readers(Entry::new(ChangeKind::Deleted, 0, id, &message.from_name.into()));
         self.remove_message(id);
     }
 
     pub(crate) fn unsend(&mut self, session: SessionId, unsend: &Unsend, output: &mut Output) -> Result<(), Refusal> {
         let own = self.own(session)?;
         let message = self.visible(own, unsend.message_id)?;
-        if message.from.id != own.identity.id || message.notice.is_some() {
+        if message.from != own.identity.id || message.extras.notice.is_some() {
             return Err(Refusal::NOT_YOURS);
         }
         self.take_back(session, unsend.message_id, output);
@@ -57,26 +58,28 @@ impl Chat {
         let React { message_id, reaction } = react;
         check_reaction(&reaction)?;
         let message = self.visible(self.own(session)?, message_id)?;
-        if message.from.id == own.id && message.to != own.id {
+        if message.from == own.id && message.to != own.id {
             return Err(Refusal::NO_SUCH_MESSAGE);
         }
-        let place = message.reactions.iter().position(|(from, _)| from.id == own.id);
-        if place.is_none() && !reaction.is_empty() && !message.reactions.is_empty() {
-            if message.reactions.len() >= REACTIONS_MAX {
+        let mut changed = message.clone();
+        let reactions = &mut changed.extras.reactions;
+        match reactions.iter().position(|known| known.from == own.id) {
+            Some(place) if reaction.is_empty() => drop(reactions.remove(place)),
+            Some(place) => reactions[place].reaction.clone_from(&reaction),
+            None if reaction.is_empty() => {}
+            None if reactions.len() >= REACTIONS_MAX => {
                 return Err(Refusal::limit_reached("the message has 100 reactions, and no room for another one"));
             }
-            if self.messages.bytes() + REACTION_COUNTED_BYTES > self.config.stored_bytes_max {
-                return Err(Refusal::MAILBOXES_FULL);
+            None => {
+                self.check_memory(ITEM_BYTES)?;
+                let from_name = own.name.to_string();
+                reactions.push(StoredReaction { from: own.id, from_name, reaction: reaction.clone() });
             }
         }
+        self.check_message_capacity(changed.stored_bytes().saturating_sub(message.stored_bytes()))?;
 
-        let change = |message: &mut StoredMessage| match place {
-            Some(place) if reaction.is_empty() => drop(message.reactions.remove(place)),
-            Some(place) => message.reactions[place].1 = reaction.as_str().into(),
-            None if reaction.is_empty() => {}
-            None => message.reactions.push((own.clone(), reaction.as_str().into())),
-        };
-        self.messages.change(message_id, change).expect("the message was found");
+        let extras = changed.extras;
+        self.messages.change(message_id, |message| message.extras = extras).expect("the message was found");
         let reacted = Entry::new(ChangeKind::Reacted, 0, message_id, &own.name);
         self.record_for_readers(Entry { reaction: reaction.as_str().into(), ..reacted });
         let pushed_to = self.push_reaction(session, &own, message_id, reaction, output);
@@ -94,16 +97,16 @@ impl Chat {
     ) -> u32 {
         let message = self.messages.get(message_id).expect("the message was found");
         if self.groups.contains_key(&message.to) {
-            self.push_updated(session, message_id, message, output);
+            self.push_updated(session, message_id, &message, output);
             return 0;
         }
-        let sender = self.accounts.get(message.from.id);
+        let sender = self.accounts.get(message.from);
         let sessions = sender.into_iter().flat_map(|account| account.sessions.iter().copied());
         let from = own.name.to_string();
         let pushed_to = push(output, sessions, || Event::Reaction(ReactionNotice { message_id, from, reaction }));
-        if message.from.id != own.id {
+        if message.from != own.id {
             let others = self.accounts.get(own.id).into_iter().flat_map(|account| account.sessions.iter().copied());
-            let view = || Event::Updated(self.view(own.id, message_id, message, false));
+            let view = || Event::Updated(self.view(own.id, message_id, &message, false));
             push(output, others.filter(|other| *other != session), view);
         }
         pushed_to
@@ -120,32 +123,28 @@ impl Chat {
         };
         if !edit.to.is_empty() {
             let recipient = self.accounts.find_typed(&edit.to).ok_or(Refusal::NO_SUCH_ACCOUNT)?;
-            if !recipient.mailbox.contains(id) {
+            if !recipient.mailbox.received.contains(id) {
                 return Err(gone());
             }
         }
-        let is_own = |message: &&StoredMessage| message.from.id == own_id && message.notice.is_none();
+        let is_own = |message: &StoredMessage<'_>| message.from == own_id && message.extras.notice.is_none();
         let message = self.visible(own, id).ok().filter(is_own).ok_or_else(gone)?;
-        let bytes = self.messages.bytes() - message.text.len() as u64 + edit.text.len() as u64;
-        if bytes > self.messages.bytes().max(self.config.stored_bytes_max) {
-            return Err(Refusal::MAILBOXES_FULL);
-        }
+        self.check_message_capacity(edit.text.len().saturating_sub(message.text.len()) as u64)?;
 
         let mentions = self.mentioned(message.to, &edit.text);
-        self.record_for_readers(Entry::new(ChangeKind::Edited, 0, id, &message.from.name));
-        let change = |message: &mut StoredMessage| {
-            (message.text, message.edited_us, message.mentions) = (edit.text, context.time_us, mentions);
-        };
-        self.messages.change(id, change).expect("the message was found");
-        self.index_mentions(id);
+        self.record_for_readers(Entry::new(ChangeKind::Edited, 0, id, &own.identity.name));
+        self.change_message(id, |message| {
+            message.text = edit.text.into();
+            (message.extras.edited_us, message.extras.mentions) = (context.time_us, mentions);
+        });
         let message = self.messages.get(id).expect("the message was found");
-        let recipient = self.accounts.get(message.to).filter(|account| account.mailbox.contains(id));
+        let recipient = self.accounts.get(message.to).filter(|account| account.mailbox.received.contains(id));
         let pushed_to = recipient.map_or(0, |account| {
-            let view = || Event::Edited(self.view(message.to, id, message, account.mailbox.is_unread(id)));
+            let view = || Event::Edited(self.view(message.to, id, &message, account.mailbox.unread.contains(id)));
             push(output, account.sessions.iter().copied(), view)
         });
         if message.to != own_id {
-            self.push_updated(context.session, id, message, output);
+            self.push_updated(context.session, id, &message, output);
         }
         reply(output, chat_response::Result::Edited(Edited { pushed_to }));
         Ok(())

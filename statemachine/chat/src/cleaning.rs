@@ -5,10 +5,34 @@ use std::collections::BTreeMap;
 
 use statemachine::{Output, SessionId};
 
-use crate::{Chat, accounts::AccountId};
+use crate::{Chat, accounts::AccountId, message::StoredMessage};
 
-/// Maximum number of messages that one tick checks. That takes a few milliseconds.
-const CHECKED_MAX: usize = 5_000;
+/// Maximum number of messages that one tick visits. That takes a few milliseconds.
+const VISITED_MAX: usize = 5_000;
+/// Maximum number of bytes that one tick decodes or moves.
+const BYTES_MAX: usize = 32 << 20;
+
+/// The work that a tick has spent on deleting messages.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    visited: usize,
+    bytes: usize,
+}
+
+impl Budget {
+    pub(crate) fn is_spent(&self) -> bool {
+        self.visited >= VISITED_MAX || self.bytes >= BYTES_MAX
+    }
+
+    pub(crate) fn charge_visit(&mut self, message: &StoredMessage<'_>) {
+        self.visited += 1;
+        self.bytes += message.text.len();
+    }
+
+    pub(crate) fn charge_bytes(&mut self, bytes: usize) {
+        self.bytes += bytes;
+    }
+}
 
 /// Progress of a garbage collection pass over all messages. Idle if `next_id >= end_id`.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -49,27 +73,27 @@ impl Cleaner {
 }
 
 impl Chat {
-    /// Advances the current garbage collection pass by up to `CHECKED_MAX` messages.
+    /// Advances the current garbage collection pass, as far as a [`Budget`] allows.
     pub(crate) fn clean(&mut self, output: &mut Output) {
         if self.cleaner.is_idle() {
             return;
         }
-        let (mut erased, mut unheld, mut checked) = (Vec::new(), Vec::new(), 0);
-        let Cleaner { mut next_id, end_id, .. } = self.cleaner;
-        for (id, message) in self.messages.since(next_id).take_while(|(id, _)| *id < end_id).take(CHECKED_MAX) {
-            checked += 1;
-            next_id = id + 1;
-            let (from, to) = (message.from.id, message.to);
+        let mut budget = Budget::default();
+        while !budget.is_spent() {
+            let next = self.messages.since(self.cleaner.next_id).next().filter(|(id, _)| *id < self.cleaner.end_id);
+            let Some((id, message)) = next else { break };
+            budget.charge_visit(&message);
+            let (from, to) = (message.from, message.to);
             if self.cleaner.erased.contains_key(&from) {
-                erased.push(id);
+                budget.charge_bytes(self.messages.segment_bytes(id));
+                self.take_back(SessionId::default(), id, output);
             } else if !self.groups.contains_key(&to) && !self.holds(from, to, id) && !self.holds(to, from, id) {
-                unheld.push(id);
+                budget.charge_bytes(self.messages.segment_bytes(id));
+                self.remove_message(id);
             }
+            self.cleaner.next_id = id + 1;
         }
-        erased.into_iter().for_each(|id| self.take_back(SessionId::default(), id, output));
-        unheld.into_iter().for_each(|id| self.remove_message(id));
-        self.cleaner.next_id = next_id;
-        if checked < CHECKED_MAX {
+        if !budget.is_spent() || self.cleaner.is_idle() {
             self.cleaner.finish(self.messages.next_id);
         }
     }

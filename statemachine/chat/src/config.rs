@@ -5,10 +5,10 @@
 
 use std::ops::RangeInclusive;
 
-use crate::{
-    files::{CAPACITY_BYTES_MIN, PART_BYTES_MAX},
-    names::check_name,
-};
+use crate::{files::PART_BYTES_MAX, names::check_name};
+
+/// The value of a limit or a retention that isn't set. Its text is empty.
+pub(crate) const NO_LIMIT: u64 = u64::MAX;
 
 /// Limit on `max_text_bytes * max_account_sessions`: one `send` pushes the text to each of the recipient's sessions.
 const PUSHED_BYTES_MAX: u64 = 4 << 20;
@@ -19,7 +19,7 @@ pub(crate) const QUERY_BYTES_MAX: usize = 16 << 10;
 const CONTACT_BYTES_MAX: usize = 256;
 
 /// Names of all settings.
-pub(crate) const KEYS: [&str; 11] = [
+pub(crate) const KEYS: [&str; 12] = [
     "max_account_sessions",
     "max_accounts",
     "max_answer_bytes",
@@ -30,32 +30,48 @@ pub(crate) const KEYS: [&str; 11] = [
     "max_text_bytes",
     "operators",
     "registration",
+    "retention_days",
     "web_push_contact",
 ];
+
+/// Who may register without an invitation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Registration {
+    /// Everybody.
+    Open,
+    /// Operators of the cluster, and callers with a client certificate.
+    Known,
+    /// Nobody.
+    Invited,
+}
+
+const REGISTRATIONS: [(&str, Registration); 3] =
+    [("open", Registration::Open), ("known", Registration::Known), ("invited", Registration::Invited)];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Config {
     /// Setting `max_text_bytes`: maximum size of one message's text.
     pub(crate) text_bytes_max: u64,
-    /// Setting `max_mailbox_messages`: maximum number of messages in one mailbox, read or unread.
+    /// Setting `max_mailbox_messages`: maximum number of unread messages in one mailbox.
     pub(crate) mailbox_messages_max: u64,
-    /// Setting `max_conversation_messages`: maximum number of messages per conversation. The oldest are evicted.
+    /// Setting `max_conversation_messages`: maximum number of messages per conversation. The oldest are deleted.
     pub(crate) conversation_messages_max: u64,
+    /// Setting `retention_days`: age at which messages and their files are deleted.
+    pub(crate) retention_days: u64,
     /// Setting `max_accounts`: maximum number of accounts.
     pub(crate) accounts_max: u64,
     /// Setting `max_account_sessions`: maximum number of sessions that are logged in to one account.
     pub(crate) account_sessions_max: u64,
     /// Setting `max_stored_bytes`: maximum total size of all messages, including 128 bytes of overhead per message.
     pub(crate) stored_bytes_max: u64,
-    /// Setting `max_file_bytes`: maximum total size of all files, including 1,024 bytes of overhead per file. The
-    /// oldest files are evicted. If `None`, [`Config::file_capacity`] computes the limit.
-    pub(crate) file_bytes_max: Option<u64>,
+    /// Setting `max_file_bytes`: maximum total size of all files, including 1,024 bytes of overhead per file.
+    pub(crate) file_bytes_max: u64,
     /// Setting `max_answer_bytes`: maximum total size of the messages in a response. The first message may exceed it.
     pub(crate) answer_bytes_max: u64,
     /// Setting `operators`: names of the accounts that can issue recovery codes for others, separated by commas.
+    /// *Invariant:* these accounts exist, so nobody can become an operator by registering a name.
     pub(crate) operators: Vec<String>,
-    /// Setting `registration`: true for `invited`, false for `open`.
-    pub(crate) needs_invitation: bool,
+    pub(crate) registration: Registration,
     /// Setting `web_push_contact`: a `mailto:` or `https:` URL at which push services can reach this server's operator.
     /// If empty, Web Push notifications are disabled.
     pub(crate) web_push_contact: String,
@@ -65,15 +81,16 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             text_bytes_max: 16_384,
-            mailbox_messages_max: 10_000,
-            conversation_messages_max: 100_000,
+            mailbox_messages_max: NO_LIMIT,
+            conversation_messages_max: NO_LIMIT,
+            retention_days: NO_LIMIT,
             accounts_max: 1_000_000,
             account_sessions_max: 128,
-            stored_bytes_max: 512 << 20,
-            file_bytes_max: None,
+            stored_bytes_max: NO_LIMIT,
+            file_bytes_max: NO_LIMIT,
             answer_bytes_max: 256 << 10,
             operators: Vec::new(),
-            needs_invitation: false,
+            registration: Registration::Known,
             web_push_contact: String::new(),
         }
     }
@@ -117,13 +134,7 @@ impl Config {
         self.operators.iter().any(|operator| operator == account)
     }
 
-    /// Returns the limit on the total size of all files: `max_file_bytes` if set, and otherwise
-    /// `CAPACITY_BYTES_MIN + max_stored_bytes - message_bytes`.
-    pub(crate) fn file_capacity(&self, message_bytes: u64) -> u64 {
-        self.file_bytes_max.unwrap_or(CAPACITY_BYTES_MIN + self.stored_bytes_max.saturating_sub(message_bytes))
-    }
-
-    /// Changes a setting. An empty `value` resets `operators`, `web_push_contact` or `max_file_bytes` to its default.
+    /// Changes a setting. An empty `value` removes a setting that has no default.
     ///
     /// # Errors
     /// The key is unknown, or the value is invalid.
@@ -139,11 +150,11 @@ impl Config {
                 self.operators = names.map(str::to_owned).collect();
                 return Ok(());
             }
-            "registration" if matches!(value, "open" | "invited") => {
-                self.needs_invitation = value == "invited";
+            "registration" => {
+                let known = REGISTRATIONS.into_iter().find(|(name, _)| *name == value);
+                self.registration = known.ok_or(format!("registration is {value:?}; use open, known or invited"))?.1;
                 return Ok(());
             }
-            "registration" => return Err(format!("registration is {value:?}; use open or invited")),
             "web_push_contact" => {
                 let is_plain = value.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(&byte));
                 let is_address = ["mailto:", "https://"].iter().any(|start| value.starts_with(start));
@@ -153,15 +164,12 @@ impl Config {
                 self.web_push_contact = value.to_owned();
                 return Ok(());
             }
-            "max_file_bytes" if value.is_empty() => {
-                self.file_bytes_max = None;
-                return Ok(());
-            }
             _ => {}
         }
         let (field, range) =
             self.field(key).ok_or_else(|| format!("there is no {key:?}; use one of {}", KEYS.join(", ")))?;
         match value.parse() {
+            _ if value.is_empty() && Self::default().value(key).is_empty() => *field = NO_LIMIT,
             Ok(number) if range.contains(&number) => *field = number,
             _ => return Err(format!("{key} is {value:?}; use a number from {} to {}", range.start(), range.end())),
         }
@@ -172,23 +180,28 @@ impl Config {
     pub(crate) fn value(&self, key: &str) -> String {
         match key {
             "operators" => self.operators.join(","),
-            "registration" => if self.needs_invitation { "invited" } else { "open" }.to_owned(),
+            "registration" => {
+                let known = REGISTRATIONS.into_iter().find(|(_, registration)| *registration == self.registration);
+                known.expect("each registration has a name").0.to_owned()
+            }
             "web_push_contact" => self.web_push_contact.clone(),
-            "max_file_bytes" => self.file_bytes_max.map_or_else(String::new, |max| max.to_string()),
-            _ => self.clone().field(key).map_or_else(String::new, |(value, _)| value.to_string()),
+            _ => match self.clone().field(key) {
+                Some((value, _)) if *value != NO_LIMIT => value.to_string(),
+                _ => String::new(),
+            },
         }
     }
 
     fn field(&mut self, key: &str) -> Option<(&mut u64, RangeInclusive<u64>)> {
         Some(match key {
             "max_text_bytes" => (&mut self.text_bytes_max, 1..=65_536),
-            // Deleting an account frees its whole mailbox in one call, so the upper bound must fit in one call's fuel.
-            "max_mailbox_messages" => (&mut self.mailbox_messages_max, 1..=50_000),
-            "max_conversation_messages" => (&mut self.conversation_messages_max, 1..=1_000_000),
+            "max_mailbox_messages" => (&mut self.mailbox_messages_max, 1..=100_000_000),
+            "max_conversation_messages" => (&mut self.conversation_messages_max, 1..=100_000_000),
+            "retention_days" => (&mut self.retention_days, 1..=36_500),
             "max_accounts" => (&mut self.accounts_max, 1..=10_000_000),
             "max_account_sessions" => (&mut self.account_sessions_max, 1..=4_096),
             "max_stored_bytes" => (&mut self.stored_bytes_max, 1 << 16..=3 << 30),
-            "max_file_bytes" => (self.file_bytes_max.get_or_insert_default(), 1 << 16..=3 << 30),
+            "max_file_bytes" => (&mut self.file_bytes_max, 1 << 16..=3 << 30),
             "max_answer_bytes" => (&mut self.answer_bytes_max, 1 << 10..=4 << 20),
             _ => return None,
         })
@@ -222,7 +235,7 @@ mod tests {
     fn comment_ends_at_each_kind_of_line_end() {
         for end in ["\n", "\r\n", "\r"] {
             let text = format!("# our team{end}registration=invited{end}");
-            assert!(Config::parse(text.as_bytes()).unwrap().needs_invitation, "{end:?}");
+            assert_eq!(Config::parse(text.as_bytes()).unwrap().registration, Registration::Invited, "{end:?}");
         }
     }
 
@@ -230,7 +243,7 @@ mod tests {
     fn every_key_is_parsed() {
         let text = "max_text_bytes=1\nmax_mailbox_messages = 2\nmax_accounts=3\nmax_account_sessions=4\n\
                     max_stored_bytes=65536\nmax_answer_bytes=1024\nmax_conversation_messages=5\nmax_file_bytes=70000\n\
-                    operators=ann, bob\nregistration=invited\nweb_push_contact=mailto:ops@example.org";
+                    retention_days=6\noperators=ann, bob\nregistration=invited\nweb_push_contact=mailto:ops@example.org";
         let expected = Config {
             text_bytes_max: 1,
             mailbox_messages_max: 2,
@@ -238,16 +251,17 @@ mod tests {
             account_sessions_max: 4,
             stored_bytes_max: 65_536,
             conversation_messages_max: 5,
-            file_bytes_max: Some(70_000),
+            file_bytes_max: 70_000,
+            retention_days: 6,
             answer_bytes_max: 1_024,
             operators: vec!["ann".to_owned(), "bob".to_owned()],
-            needs_invitation: true,
+            registration: Registration::Invited,
             web_push_contact: "mailto:ops@example.org".to_owned(),
         };
         assert_eq!(Config::parse(text.as_bytes()).as_ref(), Ok(&expected));
         let values: String = KEYS.map(|key| format!("{key}={}\n", expected.value(key))).concat();
         assert_eq!(Config::parse(values.as_bytes()), Ok(expected));
-        assert_eq!(Config::parse(b"operators=\nmax_file_bytes="), Ok(Config::default()));
+        assert_eq!(Config::parse(b"operators=\nmax_file_bytes=\nretention_days="), Ok(Config::default()));
     }
 
     #[test]
@@ -259,6 +273,7 @@ mod tests {
                 "line 2 of the configuration: max_text_bytes is \"0\"; use a number from 1 to 65536",
             ),
             (b"max_text_bytes=-1", "is \"-1\""),
+            (b"max_text_bytes=", "is \"\""),
             (b"max_text_bytes", "\"max_text_bytes\" isn't key=value"),
             (b"operators=ann,", "operators is \"ann,\""),
             (b"web_push_contact=ops@example.org", "use mailto: or https:"),

@@ -1,11 +1,11 @@
 //! Conversations: which messages each member can see, their summaries, and paginated history.
 
-use std::{collections::BTreeSet, ops::Bound::Excluded, rc::Rc};
+use std::rc::Rc;
 
 use prost::encoding::message::encoded_len;
 use replicator_proto::chat::v1::{
-    Conversation, ConversationChanged, Conversations, File, ListConversations, ListHistory, Message, Messages, Mute,
-    Quote, Reaction, chat_push::Event, chat_response,
+    Conversation, ConversationChanged, Conversations, ListConversations, ListHistory, Message, Messages, Mute, Quote,
+    Reaction, chat_push::Event, chat_response,
 };
 use statemachine::{Output, SessionId};
 
@@ -13,11 +13,13 @@ use crate::{
     Chat,
     accounts::{Account, AccountId},
     encode::{push, reply},
+    ids::IdSet,
     journal::Stamp,
-    messages::{ConversationId, StoredMessage},
+    message::{ConversationId, StoredMessage, StoredReaction},
     queries::page_limit,
     refusal::Refusal,
     search::{Search, letters},
+    unread::Unread,
 };
 
 const CONVERSATIONS_MAX: usize = 100;
@@ -34,12 +36,20 @@ pub(crate) struct Seat {
     pub(crate) peer: Option<Rc<str>>,
     /// Ids of the sent and received messages that this account can see. Empty for a group, whose messages are in
     /// `Group::messages`.
-    pub(crate) held: BTreeSet<u64>,
-    /// In a group, an id between the messages before and after the account joined, or 0 if that is unknown. It isn't in
-    /// the snapshot, and is restored from the notice that added the account.
+    pub(crate) held: IdSet,
+    /// In a group, an id between the messages before and after the account joined, or 0 if that is unknown.
     pub(crate) joined_id: u64,
-    /// Messages up to this id are read. In a group, that includes those before the account joined.
+    /// The read mark: messages up to this id are read. In a group, that includes those before the account joined.
+    /// *Invariant:* the four sets below have only greater ids.
     pub(crate) read_id: u64,
+    /// The unread messages of a direct conversation. In a group, only the unread notice that added the account.
+    pub(crate) unread: IdSet,
+    /// The account's own messages to the group, without notices.
+    pub(crate) own: IdSet,
+    /// The messages of `own` that mention `@everyone`.
+    pub(crate) own_to_everyone: IdSet,
+    /// The messages of other members that mention the account by its name, and don't mention `@everyone`.
+    pub(crate) mentioning: IdSet,
     /// Whether the account wants no notifications of the conversation's messages.
     pub(crate) is_muted: bool,
     /// When the conversation last changed for this account alone, for example because it was read.
@@ -54,65 +64,55 @@ impl Chat {
     }
 
     /// Returns the ids of the messages in `conversation` that the account `own` can see.
-    pub(crate) fn thread<'a>(
-        &'a self,
-        own: &'a Account,
-        conversation: ConversationId,
-    ) -> Result<&'a BTreeSet<u64>, Refusal> {
+    pub(crate) fn thread<'a>(&'a self, own: &'a Account, conversation: ConversationId) -> Result<&'a IdSet, Refusal> {
         let seat = own.seats.get(&conversation).ok_or(Refusal::NO_SUCH_CONVERSATION)?;
         Ok(self.groups.get(&conversation).map_or(&seat.held, |group| &group.messages))
     }
 
     /// Returns a message, if the account can see it.
-    pub(crate) fn visible(&self, own: &Account, id: u64) -> Result<&StoredMessage, Refusal> {
+    pub(crate) fn visible(&self, own: &Account, id: u64) -> Result<StoredMessage<'_>, Refusal> {
         let message = self.messages.get(id).ok_or(Refusal::NO_SUCH_MESSAGE)?;
         let thread = self.thread(own, message.conversation(own.identity.id));
-        thread.ok().filter(|thread| thread.contains(&id)).and(Some(message)).ok_or(Refusal::NO_SUCH_MESSAGE)
+        thread.ok().filter(|thread| thread.contains(id)).and(Some(message)).ok_or(Refusal::NO_SUCH_MESSAGE)
     }
 
     /// Converts a stored message to its protobuf form, from the perspective of the account `member`.
-    pub(crate) fn view(&self, member: AccountId, id: u64, message: &StoredMessage, unread: bool) -> Message {
-        let is_group = self.groups.contains_key(&message.to);
-        let reactions = message.reactions.iter();
-        let reaction = |(from, reaction): &(_, Box<str>)| Reaction { from: name(from), reaction: reaction.to_string() };
+    pub(crate) fn view(&self, member: AccountId, id: u64, message: &StoredMessage<'_>, unread: bool) -> Message {
+        let extras = &message.extras;
+        let reaction = |it: &StoredReaction| Reaction { from: it.from_name.clone(), reaction: it.reaction.clone() };
+        let direct_reaction = extras.reactions.first().filter(|_| !self.groups.contains_key(&message.to));
         Message {
             id,
-            from: message.from.name.to_string(),
-            from_deleted: self.accounts.is_deleted(message.from.id),
-            text: message.text.clone(),
+            from: message.from_name.to_owned(),
+            from_deleted: self.accounts.is_deleted(message.from),
+            text: message.text.to_string(),
             time_us: message.time_us,
             unread,
-            reaction: message.reactions.first().filter(|_| !is_group).map_or(String::new(), |(_, r)| r.to_string()),
-            edited_us: message.edited_us,
+            reaction: direct_reaction.map_or(String::new(), |first| first.reaction.clone()),
+            edited_us: extras.edited_us,
             conversation: message.conversation(member),
-            reply_to: (message.reply_to != 0).then(|| self.quote(message)),
-            file: message.file.as_ref().map(|file| File {
-                name: file.name.clone(),
-                media_type: file.media_type.clone(),
-                bytes: file.bytes,
-                is_expiring: self.files.is_expiring(id),
-            }),
-            reactions: reactions.map(reaction).collect(),
+            reply_to: (extras.reply_to != 0).then(|| self.quote(extras.reply_to)),
+            file: extras.file.clone(),
+            reactions: extras.reactions.iter().map(reaction).collect(),
             mentions: self.mentioned_names(message),
-            notice: message.notice.as_deref().cloned(),
+            notice: extras.notice.clone(),
         }
     }
 
-    /// Returns the beginning of the message that `answer` replies to.
-    fn quote(&self, answer: &StoredMessage) -> Quote {
-        let message_id = answer.reply_to;
+    /// Returns the beginning of a message, for a reply to it.
+    fn quote(&self, message_id: u64) -> Quote {
         let Some(message) = self.messages.get(message_id) else { return Quote { message_id, ..Quote::default() } };
         let text = &message.text[..message.text.floor_char_boundary(QUOTED_BYTES_MAX)];
-        Quote { message_id, from: message.from.name.to_string(), text: text.to_owned() }
+        Quote { message_id, from: message.from_name.to_owned(), text: text.to_owned() }
     }
 
     /// Returns the summary of conversation `id` (name, unread count, last message) for the session's account.
     pub(crate) fn conversation(&self, session: SessionId, id: ConversationId) -> Result<Conversation, Refusal> {
         let own = self.own(session)?;
         let thread = self.thread(own, id)?;
-        let (unread, read_up_to) = self.unread(own, id, thread);
+        let unread = self.unread(own, id);
         let group = self.groups.get(&id);
-        let last = thread.last().and_then(|id| Some((*id, self.messages.get(*id)?)));
+        let last = thread.last().and_then(|id| Some((id, self.messages.get(id)?)));
         Ok(Conversation {
             id,
             name: self.conversation_name(own, id).to_owned(),
@@ -120,10 +120,10 @@ impl Chat {
             is_deleted: group.is_none() && self.accounts.is_deleted(id),
             members: group.map_or(0, |group| group.members.len() as u32),
             topic: group.map_or_else(String::new, |group| group.topic.name()),
-            unread,
-            read_up_to,
-            last: last.map(|(id, message)| self.view(own.identity.id, id, message, self.is_unread(own, id))),
-            mentions: self.unread_mentions(own, id, read_up_to),
+            unread: unread.count(),
+            read_up_to: unread.read_up_to(),
+            last: last.map(|(id, message)| self.view(own.identity.id, id, &message, unread.contains(id))),
+            mentions: unread.count_mentions(),
             is_muted: own.seats[&id].is_muted,
         })
     }
@@ -171,7 +171,7 @@ impl Chat {
     /// Returns a conversation's sort key in the list: the id of its newest message, or of the last one that was read.
     /// For a group without messages, that is the id that was reserved when the account joined.
     fn place(&self, own: &Account, id: ConversationId) -> u64 {
-        let last = self.thread(own, id).ok().and_then(|thread| thread.last().copied());
+        let last = self.thread(own, id).ok().and_then(IdSet::last);
         last.unwrap_or(0).max(own.seats[&id].read_id)
     }
 
@@ -187,36 +187,41 @@ impl Chat {
         if list.search.len() > SEARCH_BYTES_MAX {
             return Err(Refusal::invalid("a text to search for has at most 256 bytes"));
         }
-        let (unread, _) = self.unread(own, list.conversation, thread);
-        let before = if list.before_id == 0 { u64::MAX } else { list.before_id };
-        let ids = (list.after_id < before).then(|| thread.range((Excluded(list.after_id), Excluded(before))).copied());
-        let ids = ids.into_iter().flatten();
+        let unread = self.unread(own, list.conversation);
+        let ids = thread.range(list.after_id, list.before_id.checked_sub(1).unwrap_or(u64::MAX));
         let search = Search::new(&list.search);
         let found = if list.after_id == 0 {
-            let mut found = self.search(own, ids.rev(), &search, limit);
+            let mut found = self.search(own, unread, ids.rev(), &search, limit);
             found.messages.reverse();
             found
         } else {
-            self.search(own, ids, &search, limit)
+            self.search(own, unread, ids, &search, limit)
         };
-        reply(output, chat_response::Result::Messages(Messages { unread: unread.into(), ..found }));
+        reply(output, chat_response::Result::Messages(Messages { unread: unread.count().into(), ..found }));
         Ok(())
     }
 
     /// Returns up to `limit` of the messages in `ids` that match `search`. Stops early at `SEARCHED_BYTES_MAX` or
     /// `max_answer_bytes`.
-    fn search(&self, own: &Account, ids: impl Iterator<Item = u64>, search: &Search, limit: usize) -> Messages {
+    fn search(
+        &self,
+        own: &Account,
+        unread: Unread<'_>,
+        ids: impl Iterator<Item = u64>,
+        search: &Search,
+        limit: usize,
+    ) -> Messages {
         let (mut found, mut bytes, mut searched) = (Messages::default(), 0, 0);
         for id in ids {
             if found.messages.len() == limit || searched >= SEARCHED_BYTES_MAX {
                 return Messages { more: true, ..found };
             }
             let Some(message) = self.messages.get(id) else { continue };
-            if !search.matches(message, &mut searched) {
+            if !search.matches(&message, &mut searched) {
                 found.next_id = id;
                 continue;
             }
-            let view = self.view(own.identity.id, id, message, self.is_unread(own, id));
+            let view = self.view(own.identity.id, id, &message, unread.contains(id));
             bytes += encoded_len(1, &view) as u64;
             if !found.messages.is_empty() && bytes > self.config.answer_bytes_max {
                 return Messages { more: true, ..found };
@@ -253,8 +258,4 @@ impl Chat {
         reply(output, chat_response::Result::Conversation(self.conversation(session, mute.conversation)?));
         Ok(())
     }
-}
-
-fn name(identity: &crate::accounts::Identity) -> String {
-    identity.name.to_string()
 }

@@ -60,26 +60,27 @@ impl Chat {
         Ok(())
     }
 
-    /// Changes an account's key. The request must be signed with the old key or with the key of the recovery code.
+    /// Changes an account's key, and ends its other logins. The request must be signed with the old key, or with the key
+    /// of the recovery code, which is then used up.
     pub(crate) fn change_password(
         &mut self,
-        session: SessionId,
+        context: &Context,
         change: &ChangePassword,
         output: &mut Output,
     ) -> Result<(), Refusal> {
         let signature = signature(&change.signature)?;
         let key = PublicKey::new(&change.public_key)?;
         let account = self.accounts.find(&change.account).ok_or(Refusal::WRONG_PASSWORD)?;
-        let signed = [PASSWORD_PREFIX, &session.0, &key.0, change.account.as_bytes()];
-        let mut keys = [Some(account.key), account.recovery_key].into_iter().flatten();
-        if !keys.any(|key| key.verifies(&signed, signature)) {
+        let signed = [PASSWORD_PREFIX, &context.session.0, &key.0, change.account.as_bytes()];
+        let is_recovery = !account.key.verifies(&signed, signature);
+        if is_recovery && !account.recovery_key.is_some_and(|key| key.verifies(&signed, signature)) {
             return Err(Refusal::WRONG_PASSWORD);
         }
         let id = account.identity.id;
-        self.accounts.get_mut(id).expect("the account was found").key = key;
-        if change.end_other_logins {
-            self.end_other_logins(session, id, output);
-        }
+        let account = self.accounts.get_mut(id).expect("the account was found");
+        account.key = key;
+        account.recovery_key.take_if(|_| is_recovery);
+        self.end_other_logins(context, id, output);
         reply(output, chat_response::Result::Done(Done {}));
         Ok(())
     }

@@ -9,6 +9,7 @@ use statemachine::{Context, Output, SessionId};
 use crate::{
     Chat,
     accounts::AccountId,
+    config::NO_LIMIT,
     credentials::{PublicKey, signature},
     encode::{push, reply},
     notifications::Subscription,
@@ -125,32 +126,39 @@ impl Chat {
         push(output, ended.iter().copied(), || Event::LoggedOut(LoggedOut {}));
     }
 
-    pub(crate) fn end_login(&mut self, session: SessionId, end: &EndLogin, output: &mut Output) -> Result<(), Refusal> {
-        let account = self.own(session)?;
+    pub(crate) fn end_login(&mut self, context: &Context, end: &EndLogin, output: &mut Output) -> Result<(), Refusal> {
+        let account = self.own(context.session)?;
         let (own, id) = (account.identity.id, end.login_id);
         if account.devices.iter().any(|device| device.id == id) {
             self.remove_device(own, id, output);
         } else {
             let is_it = |session: &&SessionId| self.logins.login(**session).is_some_and(|login| login.id == id);
-            let ended: Vec<SessionId> = account.sessions.iter().filter(is_it).copied().collect();
-            self.end_sessions(&ended, output);
+            let ended = *account.sessions.iter().find(is_it).ok_or(Refusal::NO_SUCH_LOGIN)?;
+            self.end_sessions(&[ended], output);
+        }
+        // A client that logs itself out can be trusted to forget the topics.
+        if self.logins.login(context.session).is_some() {
+            self.replace_topics_of(context, own, output);
         }
         reply(output, chat_response::Result::Done(Done {}));
         Ok(())
     }
 
-    /// Logs out all other sessions of the account `own`, and removes all its devices except the device of `session`.
-    pub(crate) fn end_other_logins(&mut self, session: SessionId, own: AccountId, output: &mut Output) {
-        let device = self.device(session).map(|device| device.id);
+    /// Logs out all sessions of the account `own` but the caller's, and removes all its devices but the caller's.
+    pub(crate) fn end_other_logins(&mut self, context: &Context, own: AccountId, output: &mut Output) {
+        let device = self.device(context.session).map(|device| device.id);
         let account = self.accounts.get_mut(own).expect("the account was found");
         account.devices.retain(|known| Some(known.id) == device);
-        let ended: Vec<SessionId> = account.sessions.iter().copied().filter(|other| *other != session).collect();
+        let ended: Vec<SessionId> =
+            account.sessions.iter().copied().filter(|other| *other != context.session).collect();
         self.end_sessions(&ended, output);
+        self.replace_topics_of(context, own, output);
     }
 
     pub(crate) fn get_account(&self, session: SessionId, output: &mut Output) -> Result<(), Refusal> {
         let own = self.own(session)?;
         let this = self.logins.login(session);
+        let limit_or_zero = |limit| if limit == NO_LIMIT { 0 } else { limit };
         let mut logins: Vec<LoginInfo> = own
             .devices
             .iter()
@@ -186,10 +194,10 @@ impl Chat {
                 id: own.identity.id,
                 has_recovery_key: own.recovery_key.is_some(),
                 logins,
-                mailbox_messages: own.mailbox.len() as u64,
-                mailbox_messages_max: self.config.mailbox_messages_max,
+                mailbox_messages: own.mailbox.received.len() as u64,
+                mailbox_messages_max: limit_or_zero(self.config.mailbox_messages_max),
                 file_bytes: self.files.bytes(),
-                file_bytes_max: self.file_capacity(),
+                file_bytes_max: limit_or_zero(self.config.file_bytes_max),
                 text_bytes_max: self.config.text_bytes_max,
                 is_operator: self.config.is_operator(&own.identity.name),
                 web_push_key: self.web_push_key().unwrap_or_default().into(),

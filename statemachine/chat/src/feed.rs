@@ -7,7 +7,6 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeSet, BinaryHeap},
-    ops::Bound::{Excluded, Unbounded},
 };
 
 use prost::encoding::message::encoded_len;
@@ -19,7 +18,7 @@ use crate::{
     accounts::{Account, AccountId},
     encode::reply,
     journal::{Audience, Entry, Sequence, Stamp},
-    messages::ConversationId,
+    message::ConversationId,
     queries::page_limit,
     refusal::Refusal,
 };
@@ -50,8 +49,7 @@ impl Chat {
 
         let head = |source, at| Some(Reverse((self.next_stamp(own, source, at, list.unread_only)?, source)));
         let sources = own.seats.keys().flat_map(|&id| [Source::Messages(id), Source::Conversation(id)]);
-        let groups = own.seats.iter().filter(|(_, seat)| seat.peer.is_none()).map(|(id, _)| *id);
-        let sources = sources.chain(groups.chain([own.identity.id]).map(Source::Journal));
+        let sources = sources.chain(own.group_ids().chain([own.identity.id]).map(Source::Journal));
         let mut heads: BinaryHeap<_> = sources.filter_map(|source| head(source, at)).collect();
 
         // Skipped changes count against `limit` too, which bounds the work of a page.
@@ -92,10 +90,10 @@ impl Chat {
         match source {
             Source::Messages(id) => {
                 let message_id = if unread_only {
-                    self.first_unread(own, id, at.message_id)
+                    self.unread(own, id).first_after(at.message_id)
                 } else {
                     let after = at.message_id.max(own.seats[&id].joined_id);
-                    self.thread(own, id).ok()?.range((Excluded(after), Unbounded)).next().copied()
+                    self.thread(own, id).ok()?.after(after).next()
                 };
                 Some(Stamp { message_id: message_id?, ..Stamp::default() })
             }
@@ -110,7 +108,11 @@ impl Chat {
     /// Describes the change with `stamp`, which is the first in `source` after `after`. Returns `None` if it precedes
     /// the account's membership in the group, or if its message was deleted since.
     fn change(&self, own: &Account, source: Source, stamp: Stamp, after: Sequence) -> Option<Change> {
-        let view = |id| Some(self.view(own.identity.id, id, self.visible(own, id).ok()?, self.is_unread(own, id)));
+        let view = |id| {
+            let message = self.visible(own, id).ok()?;
+            let is_unread = self.unread(own, message.conversation(own.identity.id)).contains(id);
+            Some(self.view(own.identity.id, id, &message, is_unread))
+        };
         let of_kind = |kind: ChangeKind, conversation| Change { kind: kind.into(), conversation, ..Change::default() };
         match source {
             Source::Conversation(id) => Some(of_kind(ChangeKind::Conversation, id)),
@@ -150,7 +152,7 @@ impl Chat {
     /// Records a change of the stored message `entry.message_id` for all who can see it. Sets `entry.conversation`.
     pub(crate) fn record_for_readers(&mut self, entry: Entry) {
         let Some(message) = self.messages.get(entry.message_id) else { return };
-        let (from, to) = (message.from.id, message.to);
+        let (from, to) = (message.from, message.to);
         if self.groups.contains_key(&to) {
             return self.record_for(to, Entry { conversation: to, ..entry });
         }

@@ -14,10 +14,12 @@ use statemachine::{Context, Output, SessionId, TopicId};
 use crate::{
     Chat,
     accounts::AccountId,
+    capacity::ITEM_BYTES,
     conversations::Seat,
     encode::{push, push_to_topic, reply},
+    ids::IdSet,
     journal::Stamp,
-    messages::{ConversationId, StoredMessage},
+    message::{ConversationId, StoredMessage},
     names::check_group_name,
     refusal::Refusal,
 };
@@ -37,9 +39,11 @@ pub(crate) struct Group {
     pub(crate) members: BTreeSet<AccountId>,
     /// Members who can remove other members and appoint admins. Never empty.
     pub(crate) admins: BTreeSet<AccountId>,
-    pub(crate) messages: BTreeSet<u64>,
-    /// Ids of the messages that contain a mention.
-    pub(crate) mentioning: BTreeSet<u64>,
+    pub(crate) messages: IdSet,
+    /// The `messages` that are notices of changes to the group.
+    pub(crate) notices: IdSet,
+    /// The `messages` that mention `@everyone`.
+    pub(crate) to_everyone: IdSet,
     /// When the name, the members, the admins or the topic last changed.
     pub(crate) changed: Stamp,
 }
@@ -51,8 +55,9 @@ impl Group {
             topic,
             members: BTreeSet::new(),
             admins: BTreeSet::new(),
-            messages: BTreeSet::new(),
-            mentioning: BTreeSet::new(),
+            messages: IdSet::default(),
+            notices: IdSet::default(),
+            to_everyone: IdSet::default(),
             changed: Stamp::default(),
         }
     }
@@ -108,6 +113,15 @@ impl Chat {
         group
     }
 
+    /// Replaces the topics of all groups of an account after one of its logins was ended, because anybody who knows a
+    /// topic's name can subscribe to it.
+    pub(crate) fn replace_topics_of(&mut self, context: &Context, member: AccountId, output: &mut Output) {
+        let groups: Vec<_> = self.accounts.get(member).expect("the account was found").group_ids().collect();
+        for group in groups {
+            self.replace_topic(context, group, output);
+        }
+    }
+
     pub(crate) fn create_group(
         &mut self,
         context: &Context,
@@ -126,6 +140,7 @@ impl Chat {
         members.remove(&own);
         let accounts = self.names(&members);
         members.insert(own);
+        self.check_memory(members.len() as u64 * ITEM_BYTES)?;
 
         let id = self.accounts.take_id();
         let group = Group { admins: BTreeSet::from([own]), ..Group::new(&new.name, Topic::random(context, id)) };
@@ -143,6 +158,7 @@ impl Chat {
             return Err(Refusal::limit_reached("a group has at most 1000 members"));
         }
         if !invited.is_empty() {
+            self.check_memory(invited.len() as u64 * ITEM_BYTES)?;
             self.note_group_changed(invite.conversation, output);
             let accounts = self.names(&invited);
             self.admit(session, invite.conversation, invited, output);
@@ -170,7 +186,7 @@ impl Chat {
 
     fn check_groups(&self, id: AccountId) -> Result<(), Refusal> {
         let account = self.accounts.get(id).expect("the account was found");
-        if account.seats.values().filter(|seat| seat.peer.is_none()).count() >= GROUPS_OF_ACCOUNT_MAX {
+        if account.group_ids().count() >= GROUPS_OF_ACCOUNT_MAX {
             return Err(Refusal::limit_reached("an account is in at most 500 groups; leave one first"));
         }
         Ok(())
@@ -194,7 +210,7 @@ impl Chat {
         accounts.map(|account| account.identity.name.to_string()).collect()
     }
 
-    /// Posts a system message in group `id` that describes a change made by the caller. If message storage is full, the
+    /// Posts a system message in group `id` that describes a change made by the caller. If the chat is full, the
     /// notice is skipped, so that the change itself still succeeds.
     pub(crate) fn add_notice(
         &mut self,
@@ -209,18 +225,11 @@ impl Chat {
             GroupChange::Renamed => self.groups[&id].name.to_string(),
             _ => String::new(),
         };
-        let old = self.message_to_evict(from.id, id);
-        let mut message = StoredMessage::new(from, id, in_words(change, &accounts, &name), context.time_us);
-        message.notice = Some(Box::new(GroupNotice { change: change.into(), accounts, name }));
-        if !self.has_capacity(&message, old) {
-            return;
+        let mut message = StoredMessage::new(&from, id, in_words(change, &accounts, &name), context.time_us);
+        message.extras.notice = Some(GroupNotice { change: change.into(), accounts, name });
+        if let Ok(notice) = self.store(&message) {
+            self.push_updated(context.session, notice, &message, output);
         }
-        old.into_iter().for_each(|old| self.remove_message(old));
-        let notice = self.messages.take_id();
-        self.insert_message(notice, message, None);
-        self.schedule_notifications(notice, context.time_us);
-        let message = self.messages.get(notice).expect("the message was inserted");
-        self.push_updated(context.session, notice, message, output);
     }
 
     pub(crate) fn rename_group(

@@ -1,21 +1,24 @@
 //! Invariants of the whole state, checked after every step of random scripts.
 
+use std::collections::BTreeSet;
+
 use ed25519_dalek::{Signer, SigningKey};
 use proptest::prelude::*;
 use prost::Message;
 use replicator_proto::chat::v1::{
     AddDevice, Announce, ChatQuery, ChatRequest, CreateGroup, DeleteAccount, DeleteMessages, Edit, EndLogin,
     EraseAccount, File, GetAccount, Invite, LeaveGroup, ListAccounts, ListConversations, ListHistory, ListMessages,
-    Login, Logout, MarkRead, Mute, Post, Presence, React, ReadNext, ReadUpTo, Register, RemoveMember, Send, SetAdmin,
-    Typing, Unsend, Upload, WhoAmI, chat_query, chat_request::Action,
+    Login, Logout, MarkRead, Mute, Post, Presence, React, ReadMany, ReadNext, ReadUpTo, Register, RemoveMember, Send,
+    SetAdmin, Typing, Unsend, Upload, WhoAmI, chat_query, chat_request::Action,
 };
 use statemachine::{SessionId, testing::Harness};
 
-use crate::{Chat, accounts::Account};
+use crate::{Chat, accounts::Account, mentions::EVERYONE, message::StoredMessage};
 
 /// Small limits, so that scripts reach them.
 const CONFIG: &[u8] = b"max_text_bytes=1000\nmax_mailbox_messages=4\nmax_accounts=3\nmax_account_sessions=2\n\
-                        max_stored_bytes=65536\nmax_answer_bytes=1024\nmax_conversation_messages=6\nmax_file_bytes=65536";
+                        max_stored_bytes=65536\nmax_answer_bytes=1024\nmax_conversation_messages=9\nmax_file_bytes=65536\n\
+                        registration=open";
 const NAMES: [&str; 5] = ["ada", "bob", "eve", "no such", "zoë"];
 const SESSIONS: usize = 4;
 
@@ -33,15 +36,17 @@ impl Chat {
             assert!(group.messages.len() as u64 <= self.config.conversation_messages_max);
             assert!(group.members.iter().all(|member| self.accounts.get(*member).unwrap().seats.contains_key(id)));
             assert!(group.admins.is_subset(&group.members) && !group.admins.is_empty());
-            assert!(group.messages.iter().all(|message| self.messages.get(*message).unwrap().to == *id));
-            let mentioning = group.messages.iter().copied();
-            let mentioning = mentioning.filter(|id| !self.messages.get(*id).unwrap().mentions.is_empty());
-            assert!(mentioning.eq(group.mentioning.iter().copied()));
+            let having = |has: fn(&StoredMessage<'_>) -> bool| {
+                self.messages.since(0).filter(move |(_, message)| message.to == *id && has(message)).map(|(id, _)| id)
+            };
+            assert!(group.messages.after(0).eq(having(|_| true)));
+            assert!(group.notices.after(0).eq(having(|message| message.extras.notice.is_some())));
+            assert!(group.to_everyone.after(0).eq(having(|message| message.extras.mentions.contains(&EVERYONE))));
         }
         self.check_messages();
         let files = self.files.sent().map(|(_, data)| data).chain(self.files.uploads().map(|(_, data)| data));
         assert_eq!(files.map(|data| data.len() as u64 + 1_024).sum::<u64>(), self.files.bytes());
-        assert!(self.files.bytes() <= self.file_capacity());
+        assert!(self.files.bytes() <= self.config.file_bytes_max);
         assert!(self.files.uploads().all(|(session, _)| self.logins.get(session).is_ok()));
     }
 
@@ -55,9 +60,12 @@ impl Chat {
             assert_eq!(login.identity, account.identity);
             assert!(login.device.is_none_or(|device| account.devices.iter().any(|known| known.id == device)));
         }
-        assert!(account.mailbox.len() as u64 <= self.config.mailbox_messages_max);
-        for (message, _) in account.mailbox.after(0, false, false) {
-            let from = self.messages.get(message).unwrap().from.id;
+        assert!(account.mailbox.unread.len() as u64 <= self.config.mailbox_messages_max);
+        let direct = account.seats.values().filter(|seat| seat.peer.is_some());
+        let unread: BTreeSet<u64> = direct.flat_map(|seat| seat.unread.after(0)).collect();
+        assert!(account.mailbox.unread.after(0).eq(unread));
+        for message in account.mailbox.received.after(0) {
+            let from = self.messages.get(message).unwrap().from;
             assert!(self.holds(id, from, message), "a mailbox's messages are in conversations");
             assert!(self.accounts.is_deleted(from) || self.holds(from, id, message), "and their senders have them");
         }
@@ -67,15 +75,34 @@ impl Chat {
                 None => assert!(!seat.held.is_empty() && seat.peer.is_some()),
             }
             assert!(seat.held.len() as u64 <= self.config.conversation_messages_max);
-            for message in &seat.held {
-                let stored = self.messages.get(*message).expect("messages that are held exist");
+            self.check_unread(account, *conversation);
+            for message in seat.held.after(0) {
+                let stored = self.messages.get(message).expect("messages that are held exist");
                 assert_eq!(stored.conversation(id), *conversation);
                 assert!(
-                    stored.from.id == id || account.mailbox.contains(*message),
+                    stored.from == id || account.mailbox.received.contains(message),
                     "what was received is in the mailbox"
                 );
             }
         }
+    }
+
+    /// Compares the unread counts with those that a visit of each message gives.
+    fn check_unread(&self, account: &Account, conversation: u64) {
+        let (own, seat) = (&account.identity, &account.seats[&conversation]);
+        let thread = self.thread(account, conversation).unwrap().after(0);
+        let messages = thread.map(|id| (id, self.messages.get(id).unwrap()));
+        let is_unread = |(id, message): &(u64, StoredMessage<'_>)| match seat.peer {
+            Some(_) => account.mailbox.unread.contains(*id),
+            None if message.extras.notice.is_none() => *id > seat.read_id && message.from != own.id,
+            None => *id > seat.read_id && message.added_names().iter().any(|name| **name == *own.name),
+        };
+        let expected: Vec<_> = messages.filter(is_unread).collect();
+        let mentions = expected.iter().filter(|(_, message)| message.mentions_account(own.id)).count();
+        let unread = self.unread(account, conversation);
+        assert_eq!((unread.count(), unread.count_mentions()), (expected.len() as u32, mentions as u32));
+        let found = std::iter::successors(unread.first_after(0), |id| unread.first_after(*id));
+        assert!(found.eq(expected.iter().map(|(id, _)| *id)));
     }
 
     fn check_messages(&self) {
@@ -83,14 +110,14 @@ impl Chat {
         for (id, message) in self.messages.since(0) {
             assert!(id > 0 && id < self.messages.next_id);
             bytes += message.stored_bytes();
-            let (from, to) = (message.from.id, message.to);
+            let (from, to) = (message.from, message.to);
             let group = self.groups.get(&to);
-            let is_held = group.is_some_and(|group| group.messages.contains(&id))
+            let is_held = group.is_some_and(|group| group.messages.contains(id))
                 || self.holds(from, to, id)
                 || self.holds(to, from, id);
             assert!(is_held || !self.cleaner.is_idle(), "message {id} is lost for ever");
         }
-        assert_eq!(bytes, self.messages.bytes());
+        assert_eq!(bytes, self.messages.stored_bytes);
         assert!(bytes <= self.config.stored_bytes_max);
     }
 }
@@ -120,7 +147,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
             Action::React(React { message_id, reaction: reaction.to_owned() })
         }),
         2 => (name.clone(), 0..20u64, 0..1_100usize).prop_map(|(to, message_id, len)| {
-            Action::Edit(Edit { to: NAMES[to].to_owned(), message_id, text: "y".repeat(len) })
+            Action::Edit(Edit { to: if to < 2 { NAMES[to].to_owned() } else { String::new() }, message_id, text: mentioning(len) })
         }),
         1 => Just(Action::Logout(Logout {})),
         1 => Just(Action::DeleteAccount(DeleteAccount {})),
@@ -139,16 +166,16 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// Generates a request about conversations. Ids of conversations are small numbers, which accounts and groups share.
 fn later_action() -> impl Strategy<Value = Action> {
     let names = || prop::collection::vec((0..NAMES.len()).prop_map(|name| NAMES[name].to_owned()), 0..3);
-    let group = || 1..9u64;
+    let group = || prop_oneof![Just(3), 1..9u64];
     prop_oneof![
         6 => (group(), 0..20u64, 0..600usize, any::<bool>()).prop_map(|(conversation, reply_to, len, has_file)| {
             let reply_to = if reply_to % 3 == 0 { reply_to } else { 0 };
             let file = has_file.then(|| File { name: "a.png".to_owned(), ..File::default() });
-            let text = format!("@{}{}", NAMES[len % NAMES.len()], " z".repeat(len));
-            Action::Post(Post { conversation, text, reply_to, file, ..Post::default() })
+            Action::Post(Post { conversation, text: mentioning(2 * len), reply_to, file, ..Post::default() })
         }),
         2 => (0..20u64).prop_map(|message_id| Action::Unsend(Unsend { message_id })),
         2 => (group(), 0..20u64).prop_map(|(conversation, message_id)| Action::ReadUpTo(ReadUpTo { conversation, message_id })),
+        1 => (0..20u64).prop_map(|all_up_to| Action::ReadMany(ReadMany { all_up_to, ..ReadMany::default() })),
         2 => names().prop_map(|members| Action::CreateGroup(CreateGroup { name: "us".to_owned(), members })),
         1 => (group(), names()).prop_map(|(conversation, accounts)| Action::Invite(Invite { conversation, accounts })),
         1 => group().prop_map(|conversation| Action::LeaveGroup(LeaveGroup { conversation })),
@@ -166,6 +193,11 @@ fn later_action() -> impl Strategy<Value = Action> {
         1 => (1..9u64).prop_map(|login_id| Action::EndLogin(EndLogin { login_id })),
         1 => Just(Action::EraseAccount(EraseAccount {})),
     ]
+}
+
+/// Returns a text of about `len` bytes, which mentions an account or everyone.
+fn mentioning(len: usize) -> String {
+    format!("@{} {}", NAMES.get(len % 7).unwrap_or(&"everyone"), "z".repeat(len))
 }
 
 fn key(name: &str) -> SigningKey {
@@ -198,7 +230,13 @@ impl Run {
     fn new() -> Self {
         let mut harness = Harness::new(CONFIG).unwrap();
         let sessions = (0..SESSIONS).map(|_| harness.connect().session).collect();
-        Self { harness, sessions }
+        let mut run = Self { harness, sessions };
+        // Two members of a group are logged in from the start, as random steps seldom get so far.
+        let group = Action::CreateGroup(CreateGroup { name: "us".to_owned(), members: vec![NAMES[1].to_owned()] });
+        for step in [Step::Register(0), Step::Register(1), Step::Login(0, 0), Step::Login(1, 1), Step::Act(0, group)] {
+            run.step(&step);
+        }
+        run
     }
 
     /// Executes a step. Returns all answers and events, and then the answers to all queries.

@@ -1,7 +1,7 @@
 //! The journal: recent changes that the rest of the state doesn't show, such as deletions. [`crate::feed`] reads it.
 //!
-//! The journal isn't part of the snapshot. So a swap empties it, and the feed reports a gap to clients whose cursors are
-//! older.
+//! The journal isn't part of the snapshot. So a swap empties it, as does a lack of memory. The feed then reports a gap to
+//! clients whose cursors are older.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,10 +11,17 @@ use std::{
 
 use replicator_proto::chat::v1::ChangeKind;
 
-use crate::messages::ConversationId;
+use crate::{
+    capacity::{JOURNAL_MARGIN_BYTES, can_allocate},
+    message::ConversationId,
+};
 
-/// Maximum number of entries, which take about 20 MB. At the limit, the oldest entry is evicted.
+/// Maximum number of entries. At the limit, the oldest entry is evicted.
 const ENTRIES_MAX: usize = 100_000;
+/// Estimated memory of an entry.
+const ENTRY_BYTES: usize = 200;
+/// Number of new entries after which the free memory is tested again.
+const ENTRIES_PER_TEST: usize = 256;
 
 /// Who sees an entry: one account, or all members of a group. Accounts and groups share one id space.
 pub(crate) type Audience = u64;
@@ -76,7 +83,16 @@ impl Journal {
         Stamp { message_id, sequence: self.last }
     }
 
+    /// Estimates the memory that the entries take.
+    pub(crate) fn bytes(&self) -> usize {
+        self.order.len() * ENTRY_BYTES
+    }
+
     pub(crate) fn record(&mut self, audience: Audience, stamp: Stamp, entry: Entry) {
+        if (self.order.len() + 1).is_multiple_of(ENTRIES_PER_TEST) && !can_allocate(JOURNAL_MARGIN_BYTES) {
+            self.complete_after = self.order.back().map(|(_, newest)| *newest);
+            (self.entries, self.order) = Default::default();
+        }
         if self.order.len() == ENTRIES_MAX
             && let Some(oldest) = self.order.pop_front()
         {

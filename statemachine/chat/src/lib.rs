@@ -6,24 +6,28 @@
 //!
 //! ```text
 //! bytes ─▶ requests ─┬▶ credentials, devices ─▶ logins   authentication: keys and logged-in sessions
-//!          queries ──┼▶ posting, changes ─▶ messages     all messages; mailbox, conversations and groups have their ids
+//!          queries ──┼▶ posting, changes ─┬▶ capacity    rejects new data in a full chat
+//!                    │                    ├▶ messages    all messages, encoded, in segments
+//!                    │                    └▶ indexing    their ids in mailboxes, conversations and groups
 //!                    ├▶ conversations, groups, admins    who is in them, mentions, history, search
 //!                    ├▶ feed ─▶ journal, unread          what has changed since a cursor; which messages are unread
 //!                    ├▶ files, notices                   pictures; events that queries push
 //!                    └▶ settings, admission              limits, invitations and blocks, for the cluster's operators
 //! timer ─┬▶ notifications ─▶ web_push                    for browsers whose page is closed
-//!        └▶ cleaning                                     deletes unreferenced messages
-//! snapshot: the whole state, as records; showing: requests and records as JSON, for people
+//!        └▶ cleaning, retention                          deletes unreferenced messages; deletes old ones if asked to
+//! connect ─▶ lineage                                     ends all credentials after a restore
+//! snapshot, restoring, migration: the whole state, as records; showing: requests and records as JSON, for people
 //! ```
 //!
-//! Everything is bounded: texts, mailboxes, conversations, accounts, logins, files, the total size of all messages, the
-//! size of a response, and the work of a listing. So no client can exhaust the module's memory or fuel. Only the search
-//! for a group's next unread message grows with a conversation: it skips notices and the caller's own messages.
+//! The module's memory limits the stored data. The size of a response and the work of a call are bounded, so no client
+//! can exhaust the module's fuel. Only the search for a group's next unread message grows with a conversation: it skips
+//! notices and the caller's own messages.
 #![forbid(unsafe_code)]
 
 mod accounts;
 mod admins;
 mod admission;
+mod capacity;
 mod changes;
 mod cleaning;
 mod config;
@@ -34,13 +38,18 @@ mod encode;
 mod feed;
 mod files;
 mod groups;
+mod ids;
+mod indexing;
 #[cfg(test)]
 mod invariants;
 mod journal;
+mod lineage;
 mod logins;
 mod mailbox;
 mod mentions;
+mod message;
 mod messages;
+mod migration;
 mod names;
 mod notices;
 mod notifications;
@@ -49,6 +58,8 @@ mod queries;
 mod records;
 mod refusal;
 mod requests;
+mod restoring;
+mod retention;
 mod search;
 mod settings;
 mod showing;
@@ -57,20 +68,13 @@ mod unread;
 mod web_push;
 mod wildcard;
 
-use std::collections::BTreeMap;
+use std::{cell::Cell, collections::BTreeMap};
 
-use statemachine::{Context, Output, Shown, StateMachine, export};
+use statemachine::{Context, Output, Shown, StateMachine, export, setup};
 
 use crate::{
-    accounts::Accounts,
-    admission::Admission,
-    cleaning::Cleaner,
-    config::Config,
-    files::Files,
-    groups::Group,
-    journal::Journal,
-    logins::Logins,
-    messages::{ConversationId, Messages},
+    accounts::Accounts, admission::Admission, cleaning::Cleaner, config::Config, files::Files, groups::Group,
+    journal::Journal, lineage::Lineage, logins::Logins, message::ConversationId, messages::Messages,
     notifications::Notifications,
 };
 
@@ -89,16 +93,19 @@ pub struct Chat {
     journal: Journal,
     cleaner: Cleaner,
     notifications: Notifications,
+    lineage: Lineage,
+    /// Bytes by which texts may grow before [`Chat::check_memory`] tests the free memory again.
+    credit_bytes: Cell<u64>,
 }
 
-export!(Chat);
+export!(Chat, planned);
 
 impl StateMachine for Chat {
     const APP: &'static str = "chat";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     /// The formats are in `snapshot.rs`.
-    const SCHEMA: u32 = 4;
-    const ACCEPTS_FROM: &'static [u32] = &[1, 2, 3];
+    const SCHEMA: u32 = 5;
+    const ACCEPTS_FROM: &'static [u32] = &[1, 2, 3, 4];
     const TICKS: bool = true;
     const TIMERS: bool = true;
     const USERS: bool = true;
@@ -108,8 +115,14 @@ impl StateMachine for Chat {
     }
 
     fn init(config: &[u8]) -> Result<Self, String> {
+        let config = Config::parse(config)?;
+        if !config.operators.is_empty() && !setup::is_swap() {
+            return Err("operators can't be in the configuration, because anybody could register these names; \
+                        register the accounts, and then run `chat settings operators=…`"
+                .to_owned());
+        }
         Ok(Self {
-            config: Config::parse(config)?,
+            config,
             changed_settings: BTreeMap::new(),
             accounts: Accounts::default(),
             admission: Admission::default(),
@@ -120,25 +133,18 @@ impl StateMachine for Chat {
             journal: Journal::default(),
             cleaner: Cleaner::default(),
             notifications: Notifications::default(),
+            lineage: Lineage::default(),
+            credit_bytes: Cell::new(0),
         })
     }
 
     fn apply(&mut self, context: &Context, request: &[u8], output: &mut Output) {
         self.journal.begin_entry(context.index);
-        let was_full = self.files.is_nearly_full();
+        let totals = self.totals();
         match self.execute(context, request, output) {
             Ok(()) => {
                 self.logins.used(context.session);
-                // The request may have grown the messages, which reduces the capacity for files.
-                self.files.fit(self.file_capacity());
-                if !was_full && self.files.is_nearly_full() {
-                    output.log(&format!(
-                        "the files take {} of {} bytes, so the oldest will soon be deleted; make more room with `chat settings \
-                         max_file_bytes=…`",
-                        self.files.bytes(),
-                        self.file_capacity()
-                    ));
-                }
+                self.log_nearly_full(totals, output);
             }
             Err(refusal) => refusal.reply(output),
         }
@@ -150,24 +156,30 @@ impl StateMachine for Chat {
         }
     }
 
-    fn disconnect(&mut self, context: &Context, _output: &mut Output) {
+    fn connect(&mut self, context: &Context, output: &mut Output) {
+        self.note_lineage(context, output);
+    }
+
+    fn disconnect(&mut self, context: &Context, output: &mut Output) {
+        self.note_lineage(context, output);
         self.leave(context.session, context.time_us);
     }
 
-    /// Called instead of [`timer`](Self::timer) while the cluster's feature level has no timers.
-    /// Only garbage-collects messages; no notifications are sent then.
+    /// Called instead of [`timer`](Self::timer) while the cluster's feature level has no timers. No notifications are
+    /// sent then.
     fn tick(&mut self, context: &Context, output: &mut Output) {
         self.journal.begin_entry(context.index);
+        self.replace_stale_topics(context, output);
         self.clean(output);
+        self.delete_expired(context.time_us);
     }
 
     fn timer(&mut self, context: &Context, output: &mut Output) {
-        self.journal.begin_entry(context.index);
         self.create_web_push_key(context);
         if self.send_notification(context, output) {
             output.reply(b"a notification");
         } else {
-            self.clean(output);
+            self.tick(context, output);
         }
     }
 
@@ -188,8 +200,11 @@ impl StateMachine for Chat {
         self.restore_record(schema, record)
     }
 
-    fn restored(&mut self, _schema: u32) -> Result<(), String> {
-        self.appoint_missing_admins();
+    fn restored(&mut self, schema: u32) -> Result<(), String> {
+        if schema < 5 {
+            self.finish_migration();
+        }
+        self.drop_missing_operators();
         Ok(())
     }
 }

@@ -90,7 +90,7 @@ impl Chat {
         let is_new = self.logins.get(context.session).is_err();
         let full = is_new && account.sessions.len() as u64 >= self.config.account_sessions_max;
         let forgotten = if full { self.logins.least_used(&account.sessions) } else { None };
-        let (identity, unread) = (account.identity.clone(), account.mailbox.unread_len() as u64);
+        let (identity, unread) = (account.identity.clone(), account.mailbox.unread.len() as u64);
         let account = identity.name.to_string();
         if let Some(forgotten) = forgotten {
             self.log_out(forgotten);
@@ -142,6 +142,7 @@ impl Chat {
             self.logins.by_session.remove(session);
             self.files.drop_upload(*session);
         }
+        self.drop_missing_operators();
         Some(account)
     }
 }

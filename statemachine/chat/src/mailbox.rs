@@ -1,162 +1,127 @@
 //! An account's mailbox: the direct messages that it has received, in id order. Group messages aren't included.
 //!
-//! `ListMessages`, `ReadNext`, `MarkRead` and `DeleteMessages` work on the mailbox, which also records for each message
-//! whether it was read on any device.
+//! `ListMessages`, `ReadNext`, `MarkRead` and `DeleteMessages` work on the mailbox.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Bound::{Excluded, Unbounded},
+use std::collections::BTreeSet;
+
+use prost::encoding::message::encoded_len;
+use replicator_proto::chat::v1::{ChangeKind, Deleted, ListMessages, Marked, Message, Messages, chat_response};
+use statemachine::{Output, SessionId};
+
+use crate::{
+    Chat,
+    accounts::{Account, AccountId},
+    encode::reply,
+    ids::IdSet,
+    journal::Entry,
+    queries::page_limit,
+    refusal::Refusal,
+    requests::{check_count, check_limit},
 };
 
-use crate::accounts::AccountId;
-
-/// The ids of the messages in a mailbox. *Invariant:* no id is both read and unread.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
-    read: BTreeSet<u64>,
-    /// The sender of each unread message.
-    unread: BTreeMap<u64, AccountId>,
-    /// The entries of `unread`, as `(sender, message id)`.
-    unread_by_sender: BTreeSet<(AccountId, u64)>,
+    pub(crate) received: IdSet,
+    /// The messages of `received` that no device has marked as read. *Invariant:* this is the union of `Seat::unread`
+    /// over the account's direct conversations.
+    pub(crate) unread: IdSet,
 }
 
-impl Mailbox {
-    pub(crate) fn len(&self) -> usize {
-        self.read.len() + self.unread.len()
-    }
-
-    pub(crate) fn unread_len(&self) -> usize {
-        self.unread.len()
-    }
-
-    pub(crate) fn is_unread(&self, id: u64) -> bool {
-        self.unread.contains_key(&id)
-    }
-
-    pub(crate) fn contains(&self, id: u64) -> bool {
-        self.is_unread(id) || self.read.contains(&id)
-    }
-
-    /// Returns the oldest unread message from `sender` after the id `after`.
-    pub(crate) fn first_unread_from(&self, sender: AccountId, after: u64) -> Option<u64> {
-        let first = self.unread_by_sender.range((Excluded((sender, after)), Unbounded)).next();
-        first.filter(|(from, _)| *from == sender).map(|(_, id)| *id)
-    }
-
-    /// Returns the oldest read message, which is evicted when a new message arrives in a full mailbox.
-    pub(crate) fn oldest_read(&self) -> Option<u64> {
-        self.read.first().copied()
-    }
-
-    /// Inserts message `id`, which the mailbox must not contain.
-    pub(crate) fn insert(&mut self, id: u64, sender: AccountId, is_unread: bool) {
-        if is_unread {
-            self.unread.insert(id, sender);
-            self.unread_by_sender.insert((sender, id));
-        } else {
-            self.read.insert(id);
-        }
-    }
-
-    /// Marks a message as read. Returns whether it was there and unread.
-    pub(crate) fn mark_read(&mut self, id: u64) -> bool {
-        self.remove_unread(id) && self.read.insert(id)
-    }
-
-    /// Removes a message, and returns whether it was there.
-    pub(crate) fn remove(&mut self, id: u64) -> bool {
-        self.remove_unread(id) || self.read.remove(&id)
-    }
-
-    fn remove_unread(&mut self, id: u64) -> bool {
-        self.unread.remove(&id).is_some_and(|sender| self.unread_by_sender.remove(&(sender, id)))
-    }
-
-    /// Iterates over `(message id, is_unread)` for the messages after `id`: ascending, or descending if `newest_first`.
-    pub(crate) fn after(
+impl Chat {
+    pub(crate) fn list_messages(
         &self,
-        id: u64,
-        unread_only: bool,
-        newest_first: bool,
-    ) -> Box<dyn Iterator<Item = (u64, bool)> + '_> {
-        let after = (Excluded(id), Unbounded);
-        let unread = self.unread.range(after).map(|(id, _)| (*id, true));
-        // This range is empty if only unread messages are wanted.
-        let read = self.read.range(if unread_only { (Excluded(u64::MAX), Unbounded) } else { after });
-        let read = read.map(|id| (*id, false));
-        match newest_first {
-            false => Box::new(merge(unread, read, |a, b| a < b)),
-            true => Box::new(merge(unread.rev(), read.rev(), |a, b| a > b)),
+        session: SessionId,
+        list: &ListMessages,
+        output: &mut Output,
+    ) -> Result<(), Refusal> {
+        let (own, limit) = (self.own(session)?, page_limit(list.page_size)?);
+        let ids = if list.unread_only { &own.mailbox.unread } else { &own.mailbox.received }.after(list.after_id);
+        let (mut messages, more) =
+            if list.last { self.page(own, ids.rev(), limit) } else { self.page(own, ids, limit) };
+        if list.last {
+            messages.reverse();
         }
-    }
-}
-
-/// Merges two sorted lists, where `precedes` says which of two ids comes first.
-fn merge(
-    one: impl Iterator<Item = (u64, bool)>,
-    other: impl Iterator<Item = (u64, bool)>,
-    precedes: fn(u64, u64) -> bool,
-) -> impl Iterator<Item = (u64, bool)> {
-    let (mut one, mut other) = (one.peekable(), other.peekable());
-    std::iter::from_fn(move || match (one.peek(), other.peek()) {
-        (Some(a), Some(b)) if precedes(b.0, a.0) => other.next(),
-        (Some(_), _) => one.next(),
-        (None, _) => other.next(),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn mailbox(ids: std::ops::RangeInclusive<u64>) -> Mailbox {
-        let mut mailbox = Mailbox::default();
-        ids.for_each(|id| mailbox.insert(id, id % 2, true));
-        mailbox
+        let unread = own.mailbox.unread.len() as u64;
+        reply(output, chat_response::Result::Messages(Messages { messages, unread, more, next_id: 0 }));
+        Ok(())
     }
 
-    fn listed(mailbox: &Mailbox, after: u64) -> Vec<(u64, bool)> {
-        mailbox.after(after, false, false).collect()
+    pub(crate) fn read_next(&mut self, session: SessionId, limit: u32, output: &mut Output) -> Result<(), Refusal> {
+        let (own, limit) = (self.own(session)?, check_limit(limit)?);
+        let (messages, more) = self.page(own, own.mailbox.unread.after(0), limit);
+        let (own_id, unread) = (own.identity.id, (own.mailbox.unread.len() - messages.len()) as u64);
+        let ids: Vec<u64> = messages.iter().map(|message| message.id).collect();
+        reply(output, chat_response::Result::Messages(Messages { messages, unread, more, next_id: 0 }));
+        self.mark_in_mailbox(session, own_id, &ids, output);
+        Ok(())
     }
 
-    #[test]
-    fn read_and_unread_messages_are_listed_in_order_of_ids() {
-        let mut mailbox = mailbox(1..=5);
-        assert!(mailbox.mark_read(2));
-        assert!(mailbox.mark_read(5));
-        assert!(!mailbox.mark_read(5));
-        assert_eq!(listed(&mailbox, 0), [(1, true), (2, false), (3, true), (4, true), (5, false)]);
-        assert_eq!(listed(&mailbox, 3), [(4, true), (5, false)]);
-        assert_eq!(listed(&mailbox, u64::MAX), []);
-        assert_eq!(mailbox.oldest_read(), Some(2));
+    /// Builds a page from `ids` of the mailbox of `own`, and returns whether more messages follow. A page ends after
+    /// `limit` messages or `max_answer_bytes`, but the first message is included whatever its size.
+    fn page(&self, own: &Account, ids: impl Iterator<Item = u64>, limit: usize) -> (Vec<Message>, bool) {
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        for id in ids {
+            let message = self.messages.get(id).expect("a mailbox's messages exist");
+            let view = self.view(own.identity.id, id, &message, own.mailbox.unread.contains(id));
+            bytes += encoded_len(1, &view) as u64;
+            if page.len() == limit || (!page.is_empty() && bytes > self.config.answer_bytes_max) {
+                return (page, true);
+            }
+            page.push(view);
+        }
+        (page, false)
     }
 
-    #[test]
-    fn reversed_list_begins_with_the_newest_message() {
-        let mut mailbox = mailbox(1..=5);
-        mailbox.mark_read(2);
-        mailbox.mark_read(5);
-        let listed = |id, unread_only| mailbox.after(id, unread_only, true).map(|(id, _)| id).collect::<Vec<_>>();
-        assert_eq!(listed(0, false), [5, 4, 3, 2, 1]);
-        assert_eq!(listed(3, false), [5, 4]);
-        assert_eq!(listed(0, true), [4, 3, 1]);
-        assert!(listed(u64::MAX, false).is_empty());
+    pub(crate) fn mark_read(&mut self, session: SessionId, ids: &[u64], output: &mut Output) -> Result<(), Refusal> {
+        let own = self.own(session)?.identity.id;
+        check_count(ids.len())?;
+        let count = self.mark_in_mailbox(session, own, ids, output);
+        reply(output, chat_response::Result::Marked(Marked { count, more: false }));
+        Ok(())
     }
 
-    #[test]
-    fn unread_messages_are_found_by_their_sender() {
-        let mut mailbox = mailbox(1..=6);
-        mailbox.mark_read(2);
-        mailbox.remove(1);
-        let first = |sender, after| mailbox.first_unread_from(sender, after);
-        assert_eq!([first(0, 0), first(0, 4), first(0, 6), first(1, 0)], [Some(4), Some(6), None, Some(3)]);
+    /// Marks messages in the mailbox of the session's account `own` as read. Returns how many were unread.
+    fn mark_in_mailbox(&mut self, session: SessionId, own: AccountId, ids: &[u64], output: &mut Output) -> u32 {
+        let account = self.accounts.get_mut(own).expect("who is logged in exists");
+        let (mut count, mut senders) = (0, BTreeSet::new());
+        for &id in ids {
+            if account.mailbox.unread.remove(id) {
+                let from = self.messages.get(id).expect("a mailbox's messages exist").from;
+                account.seats.get_mut(&from).expect("a received message has a conversation").unread.remove(id);
+                senders.insert(from);
+                count += 1;
+            }
+        }
+        self.note_changed(session, senders, output);
+        count
     }
 
-    #[test]
-    fn read_and_unread_messages_can_be_removed() {
-        let mut mailbox = mailbox(1..=3);
-        mailbox.mark_read(1);
-        assert!(mailbox.remove(1) && mailbox.remove(2) && !mailbox.remove(2));
-        assert_eq!(listed(&mailbox, 0), [(3, true)]);
+    /// Removes received messages from the caller's mailbox and conversations. Their senders keep them.
+    pub(crate) fn delete_messages(
+        &mut self,
+        session: SessionId,
+        ids: &[u64],
+        output: &mut Output,
+    ) -> Result<(), Refusal> {
+        let own = self.own(session)?.identity.clone();
+        check_count(ids.len())?;
+        let (mut count, mut senders) = (0, BTreeSet::new());
+        for &id in ids {
+            if !self.own(session)?.mailbox.received.contains(id) {
+                continue;
+            }
+            let from = self.messages.get(id).expect("a mailbox's messages exist").from;
+            if from == own.id || !self.holds(from, own.id, id) {
+                self.remove_message(id);
+            } else {
+                self.release(own.id, from, id);
+            }
+            self.record_for(own.id, Entry::new(ChangeKind::Deleted, from, id, &own.name));
+            senders.insert(from);
+            count += 1;
+        }
+        self.note_changed(session, senders, output);
+        reply(output, chat_response::Result::Deleted(Deleted { count }));
+        Ok(())
     }
 }

@@ -3,13 +3,13 @@
 use crate::{
     Chat,
     accounts::AccountId,
-    messages::{ConversationId, StoredMessage},
+    message::{ConversationId, StoredMessage},
     names::NAME_BYTES_MAX,
 };
 
 /// The name that stands for all members of a group. No account can have it.
 pub(crate) const EVERYONE_NAME: &str = "everyone";
-/// Stands for all members in [`StoredMessage::mentions`]. No account has this id.
+/// Stands for all members in [`Extras::mentions`](crate::message::Extras::mentions). No account has this id.
 pub(crate) const EVERYONE: AccountId = 0;
 /// Maximum number of `@` in a text that are examined.
 const MENTIONS_MAX: usize = 100;
@@ -36,30 +36,19 @@ impl Chat {
     }
 
     /// The names that a message mentions.
-    pub(crate) fn mentioned_names(&self, message: &StoredMessage) -> Vec<String> {
+    pub(crate) fn mentioned_names(&self, message: &StoredMessage<'_>) -> Vec<String> {
         let name = |id: &AccountId| match *id {
             EVERYONE => Some(EVERYONE_NAME.to_owned()),
             id => self.accounts.get(id).map(|account| account.identity.name.to_string()),
         };
-        message.mentions.iter().filter_map(name).collect()
-    }
-
-    /// Updates the group's `mentioning` index after the mentions of message `id` have changed.
-    pub(crate) fn index_mentions(&mut self, id: u64) {
-        let Some(message) = self.messages.get(id) else { return };
-        let Some(group) = self.groups.get_mut(&message.to) else { return };
-        if message.mentions.is_empty() {
-            group.mentioning.remove(&id);
-        } else {
-            group.mentioning.insert(id);
-        }
+        message.extras.mentions.iter().filter_map(name).collect()
     }
 }
 
-impl StoredMessage {
+impl StoredMessage<'_> {
     /// Whether the message mentions `account`, directly or through `@everyone`. Senders never mention themselves.
     pub(crate) fn mentions_account(&self, account: AccountId) -> bool {
-        self.from.id != account && self.mentions.iter().any(|id| [EVERYONE, account].contains(id))
+        self.from != account && self.extras.mentions.iter().any(|id| [EVERYONE, account].contains(id))
     }
 }
 

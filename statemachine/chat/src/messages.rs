@@ -1,111 +1,95 @@
 //! All messages, by their ids. Mailboxes and conversations refer to them.
+//!
+//! Messages are stored [encoded](crate::message), in *segments* of consecutive ids. A snapshot copies each segment as
+//! one record, so a swap neither decodes nor allocates single messages. Segments aren't per conversation, because
+//! requests address a message by its id alone.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::{collections::BTreeMap, ops::Range};
 
-use prost::Message as _;
-use replicator_proto::chat::v1::{GroupChange, GroupNotice};
+use crate::message::StoredMessage;
 
-use crate::accounts::{AccountId, Identity};
+/// Number of consecutive ids in a segment. An edit or a deletion moves the later messages of its segment.
+const SLOTS: usize = 32;
+/// Size of the offset table at the start of a segment.
+const TABLE_BYTES: usize = 4 * SLOTS;
 
-/// Bytes charged per message in addition to its text, for its id, sender, timestamps, first reaction and map entry.
-const MESSAGE_OVERHEAD_BYTES: u64 = 128;
-/// Bytes charged for each reaction to a message except the first, which `MESSAGE_OVERHEAD_BYTES` covers.
-pub(crate) const REACTION_COUNTED_BYTES: u64 = 64;
+/// The encoded messages with the ids `n * SLOTS..(n + 1) * SLOTS`, where `n` is the segment's number.
+///
+/// Layout: `SLOTS` little-endian `u32` with the end offset of each message, and then the messages without gaps. The
+/// offsets count from the end of the table. An id without a message has no bytes.
+#[derive(Debug)]
+pub(crate) struct Segment(Vec<u8>);
 
-/// Identifies a conversation from one member's perspective: the other account's id, or the group's id. Accounts and
-/// groups share one id space.
-pub(crate) type ConversationId = u64;
+impl Segment {
+    /// Checks the offset table of a segment from a snapshot.
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
+        let segment = Self(bytes.to_vec());
+        let is_valid = bytes.len() > TABLE_BYTES
+            && (0..SLOTS).map(|slot| segment.end(slot)).is_sorted()
+            && segment.end(SLOTS - 1) == bytes.len() - TABLE_BYTES;
+        if is_valid { Ok(segment) } else { Err("the offsets of a segment don't fit its messages".to_owned()) }
+    }
 
-/// A message, without its id.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StoredMessage {
-    pub(crate) from: Identity,
-    /// The recipient's account, or the group.
-    pub(crate) to: ConversationId,
-    pub(crate) text: String,
-    pub(crate) time_us: i64,
-    /// Time of the last edit, or 0 if the text was never changed.
-    pub(crate) edited_us: i64,
-    /// Id of the message that this message replies to, or 0.
-    pub(crate) reply_to: u64,
-    /// Reactions, at most one per account. In a direct conversation, only the recipient can react.
-    pub(crate) reactions: Vec<(Identity, Box<str>)>,
-    pub(crate) file: Option<Box<FileInfo>>,
-    /// Accounts that the text mentions, or [`EVERYONE`](crate::mentions::EVERYONE). Only in groups.
-    pub(crate) mentions: Vec<AccountId>,
-    /// Set if this is a system message about a change that the sender made to the group.
-    pub(crate) notice: Option<Box<GroupNotice>>,
-}
+    /// Iterates over the messages from id `first` on. `number` is the number of this segment.
+    pub(crate) fn messages(&self, number: u64, first: u64) -> impl Iterator<Item = (u64, StoredMessage<'_>)> {
+        let ids = (0..SLOTS).map(move |slot| (number * SLOTS as u64 + slot as u64, slot));
+        ids.filter(move |(id, _)| *id >= first).filter_map(|(id, slot)| Some((id, self.get(slot)?)))
+    }
 
-/// The description of a file that was sent with a message. Its content is in [`Files`](crate::files::Files).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FileInfo {
-    pub(crate) name: String,
-    pub(crate) media_type: String,
-    pub(crate) bytes: u64,
-}
+    fn get(&self, slot: usize) -> Option<StoredMessage<'_>> {
+        let bytes = Some(&self.0[self.range(slot)]).filter(|bytes| !bytes.is_empty())?;
+        Some(StoredMessage::decode(bytes).expect("a segment contains encoded messages"))
+    }
 
-impl StoredMessage {
-    pub(crate) fn new(from: Identity, to: ConversationId, text: String, time_us: i64) -> Self {
-        Self {
-            from,
-            to,
-            text,
-            time_us,
-            edited_us: 0,
-            reply_to: 0,
-            reactions: Vec::new(),
-            file: None,
-            mentions: Vec::new(),
-            notice: None,
+    fn end(&self, slot: usize) -> usize {
+        u32::from_le_bytes(self.0.as_chunks().0[slot]) as usize
+    }
+
+    fn range(&self, slot: usize) -> Range<usize> {
+        TABLE_BYTES + slot.checked_sub(1).map_or(0, |previous| self.end(previous))..TABLE_BYTES + self.end(slot)
+    }
+
+    /// Replaces the bytes of a slot, and returns their former length.
+    fn replace(&mut self, slot: usize, bytes: &[u8]) -> usize {
+        let (old, len) = (self.range(slot), self.0.len());
+        let new_len = len - old.len() + bytes.len();
+        self.0.resize(len.max(new_len), 0);
+        self.0.copy_within(old.end..len, old.start + bytes.len());
+        self.0[old.start..][..bytes.len()].copy_from_slice(bytes);
+        self.0.truncate(new_len);
+        for end in &mut self.0.as_chunks_mut().0[slot..SLOTS] {
+            *end = (u32::from_le_bytes(*end) - old.len() as u32 + bytes.len() as u32).to_le_bytes();
         }
-    }
-
-    /// The conversation that the message belongs to, for one of its members.
-    pub(crate) fn conversation(&self, member: u64) -> ConversationId {
-        if self.to == member { self.from.id } else { self.to }
-    }
-
-    /// Returns the size that is counted for the message against `max_stored_bytes`.
-    pub(crate) fn stored_bytes(&self) -> u64 {
-        let file = self.file.as_ref().map_or(0, |file| file.name.len() + file.media_type.len());
-        let notice = self.notice.as_ref().map_or(0, |notice| notice.encoded_len());
-        let reactions = self.reactions.len().saturating_sub(1) as u64;
-        let bytes = self.text.len() + file + notice + size_of_val(&self.mentions[..]);
-        MESSAGE_OVERHEAD_BYTES + bytes as u64 + reactions * REACTION_COUNTED_BYTES
-    }
-
-    /// Whether this message to a group can count as unread for `member`. A notice counts only for the accounts that it
-    /// adds.
-    pub(crate) fn is_news_for(&self, member: &Identity) -> bool {
-        self.from.id != member.id
-            && self.notice.as_ref().is_none_or(|notice| {
-                matches!(notice.change(), GroupChange::Created | GroupChange::Added)
-                    && notice.accounts.iter().any(|added| *added == *member.name)
-            })
+        old.len()
     }
 }
 
-/// All messages. *Invariant:* `bytes` is their total size, and all ids are below `next_id`.
+/// All messages. *Invariant:* no segment is empty, and all ids are below `next_id`.
 #[derive(Debug)]
 pub(crate) struct Messages {
-    /// Messages are boxed, because each node of the map reserves space for 11 values, and is often half empty.
-    by_id: BTreeMap<u64, Box<StoredMessage>>,
-    bytes: u64,
+    segments: BTreeMap<u64, Segment>,
+    /// Sum of [`StoredMessage::stored_bytes`], which `max_stored_bytes` limits.
+    pub(crate) stored_bytes: u64,
+    /// Total size of the encoded messages.
+    encoded_bytes: usize,
     /// Message ids start at 1, ascend, and are never used twice.
     pub(crate) next_id: u64,
 }
 
 impl Default for Messages {
     fn default() -> Self {
-        Self { by_id: BTreeMap::new(), bytes: 0, next_id: 1 }
+        Self { segments: BTreeMap::new(), stored_bytes: 0, encoded_bytes: 0, next_id: 1 }
     }
 }
 
+/// Returns the segment's number and the slot of a message.
+fn locate(id: u64) -> (u64, usize) {
+    (id / SLOTS as u64, (id % SLOTS as u64) as usize)
+}
+
 impl Messages {
-    /// Size of all messages, limited by `max_stored_bytes`.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        self.encoded_bytes
     }
 
     pub(crate) fn take_id(&mut self) -> u64 {
@@ -114,57 +98,108 @@ impl Messages {
         id
     }
 
-    pub(crate) fn get(&self, id: u64) -> Option<&StoredMessage> {
-        self.by_id.get(&id).map(|message| &**message)
+    pub(crate) fn get(&self, id: u64) -> Option<StoredMessage<'_>> {
+        let (number, slot) = locate(id);
+        self.segments.get(&number)?.get(slot)
     }
 
     /// All messages from this id on.
-    pub(crate) fn since(&self, id: u64) -> impl Iterator<Item = (u64, &StoredMessage)> {
-        self.by_id.range(id..).map(|(id, message)| (*id, &**message))
+    pub(crate) fn since(&self, id: u64) -> impl Iterator<Item = (u64, StoredMessage<'_>)> {
+        self.segments.range(locate(id).0..).flat_map(move |(number, segment)| segment.messages(*number, id))
+    }
+
+    /// Returns the size of the segment of message `id`, which bounds the bytes that its removal moves.
+    pub(crate) fn segment_bytes(&self, id: u64) -> usize {
+        self.segments.get(&locate(id).0).map_or(0, |segment| segment.0.len())
     }
 
     /// Inserts a message. Returns false, and changes nothing, if `id` is in use.
-    pub(crate) fn insert(&mut self, id: u64, message: StoredMessage) -> bool {
-        let Entry::Vacant(free) = self.by_id.entry(id) else { return false };
-        self.bytes += message.stored_bytes();
-        free.insert(Box::new(message));
-        true
+    pub(crate) fn insert(&mut self, id: u64, message: &StoredMessage<'_>) -> bool {
+        let is_free = self.get(id).is_none();
+        if is_free {
+            self.replace(id, &message.encode(), 0, message.stored_bytes());
+        }
+        is_free
     }
 
-    pub(crate) fn remove(&mut self, id: u64) -> Option<Box<StoredMessage>> {
-        let message = self.by_id.remove(&id)?;
-        self.bytes -= message.stored_bytes();
-        Some(message)
+    pub(crate) fn remove(&mut self, id: u64) {
+        if let Some(stored_bytes) = self.get(id).map(|message| message.stored_bytes()) {
+            self.replace(id, &[], stored_bytes, 0);
+        }
     }
 
-    /// Changes a message, and updates the total size. Returns None if there is no such message.
-    pub(crate) fn change<T>(&mut self, id: u64, change: impl FnOnce(&mut StoredMessage) -> T) -> Option<T> {
-        let message = self.by_id.get_mut(&id)?;
-        self.bytes -= message.stored_bytes();
-        let result = change(message);
-        self.bytes += message.stored_bytes();
+    /// Changes a message. Returns `None` if there is no such message.
+    pub(crate) fn change<T>(&mut self, id: u64, change: impl FnOnce(&mut StoredMessage<'_>) -> T) -> Option<T> {
+        let mut message = self.get(id)?;
+        let before = message.stored_bytes();
+        let result = change(&mut message);
+        let (bytes, after) = (message.encode(), message.stored_bytes());
+        self.replace(id, &bytes, before, after);
         Some(result)
+    }
+
+    /// Sets the encoding of message `id`, whose [`StoredMessage::stored_bytes`] go from `before` to `after`.
+    fn replace(&mut self, id: u64, bytes: &[u8], before: u64, after: u64) {
+        let (number, slot) = locate(id);
+        // Only the newest segment keeps spare capacity, for the next messages.
+        let mut is_newest = true;
+        if let Some(mut newest) = self.segments.last_entry() {
+            is_newest = *newest.key() <= number;
+            if *newest.key() < number {
+                newest.get_mut().0.shrink_to_fit();
+            }
+        }
+        let segment = self.segments.entry(number).or_insert_with(|| Segment(vec![0; TABLE_BYTES]));
+        if !is_newest {
+            segment.0.reserve_exact(bytes.len().saturating_sub(segment.range(slot).len()));
+        }
+        self.encoded_bytes = self.encoded_bytes + bytes.len() - segment.replace(slot, bytes);
+        self.stored_bytes = self.stored_bytes - before + after;
+        if segment.0.len() == TABLE_BYTES {
+            self.segments.remove(&number);
+        } else if !is_newest {
+            segment.0.shrink_to_fit();
+        }
+    }
+
+    /// Iterates over the numbers and the bytes of all segments, for a snapshot.
+    pub(crate) fn segments(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.segments.iter().map(|(number, segment)| (*number, &segment.0[..]))
+    }
+
+    /// Adds a segment of a snapshot, after all others. Leaves `stored_bytes` to the caller.
+    pub(crate) fn append_segment(&mut self, number: u64, segment: Segment) -> Result<(), String> {
+        if number > locate(self.next_id).0 || self.segments.last_key_value().is_some_and(|(last, _)| *last >= number) {
+            return Err(format!("segment {number} contradicts an earlier record"));
+        }
+        self.encoded_bytes += segment.0.len() - TABLE_BYTES;
+        self.segments.insert(number, segment);
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{accounts::Identity, message::StoredReaction};
 
     #[test]
-    fn size_follows_every_change() {
+    fn change_of_a_message_keeps_its_neighbours_and_the_size() {
         let from = Identity { id: 1, name: "a".into() };
         let mut messages = Messages::default();
-        let message = StoredMessage::new(from.clone(), 2, "four".to_owned(), 0);
-        assert!(messages.insert(1, message.clone()));
-        assert!(!messages.insert(1, message));
-        assert_eq!(messages.bytes(), 132);
-        messages.change(1, |message| message.text.push('!'));
-        for expected in [133, 197] {
-            messages.change(1, |message| message.reactions.push((from.clone(), "ok".into())));
-            assert_eq!(messages.bytes(), expected);
+        for id in [33, 31, 35, 34] {
+            assert!(messages.insert(id, &StoredMessage::new(&from, 2, format!("text{id}"), 0)));
         }
-        assert!(messages.remove(1).is_some() && messages.remove(1).is_none());
-        assert_eq!(messages.bytes(), 0);
+        assert!(!messages.insert(34, &StoredMessage::new(&from, 2, "twice", 0)));
+        assert_eq!(messages.stored_bytes, 4 * 134);
+        messages.change(33, |message| message.text = "short".into());
+        for expected in [4 * 134 - 1, 4 * 134 + 63] {
+            messages.change(34, |message| message.extras.reactions.push(StoredReaction::default()));
+            assert_eq!(messages.stored_bytes, expected);
+        }
+        let texts: Vec<_> = messages.since(32).map(|(id, message)| format!("{id} {}", message.text)).collect();
+        assert_eq!(texts, ["33 short", "34 text34", "35 text35"]);
+        (30..40).for_each(|id| messages.remove(id));
+        assert_eq!((messages.stored_bytes, messages.encoded_bytes(), messages.segments().count()), (0, 0, 0));
     }
 }

@@ -4,10 +4,7 @@
 //! gets one notification per conversation, about the newest message. Encryption costs much fuel, so each notification
 //! is sent in its own timer call.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    ops::Bound::{Excluded, Unbounded},
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use p256::{PublicKey, SecretKey, ecdsa::SigningKey};
@@ -19,7 +16,7 @@ use crate::{
     accounts::{Account, AccountId},
     conversations::Seat,
     encode::reply,
-    messages::{ConversationId, StoredMessage},
+    message::{ConversationId, StoredMessage},
     refusal::Refusal,
     web_push::{Recipient, authorization, derive, valid_until_s},
 };
@@ -108,9 +105,10 @@ impl Notifications {
 }
 
 /// Whether the account wants to be notified of a message.
-fn is_notable(account: &Account, seat: &Seat, message: &StoredMessage) -> bool {
+fn is_notable(account: &Account, seat: &Seat, message: &StoredMessage<'_>) -> bool {
     let own = &account.identity;
-    message.is_news_for(own) && (!seat.is_muted || message.mentions_account(own.id))
+    let is_news = message.extras.notice.is_none() || message.added_names().iter().any(|added| *added == *own.name);
+    message.from != own.id && is_news && (!seat.is_muted || message.mentions_account(own.id))
 }
 
 impl Chat {
@@ -141,17 +139,16 @@ impl Chat {
     }
 
     /// Schedules notifications of a new message.
-    pub(crate) fn schedule_notifications(&mut self, id: u64, now_us: i64) {
+    pub(crate) fn schedule_notifications(&mut self, message: &StoredMessage<'_>) {
         if self.notifications.subscribers.is_empty() {
             return;
         }
-        let message = self.messages.get(id).expect("the message was inserted");
         let subscribers = &self.notifications.subscribers;
         let accounts: Vec<AccountId> = match self.groups.get(&message.to) {
             Some(group) => subscribers.intersection(&group.members).copied().collect(),
             None => subscribers.get(&message.to).copied().into_iter().collect(),
         };
-        let due_us = now_us + DELAY_US;
+        let due_us = message.time_us + DELAY_US;
         for account in accounts {
             let conversation = message.conversation(account);
             let is_waiting = self.notifications.waiting.contains(&(account, conversation));
@@ -230,19 +227,22 @@ impl Chat {
     /// Describes the newest unread message of a conversation, in the format of `SetWebPush`.
     fn notification_text(&self, account: &Account, conversation: ConversationId) -> Option<String> {
         let (seat, thread) = (account.seats.get(&conversation)?, self.thread(account, conversation).ok()?);
-        let (unread, read_up_to) = self.unread(account, conversation, thread);
-        let newest = thread.range((Excluded(read_up_to), Unbounded)).rev().take(NEWEST_MAX).filter(|_| unread > 0);
-        let mut newest = newest.filter_map(|id| Some((id, self.messages.get(*id)?)));
+        let first_unread = self.unread(account, conversation).first_after(0)?;
+        let newest = thread.after(first_unread - 1).rev().take(NEWEST_MAX);
+        let mut newest = newest.filter_map(|id| Some((id, self.messages.get(id)?)));
         let (id, message) = newest.find(|(_, message)| is_notable(account, seat, message))?;
         let title = match self.groups.get(&conversation) {
             Some(group) if message.mentions_account(account.identity.id) => {
-                format!("{} mentions you in {}", message.from.name, group.name)
+                format!("{} mentions you in {}", message.from_name, group.name)
             }
-            Some(group) => format!("{} in {}", message.from.name, group.name),
-            None => message.from.name.to_string(),
+            Some(group) => format!("{} in {}", message.from_name, group.name),
+            None => message.from_name.to_string(),
         };
-        let text =
-            if message.text.is_empty() { message.file.as_ref().map_or("", |file| &file.name) } else { &message.text };
+        let text = if message.text.is_empty() {
+            message.extras.file.as_ref().map_or("", |file| &file.name)
+        } else {
+            &message.text
+        };
         Some(format!("{conversation}\n{id}\n{title}\n{}", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]))
     }
 

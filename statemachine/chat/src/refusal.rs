@@ -30,11 +30,27 @@ impl Refusal {
         Self::new(ChatErrorCode::AlreadyLoggedIn, "the session is logged in as another account; log out first");
     pub(crate) const UNKNOWN_ACTION: Self =
         Self::new(ChatErrorCode::UnknownAction, "the active module doesn't support this request");
-    pub(crate) const MAILBOXES_FULL: Self = Self::new(
-        ChatErrorCode::LimitReached,
-        "all mailboxes together are full; try again when some have been deleted",
-    );
 
+    pub(crate) const FULL: Self = Self::new(
+        ChatErrorCode::LimitReached,
+        "the chat is full; take back messages and files that you have sent, or ask the operator for more memory \
+         (`replicator limits --memory-pages`) or for a retention (`chat settings retention_days=…`)",
+    );
+    pub(crate) const FULL_FOR_FILES: Self = Self::new(
+        ChatErrorCode::LimitReached,
+        "the chat is too full for files; take back files that you have sent, or ask the operator for more memory \
+         (`replicator limits --memory-pages`) or for a retention (`chat settings retention_days=…`)",
+    );
+    pub(crate) const STORED_BYTES_REACHED: Self = Self::new(
+        ChatErrorCode::LimitReached,
+        "the chat is full; take back messages that you have sent, or ask the operator to raise the setting \
+         max_stored_bytes, or to set retention_days",
+    );
+    pub(crate) const FILE_BYTES_REACHED: Self = Self::new(
+        ChatErrorCode::LimitReached,
+        "the chat is too full for files; take back files that you have sent, or ask the operator to raise the setting \
+         max_file_bytes, or to set retention_days",
+    );
     pub(crate) const MAILBOX_FULL: Self = Self::new(
         ChatErrorCode::MailboxFull,
         "the recipient's mailbox is full of unread messages; try again when they have read some",
@@ -50,11 +66,13 @@ impl Refusal {
     pub(crate) const NOT_YOURS: Self =
         Self::new(ChatErrorCode::NoSuchMessage, "only who has written a message can take it back");
     pub(crate) const NO_SUCH_FILE: Self =
-        Self::new(ChatErrorCode::NoSuchFile, "the message has no file, or the file had to make room for newer ones");
+        Self::new(ChatErrorCode::NoSuchFile, "the message has no file, or the server doesn't have its content");
     pub(crate) const NO_SUCH_DEVICE: Self = Self::new(
         ChatErrorCode::WrongPassword,
         "the device's login has ended, or was unused for 30 days; log in with the password",
     );
+    pub(crate) const NO_SUCH_LOGIN: Self =
+        Self::new(ChatErrorCode::NoSuchLogin, "this account has no login with this id; list its logins to find it");
 
     pub(crate) const INVITATION_NEEDED: Self = Self::new(
         ChatErrorCode::InvitationNeeded,

@@ -1,27 +1,23 @@
 //! Executes requests. Each handler validates everything before it changes the state and replies.
 
-use std::collections::BTreeSet;
-
 use prost::Message;
 use replicator_proto::chat::v1::{
-    AccountDeleted, ChangeKind, ChatRequest, Deleted, LoggedOut, Marked, Messages, Register, Registered,
-    chat_push::Event, chat_request::Action, chat_response,
+    AccountDeleted, ChatRequest, LoggedOut, Register, Registered, chat_push::Event, chat_request::Action, chat_response,
 };
-use statemachine::{Context, Output, SessionId};
+use statemachine::{Context, Output};
 
 use crate::{
     Chat,
-    accounts::AccountId,
+    capacity::ITEM_BYTES,
     credentials::PublicKey,
     encode::{push, reply},
-    journal::Entry,
     mentions::EVERYONE_NAME,
     names::{check_name, check_visible},
     refusal::Refusal,
 };
 
-/// Maximum number of messages or names in one request or response.
-const MESSAGES_MAX: usize = 1_000;
+/// Maximum number of messages, conversations or names in one request or response.
+pub(crate) const ITEMS_MAX: usize = 1_000;
 /// True in the package `chat-v1-module`, which builds this source as the module that the demo swaps out. That module
 /// rejects new reactions and edits, but keeps and shows stored ones.
 const IS_V1: bool = matches!(env!("CARGO_PKG_VERSION_MAJOR").as_bytes(), b"1");
@@ -53,16 +49,17 @@ impl Chat {
             Action::Post(post) => self.post(context, post, output),
             Action::Unsend(unsend) => self.unsend(session, &unsend, output),
             Action::ReadUpTo(read) => self.read_up_to(session, &read, output),
+            Action::ReadMany(read) => self.read_many(session, read, output),
             Action::CreateGroup(new) => self.create_group(context, &new, output),
             Action::Invite(invite) => self.invite(context, &invite, output),
             Action::LeaveGroup(leave) => self.leave_group(context, &leave, output),
             Action::RenameGroup(rename) => self.rename_group(context, &rename, output),
             Action::Upload(upload) => self.upload(session, &upload, output),
-            Action::ChangePassword(change) => self.change_password(session, &change, output),
+            Action::ChangePassword(change) => self.change_password(context, &change, output),
             Action::SetRecoveryKey(set) => self.set_recovery_key(session, &set, output),
             Action::AddDevice(add) => self.add_device(context, &add, output),
             Action::DeviceLogin(login) => self.device_login(context, &login, output),
-            Action::EndLogin(end) => self.end_login(session, &end, output),
+            Action::EndLogin(end) => self.end_login(context, &end, output),
             Action::EraseAccount(_) => self.delete_account(context, true, output),
             Action::RemoveMember(remove) => self.exclude(context, &remove, output),
             Action::SetAdmin(set) => self.set_admin(context, &set, output),
@@ -95,6 +92,7 @@ impl Chat {
                 "there are as many accounts as there may be; delete one that isn't needed",
             ));
         }
+        self.check_memory(ITEM_BYTES)?;
         self.accounts.add(&register.account, key);
         reply(output, chat_response::Result::Registered(Registered {}));
         Ok(())
@@ -108,57 +106,11 @@ impl Chat {
         Ok(())
     }
 
-    fn read_next(&mut self, session: SessionId, limit: u32, output: &mut Output) -> Result<(), Refusal> {
-        let own = self.own(session)?;
-        let limit = check_limit(limit)?;
-        let (messages, more) = self.page(own, own.mailbox.after(0, true, false), limit);
-        let (own_id, unread) = (own.identity.id, (own.mailbox.unread_len() - messages.len()) as u64);
-        let ids: Vec<u64> = messages.iter().map(|message| message.id).collect();
-        reply(output, chat_response::Result::Messages(Messages { messages, unread, more, next_id: 0 }));
-        self.mark_in_mailbox(session, own_id, &ids, output);
-        Ok(())
-    }
-
-    fn mark_read(&mut self, session: SessionId, ids: &[u64], output: &mut Output) -> Result<(), Refusal> {
-        let own = self.own(session)?.identity.id;
-        check_ids(ids)?;
-        let count = self.mark_in_mailbox(session, own, ids, output);
-        reply(output, chat_response::Result::Marked(Marked { count }));
-        Ok(())
-    }
-
-    /// Marks messages in the mailbox of the session's account `own` as read. Returns how many were unread.
-    fn mark_in_mailbox(&mut self, session: SessionId, own: AccountId, ids: &[u64], output: &mut Output) -> u32 {
-        let mailbox = &mut self.accounts.get_mut(own).expect("who is logged in exists").mailbox;
-        let marked: Vec<u64> = ids.iter().copied().filter(|id| mailbox.mark_read(*id)).collect();
-        let messages = marked.iter().filter_map(|id| self.messages.get(*id));
-        let conversations: BTreeSet<_> = messages.map(|message| message.conversation(own)).collect();
-        self.note_changed(session, conversations, output);
-        marked.len() as u32
-    }
-
-    fn delete_messages(&mut self, session: SessionId, ids: &[u64], output: &mut Output) -> Result<(), Refusal> {
-        let own = self.own(session)?.identity.clone();
-        check_ids(ids)?;
-        let (mut count, mut conversations) = (0, BTreeSet::new());
-        for &id in ids {
-            let Some(conversation) = self.messages.get(id).map(|message| message.from.id) else { continue };
-            if self.discard_received(own.id, id) {
-                self.record_for(own.id, Entry::new(ChangeKind::Deleted, conversation, id, &own.name));
-                conversations.insert(conversation);
-                count += 1;
-            }
-        }
-        self.note_changed(session, conversations, output);
-        reply(output, chat_response::Result::Deleted(Deleted { count }));
-        Ok(())
-    }
-
     fn delete_account(&mut self, context: &Context, erases: bool, output: &mut Output) -> Result<(), Refusal> {
         let own = self.own(context.session)?.identity.id;
         let account = self.remove_account(own).expect("who is logged in exists");
         let mailbox = &account.mailbox;
-        let deleted = AccountDeleted { messages: mailbox.len() as u64, unread: mailbox.unread_len() as u64 };
+        let deleted = AccountDeleted { messages: mailbox.received.len() as u64, unread: mailbox.unread.len() as u64 };
         push(output, account.sessions.iter().copied(), || Event::AccountDeleted(deleted));
         for (id, seat) in &account.seats {
             match seat.peer {
@@ -173,17 +125,18 @@ impl Chat {
     }
 }
 
-/// Validates a requested page size, which must be in `1..=MESSAGES_MAX`.
+/// Validates a requested page size, which must be in `1..=ITEMS_MAX`.
 pub(crate) fn check_limit(limit: u32) -> Result<usize, Refusal> {
     match limit as usize {
-        limit @ 1..=MESSAGES_MAX => Ok(limit),
+        limit @ 1..=ITEMS_MAX => Ok(limit),
         _ => Err(Refusal::invalid("a limit is from 1 to 1000")),
     }
 }
 
-fn check_ids(ids: &[u64]) -> Result<(), Refusal> {
-    if ids.len() > MESSAGES_MAX {
-        return Err(Refusal::invalid("a request names at most 1000 messages; send several"));
+/// Validates the number of messages or conversations that a request names.
+pub(crate) fn check_count(count: usize) -> Result<(), Refusal> {
+    if count > ITEMS_MAX {
+        return Err(Refusal::invalid("a request names at most 1000 messages or conversations; send several"));
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use unicode_normalization::UnicodeNormalization as _;
 
-use crate::messages::StoredMessage;
+use crate::message::StoredMessage;
 
 /// Fixed search cost of a message, in bytes, which is charged in addition to its text.
 const MESSAGE_BYTES: usize = 64;
@@ -21,11 +21,11 @@ impl Search {
 
     /// Whether the message's text and the name of its file together contain all words. Adds the cost to `searched`, in
     /// bytes of ASCII text.
-    pub(crate) fn matches(&self, message: &StoredMessage, searched: &mut usize) -> bool {
+    pub(crate) fn matches(&self, message: &StoredMessage<'_>, searched: &mut usize) -> bool {
         if self.words.is_empty() {
             return true;
         }
-        let name = message.file.as_ref().map_or("", |file| &file.name);
+        let name = message.extras.file.as_ref().map_or("", |file| &file.name);
         let is_ascii = message.text.is_ascii() && name.is_ascii();
         *searched += MESSAGE_BYTES + (message.text.len() + name.len()) * if is_ascii { 1 } else { UNICODE_COST };
         let (text, name) = (simplified(&message.text), simplified(name));
@@ -63,13 +63,15 @@ fn simplified(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use replicator_proto::chat::v1::File;
+
     use super::*;
-    use crate::{accounts::Identity, messages::FileInfo};
+    use crate::accounts::Identity;
 
     fn finds(search: &str, text: &str) -> bool {
         let from = Identity { id: 1, name: "a".into() };
-        let file = FileInfo { name: "Plan\u{f3}w.pdf".to_owned(), media_type: String::new(), bytes: 0 };
-        let message = StoredMessage { file: Some(Box::new(file)), ..StoredMessage::new(from, 2, text.to_owned(), 0) };
+        let mut message = StoredMessage::new(&from, 2, text, 0);
+        message.extras.file = Some(File { name: "Plan\u{f3}w.pdf".to_owned(), ..File::default() });
         Search::new(search).matches(&message, &mut 0)
     }
 

@@ -32,18 +32,20 @@ impl Chat {
             config.set(key, value).map_err(Refusal::invalid)?;
         }
         config.check().map_err(Refusal::invalid)?;
-        let file_capacity = config.file_capacity(self.messages.bytes());
-        for (key, used, max) in [
-            ("max_accounts", self.accounts.len() as u64, config.accounts_max),
-            ("max_stored_bytes", self.messages.bytes(), config.stored_bytes_max),
-            ("max_file_bytes", self.files.bytes(), file_capacity),
-        ] {
-            if used > max {
-                return Err(Refusal::invalid(format!("{key} would be {max}, and {used} are used")));
+        for name in &mut config.operators {
+            let account = self.accounts.find_typed(name).ok_or_else(|| Refusal::no_such_account(name))?;
+            *name = account.identity.name.to_string();
+        }
+        for (key, used, _) in self.totals() {
+            let value = config.value(key);
+            if value != self.config.value(key) && value.parse().is_ok_and(|max: u64| used > max) {
+                return Err(Refusal::invalid(format!("{key} would be {value}, and {used} are used")));
             }
         }
         self.config = config;
-        self.changed_settings.extend(change.settings.into_iter().map(|setting| (setting.key, setting.value)));
+        for Setting { key, .. } in change.settings {
+            self.note_setting(&key);
+        }
         self.reply_settings(output);
         Ok(())
     }
@@ -56,16 +58,24 @@ impl Chat {
 
     fn reply_settings(&self, output: &mut Output) {
         let setting = |key: &str| {
-            let used = match key {
-                "max_accounts" => Some(self.accounts.len() as u64),
-                "max_stored_bytes" => Some(self.messages.bytes()),
-                "max_file_bytes" => Some(self.files.bytes()),
-                _ => None,
-            };
-            let value = if key == "max_file_bytes" { self.file_capacity().to_string() } else { self.config.value(key) };
-            Setting { key: key.to_owned(), value, used }
+            let used = self.totals().into_iter().find(|(total, ..)| *total == key).map(|(_, used, _)| used);
+            Setting { key: key.to_owned(), value: self.config.value(key), used }
         };
         reply(output, chat_response::Result::Settings(Settings { settings: KEYS.map(setting).into() }));
+    }
+
+    /// Records that a setting no longer has the value of the genesis configuration.
+    fn note_setting(&mut self, key: &str) {
+        self.changed_settings.insert(key.to_owned(), self.config.value(key));
+    }
+
+    /// Removes the names without an account from the setting `operators`.
+    pub(crate) fn drop_missing_operators(&mut self) {
+        let before = self.config.operators.len();
+        self.config.operators.retain(|name| self.accounts.find(name).is_some());
+        if self.config.operators.len() < before {
+            self.note_setting("operators");
+        }
     }
 
     /// Restores a setting that was changed.

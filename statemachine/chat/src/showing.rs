@@ -9,7 +9,7 @@ use replicator_proto::chat::v1::{
 use serde_json::{Map, Value, json};
 use statemachine::Shown;
 
-use crate::{records::Fields, snapshot as kind};
+use crate::{message::StoredMessage, messages::Segment, records::Fields, snapshot as kind};
 
 /// Creates a JSON object from the listed fields of a protobuf message.
 macro_rules! fields {
@@ -26,7 +26,7 @@ pub(crate) fn show(shown: Shown<'_>) -> Option<Value> {
             result => answer(result)?,
         },
         Shown::Event(bytes) => event(ChatPush::decode(bytes).ok()?.event?),
-        Shown::Record(bytes) => record(bytes).ok()?,
+        Shown::Record(bytes) => return record(bytes).ok(),
         _ => return None,
     };
     Some(json!({ name: value }))
@@ -51,12 +51,19 @@ fn request(action: Action) -> (&'static str, Value) {
         }
         Action::Unsend(it) => ("unsend", fields!(it: message_id)),
         Action::ReadUpTo(it) => ("read_up_to", fields!(it: conversation, message_id)),
+        Action::ReadMany(it) => {
+            let marks = it.conversations.iter().map(|it| fields!(it: conversation, message_id));
+            (
+                "read_many",
+                without_defaults(json!({ "conversations": Value::from_iter(marks), "all_up_to": it.all_up_to })),
+            )
+        }
         Action::CreateGroup(it) => ("create_group", fields!(it: name, members)),
         Action::Invite(it) => ("invite", fields!(it: conversation, accounts)),
         Action::LeaveGroup(it) => ("leave_group", fields!(it: conversation)),
         Action::RenameGroup(it) => ("rename_group", fields!(it: conversation, name)),
         Action::Upload(it) => ("upload", json!({ "offset": it.offset, "bytes": it.data.len() })),
-        Action::ChangePassword(it) => ("change_password", fields!(it: account, end_other_logins)),
+        Action::ChangePassword(it) => ("change_password", fields!(it: account)),
         Action::SetRecoveryKey(it) => ("set_recovery_key", without_defaults(fields!(it: account))),
         Action::AddDevice(it) => ("add_device", fields!(it: name)),
         Action::DeviceLogin(it) => ("device_login", fields!(it: account, login_id)),
@@ -115,7 +122,7 @@ fn event(event: Event) -> (&'static str, Value) {
 fn message(message: Message) -> Value {
     let mut others = fields!(message: conversation, unread, from_deleted, edited_us, mentions, reaction);
     others["reply_to"] = message.reply_to.map(|it| fields!(it: message_id, from, text)).into();
-    others["file"] = message.file.map(|it| fields!(it: name, media_type, bytes, is_expiring)).into();
+    others["file"] = message.file.map(|it| fields!(it: name, media_type, bytes)).into();
     others["reactions"] = message.reactions.into_iter().map(|it| fields!(it: from, reaction)).collect();
     others["notice"] = message.notice.map(|it| fields!(it: change, accounts, name)).into();
     with_set_fields(fields!(message: id, from, text), others)
@@ -209,9 +216,19 @@ fn layout(kind: u8) -> Option<(&'static str, &'static [Field])> {
     })
 }
 
-fn record(record: &[u8]) -> Result<(&'static str, Value), String> {
+/// Converts a record to a row, `{"COLLECTION": {…}}`, or to an array of rows.
+fn record(record: &[u8]) -> Result<Value, String> {
     let mut fields = Fields(record);
     let [kind] = fields.array()?;
+    match kind {
+        kind::SEGMENT => {
+            let (number, segment) = (fields.number()?, Segment::from_bytes(fields.0)?);
+            return Ok(segment.messages(number, 0).flat_map(|(id, message)| message_rows(id, message)).collect());
+        }
+        // These records say nothing that people would look for.
+        kind::ID_SET | kind::STORED_BYTES | kind::LINEAGE => return Ok(json!([])),
+        _ => {}
+    }
     let (collection, layout) = layout(kind).ok_or("unknown kind of record")?;
     let mut row = Map::new();
     for field in layout {
@@ -230,5 +247,35 @@ fn record(record: &[u8]) -> Result<(&'static str, Value), String> {
         };
         row.insert(name.to_owned(), value);
     }
-    Ok((collection, row.into()))
+    Ok(json!({ collection: row }))
+}
+
+/// Converts a message to the same rows as its records in schema 4, so that `activate` can compare their numbers.
+fn message_rows(id: u64, message: StoredMessage<'_>) -> Vec<Value> {
+    let StoredMessage { from_name, to, time_us, text, extras, .. } = message;
+    let mut rows =
+        vec![json!({ "messages": { "to": to, "id": id, "time_us": time_us, "from": from_name, "text": text } })];
+    let mut add = |collection: &str, mut row: Value| {
+        row["message"] = id.into();
+        rows.push(json!({ collection: row }));
+    };
+    if extras.edited_us != 0 {
+        add("edits", json!({ "time_us": extras.edited_us }));
+    }
+    if extras.reply_to != 0 {
+        add("replies", fields!(extras: reply_to));
+    }
+    for it in extras.reactions {
+        add("reactions", json!({ "from": it.from_name, "reaction": it.reaction }));
+    }
+    if let Some(file) = extras.file {
+        add("files", fields!(file: bytes, name, media_type));
+    }
+    if !extras.mentions.is_empty() {
+        add("mentions", json!({ "accounts": extras.mentions }));
+    }
+    if let Some(notice) = extras.notice {
+        add("group_notices", fields!(notice: accounts));
+    }
+    rows
 }

@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf, process::Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{
-    Cluster, CommandOutput, DEFAULT_TIMEOUT, Scenario, chat, module, run, scenario, source, wait_until,
+    Cluster, CommandOutput, DEFAULT_TIMEOUT, Scenario, chat, module, run_with, scenario, source, wait_until,
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -13,12 +13,13 @@ use tokio::{
     time::timeout,
 };
 
-/// The `chat-v1.wasm` of release 0.8, which clusters have stored. It has only mailboxes: no groups, and no feed.
-pub(crate) fn chat_of_schema_1() -> PathBuf {
-    source().join("statemachine/chat/tests/stored/schema-1.wasm")
+/// A module of release 0.8, which clusters have stored. Schema 4 is its `chat.wasm`. Schema 1 is its `chat-v1.wasm`, which
+/// has only mailboxes: no groups, and no feed.
+pub(crate) fn chat_of_schema(schema: u32) -> PathBuf {
+    source().join(format!("statemachine/chat/tests/stored/schema-{schema}.wasm"))
 }
 
-struct User {
+pub(crate) struct User {
     name: &'static str,
     endpoints: String,
     state_dir: PathBuf,
@@ -26,12 +27,16 @@ struct User {
 }
 
 impl User {
-    fn new(s: &Scenario, cluster: &Cluster, name: &'static str) -> Self {
+    pub(crate) fn new(s: &Scenario, cluster: &Cluster, name: &'static str) -> Self {
         let state_dir = s.dir().join(format!("home-of-{name}"));
         Self { name, endpoints: cluster.endpoints().join(","), state_dir, password: format!("the password of {name}") }
     }
 
-    async fn run(&self, args: &[&str]) -> Result<CommandOutput> {
+    pub(crate) async fn run(&self, args: &[&str]) -> Result<CommandOutput> {
+        self.run_with(args, b"").await
+    }
+
+    pub(crate) async fn run_with(&self, args: &[&str], input: &[u8]) -> Result<CommandOutput> {
         let state_dir = self.state_dir.display().to_string();
         let environment = [
             ("CHAT_ENDPOINTS", self.endpoints.as_str()),
@@ -39,20 +44,20 @@ impl User {
             ("CHAT_PASSWORD", &self.password),
             ("CHAT_DEADLINE", "20"),
         ];
-        run(&chat(), args, &environment).await
+        run_with(&chat(), args, &environment, input).await
     }
 
-    async fn json(&self, args: &[&str]) -> Result<Value> {
+    pub(crate) async fn json(&self, args: &[&str]) -> Result<Value> {
         self.run(&[&["-o", "json"], args].concat()).await?.exits(0)?.json()
     }
 
     /// Runs a command that must fail with these words.
-    async fn refused(&self, args: &[&str], words: &[&str]) -> Result<()> {
+    pub(crate) async fn refused(&self, args: &[&str], words: &[&str]) -> Result<()> {
         self.run(args).await?.exits(1)?.complains_of(words)?;
         Ok(())
     }
 
-    async fn enter(&self) -> Result<()> {
+    pub(crate) async fn enter(&self) -> Result<()> {
         self.json(&["register", self.name]).await?;
         self.json(&["login", self.name]).await?;
         Ok(())
@@ -153,18 +158,19 @@ fn version_1_rejects_only_new_reactions_and_edits() {
 fn stored_module_without_a_feed_is_reported_and_swapped_out() {
     scenario(async |s| {
         // This `chat` can't write to the stored module, so that module gets its data by a swap.
-        let cluster = s.cluster(1, &module("chat")).await?;
+        let cluster = s.cluster(1, &chat_of_schema(4)).await?;
         let alice = User::new(s, &cluster, "alice");
         alice.enter().await?;
         alice.json(&["send", "alice", "kept"]).await?;
-        cluster.replicator(&["module", "activate", &chat_of_schema_1().display().to_string()]).await?.exits(0)?;
+        cluster.replicator(&["module", "activate", &chat_of_schema(1).display().to_string()]).await?.exits(0)?;
         // The empty command is the interactive mode.
         for command in ["read", "listen", "messages", "whoami", "chats", "send alice lost", "", "login alice"] {
             let words: Vec<&str> = command.split_whitespace().collect();
             let output = alice.run(&words).await?.exits(1)?.complains_of(UNSUPPORTED)?;
             ensure!(output.stdout.is_empty(), "chat {command}: {output:?}");
         }
-        cluster.replicator(&["module", "activate", &module("chat").display().to_string()]).await?.exits(0)?;
+        let today = module("chat").display().to_string();
+        cluster.replicator(&["module", "activate", &today]).await?.exits(0)?.complains_of(&["can't be rolled back"])?;
         ensure!(texts(&alice.json(&["read"]).await?)? == ["kept"]);
         Ok(())
     });
@@ -302,7 +308,9 @@ fn accounts_are_listed_by_wildcard() {
         for name in ["alice", "bob", "bert", "b"] {
             User::new(s, &cluster, name).json(&["register", name]).await?;
         }
-        let anybody = User::new(s, &cluster, "anybody");
+        let anybody = User::new(s, &cluster, "bert");
+        anybody.refused(&["list"], &["chat login"]).await?;
+        anybody.json(&["login", "bert"]).await?;
         let cases = [
             (None, vec!["alice", "b", "bert", "bob"]),
             (Some("*"), vec!["alice", "b", "bert", "bob"]),
@@ -553,7 +561,7 @@ fn files_arrive_once_and_unchanged_when_the_primary_is_killed() {
             let messages = history["messages"].as_array().context("no messages")?;
             for message in messages.iter().filter(|message| !message["file"].is_null()) {
                 let described = json!({
-                    "name": "my cat.png", "media_type": "image/png", "bytes": content.len(), "is_expiring": false,
+                    "name": "my cat.png", "media_type": "image/png", "bytes": content.len(),
                 });
                 ensure!(message["file"] == described, "{message}");
                 let saved = bob.json(&["save", &message["id"].to_string(), &received.display().to_string()]).await?;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{Cluster, chat, module, replicator, run, run_with, scenario};
 use serde_json::{Value, json};
 
-use crate::chat::chat_of_schema_1;
+use crate::chat::chat_of_schema;
 
 async fn json(cluster: &Cluster, args: &[&str]) -> Result<Value> {
     cluster.replicator(&[args, &["-o", "json"]].concat()).await?.exits(0)?.json()
@@ -69,8 +69,8 @@ fn shop_is_imported_and_exported_live_from_a_backup_and_as_of_a_time() {
 #[test]
 fn rollback_of_the_chat_names_the_lost_group_and_keeps_a_copy() {
     scenario(async |s| {
-        let cluster = s.cluster(1, &chat_of_schema_1()).await?;
-        let upgraded = json(&cluster, &["module", "activate", &module("chat").display().to_string()]).await?;
+        let cluster = s.cluster(1, &chat_of_schema(1)).await?;
+        let upgraded = json(&cluster, &["module", "activate", &chat_of_schema(4).display().to_string()]).await?;
         ensure!(upgraded["losses"] == json!([]) && upgraded["saved_state"].is_null(), "{upgraded}");
         let (endpoints, home) = (cluster.endpoints().join(","), s.dir().join("ann").display().to_string());
         let environment =

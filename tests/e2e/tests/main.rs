@@ -8,6 +8,8 @@ mod bench;
 mod calls;
 mod chain;
 mod chat;
+mod chat_capacity;
+mod chat_growth;
 mod chat_in_python;
 mod chat_page;
 mod clients;

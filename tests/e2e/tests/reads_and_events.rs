@@ -505,7 +505,8 @@ fn chat_answer(response: &[u8]) -> Result<chat::chat_response::Result> {
 fn chat_state_survives_a_restart() {
     use chat::{chat_request::Action, chat_response::Result as Answer};
     scenario(async |s| {
-        let mut cluster = s.cluster(3, &module("chat")).await?;
+        let config = s.file("chat.conf", "registration=open")?.display().to_string();
+        let mut cluster = s.cluster_with(3, &module("chat"), &["--app-config", &config]).await?;
         let client = cluster.client()?;
         let session = client.open_session(None).await?;
         let register = |account: &str| {

@@ -72,6 +72,9 @@ pub async fn found_cluster(cluster: &mut Cluster, module: &Bytes) -> anyhow::Res
     found_with(cluster, module, Bytes::new(), pb::Limits::default()).await
 }
 
+/// The configuration of the demo's chat. Its nodes listen only on this computer, so everybody may register in the page.
+pub(crate) const OPEN_CHAT: Bytes = Bytes::from_static(b"registration=open");
+
 /// Like [`found_cluster`], with an application configuration and with limits.
 pub async fn found_with(
     cluster: &mut Cluster,

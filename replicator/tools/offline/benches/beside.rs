@@ -77,7 +77,7 @@ impl Log {
             cluster: ClusterId([1; 16]),
             lineage: Lineage(7),
             module,
-            app_config: Bytes::new(),
+            app_config: Bytes::from_static(b"registration=open"),
             limits: Limits::default(),
             engine: engine_fingerprint(),
         })));

@@ -39,6 +39,23 @@ impl World {
 }
 
 #[test]
+fn only_callers_whom_an_operator_has_admitted_register_by_default() {
+    let mut world = World::new();
+    let guest = world.connect();
+    for stranger in [None, Some("login:operator"), Some("openid:https://id.example#certificate:")] {
+        world.harness.set_user(guest, stranger);
+        assert_eq!(world.refused(guest, register("mal")), Code::InvitationNeeded);
+        assert_eq!(world.refused(guest, invited("mal", CODE)), Code::InvitationNeeded);
+    }
+    world.operate(invitation(1, 60));
+    world.ask(guest, invited("ada", CODE));
+    for (name, user) in [("bob", "operator"), ("eve", "certificate:team#eve")] {
+        world.harness.set_user(guest, Some(user));
+        world.ask(guest, register(name));
+    }
+}
+
+#[test]
 fn invitation_admits_as_many_accounts_as_it_says() {
     let (mut world, [ada]) = World::of(["ada"]);
     world.set(&[("registration", "invited")]).unwrap();
@@ -54,6 +71,7 @@ fn invitation_admits_as_many_accounts_as_it_says() {
     world.ask(guest, invited("eve", " ol234 56789 abcde fghjk\n"));
     assert_eq!(world.refused(guest, invited("mal", CODE)), Code::InvitationNeeded);
     world.set(&[("registration", "open")]).unwrap();
+    world.harness.set_user(guest, None);
     world.ask(guest, register("mal"));
 }
 

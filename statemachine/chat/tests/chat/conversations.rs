@@ -77,7 +77,7 @@ fn sending_marks_no_message_as_read() {
 fn read_messages_count_down_to_none() {
     let (mut world, [ada, bob]) = World::of(["ada", "bob"]);
     let ids: Vec<u64> = (0..120).map(|i| world.send(ada, "bob", &i.to_string())).collect();
-    assert_eq!(unread(&mut world, bob), [(1, 100)], "it stands for 100 or more");
+    assert_eq!(unread(&mut world, bob), [(1, 120)]);
     for (up_to, left) in [(ids[29], 90), (ids[0], 90), (ids[118], 1), (u64::MAX, 0)] {
         let Answer::Conversation(conversation) = world.ask(bob, read_up_to(1, up_to)) else {
             panic!("no conversation")

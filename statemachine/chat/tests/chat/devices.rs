@@ -10,7 +10,7 @@ use replicator_proto::chat::v1::{
 };
 use statemachine::SessionId;
 
-use crate::world::{World, events, key, login, send};
+use crate::world::{World, events, key, login, post, recovery_code, send, topic_events};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
@@ -28,15 +28,10 @@ fn device_login(session: SessionId, login_id: u64, signer: &str) -> Action {
 }
 
 /// Creates a request that changes ada's password to `new`, signed with the key of `signer`.
-fn change_password(session: SessionId, new: &str, signer: &str, end_other_logins: bool) -> Action {
+fn change_password(session: SessionId, new: &str, signer: &str) -> Action {
     let message = [b"chat.v1 password\0", &session.0[..], &public_key(new), b"ada"].concat();
     let signature = key(signer).sign(&message).to_bytes().to_vec();
-    Action::ChangePassword(ChangePassword {
-        account: "ada".to_owned(),
-        public_key: public_key(new),
-        signature,
-        end_other_logins,
-    })
+    Action::ChangePassword(ChangePassword { account: "ada".to_owned(), public_key: public_key(new), signature })
 }
 
 fn account(world: &mut World, session: SessionId) -> AccountDetails {
@@ -122,8 +117,9 @@ fn muted_conversation_is_muted_on_all_devices() {
 
 #[test]
 fn operator_issues_a_recovery_code_for_somebody_else() {
-    let mut world = World::with_config("operators=eve");
+    let mut world = World::new();
     let [ada, eve] = ["ada", "eve"].map(|name| world.newcomer(name));
+    world.set(&[("operators", "eve")]).unwrap();
     let issue = |session: SessionId, signer: &str| {
         let message = [b"chat.v1 recovery\0", &session.0[..], &public_key("code"), b"ada"].concat();
         let signature = key(signer).sign(&message).to_bytes().to_vec();
@@ -134,7 +130,8 @@ fn operator_issues_a_recovery_code_for_somebody_else() {
     world.ask(eve, issue(eve, "eve"));
     assert!(account(&mut world, ada).has_recovery_key && !account(&mut world, eve).has_recovery_key);
     let forgetful = world.connect();
-    world.ask(forgetful, change_password(forgetful, "new", "code", true));
+    world.ask(forgetful, change_password(forgetful, "new", "code"));
+    assert_eq!(world.refused(forgetful, change_password(forgetful, "newer", "code")), Code::WrongPassword, "used up");
 }
 
 #[test]
@@ -142,9 +139,9 @@ fn password_is_changed_with_the_old_one_or_the_recovery_code() {
     let (mut world, [ada]) = World::of(["ada"]);
     let (_, id) = device(&mut world, "phone");
     let stranger = world.connect();
-    assert_eq!(world.refused(ada, change_password(stranger, "new", "ada", false)), Code::WrongPassword);
-    assert_eq!(world.refused(stranger, change_password(stranger, "new", "eve", false)), Code::WrongPassword);
-    world.ask(ada, change_password(ada, "new", "ada", false));
+    assert_eq!(world.refused(ada, change_password(stranger, "new", "ada")), Code::WrongPassword);
+    assert_eq!(world.refused(stranger, change_password(stranger, "new", "eve")), Code::WrongPassword);
+    world.ask(ada, change_password(ada, "new", "ada"));
     assert_eq!(world.refused(stranger, login(stranger, "ada", "ada")), Code::WrongPassword);
     world.ask(stranger, login(stranger, "ada", "new"));
 
@@ -158,10 +155,50 @@ fn password_is_changed_with_the_old_one_or_the_recovery_code() {
     assert!(account(&mut world, ada).has_recovery_key);
 
     let forgetful = world.connect();
-    let outcome = world.outcome(forgetful, change_password(forgetful, "newer", "code", true));
+    let outcome = world.outcome(forgetful, change_password(forgetful, "newer", "code"));
     assert_eq!(events(&outcome, ada), [Event::LoggedOut(LoggedOut {})]);
     world.ask(forgetful, login(forgetful, "ada", "newer"));
     assert_eq!(account(&mut world, forgetful).logins.len(), 1);
     let session = world.connect();
     assert_eq!(world.refused(session, device_login(session, id, "phone")), Code::WrongPassword);
+}
+
+/// Creates ada with a phone, in a group with bob. After `end`, the phone must get nothing by its session, its key or the
+/// group's topic.
+#[track_caller]
+fn assert_shuts_the_phone_out(end: impl FnOnce(&mut World, SessionId, u64)) {
+    let (mut world, [ada, bob]) = World::of(["ada", "bob"]);
+    let (phone, id) = device(&mut world, "phone");
+    let group = world.group(bob, &["ada"]);
+    world.harness = world.harness.swap(b"").unwrap();
+    end(&mut world, ada, id);
+    let bob = world.another_session("bob");
+    assert!(matches!(world.query(phone, chat_query::Action::GetAccount(GetAccount {})), Answer::Error(_)));
+    let phone = world.connect();
+    assert_eq!(world.refused(phone, device_login(phone, id, "phone")), Code::WrongPassword);
+    let outcome = world.outcome(bob, post(group.id, "the new door code", 0));
+    assert_eq!(topic_events(&outcome, &group.topic), []);
+    assert_eq!(topic_events(&outcome, &world.conversations(bob)[0].topic).len(), 1);
+}
+
+#[test]
+fn ended_login_gets_no_more_messages() {
+    assert_shuts_the_phone_out(|world, ada, login_id| {
+        world.ask(ada, Action::EndLogin(EndLogin { login_id }));
+        assert_eq!(world.refused(ada, Action::EndLogin(EndLogin { login_id })), Code::NoSuchLogin);
+    });
+}
+
+#[test]
+fn new_password_ends_the_other_logins_and_keeps_the_unused_recovery_code() {
+    assert_shuts_the_phone_out(|world, ada, _| {
+        world.ask(ada, recovery_code(ada, "ada", ""));
+        world.ask(ada, change_password(ada, "new", "ada"));
+        assert!(account(world, ada).has_recovery_key);
+    });
+}
+
+#[test]
+fn restore_ends_all_logins_and_device_keys() {
+    assert_shuts_the_phone_out(|world, _, _| world.harness.recover());
 }

@@ -2,13 +2,11 @@
 
 use chat_module::Chat;
 use replicator_proto::chat::v1::{
-    Change, ChangeCursor, Changes, DeleteMessages, Invite, LeaveGroup, ListChanges, ListConversations, Mute, ReadUpTo,
-    Unsend, WhoAmI, chat_query::Action as Query, chat_request::Action, chat_response::Result as Answer,
+    Change, ChangeCursor, Changes, DeleteMessages, Invite, LeaveGroup, ListChanges, ListConversations, Marked, Mute,
+    ReadMany, ReadUpTo, Unsend, WhoAmI, chat_query::Action as Query, chat_request::Action,
+    chat_response::Result as Answer,
 };
-use statemachine::{
-    SessionId,
-    testing::{self, Harness},
-};
+use statemachine::SessionId;
 
 use crate::world::{World, edit, post, react, sent};
 
@@ -123,19 +121,22 @@ fn swap_is_reported_as_a_gap_and_loses_no_message() {
 }
 
 #[test]
-fn messages_that_a_stored_answered_id_marks_as_read_are_still_new() {
-    let (mut world, [ann, bob]) = World::of(["ann", "bob"]);
-    let conversation = world.group(ann, &["bob"]).id;
-    let list = ListChanges { after: present(&mut world, bob), ..ListChanges::default() };
-    world.ask(ann, post(conversation, "question", 0));
-    let (answer, _) = sent(&world.outcome(bob, post(conversation, "answer", 0)));
-    let mut records = testing::records(&world.harness.snapshot());
-    for seat in records.iter_mut().filter(|record| record[0] == 19) {
-        seat[17..25].copy_from_slice(&answer.to_le_bytes()); // `answered_id`
+fn one_request_marks_many_conversations_or_all() {
+    let (mut world, [ann, bob, eve]) = World::of(["ann", "bob", "eve"]);
+    let group = world.group(ann, &["bob"]).id;
+    let first = world.send(ann, "bob", "one");
+    world.send(ann, "bob", "two");
+    let all_up_to = world.send(eve, "bob", "three");
+    world.ask(ann, post(group, "four", 0));
+    let conversations = [1, group, 99].map(|conversation| ReadUpTo { conversation, message_id: first }).to_vec();
+    for (read, count, left) in [
+        (ReadMany { conversations, all_up_to: 0 }, 2, &["New ann two", "New eve three", "New ann four"][..]),
+        (ReadMany::default(), 0, &["New ann two", "New eve three", "New ann four"]),
+        (ReadMany { conversations: Vec::new(), all_up_to }, 2, &["New ann four"]),
+    ] {
+        assert_eq!(world.ask(bob, Action::ReadMany(read)), Answer::Marked(Marked { count, more: false }));
+        assert_eq!(unread(&mut world, bob), left);
     }
-    world.harness = Harness::restored(b"", 4, &testing::snapshot(records)).unwrap();
-    assert_eq!(described(&mut world, bob, list), ["New ann question", "New bob answer"]);
-    assert_eq!(unread(&mut world, bob), [""; 0]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod admission;
+mod capacity;
 mod changes;
 mod conversations;
 mod devices;

@@ -96,8 +96,7 @@ fn full_mailbox_refuses_until_something_is_read() {
     assert_eq!(world.refused(bob, send("ada", "3")), Code::MailboxFull, "no unread message is lost");
     world.read_next(ada, 1);
     world.send(bob, "ada", "3");
-    assert_eq!(texts(&world.mailbox(ada)), ["2", "3"], "the oldest one that was read made room");
-    assert_eq!(texts(&world.history(bob, 1)), ["1", "2", "3"], "its sender has it still");
+    assert_eq!(texts(&world.mailbox(ada)), ["1", "2", "3"], "read messages stay");
 }
 
 #[test]
@@ -151,8 +150,11 @@ fn answer_ends_at_its_size_limit() {
 fn marking_skips_unknown_read_and_foreign_messages() {
     let (mut world, [ada, bob]) = World::of(["ada", "bob"]);
     let ids = [world.send(ada, "bob", "1"), world.send(ada, "bob", "2"), world.send(bob, "ada", "3")];
-    assert_eq!(world.ask(bob, mark_read(vec![ids[1], ids[2], 99, ids[1]])), Answer::Marked(Marked { count: 1 }));
-    assert_eq!(world.ask(bob, mark_read(vec![])), Answer::Marked(Marked { count: 0 }));
+    assert_eq!(
+        world.ask(bob, mark_read(vec![ids[1], ids[2], 99, ids[1]])),
+        Answer::Marked(Marked { count: 1, more: false })
+    );
+    assert_eq!(world.ask(bob, mark_read(vec![])), Answer::Marked(Marked { count: 0, more: false }));
     assert_eq!(texts(&world.read_next(bob, 10).messages), ["1"]);
     assert_eq!(texts(&world.read_next(ada, 10).messages), ["3"]);
 }

@@ -10,6 +10,7 @@ use crate::world::{World, messages, register, texts};
 
 fn list_accounts(world: &mut World, pattern: &str, page_size: u32, page_token: &str) -> Accounts {
     let list = ListAccounts { pattern: pattern.to_owned(), page_size, page_token: page_token.to_owned() };
+    world.harness.set_user(SessionId::default(), Some("operator"));
     match world.query(SessionId::default(), Action::ListAccounts(list)) {
         Answer::Accounts(accounts) => accounts,
         answer => panic!("{answer:?}"),
@@ -155,5 +156,22 @@ fn malformed_queries_are_refused() {
         ListAccounts { pattern: "x".repeat(257), ..ListAccounts::default() },
     ] {
         assert_eq!(refused(&mut world, ada, Action::ListAccounts(list)), Code::Invalid);
+    }
+}
+
+#[test]
+fn caller_without_a_login_can_only_look_up_one_name() {
+    let (mut world, [ada, _bob]) = World::of(["ada", "Bob"]);
+    let stranger = world.connect();
+    let list =
+        |pattern: &str| Action::ListAccounts(ListAccounts { pattern: pattern.into(), ..ListAccounts::default() });
+    for pattern in ["", "*", "b*", "bo?"] {
+        assert_eq!(refused(&mut world, stranger, list(pattern)), Code::NotLoggedIn);
+    }
+    for (session, pattern, expected) in
+        [(stranger, "bob", &["Bob"][..]), (stranger, "b", &[]), (ada, "", &["ada", "Bob"])]
+    {
+        let Answer::Accounts(found) = world.query(session, list(pattern)) else { panic!("{pattern}") };
+        assert_eq!(found.accounts, expected);
     }
 }

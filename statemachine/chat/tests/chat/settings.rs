@@ -2,9 +2,10 @@
 
 use chat_module::Chat;
 use replicator_proto::chat::v1::{
-    ChangeSettings, ChatErrorCode as Code, ListSettings, Setting, chat_query, chat_request::Action,
+    ChangeSettings, ChatErrorCode as Code, DeleteAccount, ListSettings, Setting, chat_query, chat_request::Action,
     chat_response::Result as Answer,
 };
+use statemachine::testing::Harness;
 
 use crate::world::{World, recovery_code};
 
@@ -17,12 +18,37 @@ fn value<'a>(settings: &'a [Setting], key: &str) -> (&'a str, Option<u64>) {
 fn operators_can_be_named_and_dismissed_later() {
     let (mut world, [ada, _bob]) = World::of(["ada", "bob"]);
     assert_eq!(world.refused(ada, recovery_code(ada, "ada", "bob")), Code::Invalid);
-    world.set(&[("operators", "eve, ada")]).unwrap();
+    assert!(world.set(&[("operators", "eve, ada")]).unwrap_err().contains("there is no account \"eve\""));
+    world.set(&[("operators", "bob, Ada")]).unwrap();
     world.ask(ada, recovery_code(ada, "ada", "bob"));
     world.harness = world.harness.swap::<Chat>(b"").unwrap();
     world.ask(ada, recovery_code(ada, "ada", "bob"));
     world.set(&[("operators", "")]).unwrap();
     assert_eq!(world.refused(ada, recovery_code(ada, "ada", "bob")), Code::Invalid);
+}
+
+#[test]
+fn name_of_a_deleted_operator_gives_no_rights() {
+    let (mut world, [ada, _bob]) = World::of(["ada", "bob"]);
+    world.set(&[("operators", "ada")]).unwrap();
+    world.ask(ada, Action::DeleteAccount(DeleteAccount {}));
+    let ada = world.newcomer("ada");
+    for _ in 0..2 {
+        assert_eq!(world.refused(ada, recovery_code(ada, "ada", "bob")), Code::Invalid);
+        world.harness = world.harness.swap(b"operators=ada").unwrap();
+    }
+}
+
+#[test]
+fn configuration_names_only_operators_that_exist_at_a_swap() {
+    let config = b"operators=ada,eve";
+    assert!(Harness::<Chat>::new(config).err().unwrap().contains("chat settings operators="));
+    let (mut world, [ada, _bob]) = World::of(["ada", "bob"]);
+    world.harness = world.harness.swap(config).unwrap();
+    let eve = world.newcomer("eve");
+    world.harness = world.harness.swap(config).unwrap();
+    world.ask(ada, recovery_code(ada, "ada", "bob"));
+    assert_eq!(world.refused(eve, recovery_code(eve, "eve", "bob")), Code::Invalid);
 }
 
 #[test]
@@ -69,5 +95,5 @@ fn more_room_for_files_outlasts_the_next_version() {
     world.harness = world.harness.swap::<Chat>(b"max_file_bytes=65536").unwrap();
     assert_eq!(value(&world.set(&[]).unwrap(), "max_file_bytes"), (&*max, Some(0)));
     let default = world.set(&[("max_file_bytes", "")]).unwrap();
-    assert_eq!(value(&default, "max_file_bytes"), (&*(640u64 << 20).to_string(), Some(0)));
+    assert_eq!(value(&default, "max_file_bytes"), ("", Some(0)));
 }

@@ -66,9 +66,13 @@ fn message_is_shown_with_the_other_content_that_it_has() {
 }
 
 #[test]
-fn each_record_is_a_row_of_a_collection() {
+fn records_are_shown_as_rows_of_collections() {
     let written = records(&crate::snapshot::full().harness.snapshot());
-    let rows: Vec<Value> = written.iter().map(|record| show(Shown::Record(record))).collect();
+    let rows = written.iter().flat_map(|record| match show(Shown::Record(record)) {
+        Value::Array(rows) => rows,
+        row => vec![row],
+    });
+    let rows: Vec<Value> = rows.collect();
     for row in [
         json!({ "accounts": { "id": 1, "name": "ada" } }),
         json!({ "groups": { "id": 4, "name": "us" } }),

@@ -10,7 +10,7 @@ use statemachine::testing::{Harness, records};
 use crate::world::{World, edit, post, react, recovery_code, texts};
 
 /// The snapshot format that the module writes.
-const SCHEMA: u32 = 4;
+const SCHEMA: u32 = 5;
 
 /// Creates a server whose snapshot has every kind of record.
 pub(crate) fn full() -> World {
@@ -67,7 +67,7 @@ fn restored_server_writes_the_same_snapshot() {
 }
 
 #[test]
-fn schema_4_is_unchanged() {
+fn schema_5_is_unchanged() {
     let (mut world, [ada, bob]) = World::of(["ada", "bob"]);
     world.send(ada, "bob", "hi");
     world.ask(bob, react(1, "ok"));
@@ -81,7 +81,18 @@ fn schema_4_is_unchanged() {
     let written = records(&world.harness.snapshot());
     let [18, ..] = written[5][..] else { panic!("the group is the sixth record") };
     let secret = written[5][9..25].to_vec();
-    let expected: [&[&[u8]]; 17] = [
+    let mut edited = vec![8];
+    prost::encoding::encode_varint(i64::from_le_bytes(at(9)) as u64, &mut edited);
+    let messages = [
+        Vec::new(),
+        [&[1, 2][..], &at(7), b"\x03ada", &[22], &edited, b"\x1a\x0b\x08\x02\x12\x03bob\x1a\x02ok", b"ho"].concat(),
+        Vec::new(),
+        [&[1, 3][..], &at(11), b"\x03ada", &[4, 0x32, 2, 8, 1], b"created the group"].concat(),
+        [&[1, 3][..], &at(12), b"\x03ada", &[0], b"all"].concat(),
+    ];
+    let ends: [[u8; 4]; 32] =
+        std::array::from_fn(|slot| (messages.iter().take(slot + 1).map(Vec::len).sum::<usize>() as u32).to_le_bytes());
+    let expected: [&[&[u8]]; 18] = [
         &[&[0], &four, &five],
         &[&[1], &one, &key("ada"), b"ada"],
         &[&[1], &two, &key("bob"), b"bob"],
@@ -89,25 +100,25 @@ fn schema_4_is_unchanged() {
         &[&[2], &ada.0, &one],
         &[&[18], &three, &secret, b"us"],
         &[&[19], &one, &two, &none, &none, b"bob"],
-        &[&[19], &one, &three, &four, &four],
+        &[&[19], &one, &three, &two, &four],
         &[&[36], &three, &one],
-        &[&[20], &two, &one, &[1], &at(7), &one, &[3], b"ada", b"ho"],
-        &[&[17], &two, &one, &at(9)],
-        &[&[22], &one, &two, &[3], b"bob", b"ok"],
-        &[&[20], &three, &three, &[0], &at(11), &one, &[3], b"ada", b"created the group"],
-        &[&[33], &three, &[8, 1]],
-        &[&[20], &three, &four, &[0], &at(12), &one, &[3], b"ada", b"all"],
+        &[&[43], &none, ends.as_flattened(), &messages[1], &messages[3], &messages[4]],
+        &[&[45], &(3 * 128 + 24u64).to_le_bytes()],
+        &[&[44], &three, &none, &[0], &three, &four],
+        &[&[44], &three, &none, &[1], &three],
+        &[&[44], &one, &two, &[0], &one],
         &[&[29], &bob.0, &two, &at(6), &none],
         &[&[29], &ada.0, &one, &at(3), &none],
+        &[&[30], &none, &none, &[0], &two],
+        &[&[46], &[0x5e; 4], &none],
     ];
-    assert_eq!(written[..17], expected.map(<[_]>::concat));
-    assert_eq!(written[17..], [[&[30][..], &none, &none, &[0], &two].concat()]);
+    assert_eq!(written, expected.map(<[_]>::concat));
 }
 
 #[test]
 fn unknown_schema_is_refused() {
     let chunks = full().harness.snapshot();
-    for schema in [0, 5] {
+    for schema in [0, 6] {
         let error = Harness::<Chat>::restored(b"", schema, &chunks).err().unwrap();
         assert!(error.contains(&format!("this one is of {schema}")), "{error}");
     }

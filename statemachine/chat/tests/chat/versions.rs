@@ -1,10 +1,16 @@
 //! Tests swaps between the two modules, and that snapshots of every stored schema are restored.
 
+use std::collections::BTreeSet;
+
 use chat_module::Chat;
 use chat_v1_module::Chat as ChatV1;
-use replicator_proto::chat::v1::{ChatErrorCode as Code, RemoveMember, chat_request::Action};
+use replicator_proto::chat::v1::{
+    ChangeCursor, ChatErrorCode as Code, ListChanges, Message, RemoveMember, chat_query, chat_request::Action,
+    chat_response::Result as Answer,
+};
+use serde_json::Value;
 use statemachine::{
-    SessionId,
+    SessionId, Shown, StateMachine,
     testing::{Harness, records, snapshot},
 };
 
@@ -17,8 +23,8 @@ fn each_version_reports_its_number() {
     assert_eq!(
         described,
         [
-            "app=chat version=1.3.0 schema=4 accepts_from=1,2,3,4 ticks=1 timers=1 users=1",
-            "app=chat version=4.2.0 schema=4 accepts_from=1,2,3,4 ticks=1 timers=1 users=1"
+            "app=chat version=1.4.0 schema=5 accepts_from=1,2,3,4,5 ticks=1 timers=1 users=1",
+            "app=chat version=5.0.0 schema=5 accepts_from=1,2,3,4,5 ticks=1 timers=1 users=1"
         ]
         .map(|words| format!("{words} sdk={}", statemachine::SDK_VERSION))
     );
@@ -40,12 +46,12 @@ fn rollback_to_version_1_and_another_upgrade_lose_nothing() {
     let group = world.group(ada, &["bob"]).id;
 
     let mut world = world.swap::<Chat>();
-    let second = world.send(ada, "bob", "from version 4");
+    let second = world.send(ada, "bob", "from version 5");
     world.ask(bob, react(first, "\u{1f44d}"));
-    world.ask(ada, edit("bob", second, "from version 4, edited"));
+    world.ask(ada, edit("bob", second, "from version 5, edited"));
     world.ask(ada, post(group, "to the group", 0));
     let (mailbox, written) = (world.mailbox(bob), world.harness.snapshot());
-    assert_eq!(texts(&mailbox), ["from version 1", "from version 4, edited"]);
+    assert_eq!(texts(&mailbox), ["from version 1", "from version 5, edited"]);
     assert_eq!((mailbox[0].reaction.as_str(), mailbox[1].edited_us > 0), ("\u{1f44d}", true));
 
     let mut world = world.swap::<ChatV1>();
@@ -59,7 +65,7 @@ fn rollback_to_version_1_and_another_upgrade_lose_nothing() {
 }
 
 /// The session that is logged in as ada in [`schema_1`].
-const STORED_SESSION: SessionId = SessionId([7; 16]);
+const STORED_SESSION: SessionId = SessionId([0x5e; 16]);
 
 /// The records of a snapshot of schema 1: ada is logged in, and has an unread message from herself.
 fn schema_1() -> Vec<Vec<u8>> {
@@ -78,7 +84,7 @@ fn schema_1() -> Vec<Vec<u8>> {
 fn stored_chat_of_schema_1_keeps_its_login_and_its_unread_message() {
     let mut world = World { harness: Harness::<Chat>::restored(b"", 1, &snapshot(schema_1())).unwrap() };
     let written = records(&world.harness.snapshot());
-    assert!(schema_1().iter().all(|record| written.contains(record)), "{written:?}");
+    assert!(schema_1()[..3].iter().all(|record| written.contains(record)), "{written:?}");
     let ada = world.another_session("ada");
     let history = world.history(ada, 1);
     assert_eq!((texts(&history), history[0].time_us, history[0].unread), (vec!["hi"], 4_000, true));
@@ -144,13 +150,81 @@ fn stored_chats_of_version_3_continue() {
     assert_eq!(texts(&world.mailbox(bob)), ["read", "unread", "exact names are still told apart"]);
 }
 
-/// Version 3 had no admins. Its snapshot is made from one of version 4, without the records that only version 4 writes:
-/// their kinds are above 31.
+/// The records of a snapshot of schema 4. ada has added bob to group 3, and has sent him a message that he has deleted.
+/// bob's seat in the group has `answered_id` 4 and `read_id` 3.
+fn schema_4() -> Vec<Vec<u8>> {
+    let key = |name| crate::world::key(name).verifying_key().to_bytes();
+    let [none, one, two, three, four, five, six, seven, eight] = [0u64, 1, 2, 3, 4, 5, 6, 7, 8].map(u64::to_le_bytes);
+    let records: [&[&[u8]]; 23] = [
+        &[&[0], &four, &eight],
+        &[&[1], &one, &key("ada"), b"ada"],
+        &[&[1], &two, &key("bob"), b"bob"],
+        &[&[37], b"\x09operators", b"eve,bob"],
+        &[&[18], &three, &[9; 16], b"us"],
+        &[&[19], &one, &two, &none, &none, b"bob"],
+        &[&[19], &one, &three, &five, &five],
+        &[&[19], &two, &three, &four, &three],
+        &[&[36], &three, &two],
+        &[&[20], &three, &one, &[0], &none, &one, b"\x03ada", b"before bob"],
+        &[&[20], &three, &three, &[0], &none, &one, b"\x03ada", b"added bob"],
+        &[&[33], &three, b"\x08\x02\x12\x03bob"],
+        &[&[20], &three, &four, &[0], &none, &one, b"\x03ada", b"question"],
+        &[&[20], &three, &five, &[0], &none, &one, b"\x03ada", b"@bob look"],
+        &[&[17], &three, &five, &one],
+        &[&[21], &five, &four],
+        &[&[22], &five, &two, b"\x03bob", b"ok"],
+        &[&[23], &five, &one, b"\x05a.png", b"image/png"],
+        &[&[32], &five, &two],
+        &[&[20], &three, &six, &[0], &none, &two, b"\x03bob", b"@everyone yes"],
+        &[&[32], &six, &none],
+        &[&[20], &two, &seven, &[1], &none, &one, b"\x03ada", b"deleted by bob"],
+        &[&[24], &five, b"!"],
+    ];
+    records.map(<[_]>::concat).into()
+}
+
+#[test]
+fn stored_chat_of_schema_4_keeps_all_parts_of_its_messages_and_its_unread_counts() {
+    let mut world = World { harness: Harness::<Chat>::restored(b"", 4, &snapshot(schema_4())).unwrap() }.swap::<Chat>();
+    let [ada, bob] = ["ada", "bob"].map(|name| world.another_session(name));
+    let mut counts =
+        |session| world.conversations(session).iter().map(|it| (it.id, it.unread, it.mentions)).collect::<Vec<_>>();
+    assert_eq!((counts(ada), counts(bob)), (vec![(2, 0, 0), (3, 1, 1)], vec![(3, 1, 1)]));
+    let history = world.history(bob, 3);
+    assert_eq!(texts(&history), ["before bob", "added bob", "question", "@bob look", "@everyone yes"]);
+    let Message { edited_us, reply_to, reactions, file, mentions, .. } = history[3].clone();
+    assert_eq!((edited_us, reply_to.unwrap().text, file.unwrap().name), (1, "question".into(), "a.png".into()));
+    assert_eq!((&reactions[0].reaction[..], &mentions[0][..]), ("ok", "bob"));
+    assert_eq!(crate::files::read_file(&mut world, bob, 5, 0).unwrap().data, b"!");
+    let from_start = ListChanges { after: Some(ChangeCursor::default()), ..ListChanges::default() };
+    let Answer::Changes(feed) = world.query(bob, chat_query::Action::ListChanges(from_start)) else { panic!() };
+    let ids: Vec<u64> = feed.changes.iter().map(|change| change.message_id).collect();
+    assert_eq!(ids, [3, 4, 5, 6], "bob's feed begins where he joined, and has the messages that are read");
+    assert!(
+        world.set(&[]).unwrap().iter().any(|setting| (&setting.key[..], &setting.value[..]) == ("operators", "bob"))
+    );
+}
+
+#[test]
+fn migration_from_schema_4_shows_the_same_rows_of_messages() {
+    let rows = |records: Vec<Vec<u8>>| {
+        let shown = records.iter().map(|record| Chat::show(Shown::Record(record)).unwrap());
+        let rows = shown.flat_map(|shown| match serde_json::from_str(&shown).unwrap() {
+            Value::Array(rows) => rows,
+            row => vec![row],
+        });
+        // A migration changes these rows.
+        let rows = rows.filter(|row| ["members", "settings", "cleaning"].iter().all(|name| row[name].is_null()));
+        rows.map(|row| row.to_string()).collect::<BTreeSet<_>>()
+    };
+    let mut migrated = Harness::<Chat>::restored(b"", 4, &snapshot(schema_4())).unwrap();
+    assert_eq!(rows(records(&migrated.snapshot())), rows(schema_4()));
+}
+
+/// Schema 3 has no admins, and no kinds of record above 31.
 #[test]
 fn first_writer_becomes_admin_of_a_group_of_version_3() {
-    let (mut world, [ada, _bob]) = World::<Chat>::running(["ada", "bob"]);
-    let id = world.group(ada, &["bob"]).id;
-    let mut written = records(&world.harness.snapshot());
+    let (id, mut written) = (3, schema_4());
     written.retain(|record| record[0] <= 31);
     let mut world = World { harness: Harness::<Chat>::restored(b"", 3, &snapshot(written)).unwrap() };
     let [ada, bob] = ["ada", "bob"].map(|name| world.another_session(name));
@@ -173,7 +247,9 @@ fn older_names_with_invisible_characters_are_kept() {
 
 #[test]
 fn record_that_its_schema_lacks_is_refused() {
-    for (schema, kind) in [(1, 16), (1, 17), (2, 18), (3, 16), (3, 32), (4, 4), (4, 16), (4, 28), (4, 200)] {
+    for (schema, kind) in
+        [(1, 16), (1, 17), (2, 18), (3, 16), (3, 32), (4, 4), (4, 16), (4, 28), (4, 43), (5, 3), (5, 33), (5, 200)]
+    {
         let written = snapshot([schema_1()[0].clone(), vec![kind; 4]]);
         let expected = Some(format!("schema {schema} has no record of kind {kind}"));
         assert_eq!(Harness::<Chat>::restored(b"", schema, &written).err(), expected);

@@ -132,8 +132,11 @@ impl<M: StateMachine> World<M> {
         World { harness: self.harness.swap(b"").expect("the other version reads this one's snapshot") }
     }
 
+    /// Opens a session of a caller with a client certificate, who needs no invitation by default.
     pub(crate) fn connect(&mut self) -> SessionId {
-        self.harness.connect().session
+        let session = self.harness.connect().session;
+        self.harness.set_user(session, Some("certificate:team#laptop"));
+        session
     }
 
     /// Registers an account, and logs a new session in.

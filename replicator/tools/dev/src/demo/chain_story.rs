@@ -15,7 +15,7 @@ use super::{
     swap,
     talk::{Chat, Conversation},
 };
-use crate::local_cluster::{bundled_module, found_cluster, survey};
+use crate::local_cluster::{OPEN_CHAT, bundled_module, found_with, survey};
 
 /// Chat messages sent in each phase of the script. Nodes are killed after a third are acknowledged.
 const MESSAGES: usize = 60;
@@ -30,7 +30,7 @@ pub(super) async fn play(cluster: &mut Cluster, second: &Bytes) -> anyhow::Resul
         "A chat on a chain of {replicas} replicas with {} witnesses, and what happens when nodes die, and when its program is replaced.",
         cluster.len() - replicas
     ));
-    found_cluster(cluster, &bundled_module(FIRST)?).await?;
+    found_with(cluster, &bundled_module(FIRST)?, OPEN_CHAT, Default::default()).await?;
     step("the nodes run and have founded a cluster");
     print_chain(cluster, replicas).await?;
     chat.log_in().await?;

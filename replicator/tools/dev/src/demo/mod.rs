@@ -170,7 +170,12 @@ impl DemoArgs {
     /// Runs the interactive demo: starts the nodes, prints suggested commands, and keeps the nodes running.
     async fn play(&self, cluster: &mut Cluster, module: &Bytes) -> anyhow::Result<()> {
         cluster.start_all().await?;
-        self.settings.found_running(cluster, module).await?;
+        if self.module.is_none() && self.settings.app_config.is_none() {
+            let limits = self.settings.limits.clone().into();
+            local_cluster::found_running(cluster, module, local_cluster::OPEN_CHAT, limits).await?;
+        } else {
+            self.settings.found_running(cluster, module).await?;
+        }
         print_introduction(cluster, &suggest_kills(cluster)).await?;
         print_page_address(cluster, module);
         if let Some(file) = &self.module

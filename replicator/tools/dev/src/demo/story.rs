@@ -12,7 +12,7 @@ use super::{
     print_fault, print_line, step, swap,
     talk::{Chat, Conversation, DeliveryReport, number},
 };
-use crate::local_cluster::{bundled_module, found_cluster, survey};
+use crate::local_cluster::{OPEN_CHAT, bundled_module, found_with, survey};
 
 /// Version of the chat module at the start of a demo script.
 pub(super) const FIRST: &str = "chat-v1";
@@ -29,7 +29,7 @@ pub(super) async fn play(cluster: &mut Cluster, second: &Bytes) -> anyhow::Resul
         "A chat on {} nodes, replicated by majority, and what happens when nodes die, and when its program is replaced.",
         cluster.len()
     ));
-    found_cluster(cluster, &bundled_module(FIRST)?).await?;
+    found_with(cluster, &bundled_module(FIRST)?, OPEN_CHAT, Default::default()).await?;
     step(&format!("{} nodes run and have founded a cluster", cluster.len()));
     chat.log_in().await?;
 
