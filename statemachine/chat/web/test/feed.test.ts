@@ -59,6 +59,8 @@ class World {
   #violations: unknown[] = [];
   #stopWatching = () => {};
   #texts = 0;
+  /** The sender and the conversation of each message that nobody has asked to delete, by its id. */
+  #kept = new Map<bigint, { account: string; conversation: bigint }>();
   #restore: () => void;
 
   constructor(seed: number, settings = "") {
@@ -107,6 +109,7 @@ class World {
     const request = toBinary(ChatRequestSchema, create(ChatRequestSchema, { action }));
     const { result } = fromBinary(ChatResponseSchema, this.cluster.execute(this.#sessions.get(account)!, request));
     if (result.case === "sent" && account !== ME && this.chat?.isReady.value) this.#due.add(result.value.messageId);
+    if (result.case === "sent") this.#kept.set(result.value.messageId, { account, conversation: result.value.conversation });
     return result;
   }
 
@@ -188,8 +191,33 @@ class World {
         { case: "deleteMessages", value: { messageIds: [messageId ?? 0n] } },
       ])!,
     ])!;
+    if (action.case === "unsend") this.#kept.delete(ownId ?? 0n);
+    if (action.case === "deleteMessages") this.#kept.delete(messageId ?? 0n);
     if (isPage) this.#attempt(this.chat.execute(action, RESULTS[action.case!] ?? "conversation"));
     else this.request(account, action);
+  }
+
+  /** Lets carl write notes to himself until the chat is full. Returns a function that takes them back. */
+  fill() {
+    const notes: bigint[] = [];
+    for (const bytes of [16_000, 1_000, 10]) {
+      const post = () => this.request("carl", { case: "post", value: { to: "carl", text: "x".repeat(bytes) } });
+      let result = post();
+      for (; result.case === "sent"; result = post()) notes.push(result.value.messageId);
+      equal(result.case === "error" && result.value.code, ChatErrorCode.LIMIT_REACHED);
+    }
+    return () => {
+      for (const messageId of notes) if (this.#kept.delete(messageId)) this.request("carl", { case: "unsend", value: { messageId } });
+    };
+  }
+
+  /** Checks that each sender still has the messages that nobody has asked to delete, except in groups that it has left. */
+  #checkKept() {
+    for (const [id, { account, conversation }] of this.#kept) {
+      const result = this.#query(account, { case: "listHistory", value: { conversation, beforeId: id + 1n, pageSize: 1 } });
+      const isAccount = conversation <= ACCOUNTS.length;
+      if (result.case === "messages" || isAccount) equal(result.case === "messages" && result.value.messages[0]?.id, id, `message ${id} is lost`);
+    }
   }
 
   /** Lets the user open a conversation, jump, scroll or read. */
@@ -220,6 +248,7 @@ class World {
     const restore = () => {
       this.#restore();
       this.#due.clear();
+      this.#kept.clear();
       for (const account of ACCOUNTS) this.#sessions.set(account, cluster.open());
       this.#logInOthers();
     };
@@ -250,6 +279,7 @@ class World {
     dispatchEvent(new Event("keydown"));
     await this.advance(8_000);
     if (this.#violations.length > 0) throw this.#violations[0];
+    this.#checkKept();
     const byId = (a: { id: bigint }, b: { id: bigint }) => Number(a.id - b.id);
     const conversations = this.conversations(ME).sort(byId);
     // The list shows only these fields of the last message.
@@ -308,9 +338,13 @@ class World {
 const [first, last = first] = (process.env.SEEDS ?? "1-20").split("-").map(Number);
 for (let seed = first; seed <= last; seed += 1) {
   test(`the page shows what the module has, and marks only what it has shown (SEEDS=${seed})`, async () => {
-    const world = new World(seed);
+    const world = new World(seed, "max_stored_bytes=1000000");
     await world.load();
+    let free = () => {};
     for (let step = 1; step <= STEPS; step += 1) {
+      // The chat is full during one of the checks.
+      if (step === 40) free = world.fill();
+      if (step === 51) free();
       if (chance(0.08)) await world.disturb();
       if (chance(0.1)) world.cluster.isCutOff = false;
       if (chance(0.6)) world.look();
