@@ -35,7 +35,12 @@ function countUnread(id, { signals }) {
 
 /** @type {(id: string, run: Successor["run"], isCertain: boolean) => void} */
 export function askForSuccessor(id, run, isCertain) {
-  const known = read(id);
+  let known = read(id);
+  // An earlier start that needs no successor must not make this one inherit the signals between the two.
+  if (known && !known.isCertain && countUnread(id, known) === 0) {
+    deleteRows(id, NEXT_RUN);
+    known = undefined;
+  }
   write(id, { run: known?.isCertain ? known.run : run, time: Date.now(), isCertain, signals: known?.signals ?? [] });
 }
 
@@ -71,8 +76,10 @@ export function checkInheritance(execution) {
   const names = decideSuccessor(id) ? peekedForNextRun(id) : [];
   if (names.length === 0) return;
   throw execution.fail(
-    `the run leaves the signal ${names.join(" and ")} queued after a cx.peek, so the run that follows by again: true ` +
-      "would get it too. Before the run ends, take each such signal by cx.waitFor with { timeoutMs: 0, always: true }",
+    `the run leaves ${names.map((name) => `the signal ${name}`).join(" and ")} queued after a cx.peek, so the run that ` +
+      "follows by again: true would get it too. Take such a signal by cx.waitFor with { timeoutMs: 0, always: true }, but " +
+      "only if its cx.peek has got a value, and handle that value unless the run has done so. To continue this run, put " +
+      "that after its last wait, which may be in a clean-up",
   );
 }
 

@@ -163,6 +163,22 @@ test("a signal that was peeked at before a start doesn't reach the next run", as
   expect([await pending(), (await ann.find()).status, await service.logs()]).toEqual([[], "done", []]);
 });
 
+test("a start that needed no further run doesn't pass an old signal on to a later one", async () => {
+  const { service, ann, answer, pending } = await begun("approving", "first");
+  await ann.begin({ name: "approving", text: "first", again: true });
+  await service.advance({ seconds: 1 });
+  for (const value of [1, 2]) await ann.tell({ value });
+  await service.advance({ seconds: 1 });
+  await ann.begin({ name: "approving", text: "second", again: true });
+  await service.advance({ seconds: 1 });
+  await answer("bye");
+  await service.advance({ seconds: 1 });
+  expect([await ann.notes(), await pending(), await service.logs()]).toEqual([["first 1"], [], [UNREAD]]);
+  await ann.tell({ value: 3 });
+  await service.advance({ seconds: 1 });
+  expect(await ann.notes()).toEqual(["first 1", "second 3"]);
+});
+
 test("each open cx.peek gets a signal before a handler takes it", async () => {
   const { service, ann } = await begun("peekingBesideHandler");
   await ann.tell({ value: 7 });

@@ -134,6 +134,10 @@ export const racing: Record<string, (cx: WorkflowContext, text: string) => unkno
     await post("bye");
     if (!version.isFirst) return cx.waitFor(number, { timeoutMs: 0, always: true });
   },
+  async approving(cx, text) {
+    cx.atEnd(() => post("bye"));
+    note(`${text} ${await cx.waitFor(number)}`);
+  },
   peekingForRound: (cx) => cx.peek(number).then(() => nextRound(cx, "deaf")),
   peekingBesideHandler: (cx) => Promise.all([waits.always(cx), waits.peek(cx), waits.peek(cx)]),
   async holding(cx) {
