@@ -56,7 +56,7 @@ async fn check_commands(s: &Scenario, commands: &str, expected: &[&str]) -> Resu
     let printed = run_command(bash.into(), SILENCE_MAX).await?.exits(0)?.stdout;
 
     let mut rest = printed.as_str();
-    for words in ["app=chat version=1.", "app=chat version=4."].iter().chain(expected) {
+    for words in ["app=chat version=1.", "app=chat version=5."].iter().chain(expected) {
         rest = rest.split_once(words).with_context(|| format!("{words:?} doesn't come next in:\n{printed}"))?.1;
     }
     ensure!(rest.contains("client → ") == commands.contains("witness"), "`status` shows the other mode:\n{rest}");
