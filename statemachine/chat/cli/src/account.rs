@@ -1,6 +1,9 @@
 //! An open login: holds the login's lock and session, and persists the session's progress after each response.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use anyhow::{Context as _, Result, bail};
 use prost::Message as _;
@@ -15,13 +18,13 @@ use crate::{
     description::describe_answer,
     device::Device,
     failure::{explain, is_outcome_unknown, is_refused, not_logged_in, refused, unsupported, usage},
-    forms,
+    feed, forms,
     login::log_in,
     state::{Lock, Login, Store},
     vote::Vote,
 };
 
-/// The chat module's limit on the entries per page, and on the message ids per request.
+/// The chat module's limit on the entries per page, and on the message ids or conversations per request.
 pub(crate) const PAGE: u32 = 1_000;
 
 /// The payload of a `ChatResponse`. [`answer`] converts the `Error` variant to an `Err`.
@@ -159,7 +162,7 @@ impl Account {
         assert!(self.lock.is_some(), "a session's numbers are given out under the login's lock");
         let (was_unresolved, number) = (self.login.unresolved, self.session.next_sequence());
         // Users never rerun mark-as-read requests, so don't record these as unresolved.
-        let is_mark = matches!(action, chat_request::Action::MarkRead(_) | chat_request::Action::ReadUpTo(_));
+        let is_mark = matches!(action, chat_request::Action::MarkRead(_) | chat_request::Action::ReadMany(_));
         if !is_mark {
             self.login.unresolved = true;
             self.save(false)?;
@@ -206,25 +209,32 @@ impl Account {
         }
         self.login.unmarked.extend(shown);
         self.login.set_cursor(cursor.or(self.login.cursor()));
-        while let Some(&(conversation, message_id)) = self.login.unmarked.last().filter(|_| !self.login.unresolved) {
-            let of_conversation = self.login.unmarked.range((conversation, 0)..).rev().take(PAGE as usize);
-            let message_ids: Vec<u64> = of_conversation.map(|(_, id)| *id).collect();
-            let first = (conversation, message_ids[message_ids.len() - 1]);
-            let action = match conversation {
-                // A saved login may have marks without a conversation, for messages in the mailbox.
-                0 => chat_request::Action::MarkRead(chat::MarkRead { message_ids }),
-                _ => chat_request::Action::ReadUpTo(chat::ReadUpTo { conversation, message_id }),
-            };
-            match self.execute_unsaved(action).await {
-                Err(error) if !is_refused(&error, ChatErrorCode::NoSuchConversation) => return Err(error),
-                _ => drop(self.login.unmarked.split_off(&first)),
+        if !self.login.unresolved {
+            for request in mark_requests(&self.login.unmarked) {
+                self.execute_unsaved(request).await?;
             }
+            self.login.unmarked.clear();
         }
         self.save(false)?;
         if !self.login.unmarked.is_empty() {
             bail!("an earlier command of this login may or may not have been done; repeat that first");
         }
         Ok(())
+    }
+
+    /// Marks all present messages as read, shown or not. Returns how many were unread.
+    pub(crate) async fn mark_all(&mut self) -> Result<u64> {
+        // The bound ends the loop even if new messages keep coming.
+        let all_up_to = feed::last_message_id(self).await?;
+        let mut count = 0;
+        loop {
+            let request = chat_request::Action::ReadMany(chat::ReadMany { conversations: Vec::new(), all_up_to });
+            let (Reply::Marked(marked), _) = self.execute(request).await? else { return Err(unexpected()) };
+            count += u64::from(marked.count);
+            if !marked.more {
+                return Ok(count);
+            }
+        }
     }
 
     /// Converts the log position of a feed's cursor. `None` if it has none.
@@ -260,6 +270,21 @@ impl Account {
         self.login.session = self.session.saved();
         self.store.save(&self.login, durable)
     }
+}
+
+/// Returns the requests that mark the messages `shown` as read: `(conversation, message id)`.
+fn mark_requests(shown: &BTreeSet<(u64, u64)>) -> Vec<chat_request::Action> {
+    // A saved login may have marks without a conversation, for messages in the mailbox.
+    let in_mailbox: Vec<u64> = shown.range(..(1, 0)).map(|(_, id)| *id).collect();
+    // `shown` is sorted, so the map keeps each conversation's last message.
+    let last: BTreeMap<u64, u64> = shown.range((1, 0)..).copied().collect();
+    let last: Vec<_> =
+        last.into_iter().map(|(conversation, message_id)| chat::ReadUpTo { conversation, message_id }).collect();
+    let by_id = |ids: &[u64]| chat_request::Action::MarkRead(chat::MarkRead { message_ids: ids.to_vec() });
+    let by_conversation = |last: &[chat::ReadUpTo]| {
+        chat_request::Action::ReadMany(chat::ReadMany { conversations: last.to_vec(), all_up_to: 0 })
+    };
+    in_mailbox.chunks(PAGE as usize).map(by_id).chain(last.chunks(PAGE as usize).map(by_conversation)).collect()
 }
 
 async fn has_ended(session: &Session) -> bool {
@@ -361,7 +386,8 @@ pub(crate) async fn find(
     caller: Option<&Account>,
     typed: &str,
 ) -> Result<Option<String>> {
-    if typed.is_empty() || typed.contains(['*', '?']) {
+    // Normalization turns a full-width `*` into a wildcard, which would need a login.
+    if forms::name_forms(typed).iter().any(|form| form.is_empty() || form.contains(['*', '?'])) {
         return Ok(None);
     }
     let (session, account) = caller.map_or((None, typed), |caller| (Some(&caller.session), &caller.name));
@@ -432,6 +458,18 @@ mod tests {
         assert_eq!(saved(&account).unmarked, [(2, 1)].into(), "the other mark is from before a restore");
         account.execute(logout).await.unwrap_err();
         assert!(saved(&account).unresolved, "an earlier attempt may have reached one");
+    }
+
+    #[test]
+    fn one_request_marks_a_page_of_conversations_up_to_their_last_messages() {
+        let shown = (1..=u64::from(PAGE) + 1).flat_map(|id| [(id, 2 * id), (id, 2 * id + 1)]).collect();
+        let [chat_request::Action::ReadMany(first), chat_request::Action::ReadMany(second)] =
+            &mark_requests(&shown)[..]
+        else {
+            panic!("not two requests")
+        };
+        assert_eq!(first.conversations.len(), PAGE as usize);
+        assert_eq!(second.conversations, [chat::ReadUpTo { conversation: 1_001, message_id: 2_003 }]);
     }
 
     #[tokio::test]

@@ -42,7 +42,7 @@ Chat over replicated servers: messages survive the failure of a minority of them
 
 Without a command, chat lets you talk: it shows the last messages, then those that come, and sends the lines that you type.
 /to NAME chooses whom, and /help lists what else there is. Where standard input is no terminal, it reads the same lines from \
-there, and with -o json it prints every event as one line of JSON.";
+there, and stops at the first that fails. With -o json it prints every event as one line of JSON.";
 
 /// Chat over replicated servers: messages survive the failure of a minority of them.
 #[derive(Debug, Parser)]
@@ -124,7 +124,7 @@ pub(crate) enum Command {
     Register {
         /// Name of the account: up to 64 bytes, without spaces, * and ?. Default: --user.
         name: Option<String>,
-        /// The code of your invitation, if this chat needs one.
+        /// The code of your invitation, unless the servers know you by a certificate, or let everybody register.
         #[arg(long, value_name = "CODE")]
         invitation: Option<String>,
     },
@@ -138,23 +138,19 @@ pub(crate) enum Command {
     },
     /// Log out, and delete the saved login.
     Logout,
-    /// Change your password. Asks for the old one and for a new one.
-    Password {
-        /// Also log out all other devices. Use this if somebody may know the old password.
-        #[arg(long)]
-        end_other_logins: bool,
-    },
+    /// Change your password, and log out your other devices. Asks for the old password and for a new one.
+    Password,
     /// Create a recovery code, with which you can reset a forgotten password. It replaces the earlier code.
     RecoveryCode {
         /// Remove the recovery code, without creating a new one.
         #[arg(long)]
         remove: bool,
         /// Create the code for somebody else who has forgotten the password. Only operators can do this: the accounts
-        /// that the servers' configuration names.
+        /// that the setting `operators` lists.
         #[arg(long = "for", value_name = "NAME")]
         account: Option<String>,
     },
-    /// Reset the password of an account with its recovery code.
+    /// Reset the password of an account with its recovery code, which works once.
     Recover {
         /// Name of the account. Default: --user.
         name: Option<String>,
@@ -165,7 +161,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "ID")]
         end: Option<u64>,
     },
-    /// List accounts.
+    /// List accounts. Needs a login.
     List {
         /// Only accounts that match this pattern: * matches any characters, and ? one. Quote the pattern.
         pattern: Option<String>,
@@ -213,6 +209,8 @@ pub(crate) enum Command {
         #[arg(default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
         count: u32,
     },
+    /// Mark all messages in all your conversations as read, without showing them.
+    MarkRead,
     /// Show the messages in your mailbox, including those already read. Doesn't mark them as read.
     Messages {
         /// Only unread messages, including those of groups.
@@ -300,8 +298,7 @@ pub(crate) enum Command {
         #[arg(value_name = "KEY=VALUE", value_parser = setting)]
         changes: Vec<(String, String)>,
     },
-    /// Create the code of an invitation, which new accounts need after `chat settings registration=invited`. Only for
-    /// operators of the cluster.
+    /// Create the code of an invitation, with which others can register. Only for operators of the cluster.
     Invitation {
         /// How many accounts can be created with the code.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]

@@ -1,7 +1,7 @@
 //! The key of this device, which logs in without the password.
 //!
-//! The chat module invalidates a device key after 30 days without use, or when another device revokes it. The user must
-//! then enter the password again.
+//! The chat module invalidates a device key after 30 days without use, when another device revokes it or changes the
+//! password, and when the cluster is restored. The user must then enter the password again.
 
 use std::fs;
 

@@ -81,7 +81,6 @@ pub(crate) fn last_attempt_message(error: &anyhow::Error) -> String {
 pub(crate) fn refused(error: ChatError, account: &str) -> anyhow::Error {
     let code = error.code();
     let hint = match code {
-        ChatErrorCode::NotLoggedIn => format!("; run `chat login {account}`"),
         ChatErrorCode::NoSuchAccount => "; `chat list` shows all accounts".to_owned(),
         ChatErrorCode::AccountExists => format!("; choose another name, or run `chat login {account}`"),
         ChatErrorCode::WrongPassword => "; try again, or make the account with `chat register`".to_owned(),
@@ -92,7 +91,9 @@ pub(crate) fn refused(error: ChatError, account: &str) -> anyhow::Error {
     // The hint is left out if the chat module's message already says what to do.
     let message = error.message.trim_end_matches('.');
     let said = message.contains("chat ") || message.contains(';');
-    let message = if code == ChatErrorCode::InvitationNeeded {
+    let message = if code == ChatErrorCode::NotLoggedIn {
+        format!("the login of {account} has ended; run `chat login {account}`")
+    } else if code == ChatErrorCode::InvitationNeeded {
         format!("{message}, and run `chat register {account} --invitation CODE`")
     } else if said {
         message.to_owned()
@@ -189,11 +190,12 @@ mod tests {
             refused(ChatError { code: code.into(), message: message.into() }, "alice").to_string()
         };
         assert_eq!(
-            refusal(ChatErrorCode::NotLoggedIn, "the session is not logged in"),
-            "the session is not logged in; run `chat login alice`"
+            refusal(ChatErrorCode::NotLoggedIn, "the session isn't logged in; log in first"),
+            "the login of alice has ended; run `chat login alice`"
         );
+        assert_eq!(refusal(ChatErrorCode::AlreadyLoggedIn, "logged in"), "logged in; run `chat logout` first");
         assert_eq!(refusal(ChatErrorCode::MailboxFull, "bob's mailbox is full"), "bob's mailbox is full");
-        assert_eq!(refusal(ChatErrorCode::NotLoggedIn, "log in; then try again"), "log in; then try again");
+        assert_eq!(refusal(ChatErrorCode::AlreadyLoggedIn, "log out; then try again"), "log out; then try again");
     }
 
     #[test]

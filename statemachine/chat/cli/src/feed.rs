@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
+    ops::Range,
     time::Duration,
 };
 
@@ -52,16 +53,56 @@ pub(crate) async fn page(account: &Account, list: ListChanges) -> Result<chat::C
     Ok(page)
 }
 
+/// Returns the greatest message id that the chat has used.
+pub(crate) async fn last_message_id(account: &Account) -> Result<u64> {
+    Ok(cursor_after(&page(account, ListChanges::default()).await?)?.message_id)
+}
+
+fn cursor_after(page: &chat::Changes) -> Result<ChangeCursor> {
+    page.next.context("the servers have sent no cursor")
+}
+
+/// Returns up to `limit` of the oldest unread messages after `after_id`, and their conversations.
+pub(crate) async fn unread_messages(
+    account: &Account,
+    after_id: u64,
+    limit: usize,
+) -> Result<(Vec<chat::Message>, Vec<chat::Conversation>)> {
+    let (mut messages, mut conversations, mut list) = (Vec::new(), Vec::new(), unread_after(after_id, None));
+    loop {
+        list.page_size = (limit - messages.len()).min(PAGE as usize) as u32;
+        let page = page(account, list).await?;
+        let new = page.changes.into_iter().filter(|change| change.kind() == ChangeKind::New);
+        messages.extend(new.filter_map(|change| change.message).filter(|message| message.unread));
+        conversations.extend(page.conversations);
+        if !page.more || messages.len() >= limit {
+            return Ok((messages, conversations));
+        }
+        list.after = page.next;
+    }
+}
+
 /// Returns a change of `message` by its sender.
 pub(crate) fn change(kind: ChangeKind, message: chat::Message) -> chat::Change {
     let (conversation, message_id, account) = (message.conversation, message.id, message.from.clone());
     chat::Change { kind: kind.into(), conversation, message_id, account, message: Some(message), ..Default::default() }
 }
 
+/// What a feed does with the new messages that don't fit in a page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Backlog {
+    /// Delivers them in further pages.
+    Deliver,
+    /// Skips them, and continues at the present.
+    Skip,
+}
+
 pub(crate) enum Update {
     Changes {
         page: chat::Changes,
-        /// All conversations. Only with the first page, and after a gap.
+        /// The ids of the messages after `page` that the feed leaves out. Empty except with [`Backlog::Skip`].
+        skipped: Range<u64>,
+        /// All conversations. Only with the first page, after a gap, and if messages were skipped.
         listed: Option<Vec<chat::Conversation>>,
         /// The query with which a new [`Feed`] continues after this page, in the same lineage.
         next: ListChanges,
@@ -92,12 +133,13 @@ pub(crate) struct Feed {
 
 impl Feed {
     /// Runs the query `first`, if any, and then reads the feed from `list` on. If that is `unread_only`, all new
-    /// messages follow the unread ones.
-    pub(crate) fn start(account: &Account, first: Option<Query>, list: ListChanges) -> Self {
+    /// messages follow the unread ones. The page size of `list` applies only to the first page.
+    pub(crate) fn start(account: &Account, first: Option<Query>, list: ListChanges, backlog: Backlog) -> Self {
         let ((sender, updates), (requests, requested)) = (mpsc::channel(UPDATES_MAX), mpsc::unbounded_channel());
         let mut follower = Follower {
             account: Account { consistency: Consistency::Session, ..account.reader() },
             list,
+            backlog,
             topics: None,
             subscription: None,
             pushed_up_to: list.after.and_then(|after| account.cursor(after)),
@@ -129,6 +171,7 @@ struct Follower {
     account: Account,
     /// The query for the next page.
     list: ListChanges,
+    backlog: Backlog,
     /// The topic of each group. `None` until the conversations are listed.
     topics: Option<BTreeMap<u64, String>>,
     /// The established subscription, and its topics.
@@ -218,8 +261,15 @@ impl Follower {
     async fn read_page(&mut self) -> Result<Update> {
         self.due = None;
         let page = page(&self.account, self.list).await?;
+        let mut next = cursor_after(&page)?;
+        let (first_skipped, skips) = (next.message_id + 1, page.more && self.backlog == Backlog::Skip);
+        if skips {
+            // The cursor keeps its log position, so edits, reactions and deletions aren't skipped.
+            next.message_id = next.message_id.max(last_message_id(&self.account).await?);
+        }
+        let skipped = first_skipped..next.message_id + 1;
         // List after the page was read, so that later pages have all changes that the listing lacks.
-        let listed = match page.has_gap || self.topics.is_none() {
+        let listed = match page.has_gap || self.topics.is_none() || !skipped.is_empty() {
             true => Some(inbox::conversations(&self.account, chat::ListConversations::default(), 0).await?),
             false => None,
         };
@@ -233,13 +283,13 @@ impl Follower {
         let groups = listed.as_ref().unwrap_or(&page.conversations).iter().filter(|one| one.is_group);
         topics.extend(groups.map(|group| (group.id, group.topic.clone())));
 
-        let next = page.next.context("the servers have sent no cursor")?;
         // The first subscription begins at the page's cursor, unless that has expired. It then gets the event of an
         // account's deletion in between.
         self.pushed_up_to = self.pushed_up_to.or(self.account.cursor(next));
-        self.list = ListChanges { after: page.next, unread_only: self.list.unread_only && page.more, ..self.list };
+        let unread_only = self.list.unread_only && page.more && !skips;
+        self.list = ListChanges { after: Some(next), page_size: PAGE, unread_only };
         self.due = (!page.more).then(|| Instant::now() + POLL_INTERVAL);
-        Ok(Update::Changes { page, listed, next: self.list })
+        Ok(Update::Changes { page, skipped, listed, next: self.list })
     }
 }
 

@@ -65,7 +65,7 @@ impl Attachment {
         // The web page shows a picture only if its type is known.
         let media_type = mime_guess::from_path(&name).first_raw().unwrap_or_default();
         let (media_type, bytes) = (media_type.to_owned(), content.len() as u64);
-        let description = chat::File { name, media_type, bytes, ..chat::File::default() };
+        let description = chat::File { name, media_type, bytes };
         Ok(Self { description, content: content.into() })
     }
 }
@@ -125,13 +125,6 @@ impl Account {
             }
             ensure!(!part.data.is_empty(), "the file of message {message_id} ends too early");
         }
-    }
-
-    /// Counts the files in the account's conversations that will soon be deleted, up to a page of them. 0 if the query
-    /// fails, as the count is only a hint.
-    pub(crate) async fn expiring_files(&self) -> usize {
-        let listed = self.query(Query::ListExpiringFiles(chat::ListExpiringFiles::default())).await;
-        if let Ok(Reply::Messages(page)) = listed { page.messages.len() } else { 0 }
     }
 
     /// Saves the file of a message, and returns its path. See [`write`] for `to` and `overwrite`.

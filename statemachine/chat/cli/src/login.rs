@@ -27,7 +27,7 @@ async fn sign_in_by_device(
     match account::execute(global, session, action, account).await {
         Ok((Reply::LoggedIn(_), executed)) => Ok(Some((account.to_owned(), executed))),
         Ok(_) => Err(unexpected()),
-        // The key has expired or was revoked. `UnknownAction` says nothing about the key, so it is kept then.
+        // The module has removed the key. `UnknownAction` says nothing about the key, so it is kept then.
         Err(error) if error.is::<Refused>() && !is_refused(&error, chat::ChatErrorCode::UnknownAction) => {
             Device::forget(store, account)?;
             Ok(None)
@@ -37,7 +37,13 @@ async fn sign_in_by_device(
 }
 
 /// Logs a session in with the first key that the chat module accepts.
-async fn sign_in(global: &Global, session: &Session, store: &Store, keys: &[AccountKey]) -> Result<(String, Executed)> {
+async fn sign_in(
+    global: &Global,
+    session: &Session,
+    store: &Store,
+    typed: &str,
+    keys: &[AccountKey],
+) -> Result<(String, Executed)> {
     let mut wrong = None;
     for key in keys {
         let name = key.account();
@@ -57,7 +63,9 @@ async fn sign_in(global: &Global, session: &Session, store: &Store, keys: &[Acco
             Err(error) => return Err(error),
         }
     }
-    Err(wrong.unwrap_or_else(|| not_logged_in("the login has ended; run `chat login`, which asks for the password")))
+    Err(wrong.unwrap_or_else(|| {
+        not_logged_in(format!("the login of {typed} has ended; run `chat login {typed}`, which asks for the password"))
+    }))
 }
 
 /// Logs in with a new session, and replaces the saved login. Without `keys`, only the key of this device can log in.
@@ -74,7 +82,7 @@ pub(crate) async fn log_in(
     let session = client.open_session(Some(ttl)).await.map_err(|error| explain(error, typed))?;
     let signed_in = match sign_in_by_device(global, &session, store, typed).await {
         Ok(Some(done)) => Ok(done),
-        Ok(None) => sign_in(global, &session, store, keys).await,
+        Ok(None) => sign_in(global, &session, store, typed, keys).await,
         Err(error) => Err(error),
     };
     let (name, executed) = match signed_in {

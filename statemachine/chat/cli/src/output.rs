@@ -135,12 +135,16 @@ pub(crate) fn conversations(conversations: &[Conversation]) -> String {
     for Conversation { name, is_group, members, unread, last, mentions, is_muted, .. } in conversations {
         let name = format!("{}{}", visible(name), if *is_muted { " (muted)" } else { "" });
         let members = if *is_group { members.to_string() } else { String::new() };
-        let unread = if *unread >= 100 { "100 or more".to_owned() } else { unread.to_string() };
-        let unread = if *mentions > 0 { format!("{unread}, {mentions} for you") } else { unread };
+        let unread = if *mentions > 0 { format!("{unread}, {mentions} for you") } else { unread.to_string() };
         let last = last.as_ref().map(|last| format!("{} {}", time(last.time_us), sender(last))).unwrap_or_default();
         table.add_row([name, members, unread, last]);
     }
     table_text(&mut table)
+}
+
+/// Says how many messages were marked as read.
+pub(crate) fn marked(messages: u64) -> String {
+    format!("marked {} as read", count(messages as usize, "message"))
 }
 
 /// Says whether a conversation is muted.
@@ -244,14 +248,11 @@ pub(crate) fn message_content(message: &Message) -> String {
 /// Formats a file's name, type and size.
 pub(crate) fn file(file: &File) -> String {
     let media_type = some(&file.media_type).map(|media_type| format!("{}, ", visible(media_type)));
-    let expiring = if file.is_expiring { ", will be deleted soon" } else { "" };
-    format!("[file {}, {}{}{expiring}]", visible(&file.name), media_type.unwrap_or_default(), bytes(file.bytes))
+    format!("[file {}, {}{}]", visible(&file.name), media_type.unwrap_or_default(), bytes(file.bytes))
 }
 
 pub(crate) fn file_json(file: &File) -> Value {
-    json!({
-        "name": file.name, "media_type": some(&file.media_type), "bytes": file.bytes, "is_expiring": file.is_expiring,
-    })
+    json!({ "name": file.name, "media_type": some(&file.media_type), "bytes": file.bytes })
 }
 
 /// Says where a message's file was saved.
@@ -445,7 +446,7 @@ mod tests {
     #[test]
     fn file_is_shown_with_its_type_and_size() {
         let (name, media_type) = ("cat\x1b.png".into(), "image/png".into());
-        let file = File { name, media_type, bytes: 1_536, ..File::default() };
+        let file = File { name, media_type, bytes: 1_536 };
         let message = Message { file: Some(file), ..message(8, "") };
         assert_eq!(message_content(&message), "[file cat\\u001b.png, image/png, 1.5 KiB]");
         assert_eq!(
@@ -453,8 +454,7 @@ mod tests {
             format!("{} meow", message_content(&message))
         );
         let json = &message_json(&message)["file"];
-        let expected =
-            json!({ "name": "cat\x1b.png", "media_type": "image/png", "bytes": 1_536, "is_expiring": false });
+        let expected = json!({ "name": "cat\x1b.png", "media_type": "image/png", "bytes": 1_536 });
         assert_eq!(*json, expected);
     }
 

@@ -52,6 +52,11 @@ pub(crate) fn is_given(file: Option<&Path>) -> bool {
     file.is_some() || env::var_os(VARIABLE).is_some_and(|password| !password.is_empty())
 }
 
+/// Whether a new password is supplied non-interactively, by `CHAT_NEW_PASSWORD`.
+pub(crate) fn is_new_given() -> bool {
+    env::var_os(NEW_VARIABLE).is_some_and(|password| !password.is_empty())
+}
+
 /// Gets the password from the file or the environment variable, if there is one.
 pub(crate) fn given(file: Option<&Path>) -> Result<Option<String>> {
     let password = if let Some(file) = file {

@@ -7,11 +7,12 @@ use replicator_client::Error;
 use replicator_proto::chat::v1::{self as chat, chat_request};
 use serde_json::json;
 
+use super::settings;
 use crate::{
     account::{self, Account, Reply, unexpected},
     args::Global,
     device::Device,
-    failure::{explain, is_refused, needs_login, refused, usage},
+    failure::{Refused, explain, is_refused, needs_login, refused, usage},
     forms,
     keys::AccountKey,
     login::log_in,
@@ -41,13 +42,27 @@ pub(super) async fn register(global: &Global, name: Option<String>, invitation: 
     let public_key = AccountKey::derive(&name, &password)?.public_key().to_vec();
     let session = client.open_session(Some(REGISTER_TTL)).await.map_err(|error| explain(error, &name))?;
     let register = chat::Register { account: name.clone(), public_key };
-    let action = match invitation {
-        Some(code) => chat_request::Action::RegisterInvited(chat::RegisterInvited { register: Some(register), code }),
-        None => chat_request::Action::Register(register),
+    let action = match invitation.clone() {
+        Some(code) => {
+            chat_request::Action::RegisterInvited(chat::RegisterInvited { register: Some(register.clone()), code })
+        }
+        None => chat_request::Action::Register(register.clone()),
     };
     let registered = account::execute(global, &session, action, &name).await;
     let _ = session.close().await; // If this fails, the session expires.
-    match registered?.0 {
+    let needs_invitation = |error: &anyhow::Error| is_refused(error, chat::ChatErrorCode::InvitationNeeded);
+    let reply = match registered {
+        // The user may be an operator of the cluster: without TLS, the nodes take everybody for one.
+        Err(first) if invitation.is_none() && needs_invitation(&first) => {
+            // Another refusal, such as of an invalid name, would come with an invitation too.
+            let is_about_account = |error: &anyhow::Error| error.is::<Refused>() && !needs_invitation(error);
+            settings::register(global, register)
+                .await
+                .map_err(|error| if is_about_account(&error) { error } else { first })?
+        }
+        registered => registered?.0,
+    };
+    match reply {
         Reply::Registered(_) => print(global, json!({ "account": name }), || {
             let advice = "\nThen `chat recovery-code` makes a code, without which a forgotten password can't be reset.";
             format!("registered {0}; next: chat login {0}{advice}", visible(&name))
@@ -104,11 +119,17 @@ pub(super) async fn logout(global: &Global) -> Result<()> {
             return Err(error);
         }
     };
+    let log_out = chat_request::Action::Logout(chat::Logout {});
     let action = match Device::load(&account.store, &account.name) {
         Some(device) => chat_request::Action::EndLogin(chat::EndLogin { login_id: device.login_id }),
-        None => chat_request::Action::Logout(chat::Logout {}),
+        None => log_out.clone(),
     };
-    match account.execute(action).await {
+    let done = match account.execute(action).await {
+        // The module has removed the device's key, but the session is still logged in.
+        Err(error) if is_refused(&error, chat::ChatErrorCode::NoSuchLogin) => account.execute(log_out).await,
+        done => done,
+    };
+    match done {
         Ok((Reply::LoggedOut(_) | Reply::Done(_), _)) => {
             let _ = account.session.close().await; // If this fails, the session expires.
         }

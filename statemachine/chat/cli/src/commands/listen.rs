@@ -15,7 +15,7 @@ use crate::{
     args::Global,
     conversation::Conversation,
     failure::{message, usage},
-    feed::{Feed, Update, unread_after},
+    feed::{Backlog, Feed, Update, unread_after},
     output::{self, note, print, visible},
 };
 
@@ -29,7 +29,7 @@ pub(super) async fn listen(global: &Global, count: Option<u64>, limit: Option<Du
     let mut account = Account::open(global).await?;
     account.unlock();
     let _alive = account.session.keep_alive_in_background();
-    let mut feed = Feed::start(&account, None, unread_after(0, account.login.cursor()));
+    let mut feed = Feed::start(&account, None, unread_after(0, account.login.cursor()), Backlog::Deliver);
     let (name, stop) = (visible(&account.name), Instant::now() + limit.unwrap_or(NO_TIMEOUT));
     let (lineage, mut shown, mut has_begun) = (account.session.lineage(), 0, false);
     while count != Some(shown)

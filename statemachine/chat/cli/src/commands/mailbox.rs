@@ -11,57 +11,35 @@ use crate::{
     args::Global,
     feed,
     output::{self, print},
-    state::Store,
 };
 
-/// The chat module counts the unread messages of a group up to this number.
-const COUNTED_MAX: usize = 100;
-
 pub(super) async fn list(global: &Global, pattern: Option<String>) -> Result<()> {
-    let client = account::client_of_last(global, &Store::open(global.state_dir.as_deref())?)?;
-    let names = account::list(global, &client, None, &pattern.unwrap_or_default(), "NAME").await?;
+    let Account { session, name, .. } = &Account::open(global).await?;
+    let names = account::list(global, session.client(), Some(session), &pattern.unwrap_or_default(), name).await?;
     print(global, json!({ "accounts": names }), || output::accounts(&names))
 }
 
 pub(super) async fn read(global: &Global, count: u32) -> Result<()> {
     let mut account = Account::open(global).await?;
-    // The module counts only `COUNTED_MAX` messages of each group, which may be fewer than are shown here.
-    let (mut messages, conversations) = unread_messages(&account, 0, count as usize + COUNTED_MAX).await?;
-    let more = messages.split_off(messages.len().min(count as usize)).len() as u64;
+    let (messages, conversations) = feed::unread_messages(&account, 0, count as usize).await?;
     let left = account.unread().await?.saturating_sub((messages.len() + account.login.unmarked.len()) as u64);
-    show(global, &messages, &conversations, left.max(more))?;
+    show(global, &messages, &conversations, left)?;
     // Like any other command, `read` may take the sequence number of an interrupted one.
     account.login.unresolved = false;
     let shown = messages.iter().map(|message| (message.conversation, message.id)).collect();
     account.mark(account.session.lineage(), shown, None).await
 }
 
-/// Returns up to `limit` of the oldest unread messages after `after_id`, and their conversations.
-async fn unread_messages(
-    account: &Account,
-    after_id: u64,
-    limit: usize,
-) -> Result<(Vec<chat::Message>, Vec<chat::Conversation>)> {
-    let (mut messages, mut conversations, mut list) = (Vec::new(), Vec::new(), feed::unread_after(after_id, None));
-    loop {
-        list.page_size = (limit - messages.len()).min(PAGE as usize) as u32;
-        let page = feed::page(account, list).await?;
-        let new = page.changes.into_iter().filter(|change| change.kind() == chat::ChangeKind::New);
-        messages.extend(new.filter_map(|change| change.message).filter(|message| message.unread));
-        conversations.extend(page.conversations);
-        if !page.more || messages.len() >= limit {
-            messages.truncate(limit);
-            return Ok((messages, conversations));
-        }
-        list.after = page.next;
-    }
+pub(super) async fn mark_read(global: &Global) -> Result<()> {
+    let count = Account::open(global).await?.mark_all().await?;
+    print(global, json!({ "marked": count }), || output::marked(count))
 }
 
 pub(super) async fn messages(global: &Global, unread_only: bool, after: u64, last: Option<u32>) -> Result<()> {
     let account = Account::open(global).await?;
     let (mut all, mut conversations, mut after_id) = (Vec::new(), Vec::new(), after);
     if unread_only {
-        (all, conversations) = unread_messages(&account, after, usize::MAX).await?;
+        (all, conversations) = feed::unread_messages(&account, after, usize::MAX).await?;
         all.drain(..last.map_or(0, |last| all.len().saturating_sub(last as usize)));
     } else {
         loop {

@@ -27,7 +27,7 @@ pub(crate) async fn run(global: &Global, command: Command) -> Result<()> {
         Command::DeleteAccount { yes, with_sent_messages } => {
             identity::delete_account(global, yes, with_sent_messages).await
         }
-        Command::Password { end_other_logins } => security::change_password(global, end_other_logins).await,
+        Command::Password => security::change_password(global).await,
         Command::RecoveryCode { remove, account } => security::set_recovery_code(global, remove, account).await,
         Command::Recover { name } => security::recover(global, name).await,
         Command::Logins { end: None } => security::list_logins(global).await,
@@ -42,6 +42,7 @@ pub(crate) async fn run(global: &Global, command: Command) -> Result<()> {
         Command::Unsend { id } => changes::unsend(global, id).await,
         Command::List { pattern } => mailbox::list(global, pattern).await,
         Command::Read { count } => mailbox::read(global, count).await,
+        Command::MarkRead => mailbox::mark_read(global).await,
         Command::Messages { unread, after, last } => mailbox::messages(global, unread, after, last).await,
         Command::React { id, reaction, remove: _ } => changes::react(global, id, reaction.unwrap_or_default()).await,
         Command::Edit { to, id, text } => changes::edit(global, to, id, text.join(" ")).await,

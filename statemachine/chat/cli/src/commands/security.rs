@@ -1,7 +1,11 @@
 //! The commands for the account's password, recovery code and logins.
 
-use anyhow::Result;
+use std::io::{self, IsTerminal as _, Write as _};
+
+use anyhow::{Context as _, Result};
+use replicator_client::Client;
 use replicator_proto::chat::v1::{self as chat, ChatErrorCode, chat_query, chat_request::Action};
+use replicator_terminal::Format;
 use serde_json::json;
 
 use super::identity::{REGISTER_TTL, named};
@@ -10,12 +14,12 @@ use crate::{
     args::Global,
     failure::{explain, is_refused, usage},
     keys::{AccountKey, new_recovery_code},
-    output::{self, print, visible},
+    output::{self, note, print, visible},
     password,
     state::Store,
 };
 
-pub(super) async fn change_password(global: &Global, end_other_logins: bool) -> Result<()> {
+pub(super) async fn change_password(global: &Global) -> Result<()> {
     let mut account = Account::open(global).await?;
     let name = account.name.clone();
     let old = AccountKey::all(&name, &password::existing(&name, global.password_file.as_deref())?)?;
@@ -23,13 +27,15 @@ pub(super) async fn change_password(global: &Global, end_other_logins: bool) -> 
     let session = account.session.id();
     let request = |key: &AccountKey| {
         let (public_key, signature) = (new.to_vec(), key.sign_password(session, &new));
-        Action::ChangePassword(chat::ChangePassword { account: name.clone(), public_key, signature, end_other_logins })
+        Action::ChangePassword(chat::ChangePassword { account: name.clone(), public_key, signature })
     };
     let mut refused = None;
     for key in old.iter() {
         match account.execute(request(key)).await {
             Ok((Reply::Done(_), _)) => {
-                return print(global, json!({ "account": name }), || format!("{} has a new password", visible(&name)));
+                return print(global, json!({ "account": name }), || {
+                    format!("{} has a new password; all other logins have ended", visible(&name))
+                });
             }
             Ok(_) => return Err(unexpected()),
             Err(error) if is_refused(&error, ChatErrorCode::WrongPassword) => refused = Some(error),
@@ -44,9 +50,9 @@ pub(super) async fn set_recovery_code(global: &Global, remove: bool, typed: Opti
     let mut account = Account::open(global).await?;
     let own = account.name.clone();
     let other = match &typed {
-        Some(typed) => {
-            account::find(global, account.session.client(), None, typed).await?.or_else(|| Some(typed.clone()))
-        }
+        Some(typed) => account::find(global, account.session.client(), Some(&account), typed)
+            .await?
+            .or_else(|| Some(typed.clone())),
         None => None,
     };
     let name = other.as_ref().unwrap_or(&own);
@@ -72,10 +78,7 @@ pub(super) async fn set_recovery_code(global: &Global, remove: bool, typed: Opti
                             "{code}\nGive this code to {name}. `chat recover {name}` asks for it, and for a new password."
                         )
                     }
-                    Some(code) => format!(
-                        "{code}\nWrite this code down, and keep it where only you find it. If you forget your password, `chat recover {}` asks for it.",
-                        visible(name)
-                    ),
+                    Some(code) => own_code_text(code, name),
                     None => "there is no recovery code any more".to_owned(),
                 });
             }
@@ -87,7 +90,15 @@ pub(super) async fn set_recovery_code(global: &Global, remove: bool, typed: Opti
     Err(refused.unwrap_or_else(unexpected))
 }
 
-/// Resets the password of an account with its recovery code.
+/// Formats a recovery code for the owner of the account `name`.
+fn own_code_text(code: &str, name: &str) -> String {
+    format!(
+        "{code}\nWrite this code down, and keep it where only you find it. If you forget your password, `chat recover {}` asks for it.",
+        visible(name)
+    )
+}
+
+/// Resets the password of an account with its recovery code. That uses the code up, so a new one is offered.
 pub(super) async fn recover(global: &Global, name: Option<String>) -> Result<()> {
     let typed = named(global, name, "recover")?;
     let client = account::client_of_last(global, &Store::open(global.state_dir.as_deref())?)?;
@@ -95,24 +106,64 @@ pub(super) async fn recover(global: &Global, name: Option<String>) -> Result<()>
     let code = password::ask(&format!("Recovery code of {}: ", visible(&name)))?;
     let key = AccountKey::of_recovery_code(&name, &code)
         .ok_or_else(|| usage("a recovery code has 25 letters and digits, in five groups"))?;
-    let public_key = AccountKey::derive(&name, &password::ask_new(&name)?)?.public_key();
+    let new = AccountKey::derive(&name, &password::ask_new(&name)?)?;
+    let public_key = new.public_key();
     let session = client.open_session(Some(REGISTER_TTL)).await.map_err(|error| explain(error, &name))?;
     let request = chat::ChangePassword {
         account: name.clone(),
         public_key: public_key.to_vec(),
         signature: key.sign_password(session.id(), &public_key),
-        // Ends all logins that were made with the forgotten password.
-        end_other_logins: true,
     };
     let changed = account::execute(global, &session, Action::ChangePassword(request), &name).await;
     let _ = session.close().await; // If this fails, the session expires.
-    match changed?.0 {
-        Reply::Done(_) => print(global, json!({ "account": name }), || {
-            let name = visible(&name);
-            format!("{name} has a new password; next: chat login {name}")
-        }),
-        _ => Err(unexpected()),
+    let Reply::Done(_) = changed?.0 else { return Err(unexpected()) };
+    let shown = visible(&name);
+    print(global, json!({ "account": name, "has_recovery_code": false }), || {
+        format!("{shown} has a new password; next: chat login {shown}")
+    })?;
+    let advice = "after the login, `chat recovery-code` makes a new one";
+    if !(is_attended(global) && confirm("The recovery code is used up. Make a new one now?")?) {
+        note(global.output, &format!("{shown} has no recovery code any more; {advice}"));
+        return Ok(());
     }
+    let code =
+        replace_code(global, &client, &new).await.with_context(|| format!("no recovery code was made; {advice}"))?;
+    output::write(&own_code_text(&code, &name))
+}
+
+/// Whether a person is at the terminal, who can answer a question.
+fn is_attended(global: &Global) -> bool {
+    global.output == Format::Table
+        && io::stdin().is_terminal()
+        && io::stdout().is_terminal()
+        && !password::is_new_given()
+}
+
+/// Asks a question at the terminal. An empty line means yes, and the end of the input means no.
+fn confirm(question: &str) -> Result<bool> {
+    let mut out = io::stdout().lock();
+    write!(out, "{question} [Y/n]: ")?;
+    out.flush()?;
+    let answer = io::stdin().lines().next().transpose().context("cannot read the answer")?;
+    Ok(answer.is_some_and(|answer| ["", "y", "yes"].contains(&answer.trim().to_lowercase().as_str())))
+}
+
+/// Gives the account of `password_key` a new recovery code in a temporary login, and returns the code.
+async fn replace_code(global: &Global, client: &Client, password_key: &AccountKey) -> Result<String> {
+    let (name, code) = (password_key.account(), new_recovery_code()?);
+    let key = AccountKey::of_recovery_code(name, &code).expect("a new code is well-formed");
+    let public_key = key.public_key().to_vec();
+    let session = client.open_session(Some(REGISTER_TTL)).await.map_err(|error| explain(error, name))?;
+    let login = chat::Login { account: name.to_owned(), signature: password_key.sign_login(session.id()) };
+    let signature = password_key.sign_recovery(session.id(), &public_key, name);
+    let set = chat::SetRecoveryKey { public_key, signature, account: String::new() };
+    let done = async {
+        account::execute(global, &session, Action::Login(login), name).await?;
+        account::execute(global, &session, Action::SetRecoveryKey(set), name).await
+    };
+    let done = done.await;
+    let _ = session.close().await; // If this fails, the session expires.
+    done.map(|_| code)
 }
 
 pub(super) async fn list_logins(global: &Global) -> Result<()> {

@@ -7,7 +7,7 @@ use prost::Message as _;
 use replicator_client::Client;
 use replicator_proto::{
     chat::v1::{
-        Block, ChangeSettings, ChatQuery, ChatRequest, ListBlocked, ListSettings, SetInvitation, Setting,
+        Block, ChangeSettings, ChatQuery, ChatRequest, ListBlocked, ListSettings, Register, SetInvitation, Setting,
         chat_query::Action as Query, chat_request::Action,
     },
     replicator::v1::{ExecuteAsRequest, QueryAsRequest},
@@ -72,8 +72,19 @@ pub(super) async fn list_blocked(global: &Global) -> Result<()> {
     })
 }
 
-/// Sends `call` through the admin API as [`OPERATOR`], trying each endpoint until one accepts it.
+/// Creates an account as an operator of the cluster, who needs no invitation by default.
+pub(super) async fn register(global: &Global, register: Register) -> Result<Reply> {
+    let name = register.account.clone();
+    answer(&send(global, Call::Request(Action::Register(register))).await?, &name)
+}
+
 async fn operate(global: &Global, call: Call) -> Result<Reply> {
+    answer(&send(global, call).await?, OPERATOR)
+}
+
+/// Sends `call` through the admin API as [`OPERATOR`], trying each endpoint until one accepts it. Returns the chat
+/// module's response.
+async fn send(global: &Global, call: Call) -> Result<Vec<u8>> {
     let client = client_of_last(global, &Store::open(global.state_dir.as_deref())?)?;
     let mut response = None;
     for endpoint in client.endpoints() {
@@ -82,10 +93,9 @@ async fn operate(global: &Global, call: Call) -> Result<Reply> {
             break;
         }
     }
-    let response = response.context("no server is known")?.context(
-        "no server has taken this. Only operators of the cluster may do it, with their certificate in --tls",
-    )?;
-    answer(&response, OPERATOR)
+    response
+        .context("no server is known")?
+        .context("no server has taken this. Only operators of the cluster may do it, with their certificate in --tls")
 }
 
 /// Sends a call to a server. Returns the chat module's response.

@@ -1,13 +1,13 @@
 //! Shows the changes from the feed, and marks the messages that were on the screen as read.
 
-use std::collections::BTreeSet;
+use std::ops::Range;
 
 use anyhow::Result;
 use replicator_proto::chat::v1::{self as chat, Change, ChangeKind, Message, chat_query::Action as Query};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{Talk, rooms::Rooms};
+use super::{Talk, rooms::Rooms, unread::Unread};
 use crate::{conversation::Conversation, feed::Request, output};
 
 /// Maximum number of recent conversations for which the terminal creates a room (a per-conversation view) in advance.
@@ -16,15 +16,16 @@ const ROOMS_MAX: usize = 50;
 pub(super) const PAGE_SIZE: u32 = 100;
 
 impl Talk {
-    /// Shows a page of the feed. `listed` are all conversations, after a gap.
-    pub(super) fn show_changes(&mut self, page: chat::Changes, listed: Option<Vec<chat::Conversation>>) -> Result<()> {
-        self.is_paging |= page.more;
+    /// Shows a page of the feed. The arguments are the fields of [`Update::Changes`](crate::feed::Update::Changes).
+    pub(super) fn show_changes(
+        &mut self,
+        page: chat::Changes,
+        skipped: Range<u64>,
+        listed: Option<Vec<chat::Conversation>>,
+    ) -> Result<()> {
         for change in &page.changes {
             self.show_change(change, &Conversation::among(&page.conversations, change.conversation, &change.account))?;
         }
-        self.see();
-        self.is_paging = page.more;
-        self.live.is_caught_up |= !page.more;
         if let Some(listed) = &listed {
             let left = self.conversations.keys().filter(|id| listed.iter().all(|one| one.id != **id));
             left.copied().collect::<Vec<_>>().into_iter().for_each(|id| self.forget_conversation(id));
@@ -33,6 +34,7 @@ impl Talk {
             }
             self.fetch_history(None);
         }
+        let mut has_skipped_unread = false;
         for (at, conversation) in listed.unwrap_or(page.conversations).into_iter().enumerate() {
             let place = Conversation::from(&conversation);
             if let Some(rooms) = self.view.rooms().filter(|_| at < ROOMS_MAX) {
@@ -42,13 +44,28 @@ impl Talk {
             if self.partner.as_ref().is_some_and(|partner| partner.is(&place)) {
                 self.partner = Some(place);
             }
-            // The user may have read these messages on another device.
-            self.unseen.retain(|id, (place, _)| place.id != conversation.id || *id > conversation.read_up_to);
+            let unread = self.unread.entry(conversation.id).or_default();
+            // Only a conversation whose last message follows the page can have skipped messages.
+            let ids = skipped.start..skipped.end.min(conversation.last.as_ref().map_or(0, |last| last.id + 1));
+            if !ids.is_empty() {
+                has_skipped_unread |= conversation.unread > 0;
+                unread.skip(ids);
+            }
+            unread.update(&conversation);
             self.conversations.insert(conversation.id, conversation);
         }
         self.update_names();
-        if !page.more && !std::mem::replace(&mut self.began, true) {
-            let json = json!({ "account": self.name, "unread": self.unseen.len(), "node": self.node });
+        if has_skipped_unread {
+            self.view.note(
+                "",
+                json!({}),
+                "more is unread: /read shows the next messages, /mark-read marks all as read",
+            )?;
+        }
+        // A terminal's feed has only one page of earlier messages.
+        if (!page.more || self.view.is_terminal()) && !std::mem::replace(&mut self.began, true) {
+            self.see();
+            let json = json!({ "account": self.name, "unread": self.unread_count(), "node": self.node });
             self.view.note("ready", json, "/to NAME chooses whom you talk with; /help shows what there is")?;
             self.contacts.ask(&self.live.notices, Instant::now());
         }
@@ -61,8 +78,9 @@ impl Talk {
                 self.contacts.stop_typing(&message.from);
                 self.remember(message, place);
             }
-            (_, Some(message)) => drop(self.unseen.entry(message.id).and_modify(|unseen| unseen.1 = message.clone())),
-            (ChangeKind::Deleted, _) => drop(self.unseen.remove(&change.message_id)),
+            (ChangeKind::Deleted, _) => {
+                self.unread.entry(change.conversation).and_modify(|unread| unread.remove(change.message_id));
+            }
             (ChangeKind::Left, _) => self.forget_conversation(change.conversation),
             _ => {}
         }
@@ -78,16 +96,16 @@ impl Talk {
             Some((event, json, text)) => self.view.show(event, json, &text)?,
             None => {}
         }
-        // Only after printing has succeeded: without a terminal, `see` marks all of `unseen`.
-        if let Some(message) = change.message.as_ref().filter(|one| one.unread && change.kind() == ChangeKind::New) {
-            self.unseen.insert(message.id, (place.clone(), message.clone()));
+        // Only after printing has succeeded: without a terminal, `see` marks all loaded messages.
+        if let Some(message) = change.message.as_ref().filter(|_| change.kind() == ChangeKind::New) {
+            self.unread.entry(change.conversation).or_default().add(message);
         }
         Ok(())
     }
 
     /// Drops a conversation that no longer exists. If it is open, the user can still write to the other account.
     fn forget_conversation(&mut self, id: u64) {
-        self.unseen.retain(|_, (place, _)| place.id != id);
+        self.unread.remove(&id);
         self.conversations.remove(&id);
         if let Some(partner) = self.partner.take_if(|partner| partner.id == id) {
             self.partner = (!partner.is_group).then(|| Conversation::with(&partner.name));
@@ -102,7 +120,7 @@ impl Talk {
 
     /// Drops all that has ids, which a restored cluster uses again.
     pub(super) fn forget_everything(&mut self) {
-        (self.partner, self.conversations, self.unseen, self.unmarked, self.places) = Default::default();
+        (self.partner, self.conversations, self.unread, self.unmarked, self.places) = Default::default();
         if let Some(terminal) = self.view.terminal() {
             terminal.change_room(Rooms::reset);
         }
@@ -119,9 +137,9 @@ impl Talk {
         };
         let Some(place) = self.conversations.get(&list.conversation).map(Conversation::from) else { return Ok(()) };
         page.messages.iter().for_each(|message| self.remember(message, &place));
+        self.unread.entry(place.id).or_default().add_history(&page, list.before_id);
         if let Some(rooms) = self.view.rooms() {
-            let is_unseen = |id| self.unseen.contains_key(&id);
-            rooms.room(&place).put_history(page, list.before_id, is_unseen);
+            rooms.room(&place).put_history(page, list.before_id);
         }
         Ok(())
     }
@@ -150,48 +168,50 @@ impl Talk {
         }
     }
 
-    /// Schedules the unseen messages that have been on the screen to be marked as read. A mark covers all earlier
-    /// messages of its conversation, so it stops before the first one that wasn't drawn.
+    /// Schedules the marks of the unread messages that have been on the screen, as far as [`Unread`] allows them.
     pub(super) fn see(&mut self) {
-        let mut rooms = self.view.rooms();
-        if let Some(rooms) = rooms.as_mut().filter(|_| self.is_paging) {
-            rooms.drawn.clear(); // The next page replaces the screen at once.
-        }
-        let mut stopped = BTreeSet::new();
-        self.unseen.retain(|id, (_, Message { conversation, .. })| {
-            if rooms.as_ref().is_some_and(|rooms| !rooms.drawn.contains(id)) {
-                stopped.insert(*conversation);
-            }
-            self.unmarked.extend((!stopped.contains(conversation)).then_some((*conversation, *id)));
-            stopped.contains(conversation)
+        let drawn = self.view.rooms().map(|rooms| {
+            rooms.trim();
+            std::mem::take(&mut rooms.drawn)
         });
-        if let Some(rooms) = rooms {
-            rooms.drawn.retain(|id| self.unseen.contains_key(id));
-            rooms.trim(self.unseen.keys().next().copied().unwrap_or(u64::MAX));
+        for (conversation, unread) in &mut self.unread {
+            self.unmarked.extend(unread.see(drawn.as_ref()).into_iter().map(|id| (*conversation, id)));
         }
     }
 
-    /// Lists the conversations with unseen messages, oldest first, each with their number and whether one mentions the
-    /// user.
-    pub(super) fn unseen_conversations(&self) -> Vec<(&Conversation, usize, bool)> {
-        let mut found: Vec<(&Conversation, usize, bool)> = Vec::new();
-        for (place, message) in self.unseen.values() {
-            let is_mentioned = message.mentions.iter().any(|name| *name == self.name || name == "everyone");
-            match found.iter_mut().find(|(known, ..)| known.is(place)) {
-                Some(known) => *known = (place, known.1 + 1, known.2 || is_mentioned),
-                None => found.push((place, 1, is_mentioned)),
-            }
-        }
+    /// Lists the conversations with unread messages, each with the module's count minus the messages that are being
+    /// marked. The conversation that has been unread for the longest time is first, but the silenced ones are last.
+    pub(super) fn unread_conversations(&self) -> Vec<(&chat::Conversation, usize)> {
+        let marked = |id| self.unread.get(&id).map_or(0, Unread::marked_count);
+        let counted =
+            self.conversations.values().map(|one| (one, (one.unread as usize).saturating_sub(marked(one.id))));
+        let mut found: Vec<_> = counted.filter(|(_, count)| *count > 0).collect();
+        found.sort_by_key(|(one, _)| (is_silenced(one), one.read_up_to));
         found
     }
 
-    /// Shows up to `limit` of the oldest unseen messages, for `/read`.
-    pub(super) fn read_unseen(&mut self, limit: u32) -> Result<()> {
-        let read = (0..limit).map_while(|_| self.unseen.pop_first());
-        let messages: Vec<_> = read.map(|(_, (_, message))| message).collect();
-        self.unmarked.extend(messages.iter().map(|message| (message.conversation, message.id)));
-        let listed: Vec<_> = self.conversations.values().cloned().collect();
-        let (json, text) = output::listing(&messages, &listed, self.unseen.len() as u64);
-        self.view.show("messages", json, &text)
+    pub(super) fn unread_count(&self) -> usize {
+        self.unread_conversations().iter().map(|(_, count)| count).sum()
     }
+
+    /// Shows and marks up to `limit` of `oldest`, the oldest unread messages, for `/read`.
+    pub(super) fn show_unread(&mut self, oldest: Vec<Message>, limit: usize) -> Result<()> {
+        // The feed is about to show the messages after its cursor.
+        let last_id = self.next.after.filter(|_| self.began).map_or(u64::MAX, |after| after.message_id);
+        let mut is_new = |message: &Message| self.unread.entry(message.conversation).or_default().mark(message.id);
+        let messages: Vec<_> = oldest.into_iter().filter(|one| one.id <= last_id && is_new(one)).take(limit).collect();
+        let listed: Vec<_> = self.conversations.values().cloned().collect();
+        for message in &messages {
+            self.remember(message, &Conversation::among(&listed, message.conversation, &message.from));
+        }
+        let (json, text) = output::listing(&messages, &listed, self.unread_count() as u64);
+        self.view.show("messages", json, &text)?;
+        self.unmarked.extend(messages.iter().map(|message| (message.conversation, message.id)));
+        Ok(())
+    }
+}
+
+/// Whether a conversation is muted, and no unread message in it mentions the user.
+pub(super) const fn is_silenced(conversation: &chat::Conversation) -> bool {
+    conversation.is_muted && conversation.mentions == 0
 }

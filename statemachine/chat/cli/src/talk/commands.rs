@@ -23,6 +23,7 @@ TEXT               send it to the conversation that you are in
 /unsend ID         delete a message that you sent, for everybody
 /search TEXT       find messages in this conversation
 /read [N]          show the oldest unread messages, and mark them read
+/mark-read         mark all messages as read, without showing them
 /messages [N]      show the last messages again
 /delete ID…        delete messages from your mailbox
 /group NAME WHO…   make a group; write \"NAME\" if it has blanks
@@ -42,7 +43,7 @@ Alt-Enter begins another line. Alt-↑ and Alt-↓ go to other conversations,
 Alt-A to one with unread messages, PgUp and PgDn through the messages.";
 
 /// All commands, for completion with the tab key. Those with a space at the end take arguments.
-pub(super) const COMMANDS: [&str; 29] = [
+pub(super) const COMMANDS: [&str; 30] = [
     "/chats",
     "/delete ",
     "/demote ",
@@ -54,6 +55,7 @@ pub(super) const COMMANDS: [&str; 29] = [
     "/leave",
     "/list ",
     "/login",
+    "/mark-read",
     "/members",
     "/messages ",
     "/mute",
@@ -111,6 +113,7 @@ pub(super) enum LineCommand {
     /// Mutes the current conversation, or unmutes it.
     Mute(bool),
     Read(u32),
+    MarkRead,
     Execute(Action),
     Query(Query),
     Who,
@@ -146,6 +149,7 @@ pub(super) fn parse(line: &str) -> Result<LineCommand, String> {
         ("chats", "") => LineCommand::Chats,
         ("search", text) if !text.is_empty() => LineCommand::Search(text.to_owned()),
         ("read", count) => LineCommand::Read(number(count)?),
+        ("mark-read", "") => LineCommand::MarkRead,
         ("messages", count) => LineCommand::Messages(number(count)?),
         ("list", pattern) => LineCommand::Query(Query::ListAccounts(chat::ListAccounts {
             pattern: pattern.to_owned(),
@@ -364,6 +368,7 @@ mod tests {
             ("/to", LineCommand::Open(None)),
             ("/read", LineCommand::Read(10)),
             ("/read 1000", LineCommand::Read(1_000)),
+            ("/mark-read", LineCommand::MarkRead),
             ("/messages 3", LineCommand::Messages(3)),
             ("/list", LineCommand::Query(list(""))),
             ("/list b*", LineCommand::Query(list("b*"))),
@@ -424,6 +429,7 @@ mod tests {
             ("/remove", "/remove NAME"),
             ("/demote", "/demote NAME"),
             ("/search", "/search TEXT"),
+            ("/mark-read bob", "/mark-read alone"),
             ("/quit now", "/quit alone"),
             ("/frob", "there is no /frob; /help"),
             ("/", "there is no /; /help"),

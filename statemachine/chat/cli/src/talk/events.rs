@@ -6,13 +6,13 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::{
-    Connection, Talk,
+    Connection, Talk, first_page,
     worker::{Job, JobResult},
 };
 use crate::{
     account::unexpected,
     failure::{is_session_gone, is_unavailable, last_attempt_message, needs_login},
-    feed::{Update, unread_after},
+    feed::Update,
     output::visible,
 };
 
@@ -23,9 +23,9 @@ impl Talk {
     /// If the output is closed.
     pub(super) fn handle_update(&mut self, update: Update) -> Result<()> {
         match update {
-            Update::Changes { page, listed, next } => {
+            Update::Changes { page, skipped, listed, next } => {
                 self.next = next;
-                self.show_changes(page, listed)
+                self.show_changes(page, skipped, listed)
             }
             Update::Messages(query, page) => self.show_history(&query, page),
             Update::Notice(event) => self.handle_notice(event),
@@ -113,10 +113,9 @@ impl Talk {
                 let is_restored = reader.session.lineage() != self.live.session.lineage();
                 if is_restored {
                     self.forget_everything();
-                    self.next = unread_after(0, None);
+                    self.next = first_page(&mut self.view);
                 }
-                self.live = Connection::start(&reader, None, self.next);
-                self.is_line_requested = false;
+                self.live = Connection::start(&reader, None, self.next, &self.view);
                 self.view.note("login", json!({ "state": "renewed" }), "your login had ended; logged in again")?;
                 if is_restored {
                     let text = "the chat was restored from a backup, so later messages are gone; /to NAME goes on";

@@ -13,6 +13,7 @@ use super::{
     commands::{self, LineCommand},
     contacts::PRESENCE_TIMEOUT,
     login::keys_of,
+    unread::Unread,
     view::Input,
     worker::{Job, Outgoing},
 };
@@ -26,7 +27,10 @@ impl Talk {
             self.is_line_requested = false;
         }
         match input {
-            Input::Line(line) => self.line(&line),
+            Input::Line(line) => {
+                self.line_number += 1;
+                self.line(&line)
+            }
             Input::Secret(password) => self.log_in(&password),
             Input::Editing(line) => {
                 match commands::parse(&line) {
@@ -40,8 +44,12 @@ impl Talk {
             }
             Input::Moved => self.moved(),
             Input::NextUnread => {
-                let next = self.unseen.values().next().map(|(place, _)| place.clone());
-                next.map_or(Ok(()), |place| self.open(Some(place)))
+                // Cycles, because a conversation with more than a screen of unread messages stays unread.
+                let places: Vec<_> =
+                    self.unread_conversations().into_iter().map(|(one, _)| Conversation::from(one)).collect();
+                let open = places.iter().position(|place| self.partner.as_ref().is_some_and(|open| open.is(place)));
+                let next = open.map_or(0, |open| (open + 1) % places.len());
+                places.into_iter().nth(next).map_or(Ok(()), |place| self.open(Some(place)))
             }
             Input::Older => {
                 if let Some(before_id) = self.view.rooms().and_then(|rooms| rooms.current().history?) {
@@ -119,7 +127,11 @@ impl Talk {
             }
             LineCommand::File(path, text) => return self.send_file(&path, text),
             LineCommand::Save(message_id, path) => self.queue_line_job(Job::Save { message_id, path }),
-            LineCommand::Read(limit) => return self.read_unseen(limit),
+            LineCommand::Read(limit) => {
+                let marked = self.unread.values().map(Unread::marked_count).sum();
+                self.queue_line_job(Job::Read { limit: limit as usize, marked });
+            }
+            LineCommand::MarkRead => self.queue_line_job(Job::MarkAll),
             LineCommand::Execute(action) => self.queue_line_job(Job::Execute(action)),
             LineCommand::Query(query) => self.queue_line_job(Job::Query(query)),
             LineCommand::Who => {
@@ -185,10 +197,18 @@ impl Talk {
         Ok(())
     }
 
-    /// Reports a usage error in a typed line, and counts the line as failed.
+    /// Reports a usage error in a typed line.
     pub(super) fn wrong(&mut self, why: &str) -> Result<()> {
-        self.failed += 1;
-        self.view.failed("not understood", &usage(why))
+        self.fail_line("not understood", &usage(why))
+    }
+
+    /// Reports that a typed line has failed. A script stops here, because its next lines may rely on this one: after a
+    /// mistyped `/to`, they would go to the previous recipient.
+    pub(super) fn fail_line(&mut self, what: &str, error: &anyhow::Error) -> Result<()> {
+        if !self.view.is_terminal() {
+            (self.has_script_failed, self.ending) = (true, true);
+        }
+        self.view.failed(what, error)
     }
 
     fn outgoing(&mut self, to: Conversation, text: String) -> Outgoing {
@@ -216,10 +236,7 @@ impl Talk {
                 self.send(to, text, 0, Some(file));
                 Ok(())
             }
-            Err(error) => {
-                self.failed += 1;
-                self.view.failed(&format!("not sent to {}", visible(&to.name)), &error)
-            }
+            Err(error) => self.fail_line(&format!("not sent to {}", visible(&to.name)), &error),
         }
     }
 

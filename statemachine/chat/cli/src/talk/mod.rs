@@ -11,7 +11,9 @@
 //! between, the next run displays the message again, like `chat listen`.
 //!
 //! In a terminal, [`rooms`] keeps a view (a *room*) for each conversation, [`screen`] lays out the frame, and
-//! [`terminal`] draws it.
+//! [`terminal`] draws it. A terminal's feed skips to the present after one screen of unread messages, so the start
+//! costs the same however much is unread. The module counts the skipped messages, a room loads them with its history,
+//! and [`unread`] keeps the marks from passing them. A script has no screen, and gets all unread messages.
 
 mod changes;
 mod commands;
@@ -27,6 +29,7 @@ mod rooms;
 mod rows;
 mod screen;
 mod terminal;
+mod unread;
 mod view;
 mod worker;
 
@@ -46,19 +49,21 @@ use tokio::{
 };
 
 use self::{
+    changes::is_silenced,
     contacts::{Contacts, Notices},
+    unread::Unread,
     view::View,
     worker::{Job, Worker},
 };
 use crate::{
-    account::Account,
+    account::{Account, PAGE},
     args::Global,
     conversation::Conversation,
     failure::{not_logged_in, usage},
-    feed::{Feed, unread_after},
+    feed::{Backlog, Feed, unread_after},
     inbox,
     keys::Keys,
-    output::{BOLD, count, visible},
+    output::{BOLD, visible},
 };
 
 /// Capacity of the worker's job queue. Must exceed `LINES_MAX`, to leave space for background jobs.
@@ -67,6 +72,8 @@ const JOBS_MAX: usize = 64;
 const LINES_MAX: usize = 32;
 /// Maximum size of the cache from message id to conversation, which `/reply` and `/edit` use.
 const PLACES_MAX: usize = 10_000;
+/// Rows that the lobby needs at the start besides those of messages: the greeting, a date and two notes.
+const LOBBY_NOTE_ROWS: usize = 4;
 /// Interval of the checks for slow responses and presence timeouts.
 const TICK: Duration = Duration::from_millis(250);
 /// If a request has been in flight for this long, the user is told that it is being retried.
@@ -82,13 +89,16 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
     }
     let (account, unread, keys) = login::login(global).await?;
     let name = account.name.clone();
-    let expiring = account.expiring_files().await;
-    let next = unread_after(0, None);
-    let live = Connection::start(&account, Some(inbox::last_received(commands::HISTORY)), next);
+    let mut view = View::start(global)?;
+    let next = first_page(&mut view);
+    // The last messages of the mailbox must not push unread messages off the screen.
+    let spare_rows = if view.is_terminal() { u64::from(next.page_size).saturating_sub(unread) } else { u64::MAX };
+    let last = (spare_rows > 0).then(|| inbox::last_received(spare_rows.min(commands::HISTORY.into()) as u32));
+    let live = Connection::start(&account, last, next, &view);
     let (jobs, mut done) = Worker::start(account, global);
     let mut talk = Talk {
         live,
-        view: View::start(global)?,
+        view,
         name,
         keys,
         jobs,
@@ -97,7 +107,7 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         next,
         places: BTreeMap::new(),
         contacts: Contacts::default(),
-        unseen: BTreeMap::new(),
+        unread: BTreeMap::new(),
         unmarked: Vec::new(),
         marking: false,
         renewing: false,
@@ -110,21 +120,14 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         node: None,
         is_disconnected: false,
         began: false,
-        is_paging: false,
         is_line_requested: false,
         ending: false,
-        failed: 0,
+        line_number: 0,
+        has_script_failed: false,
         end: None,
     };
     let greeting = format!("You are {BOLD}{}{BOLD:#}; {unread} unread", visible(&talk.name));
     talk.view.show("hello", json!({ "account": talk.name }), &greeting)?;
-    if expiring > 0 {
-        let files = count(expiring, "old file");
-        let text = format!(
-            "the server has little room left, and will soon delete {files} of your conversations; `chat export NAME` saves them"
-        );
-        talk.view.note("expiring_files", json!({ "files": expiring }), &text)?;
-    }
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while talk.end.is_none() {
@@ -148,14 +151,19 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
     talk.finish().await
 }
 
+/// Returns the query with which a feed begins: for the oldest unread messages, at a terminal as many as the lobby has
+/// rows for.
+fn first_page(view: &mut View) -> chat::ListChanges {
+    let rows = view.terminal().map_or(usize::MAX, |terminal| terminal.room_height().saturating_sub(LOBBY_NOTE_ROWS));
+    chat::ListChanges { page_size: rows.clamp(1, PAGE as usize) as u32, ..unread_after(0, None) }
+}
+
 /// The background tasks of one session: feed, polls, notices and keep-alive. Dropping the connection ends them, so that
 /// late events of an old session are never mistaken for events of a new session.
 struct Connection {
     session: Session,
     notices: Notices,
     feed: Feed,
-    /// Whether the feed's backlog, which predates this session, has been shown.
-    is_caught_up: bool,
     /// The results of [`node::poll`].
     polled: mpsc::Receiver<Result<String, String>>,
     _polling: JoinSet<()>,
@@ -164,12 +172,12 @@ struct Connection {
 
 impl Connection {
     /// Spawns the tasks, none of which consumes a sequence number. `first` and `list` are those of [`Feed::start`].
-    fn start(account: &Account, first: Option<Query>, list: chat::ListChanges) -> Self {
+    fn start(account: &Account, first: Option<Query>, list: chat::ListChanges, view: &View) -> Self {
         let (session, (sender, polled), mut polling) = (account.session.clone(), mpsc::channel(1), JoinSet::new());
         polling.spawn(node::poll(session.clone(), sender));
         let (notices, alive) = (Notices::start(session.clone()), session.keep_alive_in_background());
-        let feed = Feed::start(account, first, list);
-        Self { session, notices, feed, is_caught_up: false, polled, _polling: polling, _alive: alive }
+        let feed = Feed::start(account, first, list, if view.is_terminal() { Backlog::Skip } else { Backlog::Deliver });
+        Self { session, notices, feed, polled, _polling: polling, _alive: alive }
     }
 }
 
@@ -188,16 +196,16 @@ struct Talk {
     /// The conversations of the latest messages that were shown or sent, by the messages' ids.
     places: BTreeMap<u64, Conversation>,
     contacts: Contacts,
-    /// The unread messages that haven't been on the screen yet, by id.
-    unseen: BTreeMap<u64, (Conversation, chat::Message)>,
+    /// The unread messages of each conversation, by its id.
+    unread: BTreeMap<u64, Unread>,
     /// Messages that were shown and aren't marked as read yet: `(conversation, message id)`.
     unmarked: Vec<(u64, u64)>,
     marking: bool,
     renewing: bool,
     /// Whether the login has ended and couldn't be renewed automatically, so that the user must type `/login`.
     logged_out: bool,
-    /// The unfinished jobs for typed lines, oldest first: when each started, and whether it [opens](Job::opens) a
-    /// conversation.
+    /// The unfinished jobs for typed lines, oldest first: when each started, and whether it
+    /// [holds input](Job::holds_input).
     in_flight: VecDeque<(Instant, bool)>,
     slow_reported: bool,
     /// Jobs that failed because the login had ended. They are repeated after it is renewed.
@@ -208,16 +216,15 @@ struct Talk {
     presence_deadline: Option<Instant>,
     node: Option<String>,
     is_disconnected: bool,
-    /// Whether the messages from before the start have been shown.
+    /// Whether the feed has listed the conversations, and has shown or skipped the messages from before the start.
     began: bool,
-    /// Whether the feed has further pages.
-    is_paging: bool,
     /// Whether the event loop is ready to accept the next input line.
     is_line_requested: bool,
-    /// Whether the user has asked to quit. The program still waits until all lines are sent.
+    /// Whether the user has asked to quit, or a script has failed. The program still waits until all lines are sent.
     ending: bool,
-    /// How many of the typed lines failed.
-    failed: usize,
+    /// The number of the last input line, from 1.
+    line_number: u64,
+    has_script_failed: bool,
     /// The result of the interactive mode, once it has ended.
     end: Option<Result<()>>,
 }
@@ -228,9 +235,11 @@ impl Talk {
     fn advance(&mut self) {
         let room = if self.view.is_terminal() { LINES_MAX } else { 1 };
         let waiting = self.awaiting_login.len() + self.queued_after_login.len();
-        // After each login, input waits for the feed's backlog. While logged out, it is always accepted, for `/login`.
-        let is_free = self.presence_deadline.is_none() && !self.is_opening();
-        let ready = self.logged_out || (self.live.is_caught_up && is_free && self.in_flight.len() + waiting < room);
+        // A script's first line waits for the earlier messages, so that the order of its output is fixed.
+        let is_free =
+            (self.began || self.view.is_terminal()) && self.presence_deadline.is_none() && !self.is_input_held();
+        // While the user is logged out, input is always accepted, for `/login`.
+        let ready = self.logged_out || (is_free && self.in_flight.len() + waiting < room);
         if ready && !self.is_line_requested && !self.ending {
             self.is_line_requested = true;
         }
@@ -245,22 +254,25 @@ impl Talk {
         }
     }
 
-    /// Whether input waits for a conversation that is being opened, because it may be meant for that conversation.
-    fn is_opening(&self) -> bool {
+    /// Whether input waits for the result of a job, see [`Job::holds_input`].
+    fn is_input_held(&self) -> bool {
         let mut waiting = self.awaiting_login.iter().chain(&self.queued_after_login);
-        self.in_flight.iter().any(|(_, opens)| *opens) || waiting.any(Job::opens)
+        self.in_flight.iter().any(|(_, holds_input)| *holds_input) || waiting.any(Job::holds_input)
     }
 
     fn draw(&mut self) {
-        let (prompt, status, is_opening) = (self.prompt(), self.status(), self.is_opening());
+        let (prompt, status, is_input_held) = (self.prompt(), self.status(), self.is_input_held());
         if let Some(terminal) = self.view.terminal() {
-            terminal.update(prompt, self.is_line_requested, is_opening, status);
+            terminal.update(prompt, self.is_line_requested, is_input_held, status);
         }
     }
 
     /// The text of the status row.
     fn status(&mut self) -> String {
-        let mut status = format!("{} · {} unread", visible(&self.name), self.unseen.len());
+        let mut status = visible(&self.name);
+        if self.began {
+            status.push_str(&format!(" · {} unread", self.unread_count()));
+        }
         if let Some(node) = &self.node {
             status.push_str(&format!(" · at {node}"));
         }
@@ -273,15 +285,12 @@ impl Talk {
         if self.slow_reported {
             status.push_str(&format!(" · {} on the way", self.in_flight.len()));
         }
-        for (place, unread, is_mentioned) in self.unseen_conversations() {
-            if !is_mentioned && self.conversations.get(&place.id).is_some_and(|known| known.is_muted) {
-                continue;
-            }
-            let mention = if is_mentioned { format!(" with @{}", visible(&self.name)) } else { String::new() };
-            status.push_str(&format!(" · {unread} by {}{mention}", visible(&place.name)));
-        }
         for name in self.contacts.typing(Instant::now()) {
             status.push_str(&format!(" · {} is typing…", visible(name)));
+        }
+        for (place, unread) in self.unread_conversations().into_iter().filter(|(place, _)| !is_silenced(place)) {
+            let mention = if place.mentions > 0 { format!(" with @{}", visible(&self.name)) } else { String::new() };
+            status.push_str(&format!(" · {unread} by {}{mention}", visible(&place.name)));
         }
         status
     }
@@ -317,7 +326,7 @@ impl Talk {
             self.queued_after_login.push_back(job);
             return;
         }
-        self.in_flight.push_back((Instant::now(), job.opens()));
+        self.in_flight.push_back((Instant::now(), job.holds_input()));
         self.queue_job(job);
     }
 
@@ -338,14 +347,14 @@ impl Talk {
         }
     }
 
-    /// While the user is logged out, fails the waiting jobs that would hold up input, and with it `/login`: those that open
-    /// a conversation, and those beyond `LINES_MAX`.
+    /// While the user is logged out, fails the waiting jobs that would hold up input, and with it `/login`: those that
+    /// [hold input](Job::holds_input), and those beyond `LINES_MAX`.
     fn reject_jobs_without_login(&mut self) -> Result<()> {
         if !self.logged_out {
             return Ok(());
         }
         for job in self.waiting() {
-            if job.opens() || self.awaiting_login.len() == LINES_MAX {
+            if job.holds_input() || self.awaiting_login.len() == LINES_MAX {
                 self.fail_job(&job, &not_logged_in("the login has ended; write /login first"))?;
             } else {
                 self.awaiting_login.push_back(job);
@@ -391,12 +400,12 @@ impl Talk {
         let text = format!(
             "{}, {} unread, at {node}. Here: {}. Not here: {}",
             visible(&self.name),
-            self.unseen.len(),
+            self.unread_count(),
             names(&here),
             names(&away)
         );
         let json = json!({
-            "account": self.name, "unread": self.unseen.len(), "node": self.node, "here": here, "not_here": away,
+            "account": self.name, "unread": self.unread_count(), "node": self.node, "here": here, "not_here": away,
         });
         self.view.show("who", json, &text)
     }
@@ -411,8 +420,8 @@ impl Talk {
         self.contacts.leave(&self.live.notices);
         self.live.notices.finish().await;
         match self.end.take() {
-            Some(Ok(())) if self.failed > 0 && !self.view.is_terminal() => {
-                Err(anyhow::anyhow!("lines that failed: {}", self.failed))
+            Some(Ok(())) if self.has_script_failed => {
+                Err(anyhow::anyhow!("stopped at line {}, which has failed", self.line_number))
             }
             Some(end) => end,
             None => Ok(()),

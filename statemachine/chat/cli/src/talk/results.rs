@@ -64,11 +64,10 @@ impl Talk {
 
     /// Reports that the job of a typed line has failed.
     pub(super) fn fail_job(&mut self, job: &Job, error: &anyhow::Error) -> Result<()> {
-        self.failed += 1;
         if job.opens() {
             self.open(None)?; // Lines that were typed ahead must not go to the previous conversation.
         }
-        self.view.failed(&job.failure_text(), error)
+        self.fail_line(&job.failure_text(), error)
     }
 
     fn reply(&mut self, job: Job, reply: Reply, executed: Option<Executed>) -> Result<()> {
@@ -82,13 +81,18 @@ impl Talk {
             (Job::Save { message_id, path: Some(path) }, Reply::Done(_)) => {
                 self.view.show("saved", output::saved_json(message_id, &path), &output::saved(message_id, &path))
             }
+            (Job::Read { limit, .. }, Reply::Messages(unread)) => self.show_unread(unread.messages, limit),
+            (Job::MarkAll, Reply::Marked(chat::Marked { count, .. })) => {
+                self.live.feed.request(Request::Changes);
+                self.view.show("marked", json!({ "marked": count }), &output::marked(count.into()))
+            }
             (Job::Query(_), Reply::Messages(listed)) => {
                 for message in &listed.messages {
                     let known = self.conversations.get(&message.conversation).map(Conversation::from);
                     self.remember(message, &known.unwrap_or_else(|| Conversation::with(&message.from)));
                 }
                 let (mut json, text) = output::listing(&listed.messages, &[], 0);
-                json["unread"] = self.unseen.len().into();
+                json["unread"] = self.unread_count().into();
                 self.view.show("messages", json, &text)
             }
             (Job::Query(Query::ListMembers(_)), Reply::Accounts(members)) => {

@@ -40,7 +40,7 @@ pub(super) struct Room {
 pub(super) struct Rooms {
     rooms: Vec<Room>,
     current: usize,
-    /// Ids of the messages that have been on the screen. Only those of unread messages are kept.
+    /// Ids of the messages that have been on the screen since the event loop last emptied this set.
     pub(super) drawn: BTreeSet<u64>,
 }
 
@@ -80,12 +80,10 @@ impl Room {
         self.lines.extend(missing);
     }
 
-    /// Drops the older half of the lines if there are too many, but keeps the messages from `first_kept` on.
-    fn trim(&mut self, first_kept: u64) {
+    /// Drops the older half of the lines if there are too many.
+    fn trim(&mut self) {
         if self.lines.len() > LINES_MAX {
-            let is_old = |line: &&Line| !matches!(line, Line::Message(message, _) if message.id >= first_kept);
-            let count = self.lines.iter().take(self.lines.len() - LINES_MAX / 2).take_while(is_old).count();
-            self.lines.drain(..count);
+            self.lines.drain(..self.lines.len() - LINES_MAX / 2);
             let first = self.messages().next().map(|message| message.id);
             self.history = self.history.map(|_| first);
         }
@@ -99,10 +97,10 @@ impl Room {
     }
 
     /// Adds the page of the history before `before_id`, or the newest page if that is 0.
-    pub(super) fn put_history(&mut self, page: Messages, before_id: u64, is_unseen: impl Fn(u64) -> bool) {
+    pub(super) fn put_history(&mut self, page: Messages, before_id: u64) {
         if before_id == 0 {
             // The other messages may be outdated, or have gaps. The feed delivers those after the page.
-            let is_kept = |id| is_unseen(id) || page.messages.binary_search_by_key(&id, |message| message.id).is_ok();
+            let is_kept = |id| page.messages.binary_search_by_key(&id, |message| message.id).is_ok();
             self.lines.retain(|line| !matches!(line, Line::Message(message, _) if !is_kept(message.id)));
         } else if self.history != Some(Some(before_id)) {
             return;
@@ -190,9 +188,10 @@ impl Rooms {
         self.rooms.iter_mut().for_each(|room| room.history = None);
     }
 
-    /// Bounds the size of all rooms, but keeps the messages from `first_kept` on.
-    pub(super) fn trim(&mut self, first_kept: u64) {
-        self.rooms.iter_mut().for_each(|room| room.trim(first_kept));
+    /// Bounds the size of all rooms, except of the one on the screen while the user has scrolled up in it.
+    pub(super) fn trim(&mut self) {
+        let rooms = self.rooms.iter_mut().enumerate();
+        rooms.filter(|(at, room)| *at != self.current || room.scrolled == 0).for_each(|(_, room)| room.trim());
     }
 
     /// Shows a conversation, or the lobby.

@@ -52,8 +52,8 @@ pub(super) struct Terminal {
     secret: Option<String>,
     /// Whether the event loop accepts another line. If not, an Enter key stays queued until it does.
     is_ready: bool,
-    /// Whether a room is being opened. Typed keys wait, because they are meant for that room.
-    is_opening: bool,
+    /// Whether typed keys wait for the result of a line, for example because they are meant for the room that it opens.
+    is_input_held: bool,
     /// The notes since input began to lag behind the user's keys. Each room that is opened meanwhile repeats them, or they
     /// would be visible only for a moment.
     carried: Vec<String>,
@@ -100,7 +100,7 @@ impl Terminal {
             prompt: String::new(),
             secret: None,
             is_ready: false,
-            is_opening: false,
+            is_input_held: false,
             carried: Vec::new(),
             status: String::new(),
             names: BTreeSet::new(),
@@ -139,7 +139,7 @@ impl Terminal {
     pub(super) async fn input(&mut self) -> Input {
         loop {
             while let Some(key) = self.keys.pop_front() {
-                if self.is_opening || (key == Key::Enter && !self.is_ready) {
+                if self.is_input_held || (key == Key::Enter && !self.is_ready) {
                     self.keys.push_front(key);
                     break;
                 }
@@ -166,7 +166,7 @@ impl Terminal {
 
     /// Handles a key. Returns an event if the interactive mode must react to it.
     fn press(&mut self, key: Key) -> Option<Input> {
-        let page = |terminal: &mut Self| terminal.compose().room_height.saturating_sub(2).max(1);
+        let page = |terminal: &mut Self| terminal.room_height().saturating_sub(2).max(1);
         match key {
             Key::Enter => {
                 self.is_ready = false;
@@ -253,10 +253,10 @@ impl Terminal {
     }
 
     /// Sets the prompt and the status row, and redraws. `is_ready` is true if the event loop accepts another line, and
-    /// `is_opening` while a conversation is being opened.
-    pub(super) fn update(&mut self, prompt: String, is_ready: bool, is_opening: bool, status: String) {
-        (self.prompt, self.is_ready, self.is_opening, self.status) = (prompt, is_ready, is_opening, status);
-        if !is_opening && self.keys.is_empty() {
+    /// `is_input_held` while all keys must wait.
+    pub(super) fn update(&mut self, prompt: String, is_ready: bool, is_input_held: bool, status: String) {
+        (self.prompt, self.is_ready, self.is_input_held, self.status) = (prompt, is_ready, is_input_held, status);
+        if !is_input_held && self.keys.is_empty() {
             self.carried.clear();
         }
         self.draw();
@@ -269,6 +269,11 @@ impl Terminal {
 
     pub(super) fn names<'a>(&mut self, names: impl Iterator<Item = &'a String>) {
         self.names = names.cloned().collect();
+    }
+
+    /// Returns the number of rows for messages and notes.
+    pub(super) fn room_height(&mut self) -> usize {
+        self.compose().room_height
     }
 
     fn compose(&mut self) -> Frame {

@@ -20,6 +20,7 @@ use crate::{
     conversation::Conversation,
     device::Device,
     failure::{explain, needs_login, not_logged_in},
+    feed,
     files::Attachment,
     inbox,
     keys::Keys,
@@ -60,6 +61,11 @@ pub(super) enum Job {
     Save { message_id: u64, path: Option<PathBuf> },
     /// Marks messages as read, see [`Account::mark`].
     Mark(Vec<(u64, u64)>),
+    /// Marks all messages as read.
+    MarkAll,
+    /// Fetches the oldest unread messages for `/read`: `limit` to be shown, and `marked` more, as that many may have
+    /// been shown already.
+    Read { limit: usize, marked: usize },
     /// Replaces the ended session `gone`: with a login that another command has saved meanwhile, or by logging in
     /// again.
     Renew { gone: SessionId, keys: Option<Keys> },
@@ -71,6 +77,12 @@ impl Job {
     /// Whether the job's result opens a conversation.
     pub(super) const fn opens(&self) -> bool {
         matches!(self, Self::Find(..) | Self::Execute(Action::CreateGroup(_)))
+    }
+
+    /// Whether later input depends on the job's result: a text goes to the conversation that was opened, and `/read`
+    /// continues after the messages of the previous `/read`.
+    pub(super) const fn holds_input(&self) -> bool {
+        self.opens() || matches!(self, Self::Read { .. })
     }
 
     /// Returns the prefix for this job's error message, such as `not sent to bob ("hi")`.
@@ -189,6 +201,14 @@ impl Worker {
             Job::Query(Query::ListHistory(query)) => inbox::history(&self.account, query).await.map(Reply::Messages),
             Job::Query(query) => self.account.query(query).await,
             Job::Mark(shown) => self.account.mark(self.lineage, shown, None).await.map(|()| Reply::Done(chat::Done {})),
+            Job::MarkAll => {
+                let count = u32::try_from(self.account.mark_all().await?).unwrap_or(u32::MAX);
+                Ok(Reply::Marked(chat::Marked { count, more: false }))
+            }
+            Job::Read { limit, marked } => {
+                let (messages, _) = feed::unread_messages(&self.account, 0, limit + marked).await?;
+                Ok(Reply::Messages(chat::Messages { messages, ..Default::default() }))
+            }
             Job::Renew { gone, keys } => self.renew(gone, keys, done).await,
             Job::Forget => {
                 self.account.store.forget(&self.account.name)?;

@@ -33,7 +33,7 @@ fn file_is_sent_and_saved_without_replacing_another_one() {
     let (shown, _) = bob.run(0, &["messages"]);
     assert!(shown.contains("[file my cat.png, image/png, 585.9 KiB] What a cat!"), "{shown}");
     let read: Value = serde_json::from_str(&bob.run(0, &["-o", "json", "read"]).0).unwrap();
-    let file = json!({ "name": "my cat.png", "media_type": "image/png", "bytes": SIZE, "is_expiring": false });
+    let file = json!({ "name": "my cat.png", "media_type": "image/png", "bytes": SIZE });
     assert_eq!(read["messages"][1]["file"], file);
 
     let folder = bob.folder.path().join("received");

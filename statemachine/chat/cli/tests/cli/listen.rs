@@ -1,4 +1,4 @@
-//! Tests the lines of `chat listen`.
+//! Tests the lines of `chat listen`, and how commands mark messages as read.
 
 use replicator_proto::chat::v1::{self as chat, chat_request::Action, chat_response::Result as Reply};
 use serde_json::{Value, json};
@@ -50,6 +50,42 @@ fn json_lines_name_the_change_and_its_conversation() {
         assert_eq!(line["conversation"], json!({ "id": team, "name": "team", "is_group": true }), "{line}");
         assert_eq!(line["group"], json!({ "id": team, "name": "team" }), "{line}");
     }
+}
+
+#[test]
+fn one_request_marks_the_messages_of_many_conversations() {
+    let (server, alice) = start();
+    let groups: Vec<_> = (0..15).map(|n| server.create_group("bob", &format!("team {n}"), &["alice"])).collect();
+    assert_eq!(alice.run(0, &["mark-read"]).0, "marked 15 messages as read\n", "the notices that added her");
+    for args in [&["listen", "--count", "15"][..], &["read", "15"], &[]] {
+        groups.iter().for_each(|group| server.post("bob", *group, "news"));
+        let before = server.request_count();
+        assert_eq!(alice.run(0, args).0.matches("news").count(), 15, "{args:?}");
+        assert_eq!(server.request_count() - before, 1, "{args:?}");
+        assert_eq!(alice.run(0, &["whoami"]).0, "alice; 0 unread\n", "{args:?}");
+    }
+}
+
+#[test]
+fn unread_counts_are_exact() {
+    let (server, alice) = start();
+    let team = server.create_group("alice", "team", &["bob"]);
+    (0..250).for_each(|_| server.post("bob", team, "@alice"));
+    assert_eq!(alice.run(0, &["whoami"]).0, "alice; 250 unread\n");
+    assert!(alice.run(0, &["chats"]).0.contains("250, 250 for you"));
+    assert!(alice.run(0, &["read", "2"]).0.ends_with("\n248 more unread\n"));
+}
+
+#[test]
+fn mark_read_marks_more_conversations_than_one_request_can() {
+    let (server, alice) = start();
+    for name in (0..1_001).map(|n| format!("user{n}")) {
+        server.enter_with_key(&name, &[1; 32]);
+        server.deliver(&name, "alice", "news");
+    }
+    assert_eq!(alice.run(0, &["mark-read"]).0, "marked 1001 messages as read\n");
+    assert_eq!(alice.run(0, &["whoami"]).0, "alice; 0 unread\n");
+    assert_eq!(alice.run(0, &["-o", "json", "mark-read"]).0, "{\"marked\":0}\n");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests the program `chat` with mock servers: what it prints and saves, and which failures it survives.
 #![allow(clippy::unwrap_used, reason = "clippy.toml allows it in test functions, but not in their helpers")]
 
+mod accounts;
 mod files;
 mod listen;
 mod names;

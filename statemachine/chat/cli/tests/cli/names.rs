@@ -77,12 +77,12 @@ fn interactive_mode_resolves_names_like_commands() {
     let (server, alice) = start(&["bob", "Ops"]);
     server.create_group("alice", "team", &["bob"]);
     let ops = server.create_group("alice", "ops", &["bob"]);
-    let lines = format!(
-        "@TEAM 1\n@Bob 2\n/to Team\n3\n@ops lost\n/to ops\nlost\n@account:ops 4\n@id:{ops} 5\n/to group:ops\n6\n"
-    );
-    let (_, errors) = alice.run_with(1, &[], &lines);
-    assert_eq!(errors.matches("ops has several meanings").count(), 2, "{errors}");
-    assert!(errors.contains("lines that failed: 3"), "{errors}");
+    let lines = format!("@TEAM 1\n@Bob 2\n/to Team\n3\n@account:ops 4\n@id:{ops} 5\n/to group:ops\n6\n");
+    alice.run_with(0, &[], &lines);
+    for lines in ["@ops lost\n", "/to team\n/to ops\nlost\n"] {
+        let (_, errors) = alice.run_with(1, &[], lines);
+        assert!(errors.contains("ops has several meanings"), "{errors}");
+    }
     assert_eq!(texts(&server, "bob"), ["1", "2", "3", "5", "6"]);
     assert_eq!(texts(&server, "Ops"), ["4"]);
 }

@@ -1,10 +1,11 @@
 //! Mock servers: the real chat module, compiled natively, behind a session table and scripted faults.
 
+mod admin;
 mod cluster;
 mod module;
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -25,7 +26,7 @@ use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Code, Request, Response, Status, Streaming, transport::server::TcpIncoming};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use self::module::Module;
+use self::{admin::Admin, module::Module};
 
 /// A text that is longer than the chat of these servers allows.
 pub(crate) const TOO_LONG: &str = "a text with more than thirty bytes";
@@ -65,12 +66,18 @@ struct State {
     pushes: Vec<([u8; 16], pb::Push)>,
     /// Whether a version of the module runs that knows neither reactions nor editing.
     is_old: bool,
+    /// Whether the nodes reject the admin API, as they do for callers without a certificate if they use TLS.
+    is_public: bool,
     drops_events: bool,
     lineage: u64,
     /// *Invariant:* equals the log index that the module saw last.
     log_index: u64,
     faults: VecDeque<Fault>,
     typed_to: Vec<String>,
+    /// Number of requests that the module has got.
+    request_count: usize,
+    /// Ids of the messages that clients have fetched. A set, because a client repeats a query that is slow.
+    fetched: BTreeSet<u64>,
 }
 
 #[derive(Clone)]
@@ -81,6 +88,8 @@ struct Node {
     changed: watch::Sender<()>,
     /// While true, calls and events wait.
     is_paused: watch::Sender<bool>,
+    /// While true, queries of the feed wait.
+    is_feed_paused: watch::Sender<bool>,
     /// Notices that are pushed and not stored, each with the id of its session or topic.
     passing: broadcast::Sender<([u8; 16], Vec<u8>)>,
 }
@@ -114,6 +123,7 @@ impl Server {
             sessions: HashMap::new(),
             connected: Vec::new(),
             devices: HashMap::new(),
+            is_public: false,
             drops_events: false,
             lineage: 5,
             pushes: Vec::new(),
@@ -121,12 +131,15 @@ impl Server {
             log_index: 0,
             faults: VecDeque::new(),
             typed_to: Vec::new(),
+            request_count: 0,
+            fetched: BTreeSet::new(),
         };
         let node = Node {
             number: 0,
             state: Arc::new(Mutex::new(state)),
             changed: watch::Sender::new(()),
             is_paused: watch::Sender::new(false),
+            is_feed_paused: watch::Sender::new(false),
             passing: broadcast::Sender::new(16),
         };
         let mut addresses = Vec::new();
@@ -138,7 +151,8 @@ impl Server {
                 let _guard = runtime.enter();
                 TcpIncoming::from(listener).with_nodelay(Some(true))
             };
-            runtime.spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
+            let router = tonic::transport::Server::builder().add_service(service).add_service(Admin(node.clone()));
+            runtime.spawn(router.serve_with_incoming(incoming));
         }
         Self { node, addresses, runtime }
     }
@@ -165,6 +179,19 @@ impl Server {
     /// From now on a version runs that knows neither reactions nor editing.
     pub(crate) fn roll_back(&self) {
         self.node.state().is_old = true;
+    }
+
+    /// From now on no client is an operator of the cluster.
+    pub(crate) fn make_public(&self) {
+        self.node.state().is_public = true;
+    }
+
+    pub(crate) fn request_count(&self) -> usize {
+        self.node.state().request_count
+    }
+
+    pub(crate) fn fetched_count(&self) -> usize {
+        self.node.state().fetched.len()
     }
 
     /// Delivers a message, as if its sender used another client.
@@ -305,6 +332,7 @@ impl State {
         let is_unknown = self.is_old && matches!(action, Some(Action::React(_) | Action::Edit(_)));
         let request = if is_unknown { Vec::new() } else { request.to_vec() };
         let outcome = self.chat.request(session, request);
+        self.request_count += 1;
         self.log_index += 1;
         if !self.drops_events {
             self.retain(outcome.pushes.into_iter().map(|push| (push.to, push.payload)));
@@ -485,6 +513,10 @@ impl service::ReplicatorService for Node {
 
     async fn query(&self, request: Request<pb::QueryRequest>) -> Result<Response<pb::QueryResponse>, Status> {
         let request = request.into_inner();
+        let mut query = chat::ChatQuery::decode(&request.request[..]).unwrap();
+        if matches!(query.action, Some(chat_query::Action::ListChanges(_))) {
+            self.is_feed_paused.subscribe().wait_for(|is_paused| !is_paused).await.unwrap();
+        }
         self.wait_while_paused().await;
         let lies = self.lies();
         let mut state = self.state();
@@ -494,7 +526,6 @@ impl service::ReplicatorService for Node {
         if !request.session_id.is_empty() && !state.sessions.contains_key(&request.session_id[..]) {
             return Err(status(&error(Code::NotFound, pb::ErrorReason::SessionExpired, 0)));
         }
-        let mut query = chat::ChatQuery::decode(&request.request[..]).unwrap();
         match &mut query.action {
             // Each page has one account, so that clients must ask for the next page.
             Some(chat_query::Action::ListAccounts(list)) => list.page_size = 1,
@@ -503,8 +534,13 @@ impl service::ReplicatorService for Node {
         }
         let outcome = state.chat.query(session_id(&request.session_id), query);
         let mut reply = decode(outcome.reply());
-        if let Reply::LoggedIn(login) = &mut reply {
-            login.unread += u64::from(lies) * (self.number as u64 + 1);
+        match &mut reply {
+            Reply::LoggedIn(login) => login.unread += u64::from(lies) * (self.number as u64 + 1),
+            Reply::Changes(page) => {
+                state.fetched.extend(page.changes.iter().flat_map(|one| &one.message).map(|one| one.id))
+            }
+            Reply::Messages(page) => state.fetched.extend(page.messages.iter().map(|one| one.id)),
+            _ => {}
         }
         for push in outcome.pushes {
             let _ = self.passing.send((push.to, push.payload)); // Fails if nobody is subscribed.

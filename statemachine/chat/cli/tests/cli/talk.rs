@@ -1,7 +1,7 @@
 //! Tests the interactive mode with plain lines and with JSON.
 
 mod random;
-mod terminal;
+pub(crate) mod terminal;
 
 use std::{
     io::{BufRead as _, BufReader, Read, Write},
@@ -175,26 +175,41 @@ fn script_shows_all_unread_messages_and_sends_its_lines_in_order() {
 }
 
 #[test]
-fn failed_line_fails_the_script_but_not_the_next_line() {
+fn script_stops_at_its_first_failed_line() {
+    let too_long = format!("@bob {TOO_LONG}");
+    for (line, expected) in [
+        ("/too carl", "there is no /too"),
+        ("/to carl", "no account or group called carl"),
+        ("@nobody x", "not sent to nobody (\"x\")"),
+        (&too_long, "1 to 30 bytes"),
+        ("/file missing.png", "not sent to bob"),
+    ] {
+        let server = Server::start(1);
+        let (alice, _) = couple(&server);
+        server.deliver("bob", "alice", "shown");
+        let (_, errors) = alice.run_with(1, &[], &format!("/to bob\n\nbefore\n{line}\nfor carl\n@bob after\n"));
+        assert!(errors.contains(expected) && errors.contains("stopped at line 4"), "{line}: {errors}");
+        assert_eq!((server.texts("bob"), server.unread("alice")), (vec!["before".to_owned()], 0), "{line}");
+    }
+}
+
+#[test]
+fn script_gets_all_unread_messages_of_several_pages() {
     let server = Server::start(1);
     let (alice, _) = couple(&server);
-    let (said, errors) = alice.run_with(1, &[], &format!("lost\n@nobody x\n/frob\n@bob {TOO_LONG}\n@bob kept\n"));
-    assert!(said.contains("to bob: kept"), "{said}");
-    for expected in
-        ["to whom?", "not sent to nobody (\"x\")", "there is no /frob", "1 to 30 bytes", "lines that failed: 4"]
-    {
-        assert!(errors.contains(expected), "{expected}: {errors}");
-    }
-    assert_eq!(server.texts("bob"), ["kept"]);
+    (0..1_100).for_each(|_| server.deliver("bob", "alice", "earlier"));
+    assert_eq!(alice.run(0, &[]).0.matches("earlier").count(), 1_100);
+    assert_eq!(server.unread("alice"), 0);
 }
 
 #[test]
 fn conversation_sends_and_receives_reactions_and_edits() {
     let server = Server::start(1);
     let (alice, bob) = couple(&server);
+    for (line, expected) in [("/edit 1 to nobody", "Write /to NAME first"), ("lost", "to whom?")] {
+        assert!(alice.run_with(1, &[], line).1.contains(expected), "{line}");
+    }
     let (mut alice, mut bob) = (Talk::json(&alice), Talk::json(&bob));
-    alice.say("/edit 1 to nobody");
-    assert!(alice.event("error")["message"].as_str().unwrap().contains("Write /to NAME first"));
     alice.say("/to bob");
     alice.say("helo");
     bob.event("message");
@@ -211,7 +226,7 @@ fn conversation_sends_and_receives_reactions_and_edits() {
     server.roll_back();
     bob.say("/react 1 👍");
     assert!(bob.event("error")["message"].as_str().unwrap().contains("`replicator module activate chat.wasm`"));
-    assert_eq!((alice.end(), bob.end()), (1, 1));
+    assert_eq!((alice.end(), bob.end()), (0, 1));
 }
 
 #[test]
@@ -322,6 +337,7 @@ fn expired_login_is_renewed_with_a_known_password() {
     server.forget_sessions();
     server.deliver("bob", "alice", "while nobody was logged in");
     assert_eq!(talk.event("login")["state"], "renewed");
+    talk.event("message");
     talk.say("@bob still here");
     talk.event("sent");
     assert_eq!(talk.end(), 0);

@@ -19,8 +19,14 @@ impl Server {
         Argon2::new(Algorithm::Argon2id, argon2::Version::V0x13, Params::new(19_456, 2, 1, Some(32)).unwrap())
             .hash_password_into(format!("secret of {name}").as_bytes(), &salt[..16], &mut secret)
             .unwrap();
-        let (key, session) = (SigningKey::from_bytes(&secret), self.node.state().connect());
+        self.enter_with_key(name, &secret);
+    }
+
+    /// Like [`Server::enter`], for an account without a password, which saves the key derivation.
+    pub(crate) fn enter_with_key(&self, name: &str, secret: &[u8; 32]) {
+        let (key, session) = (SigningKey::from_bytes(secret), self.node.state().connect());
         self.node.state().devices.insert(name.to_owned(), session);
+        self.node.state().chat.set_user(session, format!("certificate:{name}"));
         let public_key = key.verifying_key().to_bytes().to_vec();
         self.request(name, Action::Register(chat::Register { account: name.to_owned(), public_key }));
         let signature = key.sign(&[b"chat.v1 login\0", &session.0[..], name.as_bytes()].concat()).to_vec();
@@ -34,6 +40,11 @@ impl Server {
             Reply::Conversation(group) => group.id,
             reply => panic!("{reply:?}"),
         }
+    }
+
+    /// Sends a message to a conversation.
+    pub(crate) fn post(&self, from: &str, conversation: u64, text: &str) {
+        self.act(from, Action::Post(chat::Post { conversation, text: text.to_owned(), ..Default::default() }));
     }
 
     /// Returns the messages of all conversations of an account, in order.
@@ -71,6 +82,11 @@ impl Server {
         self.node.is_paused.send_replace(is_paused);
     }
 
+    /// Holds back the clients' queries of the feed, or releases them.
+    pub(crate) fn set_feed_paused(&self, is_paused: bool) {
+        self.node.is_feed_paused.send_replace(is_paused);
+    }
+
     /// Sets whether the events of further requests are lost.
     pub(crate) fn set_dropping_events(&self, drops_events: bool) {
         self.node.state().drops_events = drops_events;
@@ -101,8 +117,9 @@ impl Server {
         let mut state = self.node.state();
         state.chat.restore(backup);
         // Use up the ids of the old sessions, and log out those that are in the backup.
-        for _ in &state.connected {
-            state.chat.disconnect(state.chat.connect());
+        for sessions in state.connected.chunk_by(|one, next| one.lineage() == next.lineage()) {
+            sessions.iter().for_each(|_| state.chat.disconnect(state.chat.connect()));
+            state.chat.begin_lineage();
         }
         (state.lineage, state.log_index) = (state.lineage + 1, 2 * state.connected.len() as u64);
         (state.sessions, state.devices, state.pushes) = Default::default();

@@ -47,6 +47,10 @@ impl Module {
         self.call(|chat| chat.connect().session)
     }
 
+    pub(super) fn set_user(&self, session: SessionId, user: String) {
+        self.call(move |chat| chat.set_user(session, Some(&user)));
+    }
+
     pub(super) fn disconnect(&self, session: SessionId) {
         self.call(move |chat| drop(chat.disconnect(session)));
     }
@@ -63,6 +67,11 @@ impl Module {
     pub(super) fn swap(&self) {
         let config = self.config.clone().into_bytes();
         self.jobs.send(Box::new(move |chat| chat.swap(&config).unwrap())).unwrap();
+    }
+
+    /// Makes the ids of further sessions belong to the next lineage.
+    pub(super) fn begin_lineage(&self) {
+        self.call(Harness::recover);
     }
 
     pub(super) fn back_up(&self) -> Backup {

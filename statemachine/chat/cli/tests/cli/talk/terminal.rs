@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-use replicator_proto::chat::v1::{TypingNotice, Unsend, chat_push::Event, chat_request::Action};
+use replicator_proto::chat::v1::{Mute, TypingNotice, Unsend, chat_push::Event, chat_request::Action};
 use rustix::{
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
     termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize},
@@ -19,7 +19,7 @@ use super::{PATIENCE, Talk, WAIT_MAX, couple, wait_until};
 use crate::{User, server::Server};
 
 /// A running `chat` at a pseudo-terminal.
-pub(super) struct Terminal {
+pub(crate) struct Terminal {
     pub(super) talk: Talk,
     master: File,
     output: mpsc::Receiver<Vec<u8>>,
@@ -99,6 +99,16 @@ impl Terminal {
         Self::with_size(command, 24, 80)
     }
 
+    /// Starts `chat` with `args` for a user who types passwords.
+    pub(crate) fn attended(user: &User, args: &[&str]) -> Self {
+        // `chat` asks for passwords at its controlling terminal. `setsid --ctty` makes standard input that terminal.
+        let (chat, mut command) = (user.command(args), Command::new("setsid"));
+        command.arg("--ctty").arg(chat.get_program()).args(args).env_clear();
+        command.envs(chat.get_envs().filter_map(|(key, value)| Some((key, value?))));
+        command.env("PATH", "/usr/bin:/bin").env_remove("CHAT_PASSWORD");
+        Self::start(command)
+    }
+
     pub(super) fn with_size(mut command: Command, rows: u16, columns: u16) -> Self {
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         grantpt(&master).unwrap();
@@ -129,8 +139,23 @@ impl Terminal {
         self.master.write_all(keys.as_bytes()).unwrap();
     }
 
+    /// Waits for a prompt, and types a line.
+    pub(crate) fn answer(&mut self, prompt: &str, line: &str) {
+        self.see(prompt);
+        self.keys(&format!("{line}\r"));
+    }
+
+    pub(crate) fn text(&self) -> String {
+        self.screen.text()
+    }
+
+    /// Waits until the program ends, and returns whether its exit code is 0.
+    pub(crate) fn succeeds(&mut self) -> bool {
+        self.talk.child.wait().unwrap().success()
+    }
+
     /// Waits until the terminal shows a text.
-    pub(super) fn see(&mut self, wanted: &str) {
+    pub(crate) fn see(&mut self, wanted: &str) {
         self.wait(wanted, |screen| screen.contains(wanted));
     }
 
@@ -226,14 +251,7 @@ fn terminal_has_a_view_for_each_conversation() {
 fn terminal_asks_for_the_password_of_an_expired_login() {
     let server = Server::start(1);
     let (alice, _) = couple(&server);
-    // `chat` asks for passwords at its controlling terminal. `setsid --ctty` makes standard input that terminal.
-    let mut command = alice.command(&[]);
-    let mut with_terminal = Command::new("setsid");
-    with_terminal.arg("--ctty").arg(command.get_program()).env_clear();
-    with_terminal.envs(command.get_envs().filter_map(|(key, value)| Some((key, value?))));
-    with_terminal.env("PATH", "/usr/bin:/bin").env_remove("CHAT_PASSWORD");
-    command = with_terminal;
-    let mut terminal = Terminal::start(command);
+    let mut terminal = Terminal::attended(&alice, &[]);
     terminal.see("alice · 0 unread");
     alice.run(0, &["logout"]);
     terminal.see("/login asks for the password");
@@ -302,6 +320,19 @@ fn lines_typed_ahead_go_to_the_conversation_that_is_being_opened() {
 }
 
 #[test]
+fn line_typed_after_a_failed_group_goes_to_nobody() {
+    let (server, alice) = with_backlog(0, "");
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("/to NAME chooses");
+    for group in ["party nobody", "\"party bob", ""] {
+        terminal.keys(&format!("/to bob\r/group {group}\rsurprise\r"));
+    }
+    terminal.keys("@bob last\r/quit\r");
+    assert!(terminal.succeeds());
+    assert_eq!(server.texts("bob"), ["last"]);
+}
+
+#[test]
 fn user_can_quit_while_a_name_is_being_resolved() {
     let server = Server::start(1);
     let (alice, _) = couple(&server);
@@ -333,16 +364,123 @@ fn draft_survives_the_deletion_of_a_conversations_only_message() {
     assert_eq!(server.texts("bob"), ["my answer goes on"]);
 }
 
-#[test]
-fn backlog_stays_unread_until_it_was_on_the_screen() {
+/// Returns a chat in which bob has sent alice the messages `line 1.` to `line {count}.`, each followed by `end`.
+fn with_backlog(count: u32, end: &str) -> (Server, User) {
     let server = Server::start(1);
     let (alice, _) = couple(&server);
-    for n in 1..=30 {
-        server.deliver("bob", "alice", &format!("line {n}."));
+    (1..=count).for_each(|n| server.deliver("bob", "alice", &format!("line {n}.{end}")));
+    (server, alice)
+}
+
+#[test]
+fn terminal_takes_lines_before_the_feed_has_answered() {
+    let (server, alice) = with_backlog(3, "");
+    server.set_feed_paused(true);
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("You are alice; 3 unread");
+    terminal.keys("@bob at once\r");
+    terminal.see("alice to bob: at once");
+    server.set_feed_paused(false);
+    terminal.see("line 3.");
+}
+
+#[test]
+fn lobby_loads_one_screen_of_a_backlog_and_counts_the_rest() {
+    let (server, alice) = with_backlog(2_000, "");
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("1982 by bob");
+    terminal.see("/to NAME chooses");
+    let texts = ["You are alice; 2000 unread", "line 1.", "line 18.", "/mark-read", "alice · 1982 unread"];
+    assert!(texts.iter().all(|text| terminal.text().contains(text)), "{}", terminal.text());
+    // A mark of this message would cover the messages that were skipped.
+    server.deliver("bob", "alice", "new");
+    terminal.see("bob: new");
+    terminal.keys("/quit\r");
+    assert!(terminal.succeeds());
+    assert_eq!((server.unread("alice"), server.fetched_count()), (1_983, 19));
+}
+
+#[test]
+fn opened_conversation_is_marked_once_its_backlog_was_on_the_screen() {
+    let (server, alice) = with_backlog(150, "");
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("132 by bob");
+    terminal.keys("/to bob\r");
+    terminal.see("line 150.");
+    server.wait_for("the lobby's marks", || (server.unread("alice") == 132).then_some(()));
+    // A key scrolls by 20 rows. The fourth reaches the top of the first 100 messages, and loads the older ones.
+    for top in [111, 91, 71, 51, 50, 31] {
+        if top != 50 {
+            terminal.keys("\x1b[5~"); // PgUp
+        }
+        terminal.see(&format!("line {top}."));
+    }
+    assert_eq!(server.unread("alice"), 132);
+    terminal.keys("\x1b[5~");
+    terminal.see("alice · 0 unread");
+    server.wait_for("the marks", || (server.unread("alice") == 0).then_some(()));
+}
+
+#[test]
+fn read_continues_after_the_lobby_and_mark_read_marks_the_rest() {
+    let (server, alice) = with_backlog(51, "");
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("33 by bob");
+    // The feed confirms the lobby's marks before it shows this deletion.
+    server.wait_for("the lobby's marks", || (server.unread("alice") == 33).then_some(()));
+    server.request("bob", Action::Unsend(Unsend { message_id: 51 }));
+    terminal.see("32 by bob");
+    terminal.keys("/read 2\r/read 1\r");
+    terminal.see("29 more unread");
+    let counts = [19, 20, 21, 22].map(|n| terminal.text().matches(&format!("line {n}.")).count());
+    assert_eq!(counts, [1, 1, 1, 0], "{}", terminal.text());
+    server.wait_for("the marks", || (server.unread("alice") == 29).then_some(()));
+    terminal.keys("/mark-read\r");
+    terminal.see("marked 29 messages as read");
+    terminal.see("alice · 0 unread");
+    server.deliver("bob", "alice", "new");
+    server.wait_for("the next mark", || (server.unread("alice") == 0).then_some(()));
+}
+
+#[test]
+fn alt_a_visits_each_unread_conversation_and_muted_ones_last() {
+    let server = Server::start(1);
+    let (alice, _) = couple(&server);
+    for name in ["builds", "team"] {
+        let conversation = server.create_group("alice", name, &["bob"]);
+        server.request("alice", Action::Mute(Mute { conversation, is_muted: name == "builds" }));
+        (0..50).for_each(|_| server.post("bob", conversation, name));
     }
     let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("50 by team");
+    assert!(!terminal.text().contains("by builds"), "{}", terminal.text());
+    for prompt in ["to team: \n", "to builds: \n", "to team: \n"] {
+        terminal.keys("\x1ba");
+        terminal.wait(prompt, |screen| screen.ends_with(prompt));
+    }
+}
+
+#[test]
+fn running_terminal_skips_a_flood_and_leaves_it_unread() {
+    let (server, alice) = with_backlog(0, "");
+    let mut terminal = Terminal::start(alice.command(&[]));
     terminal.see("/to NAME chooses");
-    terminal.see("alice · 30 unread");
+    server.set_feed_paused(true);
+    (1..=3_000).for_each(|n| server.deliver("bob", "alice", &format!("line {n}.")));
+    server.set_feed_paused(false);
+    terminal.see("more is unread");
+    terminal.keys("/to bob\r");
+    terminal.see("line 3000.");
+    let (fetched, unread) = (server.fetched_count(), server.unread("alice"));
+    assert!(fetched < 1_500 && unread > 2_900, "{fetched} fetched, {unread} unread");
+}
+
+#[test]
+fn backlog_stays_unread_until_it_was_on_the_screen() {
+    let (server, alice) = with_backlog(15, "\nsecond row");
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("/to NAME chooses");
+    terminal.see("alice · 15 unread");
     assert!(!terminal.screen.text().contains("line 1."), "{}", terminal.screen.text());
     terminal.keys("\x1b[5~"); // PgUp
     terminal.see("line 1.");
@@ -351,35 +489,31 @@ fn backlog_stays_unread_until_it_was_on_the_screen() {
 
 #[test]
 fn page_up_skips_no_message_under_a_tall_draft_and_a_command_scrolls_down() {
-    let server = Server::start(1);
-    let (alice, _) = couple(&server);
-    (1..=60).for_each(|n| server.deliver("bob", "alice", &format!("line {n}.")));
+    let (_server, alice) = with_backlog(60, "");
     let mut terminal = Terminal::start(alice.command(&[]));
-    terminal.see("/to NAME chooses");
+    terminal.see("42 by bob");
+    terminal.keys("/to bob\r");
+    terminal.see("line 60.");
     terminal.keys(&format!("{}end", "x".repeat(800)));
     terminal.see("end");
     let top = (1..=60).find(|n| terminal.screen.text().contains(&format!("line {n}."))).unwrap();
     terminal.keys("\x1b[5~"); // PgUp
     terminal.see(&format!("line {}.", top - 1));
     terminal.keys("\x03/read 1\r");
-    terminal.see("line 1.");
+    terminal.see("line 19.");
 }
 
 #[test]
 fn message_whose_beginning_was_not_painted_stays_unread() {
-    // 22 rows are for messages, and the first note takes one.
-    for later in [21, 1_001] {
-        let server = Server::start(1);
-        let (alice, _) = couple(&server);
-        server.enter("eve");
-        (22..later).for_each(|_| server.deliver("bob", "alice", "earlier"));
-        server.deliver("eve", "alice", "urgent\nsecond row");
-        (0..21).for_each(|_| server.deliver("bob", "alice", "later"));
-        (21..later.min(30)).for_each(|_| server.deliver("bob", "alice", "last"));
-        let mut terminal = Terminal::start(alice.command(&[]));
-        terminal.see("/to NAME chooses");
-        terminal.keys("/who\r");
-        terminal.see("Not here");
-        assert!(terminal.screen.text().contains("1 by eve"), "{}", terminal.screen.text());
-    }
+    let (server, alice) = with_backlog(0, "");
+    server.enter("eve");
+    // 22 rows are for messages, and the last note takes one.
+    server.deliver("eve", "alice", "urgent\nits end");
+    (0..10).for_each(|_| server.deliver("bob", "alice", "later\nsecond row"));
+    let mut terminal = Terminal::start(alice.command(&[]));
+    terminal.see("/to NAME chooses");
+    assert!(terminal.text().contains("its end") && !terminal.text().contains("urgent"), "{}", terminal.text());
+    terminal.keys("/who\r");
+    terminal.see("Not here");
+    assert!(terminal.screen.text().contains("1 by eve"), "{}", terminal.screen.text());
 }
