@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the tools of `make verify` and `make test-all` on Debian or Ubuntu, as root: packages of the system, and the
-# rest into target/tools. Python 3.11 and Node.js 20 must be there.
+# rest into target/tools. Python 3.11 and Node.js 26 must be there.
 #
 # A new version of a tool must not fail an unrelated commit. So the system's release fixes the versions of its packages,
 # and this script and the lock files in tests/tools pin all others.
@@ -67,13 +67,6 @@ from_conda actionlint=1.7.12 actionlint
 from_conda minio-server=2025.01.20.14.49.07 minio
 from_conda mdbook=0.5.2 mdbook
 from_conda mdbook-mermaid=0.17.0 mdbook-mermaid
-# The judge of TypeScript compares with a current Node.js. All other tests keep the system's, so this one gets no link.
-if ! node tests/typescript/judge/current-node.mjs 2>/dev/null; then
-  command -v micromamba >/dev/null || { echo "set JUDGE_NODE to a current Node.js, or install micromamba"; exit 1; }
-  micromamba create --quiet --yes --prefix "$(realpath "$tools")/current-node" --channel conda-forge \
-    nodejs=26.10.0 icu=78.3
-  node tests/typescript/judge/current-node.mjs
-fi
 rustup target list --installed | grep -qx wasm32-wasip1 || rustup target add wasm32-wasip1
 
 python3 -m venv "$tools/python"

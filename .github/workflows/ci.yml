@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 90 || 360 }}
     container:
       # Debian 12 has Python 3.11, and the clang that reproduces the committed SQLite and TypeScript engine.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests use FUSE, loop devices, mounts, nft and systemd-nspawn, as root.
       options: --privileged --init --tmpfs /run
       volumes:
@@ -38,7 +38,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -64,7 +64,7 @@ jobs:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

@@ -69,7 +69,7 @@ modules: chat-modules small-modules table-modules ## Build the wasm modules into
 generate: ## Update the committed files that are built: runs page, sqlite, engine, embed-chat, licenses and reference
 	@for part in page sqlite engine embed-chat licenses reference; do $(MAKE) --no-print-directory $$part; done
 
-page: ## Build the web pages of the chat and the console from their sources, with Node.js 20
+page: ## Build the web pages of the chat and the console from their sources, with Node.js 26
 	cd statemachine/chat/web && npm ci --silent && npm run --silent proto && npm run --silent build
 	cd replicator/tools/console/web && npm ci --silent && npm run --silent build
 
@@ -89,7 +89,7 @@ engine: target ## Build the TypeScript engine and the compiler that are embedded
 	$(call timed,engine,statemachine/typescript/build.sh)
 	@tests/prebuilt.sh record engine
 
-licenses: target ## Collect the licence notices of the programs and modules after a change of dependencies, with Node.js 20
+licenses: target ## Collect the licence notices of the programs and modules after a change of dependencies, with Node.js 26
 	node replicator/package/licenses/collect.mjs
 
 reference: small-modules ## Write the manual's lists of commands, metrics and error reasons from the program

@@ -65,7 +65,6 @@ enum Command {
 }
 
 /// Runs the program. `environment` provides a node's clock, entropy and network.
-#[must_use]
 pub fn main(environment: Environment) -> ExitCode {
     let environment = Environment { build: BUILD, ..environment };
     let as_json = failure::wants_json(env::args_os().skip(1));

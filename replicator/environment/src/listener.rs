@@ -186,7 +186,7 @@ impl TcpNetwork {
 /// that of [`PREFACE`].
 fn after_verb(bytes: &[u8]) -> Option<&[u8]> {
     let (verb, rest) = bytes.split_at(bytes.iter().take_while(|byte| matches!(byte, b'A'..=b'Z' | b'-')).count());
-    Some(rest).filter(|_| !verb.is_empty() && verb != b"PRI")
+    (!verb.is_empty() && verb != b"PRI").then_some(rest)
 }
 
 #[cfg(test)]

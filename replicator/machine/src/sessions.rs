@@ -361,7 +361,7 @@ impl Sessions {
             bytes[16..32].copy_from_slice(&request_hash.to_le_bytes());
             let Session { ttl_us, deadline_us, floor, result_bytes, .. } = session;
             let numbers = [*ttl_us, *deadline_us, *floor, session.count().into(), *result_bytes, index, digest];
-            for (place, number) in bytes[32..].chunks_exact_mut(8).zip(numbers) {
+            for (place, number) in bytes[32..].as_chunks_mut::<8>().0.iter_mut().zip(numbers) {
                 place.copy_from_slice(&number.to_le_bytes());
             }
             xxh3_64(&bytes)

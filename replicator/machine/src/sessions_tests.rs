@@ -171,7 +171,7 @@ proptest! {
             match what {
                 0 => prop_assert_eq!(sessions.close(&key).is_some(), plain.remove(&id).is_some()),
                 1 if snapshot.is_none() || drop => {
-                    snapshot = Some((sessions.clone(), plain.clone())).filter(|_| id % 4 > 0);
+                    snapshot = (id % 4 > 0).then(|| (sessions.clone(), plain.clone()));
                 }
                 2 if drop => snapshot = None,
                 _ => match sessions.get_mut(&key) {

@@ -1,4 +1,4 @@
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::future::BoxFuture;
 use replicator_machine::Command;
 use replicator_types::Seed;
 

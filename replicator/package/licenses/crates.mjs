@@ -108,6 +108,7 @@ export function noticesOf({ name, license, authors, manifest_path }) {
 function omittedTexts(name) {
   if (/^(cranelift|pulley|wasmtime)-/.test(name)) return [fileOf("wasmtime", "LICENSE")];
   if (name === "tonic-prost") return [fileOf("tonic", "LICENSE")];
+  if (/^(lib)?mimalloc(-sys)?$/.test(name)) return [fileOf("libmimalloc-sys", "mimalloc/LICENSE")];
   if (/^(openraft(-rt|$)|swc_|(better_scoped_tls|bytes-str|par-core)$)/.test(name)) return [read("LICENSE-APACHE")];
   return ["include_dir", "nodejs-built-in-modules", "oxc_resolver", "rquickjs-sys"].includes(name) ? [MIT] : [];
 }

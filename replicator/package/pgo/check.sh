@@ -5,7 +5,7 @@ export LC_ALL=C
 program=$1 generated=$(dirname "$0")/generated
 
 warn() { echo "warning: these nodes lack profile-guided optimisation, and so are slower: $1" >&2; }
-symbols() { grep -aoE '_ZN17replicator_server[[:alnum:]_]+17h[0-9a-f]{16}E' "$1" | sort -u; }
+symbols() { grep -aoE '_R[[:alnum:]_]+17replicator_server[[:alnum:]_]+' "$1" | sort -u; }
 
 # The profile knows functions by their symbols, which contain a hash of the compiler, and of the versions and features of
 # all crates below. So after such a change, no symbol of the crate `server` is in both files.

@@ -217,7 +217,9 @@ impl FrozenMemory {
             held.next = number + 1;
             held.saved_pages[number].take()
         };
-        for (place, saved) in buffer.chunks_exact_mut(PAGE_BYTES).zip(saved.iter().flat_map(|saved| saved.iter())) {
+        for (place, saved) in
+            buffer.as_chunks_mut::<PAGE_BYTES>().0.iter_mut().zip(saved.iter().flat_map(|saved| saved.iter()))
+        {
             if let Some(saved) = saved {
                 place.copy_from_slice(saved);
             }
@@ -245,7 +247,7 @@ fn pieces(ranges: &[Range<usize>]) -> impl Iterator<Item = (usize, Range<usize>)
 /// True if all `bytes` are zero. The length must be a multiple of 64.
 pub fn is_zero(bytes: &[u8]) -> bool {
     // Compilers turn whole cache lines into a few vector instructions; going byte by byte takes ten times as long.
-    bytes.chunks_exact(64).all(|line| line.iter().fold(0, |any, byte| any | byte) == 0)
+    bytes.as_chunks::<64>().0.iter().all(|line| line.iter().fold(0, |any, byte| any | byte) == 0)
 }
 
 #[cfg(test)]

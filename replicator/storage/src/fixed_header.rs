@@ -21,8 +21,8 @@ impl<const BYTES: usize> FixedHeader<BYTES> {
         let mut header = [0; BYTES];
         header[..7].copy_from_slice(&self.magic);
         header[7] = self.version;
-        for (place, number) in header[NUMBERS_AT..Self::CONTENT_BYTES].chunks_exact_mut(8).zip(numbers) {
-            place.copy_from_slice(&number.to_be_bytes());
+        for (place, number) in header[NUMBERS_AT..Self::CONTENT_BYTES].as_chunks_mut().0.iter_mut().zip(numbers) {
+            *place = number.to_be_bytes();
         }
         let hash = xxh3_64(&header[..Self::CONTENT_BYTES]);
         header[Self::CONTENT_BYTES..].copy_from_slice(&hash.to_be_bytes());

@@ -26,7 +26,7 @@ impl Server {
         let responses: Arc<[Vec<u8>]> = responses.iter().map(|response| response.as_ref().to_vec()).collect();
         let requests = server.requests.clone();
         tokio::spawn(async move {
-            for connection in 0_u32.. {
+            for connection in 0..=u32::MAX {
                 let mut stream = BufReader::new(listener.accept().await.unwrap().0);
                 let (requests, responses, mut head) = (requests.clone(), responses.clone(), String::new());
                 tokio::spawn(async move {

@@ -31,7 +31,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {
     last[end - 8..end].copy_from_slice(&(8 * bytes.len() as u64).to_be_bytes());
     last[..end].as_chunks::<BLOCK_BYTES>().0.iter().for_each(|block| compress(&mut state, block));
     let mut hash = [0; 32];
-    for (bytes, word) in hash.chunks_exact_mut(4).zip(state) {
+    for (bytes, word) in hash.as_chunks_mut::<4>().0.iter_mut().zip(state) {
         bytes.copy_from_slice(&word.to_be_bytes());
     }
     hash

@@ -25,6 +25,7 @@ mod scenario;
 mod street;
 mod wire;
 
+// This dependency only selects features; see Cargo.toml.
 pub use attempts::until_reached;
 pub use browser::{Browser, Device, Tab};
 pub use cluster::Cluster;
@@ -36,6 +37,7 @@ pub use load::{Load, advance, settle};
 pub use old::OldHistory;
 pub use programs::{cache_dir, chat, find_program, laboratory, module, python, replicator, source, wrong_replicator};
 pub use progress::{wait_until, wait_until_within, wait_while_advancing, wait_while_growing};
+use regex as _;
 pub use replicator_cluster::{DEFAULT_TIMEOUT, NodeProcess, Proxy, free_ports};
 pub use residents::Residents;
 pub use sandbox::without_userfaultfd;

@@ -8,9 +8,9 @@ use std::{
 };
 
 use fuser::{
-    AccessFlags, BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    AccessFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, Mode,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, TimeOrNow, WriteFlags,
 };
 use rustix::fs::{FallocateFlags, OFlags};
 
@@ -190,9 +190,9 @@ impl State {
         })
     }
 
-    fn make(&mut self, at: (INodeNo, &OsStr), kind: Kind, mode: u32, request: &Request) -> Result<FileAttr, Errno> {
-        let permissions = u16::try_from(mode & 0o7777).expect("12 bits");
-        let number = self.tree.make(at.0.into(), at.1, kind, permissions, (request.uid(), request.gid()))?;
+    fn make(&mut self, at: (INodeNo, &OsStr), kind: Kind, mode: Mode, owner: Owner) -> Result<FileAttr, Errno> {
+        let permissions = mode.bits() & 0o7777;
+        let number = self.tree.make(at.0.into(), at.1, kind, permissions, (owner.uid, owner.gid))?;
         self.attributes(number)
     }
 
@@ -235,31 +235,15 @@ impl Filesystem for ForgetfulFileSystem {
         answer!(reply, found, |reply: ReplyAttr, found| reply.attr(&TRUST, &found));
     }
 
-    fn setattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
-        reply: ReplyAttr,
-    ) {
+    fn setattr(&self, _: &Request, ino: INodeNo, changes: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
+        let SetAttr { mode, uid, gid, size, mtime: modified, .. } = changes;
         let set = self.0.powered().and_then(|mut state| {
             if let Some(size) = size {
                 state.tree.file_mut(ino.into())?.resize(size);
             }
             let node = state.tree.node_mut(ino.into())?;
             if let Some(mode) = mode {
-                node.permissions = u16::try_from(mode & 0o7777).expect("12 bits");
+                node.permissions = mode.bits() & 0o7777;
             }
             node.owner = (uid.unwrap_or(node.owner.0), gid.unwrap_or(node.owner.1));
             match modified {
@@ -272,24 +256,37 @@ impl Filesystem for ForgetfulFileSystem {
         answer!(reply, set, |reply: ReplyAttr, set| reply.attr(&TRUST, &set));
     }
 
-    fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let kind = Kind::Folder(Folder::default());
-        let made = self.0.powered().and_then(|mut state| state.make((parent, name), kind, mode & !umask, request));
+        let made = self.0.powered().and_then(|mut state| state.make((parent, name), kind, mode - umask, owner));
         answer!(reply, made, |reply: ReplyEntry, made| reply.entry(&TRUST, &made, GENERATION));
     }
 
     fn create(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        _: i32,
+        mode: Mode,
+        umask: Mode,
+        _: OpenFlags,
+        _: bool,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let kind = Kind::File(File::default());
-        let made = self.0.powered().and_then(|mut state| state.make((parent, name), kind, mode & !umask, request));
+        let made = self.0.powered().and_then(|mut state| state.make((parent, name), kind, mode - umask, owner));
         answer!(reply, made, |reply: ReplyCreate, made| {
             reply.created(&TRUST, &made, GENERATION, HANDLE, FopenFlags::empty());
         });
@@ -313,6 +310,7 @@ impl Filesystem for ForgetfulFileSystem {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let done = self.0.powered().and_then(|mut state| {
@@ -371,11 +369,11 @@ impl Filesystem for ForgetfulFileSystem {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let end = offset.saturating_add(length);
-        let done = self.0.powered().and_then(|mut state| state.allocate(ino.into(), end, mode));
+        let done = self.0.powered().and_then(|mut state| state.allocate(ino.into(), end, mode.bits()));
         answer!(reply, done, |reply: ReplyEmpty, ()| reply.ok());
     }
 

@@ -63,7 +63,7 @@ impl Cluster {
         let mut cluster = Self { settings, hosts: hosts.collect(), mistakes: Mistakes::default() };
         let members: Vec<_> = cluster.hosts.iter().map(|host| settings.member(&host.disk)).collect();
         for host in (1..settings.hosts()).chain([0]) {
-            cluster.start(host, true, Some(members.clone()).filter(|_| host == 0));
+            cluster.start(host, true, (host == 0).then(|| members.clone()));
         }
         cluster
     }

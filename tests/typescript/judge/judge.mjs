@@ -14,7 +14,6 @@ import fs from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 
-import { NODE } from "./current-node.mjs";
 import { generate } from "./generate.mjs";
 import { compile } from "./tsc.mjs";
 
@@ -89,7 +88,7 @@ function copyProgram(name, side, generated) {
 /** A generated program has no types, so it needs no tsc. @type {(folder: string, generated?: Program) => Outcomes} */
 function runInNode(folder, generated) {
   const imports = JSON.stringify(generated ? {} : compile(folder));
-  return run(NODE, [path.join(HERE, "node.mjs"), path.join(folder, "main.js"), imports]);
+  return run(process.execPath, [path.join(HERE, "node.mjs"), path.join(folder, "main.js"), imports]);
 }
 
 /** @type {(folder: string, cases: string[]) => Outcomes} */

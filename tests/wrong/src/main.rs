@@ -45,7 +45,7 @@ impl Faults for PlantedFaults {
     fn replace_request(&self, request: &[u8]) -> Option<Vec<u8>> {
         assert!(self.panics_at.as_ref().is_none_or(|text| text.as_bytes() != request), "a planted panic");
         let (_, to) = self.diverging.as_ref().filter(|(from, _)| from.as_bytes() == request)?;
-        let taken = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        let taken = self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         taken.is_ok().then(|| to.clone().into_bytes())
     }
 

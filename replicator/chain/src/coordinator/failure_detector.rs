@@ -171,7 +171,7 @@ impl Coordinator {
             return None;
         }
         if let Some(loss) = self.find_unresponsive_member(configuration) {
-            return Some(loss).filter(|_| !self.waits_for_all());
+            return (!self.waits_for_all()).then_some(loss);
         }
         let stuck =
             self.find_stuck_link(configuration).filter(|(from, to)| self.bad_links.may_try(*from, *to, self.now));

@@ -343,8 +343,7 @@ impl Run {
         }
         let committed = self.world.checks.committed.len();
         assert!(committed > before, "the whole chain {chain:?} commits nothing: {progress:?}");
-        for node in 0..self.replicas {
-            let node = &self.world.nodes[node];
+        for node in &self.world.nodes[..self.replicas] {
             assert_eq!(length(node.commit), committed, "{} doesn't know everything that is committed", node.name);
             assert_eq!(node.disk.durable.len(), committed, "{} has more than was committed", node.name);
         }

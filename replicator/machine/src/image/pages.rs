@@ -18,7 +18,7 @@ pub(super) fn write(mut memory: FrozenMemory, frames: &mut FrameWriter<'_>) -> i
     let (mut count, mut next) = (0, None);
     let mut chunk = Box::new([0; CHUNK_BYTES]);
     while let Some(number) = memory.next(&mut chunk)? {
-        for (page, bytes) in chunk.chunks_exact(PAGE_BYTES).enumerate() {
+        for (page, bytes) in chunk.as_chunks::<PAGE_BYTES>().0.iter().enumerate() {
             if is_zero(bytes) {
                 continue;
             }
@@ -70,7 +70,7 @@ pub(super) fn read(
             &mut scratch[..]
         };
         frames.exact(run)?;
-        if let Some(zero) = run.chunks_exact(PAGE_BYTES).position(is_zero) {
+        if let Some(zero) = run.as_chunks::<PAGE_BYTES>().0.iter().position(|page| is_zero(page)) {
             return Err(frames.malformed(format!("page {} is there, and zero", first + zero)));
         }
         least = first + pages;

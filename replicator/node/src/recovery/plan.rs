@@ -210,7 +210,7 @@ impl Plan {
         let unwritten = |name, entries: &[(Position, Bytes)]| {
             let log = DiskLog::open(dir, name, DiskLogOptions::default())?.0;
             let written = log.ends().last == entries.last().map(|(end, _)| *end);
-            Ok::<_, StorageError>(Some(log).filter(|_| !written))
+            Ok::<_, StorageError>((!written).then_some(log))
         };
         match step {
             Step::Mark => {

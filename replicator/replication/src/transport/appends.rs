@@ -120,7 +120,7 @@ impl SilenceLimit {
     /// Returns true if `silence` exceeds the timeout, and then doubles the timeout for the next stream.
     fn ends_stream(&self, silence: Duration) -> bool {
         let double = |count: u32| (silence > SILENCE_MAX * (1 << count)).then_some(DOUBLINGS_MAX.min(count + 1));
-        self.0.fetch_update(Relaxed, Relaxed, double).is_ok()
+        self.0.try_update(Relaxed, Relaxed, double).is_ok()
     }
 
     /// Forwards `answers`, and resets the timeout once a response proves progress.

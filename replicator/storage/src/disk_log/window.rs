@@ -189,7 +189,7 @@ pub(crate) mod tests {
     }
 
     pub(super) fn check_disk(read: &[u8]) -> io::Result<()> {
-        if read.chunks_exact(BAD.len()).any(|read| read == BAD) { Err(Errno::IO.into()) } else { Ok(()) }
+        if read.as_chunks::<{ BAD.len() }>().0.contains(&BAD) { Err(Errno::IO.into()) } else { Ok(()) }
     }
 
     #[test]

@@ -28,7 +28,7 @@ fn child_writes_images_until_it_is_killed() {
     let path = env::var_os(KILL).expect("the parent test names a folder");
     let store = store(&PathBuf::from(path));
     let first = indexes(&store).last().map_or(0, |last| last + 1);
-    for index in first.. {
+    for index in first..=u64::MAX {
         write(&store, index, &image(index, BYTES));
         std::io::stdout().write_all(format!("finished {index}\n").as_bytes()).unwrap();
         store.retain(2).unwrap();

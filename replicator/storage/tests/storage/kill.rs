@@ -22,7 +22,7 @@ fn child_appends_until_it_is_killed() {
     let dir = NodeDir::open(PathBuf::from(path), NODE).unwrap();
     let (log, _) = open(&dir).unwrap();
     let first = log.ends().last.map_or(0, |last| last.index.0 + 1);
-    for index in first.. {
+    for index in first..=u64::MAX {
         let done = move |result: Result<(), _>| {
             result.unwrap();
             // Writes each line at once, because a killed process loses buffered output.

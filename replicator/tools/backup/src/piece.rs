@@ -29,13 +29,13 @@ impl Piece {
     pub(crate) fn encode(self) -> Vec<u8> {
         let encoded = codec::encode(&self);
         drop(self);
-        lz4_flex::compress_prepend_size(&encoded)
+        lz4_flex::block::compress_prepend_size(&encoded)
     }
 
     /// Decodes the content of the object `name`.
     pub(crate) fn decode(history: HistoryId, name: PieceName, content: &[u8]) -> Result<Self, BackupError> {
         let sized = lz4_flex::block::uncompressed_size(content).ok().filter(|(bytes, _)| *bytes <= OBJECT_BYTES_MAX);
-        let encoded = sized.and_then(|(bytes, block)| lz4_flex::decompress(block, bytes).ok());
+        let encoded = sized.and_then(|(bytes, block)| lz4_flex::block::decompress(block, bytes).ok());
         let fits = |piece: &Self| piece.entries.iter().map(|entry| entry.position.index.0).eq(name.first..=name.last);
         encoded.and_then(|encoded| codec::decode(&encoded).ok()).filter(fits).ok_or_else(|| {
             BackupError::Damaged(format!(

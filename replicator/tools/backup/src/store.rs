@@ -113,7 +113,7 @@ impl Store {
     /// logs each retry.
     #[must_use]
     pub fn patient(self, notes: Notes) -> Self {
-        Self { retry_notes: Some(notes).filter(|_| !self.is_folder()), ..self }
+        Self { retry_notes: (!self.is_folder()).then_some(notes), ..self }
     }
 
     pub(crate) const fn is_folder(&self) -> bool {

@@ -408,7 +408,7 @@ impl Cluster {
 fn free_addresses(nodes: usize) -> Result<Vec<[String; 2]>> {
     let mut ports = free_ports(2 * nodes)?;
     ports.sort_unstable();
-    Ok(ports.chunks_exact(2).map(|pair| [pair[0], pair[1]].map(|port| format!("127.0.0.1:{port}"))).collect())
+    Ok(ports.as_chunks::<2>().0.iter().map(|pair| [pair[0], pair[1]].map(|port| format!("127.0.0.1:{port}"))).collect())
 }
 
 fn stable_addresses(nodes: usize) -> Result<Vec<[String; 2]>> {

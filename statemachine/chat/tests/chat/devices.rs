@@ -170,7 +170,7 @@ fn assert_shuts_the_phone_out(end: impl FnOnce(&mut World, SessionId, u64)) {
     let (mut world, [ada, bob]) = World::of(["ada", "bob"]);
     let (phone, id) = device(&mut world, "phone");
     let group = world.group(bob, &["ada"]);
-    world.harness = world.harness.swap(b"").unwrap();
+    world = world.swap();
     end(&mut world, ada, id);
     let bob = world.another_session("bob");
     assert!(matches!(world.query(phone, chat_query::Action::GetAccount(GetAccount {})), Answer::Error(_)));

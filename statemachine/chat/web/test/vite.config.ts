@@ -2,7 +2,7 @@ import { readdirSync } from "node:fs";
 
 import { defineConfig } from "vite";
 
-// Compiles and bundles the tests, because Node.js 20 can't run TypeScript.
+// Compiles and bundles the tests, because Node.js resolves no imports without an extension.
 export default defineConfig({
   build: {
     outDir: "target/test",

@@ -114,7 +114,10 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
         marked => Ok(marked.map(|(kind, _)| kind)),
     };
     attributes.retain(|attribute| mark(attribute).is_none());
-    let receiver = signature.receiver().map(|receiver| (receiver.reference.is_some(), receiver.mutability.is_some()));
+    let receiver = signature.receiver().map(|receiver| match receiver.kind {
+        syn::ReceiverKind::Reference(_, _, mutability) => (true, mutability.is_some()),
+        _ => (false, receiver.mutability.is_some()),
+    });
     let kind = match (marked?, receiver) {
         (Some(Kind::Init), None) => Kind::Init,
         (Some(Kind::Init), _) => return fault("#[init] makes the state, so it takes no self"),

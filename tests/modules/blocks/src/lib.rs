@@ -65,7 +65,7 @@ impl StateMachine for Blocks {
     }
 
     fn snapshot(&self) -> impl Iterator<Item = Vec<u8>> {
-        self.extents.iter().flat_map(|extent| extent.chunks_exact(RECORD_BYTES)).map(<[u8]>::to_vec)
+        self.extents.iter().flat_map(|extent| extent.as_chunks::<RECORD_BYTES>().0).map(Vec::from)
     }
 
     fn restore(&mut self, _schema: u32, record: &[u8]) -> Result<(), String> {
@@ -96,7 +96,11 @@ impl Blocks {
                 for _ in 0..count {
                     let mut random = Random(self.count() as u64 + 1);
                     let block = self.add()?;
-                    block[HEAD_BYTES..].chunks_exact_mut(8).for_each(|bytes| bytes.copy_from_slice(&random.next()));
+                    block[HEAD_BYTES..]
+                        .as_chunks_mut::<8>()
+                        .0
+                        .iter_mut()
+                        .for_each(|bytes| bytes.copy_from_slice(&random.next()));
                 }
                 Ok(self.count().to_string())
             }

@@ -306,7 +306,7 @@ extern "C" fn ftruncate64(file: c_int, bytes: i64) -> c_int {
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn close(file: c_int) -> c_int {
+unsafe extern "C" fn close(file: c_int) -> c_int {
     if is_simulated() {
         unsynced::before_close(file);
     }

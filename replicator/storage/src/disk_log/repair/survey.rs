@@ -312,7 +312,7 @@ impl Survey {
         let found = (found.to_owned(), 0);
         let hole =
             Hole { offset: Some(from), end: to, hole_end: HoleEnd::Last(last), purged, durable_end: None, found };
-        let mut holes: Vec<_> = Some(hole).filter(|_| from < to).into_iter().collect();
+        let mut holes: Vec<_> = (from < to).then_some(hole).into_iter().collect();
         let mut start = from;
         for file in files {
             let large = file.bytes >= SEGMENT_HEADER_BYTES + (to - start);

@@ -267,7 +267,7 @@ fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, template: &Te
 /// Converts the Cargo manifest of an SDK crate, so that it works outside of this workspace.
 fn make_standalone(manifest: &str) -> String {
     let (ours, _) = manifest.split_once("[dev-dependencies]").unwrap_or((manifest, ""));
-    let own = format!("version = \"{}\"\nedition = \"2024\"\nrust-version = \"1.95\"", env!("CARGO_PKG_VERSION"));
+    let own = format!("version = \"{}\"\nedition = \"2024\"\nrust-version = \"1.100\"", env!("CARGO_PKG_VERSION"));
     let about = format!(
         "# A copy of the SDK of replicator {}. To take a newer one, replace the whole folder by that of a new module.\n",
         env!("CARGO_PKG_VERSION")

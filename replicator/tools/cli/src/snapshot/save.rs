@@ -155,7 +155,7 @@ async fn from_cluster(args: &SaveArgs, file: &Path) -> Result<(SavedSnapshotHead
         None => {
             let request = pb::SaveSnapshotRequest { newest: args.newest, ..Default::default() };
             let (head, up_to_date) = fetch(&client, node.endpoint, request, file).await?;
-            Ok((head, Some(up_to_date).filter(|_| !args.newest)))
+            Ok((head, (!args.newest).then_some(up_to_date)))
         }
         Some(until_us) => {
             let history = Replica::at(&client, node.endpoint, node.status, format).download(Reach::Farthest).await?;

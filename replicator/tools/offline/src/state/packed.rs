@@ -90,7 +90,7 @@ impl<'a> Packed<'a> {
             let children = Token::read(rest)?.children();
             if children > 0 {
                 outer.push(left);
-                left = Some(children).filter(|_| outer.len() <= DEPTH_MAX)?;
+                left = (outer.len() <= DEPTH_MAX).then_some(children)?;
             }
             while left == 0
                 && let Some(siblings) = outer.pop()

@@ -141,11 +141,15 @@ fn is_attended(global: &Global) -> bool {
 
 /// Asks a question at the terminal. An empty line means yes, and the end of the input means no.
 fn confirm(question: &str) -> Result<bool> {
+    const ANSWER_BYTES_MAX: usize = 100;
     let mut out = io::stdout().lock();
     write!(out, "{question} [Y/n]: ")?;
     out.flush()?;
-    let answer = io::stdin().lines().next().transpose().context("cannot read the answer")?;
-    Ok(answer.is_some_and(|answer| ["", "y", "yes"].contains(&answer.trim().to_lowercase().as_str())))
+    let mut lines = replicator_terminal::Lines::new(io::stdin().lock(), ANSWER_BYTES_MAX);
+    let answer = lines.next_text().context("cannot read the answer")?;
+    Ok(answer
+        .and_then(Result::ok)
+        .is_some_and(|answer| ["", "y", "yes"].contains(&answer.trim().to_lowercase().as_str())))
 }
 
 /// Gives the account of `password_key` a new recovery code in a temporary login, and returns the code.

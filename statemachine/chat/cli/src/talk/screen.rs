@@ -145,7 +145,7 @@ fn time_us(line: &Line) -> Option<i64> {
 
 /// Formats microseconds since 1970 as the day and the time of day in the user's time zone.
 fn local_time(time_us: i64) -> (String, String) {
-    let time = Timestamp::from_microsecond(time_us).unwrap_or_default().to_zoned(TimeZone::system());
+    let time = Timestamp::from_microsecond(time_us).unwrap_or_default().to_zoned_datetime(TimeZone::system());
     (time.strftime("%A, %-d %B %Y").to_string(), time.strftime("%H:%M").to_string())
 }
 
