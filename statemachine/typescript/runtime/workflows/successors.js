@@ -36,12 +36,16 @@ function countUnread(id, { signals }) {
 /** @type {(id: string, run: Successor["run"], isCertain: boolean) => void} */
 export function askForSuccessor(id, run, isCertain) {
   let known = read(id);
-  // An earlier start that needs no successor must not make this one inherit the signals between the two.
-  if (known && !known.isCertain && countUnread(id, known) === 0) {
+  // An earlier start that needs no successor must not make this one inherit the signals between the two. A run that has
+  // stopped will take none of the signals that it has inherited.
+  const needless = [0, isCertain ? known?.inherited : 0];
+  if (known && !known.isCertain && needless.includes(countUnread(id, known))) {
     deleteRows(id, NEXT_RUN);
     known = undefined;
   }
-  write(id, { run: known?.isCertain ? known.run : run, time: Date.now(), isCertain, signals: known?.signals ?? [] });
+  // As with a run that is under way, a further start doesn't replace a successor that hasn't begun.
+  const next = known && known.inherited === undefined ? known.run : run;
+  write(id, { run: next, time: Date.now(), isCertain, signals: known?.signals ?? [] });
 }
 
 /** Notes whether the signal that was just stored comes with a start. @type {(id: string, name: string) => void} */

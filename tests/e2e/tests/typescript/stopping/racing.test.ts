@@ -179,6 +179,30 @@ test("a start that needed no further run doesn't pass an old signal on to a late
   expect(await ann.notes()).toEqual(["first 1", "second 3"]);
 });
 
+test("the next run has the arguments of the start whose signal it needs", async () => {
+  const { service, ann, answer } = await begun("mailing", "first");
+  await ann.tell({ value: 1 });
+  await service.advance({ seconds: 1 });
+  await ann.begin({ name: "mailing", text: "second", again: true });
+  await ann.tell({ value: 2 });
+  await service.advance({ seconds: 1 });
+  await ann.begin({ name: "mailing", text: "third", again: true });
+  for (const path of ["first/1", "second/2"]) await answer(path);
+});
+
+test("a stopped run doesn't pass on a signal that it has inherited and never taken", async () => {
+  const { service, ann, answer } = await begun("ignoring", "first");
+  await service.advance({ seconds: 1 });
+  await ann.begin({ name: "ignoring", text: "second", again: true });
+  await ann.tell({ value: 2 });
+  await answer("bye");
+  await service.advance({ seconds: 1 });
+  await ann.begin({ name: "approving", text: "third", again: true });
+  await answer("bye");
+  await service.advance({ seconds: 1 });
+  expect([await ann.notes(), await service.logs()]).toEqual([[], [UNREAD]]);
+});
+
 test("each open cx.peek gets a signal before a handler takes it", async () => {
   const { service, ann } = await begun("peekingBesideHandler");
   await ann.tell({ value: 7 });

@@ -138,6 +138,8 @@ export const racing: Record<string, (cx: WorkflowContext, text: string) => unkno
     cx.atEnd(() => post("bye"));
     note(`${text} ${await cx.waitFor(number)}`);
   },
+  mailing: async (cx, text) => void (await post(`${text}/${await cx.waitFor(number)}`)),
+  ignoring: (cx) => cx.atEnd(() => post("bye")),
   peekingForRound: (cx) => cx.peek(number).then(() => nextRound(cx, "deaf")),
   peekingBesideHandler: (cx) => Promise.all([waits.always(cx), waits.peek(cx), waits.peek(cx)]),
   async holding(cx) {
