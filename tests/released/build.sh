@@ -12,22 +12,7 @@ git cat-file -e "$commit^{commit}" || { echo "released: this needs the history: 
 mkdir -p "$out"
 work=$(mktemp -d "$out/build.XXXXXX")
 trap 'rm -rf "$work"' EXIT
-mkdir -p "$work/target/debug"
-
-# Cargo reuses compiled dependencies from a copy of target/debug. In the same folder, or through hard links, it would
-# overwrite the current programs and their fingerprints. The lock is Cargo's own.
-if compgen -G "$target/debug/deps/lib*" >/dev/null; then
-  (cd "$target/debug" &&
-    flock .cargo-lock cp -a --reflink=auto --parents .fingerprint build deps/lib* "$work/target/debug")
-fi
-# With --touch the sources are newer than the copy, so Cargo compiles every crate of the workspace again.
-git archive "$commit" | tar -x --touch --no-same-owner -C "$work"
-
-# Dependencies are reused only with the same profile and features: hence the current profiles, and --workspace.
-{
-  git show "$commit:Cargo.toml" | awk '/^\[/ { is_profile = /^\[profile\./ } !is_profile'
-  awk '/^\[/ { is_profile = /^\[profile\./ } is_profile' Cargo.toml
-} >"$work/Cargo.toml"
+git archive "$commit" | tar -x --no-same-owner -C "$work"
 read -ra cargo <<<"${CARGO:-cargo}"
 unset CARGO
 export CARGO_TARGET_DIR=$work/target CARGO_BUILD_BUILD_DIR=$work/target CARGO_INCREMENTAL=0

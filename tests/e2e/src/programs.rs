@@ -18,12 +18,9 @@ fn built(path: PathBuf) -> PathBuf {
     path
 }
 
-/// A program of the profile that the variable `PROGRAMS` names, such as `release`. By default, of the profile of this
-/// test, which is in `PROFILE/deps`.
+/// A program of the profile that the variable `PROGRAMS` names, such as `release`. The default is `debug`.
 fn program(name: &str) -> PathBuf {
-    let test = env::current_exe().expect("Linux knows the path of each program");
-    let own = test.ancestors().nth(2).expect("Cargo puts tests two folders below the target folder");
-    built(env::var_os("PROGRAMS").map_or_else(|| own.to_owned(), |profile| target().join(profile)).join(name))
+    built(target().join(env::var_os("PROGRAMS").unwrap_or_else(|| "debug".into())).join(name))
 }
 
 pub fn replicator() -> PathBuf {

@@ -55,9 +55,9 @@ mod tests {
 
     #[test]
     fn missing_replicator_is_an_error_that_says_how_to_build_it() {
-        // Cargo puts this test's executable into `deps`, which has no file `replicator`.
+        // Cargo puts this test's executable into a folder `out`, which has no file `replicator`.
         let error = replicator_program().unwrap_err().to_string();
-        assert!(error.contains("deps/replicator") && error.contains("make laboratory"), "{error}");
+        assert!(error.contains("out/replicator") && error.contains("make laboratory"), "{error}");
     }
 
     #[test]

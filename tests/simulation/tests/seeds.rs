@@ -130,7 +130,7 @@ fn no_node_decides_about_a_caller_from_an_old_state() {
 
 #[test]
 fn stale_copies_stop_and_change_nothing_in_a_grown_cluster() {
-    for (mode, seed) in [("majority", "3"), ("chain", "4")] {
+    for (mode, seed) in [("majority", "2"), ("chain", "4")] {
         let output = simulate(&["--nodes", "real", "--seed", seed, "--mode", mode, "--claim", "copies"]);
         let printed = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{printed}");

@@ -99,7 +99,7 @@ impl FetchRequest {
         let mut request = Request::builder().method(&self.method).uri(url.as_str());
         for (name, text) in &self.headers {
             let value = filler.fill(text, &SecretPlace::Header(name.clone()), str::to_owned)?;
-            let mut value = HeaderValue::try_from(value).map_err(|_| invalid())?;
+            let mut value = HeaderValue::try_from(value.into_bytes()).map_err(|_| invalid())?;
             value.set_sensitive(text.contains(PLACEHOLDER));
             request = request.header(name, value);
         }
@@ -321,6 +321,12 @@ mod tests {
     fn authorization_is_sent_once() {
         let request = filled(":url: https://u:p@sms.example\nauthorization: a\nAuthorization: b\n\n").unwrap();
         assert_eq!(request.headers().get_all(AUTHORIZATION).iter().collect::<Vec<_>>(), ["b"]);
+    }
+
+    #[test]
+    fn header_keeps_its_text_beyond_ascii() {
+        let request = filled(":method: GET\n:url: https://api.example/\nx-name: M\u{fc}ller\n\n").unwrap();
+        assert_eq!(request.headers()["x-name"].as_bytes(), "M\u{fc}ller".as_bytes());
     }
 
     #[test]

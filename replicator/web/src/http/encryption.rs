@@ -27,7 +27,7 @@ impl HttpApi {
             return None;
         }
         let url = encrypted_url(origin.address?, &parts.uri, &parts.headers)?;
-        let answer = Response::builder().status(StatusCode::TEMPORARY_REDIRECT).header(LOCATION, url);
+        let answer = Response::builder().status(StatusCode::TEMPORARY_REDIRECT).header(LOCATION, url.as_bytes());
         answer.body(Body::empty()).ok()
     }
 }

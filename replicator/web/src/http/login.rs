@@ -124,8 +124,8 @@ fn failure_page(failed: &FailedLogin, error: Option<&str>, site: &Site) -> HttpR
 }
 
 fn redirect_to(url: &str) -> Result<HttpResponse, HttpError> {
-    let location =
-        HeaderValue::from_str(url).map_err(|_| Status::internal("the address has characters that no URL has"))?;
+    let location = HeaderValue::from_bytes(url.as_bytes())
+        .map_err(|_| Status::internal("the address has characters that no URL has"))?;
     let mut answer = json_answer(StatusCode::SEE_OTHER, Bytes::new());
     answer.headers_mut().insert(LOCATION, location);
     Ok(answer)

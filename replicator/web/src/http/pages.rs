@@ -160,7 +160,7 @@ impl Pages {
         let is_gzip = file.is_compressed && !asked.contains_key(RANGE) && accepts_gzip(asked);
         let tag = format!("\"{}{}\"", file.tag, if is_gzip { "-gzip" } else { "" });
         let damaged = || HttpError::invalid(StatusCode::INTERNAL_SERVER_ERROR, "the file in the module is corrupt");
-        let text = |text: String| HeaderValue::from_str(&text).map_err(|_| damaged());
+        let text = |text: String| HeaderValue::from_bytes(text.as_bytes()).map_err(|_| damaged());
         let mut answer = http::Response::new(Body::empty());
         *answer.status_mut() = status;
         if status == StatusCode::OK && asked.get_all(IF_NONE_MATCH).iter().any(|known| matches(known, &tag)) {
@@ -223,7 +223,7 @@ impl Request<'_> {
         let path = quoted(self.uri.path());
         let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
         let query = self.uri.query().map(|query| format!("?{}", quoted(query))).unwrap_or_default();
-        let location = HeaderValue::from_str(&format!("{}{query}", to(name)));
+        let location = HeaderValue::from_bytes(format!("{}{query}", to(name)).as_bytes());
         let mut answer = http::Response::new(Body::empty());
         *answer.status_mut() = StatusCode::MOVED_PERMANENTLY;
         let headers = answer.headers_mut();

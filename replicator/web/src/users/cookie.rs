@@ -103,7 +103,7 @@ impl Cookie {
         let secure = if site.has_tls() { "; Secure" } else { "" };
         let age_s = age.as_secs();
         let text = format!("{name}={value}; Path={path}; Max-Age={age_s}{readable}; SameSite=Lax{secure}");
-        HeaderValue::from_str(&text).ok()
+        HeaderValue::from_bytes(text.as_bytes()).ok()
     }
 }
 

@@ -72,7 +72,7 @@ async fn send(source: &str, form: Option<String>, authorization: Option<String>)
         None => Request::get(url.as_str()),
     };
     if let Some(authorization) = authorization {
-        request = request.header(AUTHORIZATION, authorization);
+        request = request.header(AUTHORIZATION, authorization.as_bytes());
     }
     let fields = Bytes::from(form.unwrap_or_default());
     let request = request.header(ACCEPT, "application/json").body(fields).map_err(|error| named(error.to_string()))?;

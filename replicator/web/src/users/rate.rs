@@ -175,7 +175,7 @@ mod tests {
             ("10.0.0.1:5", "", "10.0.0.1"),
             ("[::ffff:10.0.0.1]:5", "198.51.100.7", "198.51.100.7"),
         ] {
-            let headers = HeaderMap::from_iter([(FORWARDED_FOR.parse().unwrap(), told.parse().unwrap())]);
+            let headers = HeaderMap::from_iter([(FORWARDED_FOR.parse().unwrap(), told.as_bytes().try_into().unwrap())]);
             let address = caller_address(from.parse().unwrap(), &headers, &trusted);
             assert_eq!(address.to_string(), expected, "{from} {told}");
         }

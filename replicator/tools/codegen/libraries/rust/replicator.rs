@@ -238,7 +238,7 @@ impl Cluster {
             let request = self.agent.post(format!("{endpoint}/v1/{path}")).header("content-type", "application/json");
             // The node then sends a space each second until it has the answer.
             let request = request.header("heartbeats", "1");
-            let request = if key.is_empty() { request } else { request.header("idempotency-key", key) };
+            let request = if key.is_empty() { request } else { request.header("idempotency-key", key.as_bytes()) };
             // A redirected call would become a GET request without arguments.
             self.prepare(request, silence).config().max_redirects(0).build()
         });

@@ -152,15 +152,15 @@ async fn build_module(folder: &Path, is_first: bool) -> anyhow::Result<PathBuf> 
     module.context("the crate makes no module: its Cargo.toml needs [lib] crate-type = [\"cdylib\", \"rlib\"]")
 }
 
-/// Selects the wasm file from Cargo's JSON `messages`. Skips the files of `cdylib` dependencies, which Cargo leaves in
-/// `deps`. Prefers the package of `manifest`, which may also be a workspace without a package.
+/// Selects the wasm file from Cargo's JSON `messages`. Skips the files of `cdylib` dependencies, which Cargo doesn't
+/// copy to the folder of the profile. Prefers the package of `manifest`, which may also be a workspace without a package.
 fn select_module(messages: &str, manifest: &Path) -> Option<PathBuf> {
     let mut modules = Vec::new();
     for artifact in messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
         let is_own = artifact["manifest_path"].as_str().map(Path::new) == Some(manifest);
         let files = artifact["filenames"].as_array().into_iter().flatten().filter_map(Value::as_str).map(PathBuf::from);
         let files = files.filter(|file| file.extension().is_some_and(|ending| ending == "wasm"));
-        let files = files.filter(|file| !file.parent().is_some_and(|folder| folder.ends_with("deps")));
+        let files = files.filter(|file| file.parent().is_some_and(|folder| folder.ends_with("replicator-dev")));
         modules.extend(files.map(|file| (is_own, file)));
     }
     modules.into_iter().max().map(|(_, file)| file)
@@ -174,9 +174,10 @@ mod tests {
 
     #[test]
     fn module_of_the_crate_is_preferred_to_that_of_a_dependency() {
-        let dependency = r#"{"manifest_path":"/zip/Cargo.toml","filenames":["/out/deps/zip.wasm"]}"#;
-        let own = r#"{"manifest_path":"/app/Cargo.toml","filenames":["/out/app.wasm","/out/libapp.rlib"]}"#;
-        let expected = Some(PathBuf::from("/out/app.wasm"));
+        let dependency =
+            r#"{"manifest_path":"/zip/Cargo.toml","filenames":["/replicator-dev/build/zip/1f/out/zip.wasm"]}"#;
+        let own = r#"{"manifest_path":"/app/Cargo.toml","filenames":["/replicator-dev/app.wasm","/replicator-dev/libapp.rlib"]}"#;
+        let expected = Some(PathBuf::from("/replicator-dev/app.wasm"));
         assert_eq!(select_module(&format!("{dependency}\n{own}\n"), Path::new("/app/Cargo.toml")), expected);
         assert_eq!(select_module(&format!("{dependency}\n{own}\n"), Path::new("/workspace/Cargo.toml")), expected);
         assert_eq!(select_module(dependency, Path::new("/app/Cargo.toml")), None);
