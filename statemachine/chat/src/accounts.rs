@@ -38,6 +38,8 @@ pub(crate) struct Account {
     pub(crate) key: PublicKey,
     /// Public key of the account's recovery code. None if the owner has set no code.
     pub(crate) recovery_key: Option<PublicKey>,
+    /// The account that has set `recovery_key`: the owner or an operator. 0 if an earlier schema didn't record it.
+    pub(crate) recovery_issuer: AccountId,
     /// Sessions that are logged in to this account, ascending. *Invariant:* they agree with
     /// [`Logins`](crate::logins::Logins).
     pub(crate) sessions: Vec<SessionId>,
@@ -200,6 +202,7 @@ impl Accounts {
             identity,
             key,
             recovery_key: None,
+            recovery_issuer: 0,
             sessions: Vec::new(),
             devices: Vec::new(),
             mailbox: Mailbox::default(),

@@ -159,6 +159,7 @@ impl Chat {
         let account = self.accounts.get_mut(id).expect("the account was found");
         account.devices.clear();
         let sessions = account.sessions.clone();
+        self.end_issued_codes(id);
         self.replace_topics_of(context, id, output);
         self.end_sessions(&sessions, output);
     }

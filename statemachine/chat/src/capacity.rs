@@ -6,14 +6,14 @@
 
 use statemachine::Output;
 
-use crate::{Chat, refusal::Refusal};
+use crate::{Chat, files::FILE_BYTES_MAX, refusal::Refusal};
 
 /// The margin for texts is this fraction of the stored data, and at least `TEXT_MARGIN_BYTES_MIN`.
 const TEXT_MARGIN_DIVISOR: usize = 16;
 const TEXT_MARGIN_BYTES_MIN: usize = 2 << 20;
 /// The margin for files is this fraction of the stored data, and at least `FILE_MARGIN_BYTES_MIN`.
 const FILE_MARGIN_DIVISOR: usize = 5;
-const FILE_MARGIN_BYTES_MIN: usize = 8 << 20;
+const FILE_MARGIN_BYTES_MIN: usize = 10 << 20;
 /// The free memory below which the [journal](crate::journal) is emptied.
 pub(crate) const JOURNAL_MARGIN_BYTES: usize = 1 << 20;
 /// Bytes by which texts may grow after the margin was allocated, before it is tried again.
@@ -58,6 +58,8 @@ impl Chat {
             // The journal yields its memory when needed, so it counts as free. Otherwise a deletion, which it records,
             // would make the chat fuller.
             let margin = (self.data_bytes() / TEXT_MARGIN_DIVISOR).max(TEXT_MARGIN_BYTES_MIN);
+            // A swap holds one file twice.
+            let margin = margin + FILE_BYTES_MAX.min(self.files.bytes() as usize);
             if !can_allocate(margin.saturating_sub(self.journal.bytes()).max(JOURNAL_MARGIN_BYTES)) {
                 self.credit_bytes.set(0);
                 return Err(Refusal::FULL);

@@ -4,7 +4,7 @@ use ed25519_dalek::{Signature, VerifyingKey};
 use replicator_proto::chat::v1::{ChangePassword, Done, Login, SetRecoveryKey, chat_response};
 use statemachine::{Context, Output, SessionId};
 
-use crate::{Chat, encode::reply, refusal::Refusal};
+use crate::{Chat, accounts::AccountId, encode::reply, refusal::Refusal};
 
 /// Start of the message that is signed to log in. The session's id and the account's name follow.
 const LOGIN_PREFIX: &[u8] = b"chat.v1 login\0";
@@ -60,8 +60,8 @@ impl Chat {
         Ok(())
     }
 
-    /// Changes an account's key, and ends its other logins. The request must be signed with the old key, or with the key
-    /// of the recovery code, which is then used up.
+    /// Changes an account's key, and ends its other logins and all recovery codes that the old key could have set. The
+    /// request must be signed with the old key, or with the key of the recovery code.
     pub(crate) fn change_password(
         &mut self,
         context: &Context,
@@ -72,14 +72,14 @@ impl Chat {
         let key = PublicKey::new(&change.public_key)?;
         let account = self.accounts.find(&change.account).ok_or(Refusal::WRONG_PASSWORD)?;
         let signed = [PASSWORD_PREFIX, &context.session.0, &key.0, change.account.as_bytes()];
-        let is_recovery = !account.key.verifies(&signed, signature);
-        if is_recovery && !account.recovery_key.is_some_and(|key| key.verifies(&signed, signature)) {
+        let mut keys = [Some(account.key), account.recovery_key].into_iter().flatten();
+        if !keys.any(|key| key.verifies(&signed, signature)) {
             return Err(Refusal::WRONG_PASSWORD);
         }
         let id = account.identity.id;
         let account = self.accounts.get_mut(id).expect("the account was found");
-        account.key = key;
-        account.recovery_key.take_if(|_| is_recovery);
+        (account.key, account.recovery_key) = (key, None);
+        self.end_issued_codes(id);
         self.end_other_logins(context, id, output);
         reply(output, chat_response::Result::Done(Done {}));
         Ok(())
@@ -106,10 +106,20 @@ impl Chat {
         if !own.key.verifies(&signed, signature) {
             return Err(Refusal::WRONG_PASSWORD);
         }
-        let id = account.identity.id;
-        self.accounts.get_mut(id).expect("the account was found").recovery_key = key;
+        let (issuer, id) = (own.identity.id, account.identity.id);
+        let account = self.accounts.get_mut(id).expect("the account was found");
+        (account.recovery_key, account.recovery_issuer) = (key, issuer);
         reply(output, chat_response::Result::Done(Done {}));
         Ok(())
+    }
+
+    /// If `issuer` is an operator, removes the recovery codes that it has set for other accounts. Must precede the end of
+    /// its role.
+    pub(crate) fn end_issued_codes(&mut self, issuer: AccountId) {
+        if self.accounts.get(issuer).is_some_and(|account| self.config.is_operator(&account.identity.name)) {
+            let issued = self.accounts.iter_mut().filter(|account| account.recovery_issuer == issuer);
+            issued.filter(|account| account.identity.id != issuer).for_each(|account| account.recovery_key = None);
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{Chat, encode::reply, refusal::Refusal};
 
 /// Maximum size of the chunk that one request uploads or one query reads.
 pub(crate) const PART_BYTES_MAX: usize = 256 << 10;
-const FILE_BYTES_MAX: usize = 4 << 20;
+pub(crate) const FILE_BYTES_MAX: usize = 4 << 20;
 /// Bytes that `max_file_bytes` counts for a file, in addition to its content.
 const FILE_OVERHEAD_BYTES: u64 = 1_024;
 
@@ -90,6 +90,9 @@ impl Chat {
         }
         let others = self.files.bytes - uploaded.map_or(0, |uploaded| uploaded + FILE_OVERHEAD_BYTES);
         self.check_file_capacity(others + bytes + FILE_OVERHEAD_BYTES)?;
+        // The free memory may be in gaps that are too small for the whole file.
+        let data = self.files.uploads.get_mut(&session).filter(|_| upload.offset != 0);
+        data.map_or(Ok(()), |data| data.try_reserve_exact(upload.data.len())).map_err(|_| Refusal::FULL_FOR_FILES)?;
         if upload.offset == 0 {
             self.files.drop_upload(session);
         }

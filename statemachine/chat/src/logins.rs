@@ -137,6 +137,7 @@ impl Chat {
 
     /// Removes an account, and logs out its sessions.
     pub(crate) fn remove_account(&mut self, id: AccountId) -> Option<Account> {
+        self.end_issued_codes(id);
         let account = self.accounts.remove(id)?;
         for session in &account.sessions {
             self.logins.by_session.remove(session);

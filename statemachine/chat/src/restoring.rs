@@ -42,6 +42,7 @@ impl Chat {
                 // Reads the account before the key. An assignment would evaluate its right side first.
                 let account = self.restored_account(&mut fields)?;
                 account.recovery_key = Some(PublicKey(fields.array()?));
+                account.recovery_issuer = if schema < 5 { 0 } else { fields.number()? };
                 fields.end()
             }
             kind::DEVICE => self.restore_device(fields, schema),

@@ -42,6 +42,9 @@ impl Chat {
                 return Err(Refusal::invalid(format!("{key} would be {value}, and {used} are used")));
             }
         }
+        let dismissed = self.config.operators.iter().filter(|name| !config.is_operator(name));
+        let dismissed: Vec<_> = dismissed.filter_map(|name| Some(self.accounts.find(name)?.identity.id)).collect();
+        dismissed.into_iter().for_each(|id| self.end_issued_codes(id));
         self.config = config;
         for Setting { key, .. } in change.settings {
             self.note_setting(&key);

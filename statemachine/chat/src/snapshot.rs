@@ -13,7 +13,7 @@
 //! | seat | `19; u64 account id; u64 conversation; u64 joined_id; u64 read_id; name of the other account to the end`, before schema 5 with `answered_id` for `joined_id` |
 //! | file's content | `24; u64 message id; content to the end` |
 //! | upload | `25; [u8; 16] session; content to the end` |
-//! | recovery key | `26; u64 account id; [u8; 32] public key` |
+//! | recovery key | `26; u64 account id; [u8; 32] public key; u64 issuer's id`, before schema 5 without the issuer |
 //! | device | `27; u64 account id; u64 login id; [u8; 32] public key; i64 since_us; i64 used_us; name to the end`, in schema 3 with a `u64` before the name |
 //! | login's details | `29; [u8; 16] session; u64 login id; i64 since_us; u64 device's login id, or 0` |
 //! | cleaning | `30; u64 next_id; u64 end_id; u8 is_again_due; u64 last login id` |
@@ -202,7 +202,8 @@ fn id_set_records<const N: usize>(owner: u64, conversation: u64, sets: [&IdSet; 
 
 fn account_additions(account: &Account) -> impl Iterator<Item = Vec<u8>> {
     let owner = account.identity.id.to_le_bytes();
-    let recovery_key = account.recovery_key.map(|key| record(RECOVERY_KEY, &[&owner, &key.0]));
+    let issuer = account.recovery_issuer.to_le_bytes();
+    let recovery_key = account.recovery_key.map(|key| record(RECOVERY_KEY, &[&owner, &key.0, &issuer]));
     let devices = account.devices.iter().map(move |device| {
         let id = device.id.to_le_bytes();
         let times = [device.since_us, device.used_us].map(i64::to_le_bytes);

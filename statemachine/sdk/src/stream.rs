@@ -120,12 +120,18 @@ impl RestoreStream {
             } else {
                 // Slow path: buffer the length prefix first, then the rest of the frame.
                 let wanted = frame_len(&self.partial)?.unwrap_or(LEN_BYTES);
+                // Doubling would take up to twice the size of the record.
+                let reserved = self.partial.try_reserve_exact(wanted - self.partial.len());
+                reserved.map_err(|_| format!("a record of {wanted} bytes doesn't fit into the memory"))?;
                 let (more, rest) = chunk.split_at(chunk.len().min(wanted - self.partial.len()));
                 self.partial.extend_from_slice(more);
                 chunk = rest;
                 if frame_len(&self.partial)? == Some(self.partial.len()) {
                     let frame = mem::take(&mut self.partial);
                     self.frame(&frame, take)?;
+                    // A new buffer for each record would leave gaps between the restored data.
+                    self.partial = frame;
+                    self.partial.clear();
                 }
             }
         }

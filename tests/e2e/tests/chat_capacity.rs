@@ -35,6 +35,7 @@ fn full_chat_rejects_files_and_then_texts_and_deletes_nothing() {
         bob.json(&["save", first, &saved.display().to_string()]).await?;
         ensure!(std::fs::read(saved)? == vec![7; 1 << 20], "the first photo has changed");
         bob.refused(&["send", "ann", &text], &["the chat is full"]).await?;
+        cluster.replicator(&["module", "activate", &module("chat-v1").display().to_string()]).await?.exits(0)?;
         ann.json(&["unsend", first]).await?;
         bob.json(&["send", "ann", &text]).await?;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ed25519_dalek::Signer as _;
 use replicator_proto::chat::v1::{
-    AccountDetails, AddDevice, ChangePassword, ChatErrorCode as Code, ConversationChanged, DeviceLogin, EndLogin,
-    GetAccount, LoggedOut, MarkRead, Mute, ReadNext, ReadUpTo, SetRecoveryKey, chat_push::Event, chat_query,
+    AccountDetails, AddDevice, ChangePassword, ChatErrorCode as Code, ConversationChanged, DeleteAccount, DeviceLogin,
+    EndLogin, GetAccount, LoggedOut, MarkRead, Mute, ReadNext, ReadUpTo, SetRecoveryKey, chat_push::Event, chat_query,
     chat_request::Action, chat_response::Result as Answer,
 };
 use statemachine::SessionId;
@@ -190,15 +190,35 @@ fn ended_login_gets_no_more_messages() {
 }
 
 #[test]
-fn new_password_ends_the_other_logins_and_keeps_the_unused_recovery_code() {
+fn new_password_ends_the_other_logins_and_the_recovery_code() {
     assert_shuts_the_phone_out(|world, ada, _| {
         world.ask(ada, recovery_code(ada, "ada", ""));
         world.ask(ada, change_password(ada, "new", "ada"));
-        assert!(account(world, ada).has_recovery_key);
+        assert_eq!(world.refused(ada, change_password(ada, "newer", "code")), Code::WrongPassword);
     });
 }
 
 #[test]
 fn restore_ends_all_logins_and_device_keys() {
     assert_shuts_the_phone_out(|world, _, _| world.harness.recover());
+}
+
+#[test]
+fn code_of_an_operator_ends_with_the_operators_role_or_password() {
+    let ends: [fn(&mut World, SessionId); 4] = [
+        |world, _| drop(world.set(&[("operators", "bob")])),
+        |world, _| world.operate(crate::admission::block("ada", true)),
+        |world, ada| drop(world.ask(ada, Action::DeleteAccount(DeleteAccount {}))),
+        |world, ada| drop(world.ask(ada, change_password(ada, "new", "ada"))),
+    ];
+    for end in ends {
+        let (mut world, [ada, bob, eve]) = World::of(["ada", "bob", "eve"]);
+        world.set(&[("operators", "ada,bob")]).unwrap();
+        world.ask(bob, recovery_code(bob, "bob", ""));
+        world.ask(ada, recovery_code(ada, "ada", "eve"));
+        let mut world = world.swap();
+        assert!(account(&mut world, eve).has_recovery_key);
+        end(&mut world, ada);
+        assert_eq!([eve, bob].map(|session| account(&mut world, session).has_recovery_key), [false, true]);
+    }
 }

@@ -79,7 +79,7 @@ struct SwitchArgs {
     /// Only show which data would be lost, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Don't ask if data is lost, if the past of waiting runs changes, or if the service pauses for more than 10 s
+    /// Don't ask if data is lost, if there is no way back, if the past of waiting runs changes, or if the service pauses for more than 10 s
     #[arg(short, long)]
     yes: bool,
     /// Go on although waiting runs of workflows don't fit the module. They wait for a version that fits
@@ -228,6 +228,9 @@ impl SwitchArgs {
             }
             Ok(Some(check)) if self.must_confirm_pause(&check.rehearsal) => {
                 (format!("calls that wait for more than {DEFAULT_DEADLINE:?} will time out"), Some(check))
+            }
+            Ok(Some(check)) if one_way_text(&check.rehearsal).is_some() => {
+                ("to keep a way back, first run `replicator snapshot save FILE`".to_owned(), Some(check))
             }
             Ok(check) => return Ok(check),
             Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::Backfill(_))) => {

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use replicator_client::Client;
 use replicator_proto::chat::v1::{self as chat, ChatErrorCode, chat_query, chat_request::Action};
 use replicator_terminal::Format;
@@ -33,9 +33,11 @@ pub(super) async fn change_password(global: &Global) -> Result<()> {
     for key in old.iter() {
         match account.execute(request(key)).await {
             Ok((Reply::Done(_), _)) => {
-                return print(global, json!({ "account": name }), || {
+                print(global, json!({ "account": name }), || {
                     format!("{} has a new password; all other logins have ended", visible(&name))
-                });
+                })?;
+                note(global.output, "a new password also ends the recovery code; `chat recovery-code` makes a new one");
+                return Ok(());
             }
             Ok(_) => return Err(unexpected()),
             Err(error) if is_refused(&error, ChatErrorCode::WrongPassword) => refused = Some(error),
@@ -116,6 +118,11 @@ pub(super) async fn recover(global: &Global, name: Option<String>) -> Result<()>
     };
     let changed = account::execute(global, &session, Action::ChangePassword(request), &name).await;
     let _ = session.close().await; // If this fails, the session expires.
+    if changed.as_ref().is_err_and(|error| is_refused(error, ChatErrorCode::WrongPassword)) {
+        bail!(
+            "the name or the recovery code is wrong, or the code has ended; ask an operator of the chat for a new one"
+        );
+    }
     let Reply::Done(_) = changed?.0 else { return Err(unexpected()) };
     let shown = visible(&name);
     print(global, json!({ "account": name, "has_recovery_code": false }), || {

@@ -57,5 +57,5 @@ export async function recover(typedName: string, code: string, password: string)
   } finally {
     session.forget();
   }
-  throw isWrongPassword(failure) ? new Error("The name or the recovery code is wrong.") : failure;
+  throw isWrongPassword(failure) ? new Error("The name or the recovery code is wrong, or the code has ended.") : failure;
 }

@@ -134,7 +134,7 @@ function Password({ chat, attempt }: Part) {
     const field = fieldsOf(event);
     void attempt(async () => {
       await changePassword(chat.client, chat.account, field("old"), field("new"));
-      return "The password is changed, and your other devices are logged out.";
+      return "The password is changed, and your other devices are logged out. Make a new recovery code below.";
     });
   };
   return (
@@ -144,7 +144,7 @@ function Password({ chat, attempt }: Part) {
         <AccountName of={chat.account} />
         <input type="password" name="old" required placeholder="Old password" aria-label="Old password" autocomplete="current-password" />
         <input type="password" name="new" required placeholder="New password" aria-label="New password" autocomplete="new-password" />
-        <p class="hint">A new password logs out all your other devices.</p>
+        <p class="hint">A new password logs out all your other devices, and ends your recovery code.</p>
         <button>Change</button>
       </form>
     </details>
