@@ -21,13 +21,13 @@ export const CANCEL_MESSAGE = "$cancel";
 const PEEKED = "#peeked:";
 /** The name of a row that says what a stopped run has left undone. It stays as long as the run's result. */
 export const NOTE = "#note";
-/** The name of the row with the run that may get this id next (successors.js), and then the signals after that row. */
+/** The name of the rows with runs that may get this id next (successors.js), and then the signals after their rows. */
 export const NEXT_RUN = "#next";
 /** The name of the row that says how full a run's journal is, in percent, if that is more than half. */
 export const LARGE = "#large";
 /** The condition for the rows of the run `?1`, without those for the next run with its id. */
 export const OWN_ROWS = `run = ?1
-  and number <= coalesce((select number from rsm_messages where run = ?1 and name = '${NEXT_RUN}'), number)`;
+  and number <= coalesce((select min(number) from rsm_messages where run = ?1 and name = '${NEXT_RUN}'), number)`;
 
 /** The id of the current call's run, while that is known to have no rows. Most runs never have one. */
 let withoutRows = "";
@@ -96,7 +96,7 @@ export function notePeek(id, { name, number }) {
 }
 
 /**
- * Returns the names of the signals that a `cx.peek` has got, and that are still queued after the row `NEXT_RUN`.
+ * Returns the names of the signals that a `cx.peek` has got, and that are still queued after a row `NEXT_RUN`.
  * @type {(id: string) => string[]}
  */
 export function peekedForNextRun(id) {

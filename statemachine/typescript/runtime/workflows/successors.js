@@ -1,73 +1,98 @@
 // The run that follows another one with its id, because `cx.start` with `again: true` came just before that one's end.
 //
 // For example, a customer's queue is sending its last mail when a request starts it again, and signals a task. The old
-// run will never read that signal, so a new one follows. Until then, the row `NEXT_RUN` among the messages describes it.
+// run will never read that signal, so a new one follows. Each such start is a row `NEXT_RUN` among the run's messages, so
+// starts and signals keep their order. When the run ends, the oldest start that still needs a run gets one, with its own
+// arguments and the signals after its row. Starts are never merged.
 
-import { NEXT_RUN, deleteRows, peekedForNextRun, readRows, store } from "./messages.js";
+import { NEXT_RUN, peekedForNextRun, store } from "./messages.js";
 import { change, select } from "./tables.js";
 
 /**
- * @typedef {object} Successor
+ * @typedef {object} Start
+ * @property {number} number The number of its row.
  * @property {import("./runs.js").NewRun} run
- * @property {number} time When it was last asked for.
- * @property {boolean} isCertain Whether the old run had stopped by then.
- * @property {[name: string, number: number][]} signals The last message of each name that came with a start. If one
- *   stays unread, the run is needed.
- * @property {number} [inherited] How many signals up to those the old run has itself inherited. If it takes none of
- *   them, no further run follows.
+ * @property {number} time
+ * @property {boolean} isCertain Whether it needs a run without any signal, as the old run had stopped. At most one does.
+ * @property {[name: string, number: number][]} signals The last signal of each name that came with it.
+ * @property {boolean} [isServed] Whether a successor has begun since, and has taken no signal yet. If that run ends so,
+ *   the start gets no further one. This ends the chain of a workflow that ignores its signals.
+ * @property {number} [inherited] Stored by release 0.8: the start is served while `countQueued` has this value.
  */
 
-/** @type {(id: string) => Successor | undefined} */
-const read = (id) => readRows(id, NEXT_RUN).map((json) => JSON.parse(json))[0];
+const OLDEST = "order by number";
+const NEWEST = "order by number desc";
+const CERTAIN = "and value ->> 'isCertain'";
 
-/** @type {(id: string, successor: Successor) => void} */
-function write(id, successor) {
-  const json = JSON.stringify(successor);
-  if (!change("update rsm_messages set value = ? where run = ? and name = ?", json, id, NEXT_RUN))
-    store(id, NEXT_RUN, json);
+/** Returns the first start that the SQL clause `which` selects. @type {(id: string, which: string) => Start | undefined} */
+function read(id, which) {
+  /** @type {{number: number, value: string}[]} */
+  const [row] = select(`select number, value from rsm_messages where run = ? and name = ? ${which} limit 1`, id, NEXT_RUN);
+  return row && { ...JSON.parse(row.value), number: row.number };
 }
 
-/** Counts the signals that need a successor. @type {(id: string, known: Successor) => number} */
-function countUnread(id, { signals }) {
-  const unread = "select 1 from rsm_messages where run = ? and name = ? and number <= ?";
-  return signals.reduce((count, signal) => count + select(unread, id, ...signal).length, 0);
+/** @type {(id: string, start: Start) => void} */
+function write(id, { number, ...start }) {
+  change("update rsm_messages set value = ? where run = ? and number = ?", JSON.stringify(start), id, number);
 }
 
-/** @type {(id: string, run: Successor["run"], isCertain: boolean) => void} */
-export function askForSuccessor(id, run, isCertain) {
-  let known = read(id);
-  // An earlier start that needs no successor must not make this one inherit the signals between the two. A run that has
-  // stopped will take none of the signals that it has inherited.
-  const needless = [0, isCertain ? known?.inherited : 0];
-  if (known && !known.isCertain && needless.includes(countUnread(id, known))) {
-    deleteRows(id, NEXT_RUN);
-    known = undefined;
+/** Counts the queued signals up to those of a start. @type {(id: string, start: Start) => number} */
+function countQueued(id, { signals }) {
+  const queued = "select count(*) count from rsm_messages where run = ? and name = ? and number <= ?";
+  return signals.reduce((count, signal) => count + select(queued, id, ...signal)[0].count, 0);
+}
+
+/**
+ * Deletes starts from one end of the queue, until one is certain or `isKept` by its number of queued signals. Returns that.
+ * @type {(id: string, end: string, isKept: (queued: number, start: Start) => boolean) => Start | undefined}
+ */
+function dropStarts(id, end, isKept) {
+  for (let start = read(id, end); start; start = read(id, end)) {
+    if (start.isCertain || isKept(countQueued(id, start), start)) return start;
+    change("delete from rsm_messages where run = ? and number = ?", id, start.number);
   }
-  // As with a run that is under way, a further start doesn't replace a successor that hasn't begun.
-  const next = known && known.inherited === undefined ? known.run : run;
-  write(id, { run: next, time: Date.now(), isCertain, signals: known?.signals ?? [] });
+  return undefined;
+}
+
+/** @type {(id: string, run: Start["run"], hasStopped: boolean) => void} */
+export function askForSuccessor(id, run, hasStopped) {
+  // Bounds the rows of a long run, which takes the signals of its starts.
+  for (const end of [OLDEST, NEWEST]) dropStarts(id, end, (queued) => queued > 0);
+  const isCertain = hasStopped && !read(id, CERTAIN);
+  store(id, NEXT_RUN, JSON.stringify({ run, time: Date.now(), isCertain, signals: [] }));
 }
 
 /** Notes whether the signal that was just stored comes with a start. @type {(id: string, name: string) => void} */
 export function noteSignal(id, name) {
-  const known = read(id);
-  if (!known) return;
+  const start = read(id, NEWEST);
+  if (!start) return;
   /** @type {{number: number}[]} */
   const [{ number }] = select("select max(number) number from rsm_messages where run = ?", id);
-  const isWithStart = known.time === Date.now();
+  const isWithStart = start.time === Date.now();
   // A message may get the number of one that was read.
-  const signals = known.signals.filter((last) => last[0] !== name || (!isWithStart && last[1] < number));
-  write(id, { ...known, signals: isWithStart ? [...signals, [name, number]] : signals });
+  const signals = start.signals.filter((last) => last[0] !== name || (!isWithStart && last[1] < number));
+  write(id, { ...start, signals: isWithStart ? [...signals, [name, number]] : signals });
 }
 
 /**
- * Notes that a successor or a new round begins, which serves the starts so far.
+ * Notes that a successor or a new round begins, which serves the starts without signals.
  * @type {(id: string, what: "successor" | "round") => void}
  */
 export function noteBeginning(id, what) {
-  const known = read(id);
-  if (known)
-    write(id, { ...known, isCertain: false, ...(what === "successor" && { inherited: countUnread(id, known) }) });
+  const certain = read(id, CERTAIN);
+  if (certain) write(id, { ...certain, isCertain: false });
+  if (what === "successor") setServed(id, true);
+}
+
+/** Notes that the run has taken a signal. @type {(id: string) => void} */
+export function noteTaking(id) {
+  if (read(id, OLDEST)?.isServed) setServed(id, false);
+}
+
+/** @type {(id: string, isServed: boolean) => void} */
+function setServed(id, isServed) {
+  const patch = JSON.stringify({ isServed, inherited: null });
+  change("update rsm_messages set value = json_patch(value, ?) where run = ? and name = ?", patch, id, NEXT_RUN);
 }
 
 /**
@@ -88,14 +113,8 @@ export function checkInheritance(execution) {
 }
 
 /**
- * Returns the successor of a run that is ending, and drops a needless one.
- * @type {(id: string) => Successor["run"] | undefined}
+ * Returns the successor of a run that is ending, and deletes the earlier starts, which need no run.
+ * @type {(id: string) => Start["run"] | undefined}
  */
-export function decideSuccessor(id) {
-  const known = read(id);
-  if (!known || known.isCertain) return known?.run;
-  const unread = countUnread(id, known);
-  if (unread > 0 && unread !== known.inherited) return known.run;
-  deleteRows(id, NEXT_RUN);
-  return undefined;
-}
+export const decideSuccessor = (id) =>
+  dropStarts(id, OLDEST, (queued, { isServed, inherited }) => queued > 0 && !isServed && queued !== inherited)?.run;

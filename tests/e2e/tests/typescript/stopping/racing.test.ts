@@ -179,15 +179,29 @@ test("a start that needed no further run doesn't pass an old signal on to a late
   expect(await ann.notes()).toEqual(["first 1", "second 3"]);
 });
 
-test("the next run has the arguments of the start whose signal it needs", async () => {
-  const { service, ann, answer } = await begun("mailing", "first");
+test("each further run has the arguments of the start whose signal it gets", async () => {
+  const { service, ann, answer, pending } = await begun("mailingOne", "ann");
   await ann.tell({ value: 1 });
-  await service.advance({ seconds: 1 });
-  await ann.begin({ name: "mailing", text: "second", again: true });
+  for (const [text, value] of [["bob", 2], ["idle"], ["cy", 3], ["dee", 4], ["idle"]] as const) {
+    await service.advance({ seconds: 1 });
+    await ann.begin({ name: "mailingOne", text, again: true });
+    if (value) await ann.tell({ value });
+  }
+  for (const path of ["ann/1", "bob/2", "cy/3", "dee/4"]) await answer(path);
+  expect([await pending(), (await ann.find()).status, await service.logs()]).toEqual([[], "done", []]);
+  expect(await service.sql`select * from rsm_messages`).toEqual([]);
+});
+
+test("a run that takes none of its inherited signals passes them on to no later start", async () => {
+  const { service, ann, answer, pending } = await begun("checking");
+  await ann.begin({ name: "checking", again: true });
   await ann.tell({ value: 2 });
+  await answer("check");
   await service.advance({ seconds: 1 });
-  await ann.begin({ name: "mailing", text: "third", again: true });
-  for (const path of ["first/1", "second/2"]) await answer(path);
+  await ann.begin({ name: "mailingOne", text: "third", again: true });
+  await ann.tell({ value: 3 });
+  for (const path of ["check", "third/3"]) await answer(path);
+  expect([await pending(), await service.logs()]).toEqual([[], [UNREAD]]);
 });
 
 test("a stopped run doesn't pass on a signal that it has inherited and never taken", async () => {

@@ -138,7 +138,8 @@ export const racing: Record<string, (cx: WorkflowContext, text: string) => unkno
     cx.atEnd(() => post("bye"));
     note(`${text} ${await cx.waitFor(number)}`);
   },
-  mailing: async (cx, text) => void (await post(`${text}/${await cx.waitFor(number)}`)),
+  mailingOne: async (cx, text) => void (await post(`${text}/${await cx.waitFor(number)}`)),
+  checking: async () => void (await post("check")),
   ignoring: (cx) => cx.atEnd(() => post("bye")),
   peekingForRound: (cx) => cx.peek(number).then(() => nextRound(cx, "deaf")),
   peekingBesideHandler: (cx) => Promise.all([waits.always(cx), waits.peek(cx), waits.peek(cx)]),
