@@ -6,7 +6,11 @@
 
 use statemachine::Output;
 
-use crate::{Chat, files::FILE_BYTES_MAX, refusal::Refusal};
+use crate::{
+    Chat,
+    files::{FILE_BYTES_MAX, PART_BYTES_MAX},
+    refusal::Refusal,
+};
 
 /// The margin for texts is this fraction of the stored data, and at least `TEXT_MARGIN_BYTES_MIN`.
 const TEXT_MARGIN_DIVISOR: usize = 16;
@@ -16,6 +20,8 @@ const FILE_MARGIN_DIVISOR: usize = 5;
 const FILE_MARGIN_BYTES_MIN: usize = 10 << 20;
 /// The free memory below which the [journal](crate::journal) is emptied.
 pub(crate) const JOURNAL_MARGIN_BYTES: usize = 1 << 20;
+/// Size of [`Chat::query_reserve`]. Fits a response of the default `max_answer_bytes` while its buffer grows.
+pub(crate) const QUERY_RESERVE_BYTES: usize = 1 << 20;
 /// Bytes by which texts may grow after the margin was allocated, before it is tried again.
 const CREDIT_BYTES: u64 = 256 << 10;
 /// Estimated size of a new account, group or membership.
@@ -24,10 +30,11 @@ pub(crate) const ITEM_BYTES: u64 = 512;
 const BLOCK_BYTES_MAX: usize = 4 << 20;
 const BLOCK_BYTES_MIN: usize = 4 << 10;
 
-/// Whether `bytes` of memory are free. They needn't be contiguous, as deletions leave gaps.
-pub(crate) fn can_allocate(bytes: usize) -> bool {
+/// Whether `bytes` of memory are free, in gaps that fit an allocation of `gap_bytes`.
+pub(crate) fn can_allocate(bytes: usize, gap_bytes: usize) -> bool {
+    let gap_bytes = gap_bytes.clamp(BLOCK_BYTES_MIN, bytes.min(BLOCK_BYTES_MAX));
     let (mut blocks, mut allocated, mut block_bytes) = (Vec::new(), 0, bytes.min(BLOCK_BYTES_MAX));
-    while allocated < bytes && block_bytes >= BLOCK_BYTES_MIN && blocks.try_reserve(1).is_ok() {
+    while allocated < bytes && block_bytes >= gap_bytes && blocks.try_reserve(1).is_ok() {
         let mut block: Vec<u8> = Vec::new();
         if block.try_reserve_exact(block_bytes).is_ok() {
             blocks.push(block);
@@ -55,12 +62,10 @@ impl Chat {
     /// Fails if the memory is too full for about `bytes` of new data other than files.
     pub(crate) fn check_memory(&self, bytes: u64) -> Result<(), Refusal> {
         if self.credit_bytes.get() < bytes {
-            // The journal yields its memory when needed, so it counts as free. Otherwise a deletion, which it records,
-            // would make the chat fuller.
             let margin = (self.data_bytes() / TEXT_MARGIN_DIVISOR).max(TEXT_MARGIN_BYTES_MIN);
             // A swap holds one file twice.
             let margin = margin + FILE_BYTES_MAX.min(self.files.bytes() as usize);
-            if !can_allocate(margin.saturating_sub(self.journal.bytes()).max(JOURNAL_MARGIN_BYTES)) {
+            if !can_allocate(margin, self.messages.segment_bytes_max()) {
                 self.credit_bytes.set(0);
                 return Err(Refusal::FULL);
             }
@@ -76,7 +81,7 @@ impl Chat {
             return Err(Refusal::FILE_BYTES_REACHED);
         }
         let margin = (self.data_bytes() / FILE_MARGIN_DIVISOR).max(FILE_MARGIN_BYTES_MIN);
-        if can_allocate(margin) { Ok(()) } else { Err(Refusal::FULL_FOR_FILES) }
+        if can_allocate(margin, PART_BYTES_MAX) { Ok(()) } else { Err(Refusal::FULL_FOR_FILES) }
     }
 
     fn data_bytes(&self) -> usize {

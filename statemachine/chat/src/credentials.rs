@@ -77,6 +77,7 @@ impl Chat {
             return Err(Refusal::WRONG_PASSWORD);
         }
         let id = account.identity.id;
+        self.admission.check_unblocked(id)?;
         let account = self.accounts.get_mut(id).expect("the account was found");
         (account.key, account.recovery_key) = (key, None);
         self.end_issued_codes(id);

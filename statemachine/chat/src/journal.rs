@@ -18,8 +18,6 @@ use crate::{
 
 /// Maximum number of entries. At the limit, the oldest entry is evicted.
 const ENTRIES_MAX: usize = 100_000;
-/// Estimated memory of an entry.
-const ENTRY_BYTES: usize = 200;
 /// Number of new entries after which the free memory is tested again.
 const ENTRIES_PER_TEST: usize = 256;
 
@@ -83,15 +81,17 @@ impl Journal {
         Stamp { message_id, sequence: self.last }
     }
 
-    /// Estimates the memory that the entries take.
-    pub(crate) fn bytes(&self) -> usize {
-        self.order.len() * ENTRY_BYTES
+    /// Drops all entries, to free their memory. Returns false if there were none.
+    pub(crate) fn clear(&mut self) -> bool {
+        let Some(&(_, newest)) = self.order.back() else { return false };
+        self.complete_after = Some(newest);
+        (self.entries, self.order) = Default::default();
+        true
     }
 
     pub(crate) fn record(&mut self, audience: Audience, stamp: Stamp, entry: Entry) {
-        if (self.order.len() + 1).is_multiple_of(ENTRIES_PER_TEST) && !can_allocate(JOURNAL_MARGIN_BYTES) {
-            self.complete_after = self.order.back().map(|(_, newest)| *newest);
-            (self.entries, self.order) = Default::default();
+        if (self.order.len() + 1).is_multiple_of(ENTRIES_PER_TEST) && !can_allocate(JOURNAL_MARGIN_BYTES, 0) {
+            self.clear();
         }
         if self.order.len() == ENTRIES_MAX
             && let Some(oldest) = self.order.pop_front()

@@ -15,7 +15,7 @@
 //!                    └▶ settings, admission              limits, invitations and blocks, for the cluster's operators
 //! timer ─┬▶ notifications ─▶ web_push                    for browsers whose page is closed
 //!        └▶ cleaning, retention                          deletes unreferenced messages; deletes old ones if asked to
-//! connect ─▶ lineage                                     ends all credentials after a restore
+//! connect ─▶ lineage                                     ends all device keys after a restore
 //! snapshot, restoring, migration: the whole state, as records; showing: requests and records as JSON, for people
 //! ```
 //!
@@ -68,14 +68,17 @@ mod unread;
 mod web_push;
 mod wildcard;
 
-use std::{cell::Cell, collections::BTreeMap};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+};
 
 use statemachine::{Context, Output, Shown, StateMachine, export, setup};
 
 use crate::{
     accounts::Accounts, admission::Admission, cleaning::Cleaner, config::Config, files::Files, groups::Group,
     journal::Journal, lineage::Lineage, logins::Logins, message::ConversationId, messages::Messages,
-    notifications::Notifications,
+    notifications::Notifications, refusal::Refusal,
 };
 
 #[derive(Debug)]
@@ -96,6 +99,9 @@ pub struct Chat {
     lineage: Lineage,
     /// Bytes by which texts may grow before [`Chat::check_memory`] tests the free memory again.
     credit_bytes: Cell<u64>,
+    /// Contiguous memory that each query frees for its response, as the free memory of a full chat may be in small gaps.
+    /// The host discards the changes of a query, so the next one has it too.
+    query_reserve: RefCell<Vec<u8>>,
 }
 
 export!(Chat, planned);
@@ -135,13 +141,19 @@ impl StateMachine for Chat {
             notifications: Notifications::default(),
             lineage: Lineage::default(),
             credit_bytes: Cell::new(0),
+            query_reserve: RefCell::new(Vec::with_capacity(capacity::QUERY_RESERVE_BYTES)),
         })
     }
 
     fn apply(&mut self, context: &Context, request: &[u8], output: &mut Output) {
         self.journal.begin_entry(context.index);
         let totals = self.totals();
-        match self.execute(context, request, output) {
+        let mut result = self.execute(context, request, output);
+        // The journal records each deletion, so it may hold much of the memory that deletions have freed.
+        if [Err(Refusal::FULL), Err(Refusal::FULL_FOR_FILES)].contains(&result) && self.journal.clear() {
+            result = self.execute(context, request, output);
+        }
+        match result {
             Ok(()) => {
                 self.logins.used(context.session);
                 self.log_nearly_full(totals, output);
@@ -151,6 +163,7 @@ impl StateMachine for Chat {
     }
 
     fn query(&self, context: &Context, request: &[u8], output: &mut Output) {
+        drop(self.query_reserve.take());
         if let Err(refusal) = self.answer(context, request, output) {
             refusal.reply(output);
         }

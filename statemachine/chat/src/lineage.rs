@@ -1,4 +1,4 @@
-//! Ends all credentials when the cluster begins a new *lineage*, that is, after an operator's restore or recovery.
+//! Ends all device keys and topics when the cluster begins a new *lineage*, that is, after an operator's restore or recovery.
 //!
 //! The restored state may be older than the end of a lost device's login, so no device key can be trusted, and no topic
 //! is secret. The host closes the sessions itself.

@@ -113,6 +113,11 @@ impl Messages {
         self.segments.get(&locate(id).0).map_or(0, |segment| segment.0.len())
     }
 
+    /// Estimates the size of the next segments, by the larger of the last two.
+    pub(crate) fn segment_bytes_max(&self) -> usize {
+        self.segments.values().rev().take(2).map(|segment| segment.0.len()).max().unwrap_or(0)
+    }
+
     /// Inserts a message. Returns false, and changes nothing, if `id` is in use.
     pub(crate) fn insert(&mut self, id: u64, message: &StoredMessage<'_>) -> bool {
         let is_free = self.get(id).is_none();
@@ -141,15 +146,21 @@ impl Messages {
     /// Sets the encoding of message `id`, whose [`StoredMessage::stored_bytes`] go from `before` to `after`.
     fn replace(&mut self, id: u64, bytes: &[u8], before: u64, after: u64) {
         let (number, slot) = locate(id);
-        // Only the newest segment keeps spare capacity, for the next messages.
-        let mut is_newest = true;
+        // Only the newest segment has spare capacity. It passes its buffer on, and keeps a copy of the exact size. Shrinking
+        // the buffer would leave a gap after each segment, and small allocations there would keep freed segments apart.
+        let (mut is_newest, mut buffer) = (true, Vec::new());
         if let Some(mut newest) = self.segments.last_entry() {
             is_newest = *newest.key() <= number;
             if *newest.key() < number {
-                newest.get_mut().0.shrink_to_fit();
+                buffer = newest.get().0.clone();
+                std::mem::swap(&mut buffer, &mut newest.get_mut().0);
             }
         }
-        let segment = self.segments.entry(number).or_insert_with(|| Segment(vec![0; TABLE_BYTES]));
+        let segment = self.segments.entry(number).or_insert_with(|| {
+            buffer.clear();
+            buffer.resize(TABLE_BYTES, 0);
+            Segment(buffer)
+        });
         if !is_newest {
             segment.0.reserve_exact(bytes.len().saturating_sub(segment.range(slot).len()));
         }

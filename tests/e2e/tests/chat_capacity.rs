@@ -1,7 +1,7 @@
 //! Fills the memory of the chat module.
 
 use anyhow::{Context as _, ensure};
-use replicator_tests::{module, scenario};
+use replicator_tests::{module, scenario, wait_until};
 
 use crate::chat::User;
 
@@ -41,6 +41,38 @@ fn full_chat_rejects_files_and_then_texts_and_deletes_nothing() {
 
         cluster.replicator(&["limits", "--memory-pages", "512"]).await?.exits(0)?;
         ann.json(&["send", "bob", "--file", &photo]).await?;
+        ensure!(cluster.status(0).await?.traps == 0, "the module has run out of memory");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "a further case: make test-all"]
+fn chat_that_is_emptied_and_filled_again_can_be_exported() {
+    scenario(async |s| {
+        let cluster = s.cluster_with(1, &module("chat"), &["--memory-pages", "160"]).await?;
+        let [ann, bob, carl] = ["ann", "bob", "carl"].map(|name| User::new(s, &cluster, name));
+        for user in [&ann, &bob, &carl] {
+            user.enter().await?;
+        }
+        let lines = format!("{}\n", "x".repeat(600)).repeat(20_000);
+        let fill = async |user: &User| {
+            let sent = user.run_with(&["send", "bob", "--stdin", "--window", "100"], lines.as_bytes()).await?;
+            anyhow::Ok(sent.exits(1)?.complains_of(&["the chat is full"])?.stdout.lines().count())
+        };
+        let first = fill(&ann).await?;
+        ann.json(&["delete-account", "--yes", "--with-sent-messages"]).await?;
+        wait_until("ann's messages are deleted", async || {
+            ensure!(bob.json(&["whoami"]).await?["unread"] == 0, "some are left");
+            Ok(())
+        })
+        .await?;
+        let second = fill(&carl).await?;
+        bob.json(&["export", "carl", &s.dir().join("export").display().to_string()]).await?;
+        // A swap closes the gaps that the deletions have left.
+        cluster.replicator(&["module", "activate", &module("chat-v1").display().to_string()]).await?.exits(0)?;
+        let third = fill(&carl).await?;
+        ensure!(second > first / 3 && second + third > first * 9 / 10, "{first} texts, then {second} and {third}");
         ensure!(cluster.status(0).await?.traps == 0, "the module has run out of memory");
         Ok(())
     });

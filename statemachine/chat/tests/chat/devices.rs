@@ -222,3 +222,10 @@ fn code_of_an_operator_ends_with_the_operators_role_or_password() {
         assert_eq!([eve, bob].map(|session| account(&mut world, session).has_recovery_key), [false, true]);
     }
 }
+
+#[test]
+fn blocked_account_cannot_change_its_password() {
+    let (mut world, [ada]) = World::of(["ada"]);
+    world.operate(crate::admission::block("ada", true));
+    assert_eq!(world.refused(ada, change_password(ada, "new", "ada")), Code::Blocked);
+}
