@@ -36,7 +36,7 @@ function write(id, { number, ...start }) {
   change("update rsm_messages set value = ? where run = ? and number = ?", JSON.stringify(start), id, number);
 }
 
-/** Counts the queued signals up to those of a start. @type {(id: string, start: Start) => number} */
+/** Counts the queued signals up to those of a start. @type {(id: string, start: Pick<Start, "signals">) => number} */
 function countQueued(id, { signals }) {
   const queued = "select count(*) count from rsm_messages where run = ? and name = ? and number <= ?";
   return signals.reduce((count, signal) => count + select(queued, id, ...signal)[0].count, 0);
@@ -57,7 +57,9 @@ function dropStarts(id, end, isKept) {
 /** @type {(id: string, run: Start["run"], hasStopped: boolean) => void} */
 export function askForSuccessor(id, run, hasStopped) {
   // Bounds the rows of a long run, which takes the signals of its starts.
-  for (const end of [OLDEST, NEWEST]) dropStarts(id, end, (queued) => queued > 0);
+  const [, newest] = [OLDEST, NEWEST].map((end) => dropStarts(id, end, (queued) => queued > 0));
+  // Later signals may get the numbers of those that were taken.
+  if (newest) write(id, { ...newest, signals: newest.signals.filter((one) => countQueued(id, { signals: [one] }) > 0) });
   const isCertain = hasStopped && !read(id, CERTAIN);
   store(id, NEXT_RUN, JSON.stringify({ run, time: Date.now(), isCertain, signals: [] }));
 }
@@ -116,5 +118,7 @@ export function checkInheritance(execution) {
  * Returns the successor of a run that is ending, and deletes the earlier starts, which need no run.
  * @type {(id: string) => Start["run"] | undefined}
  */
-export const decideSuccessor = (id) =>
-  dropStarts(id, OLDEST, (queued, { isServed, inherited }) => queued > 0 && !isServed && queued !== inherited)?.run;
+export function decideSuccessor(id) {
+  change("delete from rsm_messages where run = ? and name = ? and value ->> 'isServed'", id, NEXT_RUN);
+  return dropStarts(id, OLDEST, (queued, { inherited }) => queued > 0 && queued !== inherited)?.run;
+}

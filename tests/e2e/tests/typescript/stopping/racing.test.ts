@@ -204,6 +204,13 @@ test("a run that takes none of its inherited signals passes them on to no later 
   expect([await pending(), await service.logs()]).toEqual([[], [UNREAD]]);
 });
 
+test("a run that takes no signal drops 900 starts with the default fuel", async () => {
+  const { ann, answer, pending } = await begun("checking");
+  for (let value = 0; value < 900; value++) await ann.begin({ name: "checking", again: true }).then(() => ann.tell({ value }));
+  for (const path of ["check", "check"]) await answer(path);
+  expect([await pending(), (await ann.find()).status]).toEqual([[], "done"]);
+});
+
 test("a stopped run doesn't pass on a signal that it has inherited and never taken", async () => {
   const { service, ann, answer } = await begun("ignoring", "first");
   await service.advance({ seconds: 1 });
