@@ -43,8 +43,21 @@ fn simplified(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
     }
-    let is_accent = |c: &char| ('\u{300}'..='\u{36f}').contains(c);
     let mut simplified = String::with_capacity(text.len());
+    // Most words of a Latin text are ASCII, and needn't be normalized. No rule of Unicode looks across a space.
+    for word in text.split_inclusive(' ') {
+        if word.is_ascii() {
+            simplified.push_str(word);
+        } else {
+            push_simplified(&mut simplified, word);
+        }
+    }
+    simplified.make_ascii_lowercase();
+    simplified
+}
+
+fn push_simplified(simplified: &mut String, text: &str) {
+    let is_accent = |c: &char| ('\u{300}'..='\u{36f}').contains(c);
     for c in text.to_lowercase().nfd().filter(|c| !is_accent(c)) {
         match c {
             // These letters have no Unicode decomposition, so map them by hand.
@@ -58,7 +71,6 @@ fn simplified(text: &str) -> String {
             _ => simplified.push(c),
         }
     }
-    simplified
 }
 
 #[cfg(test)]
