@@ -158,15 +158,15 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 /// Returns a seed that has found this fault. After a change of the nodes it may miss, which only costs a search.
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
-        "repeated-activation" | "stored-copy" => 2,
-        "early-answer" | "early-read" | "unanswered-caller" | "leading-copy" => 3,
+        "stored-copy" => 2,
+        "early-answer" | "early-read" | "unanswered-caller" | "leading-copy" | "repeated-activation" => 3,
         "old-copy" => 4,
-        "resumed-member" | "seal-before-log" | "skipped-image" | "unflushed-image" => 5,
-        "lost-proposal" | "unequal-member" => 6,
+        "unequal-member" | "seal-before-log" | "skipped-image" | "unflushed-image" => 5,
+        "lost-proposal" | "resumed-member" => 6,
         "stale-read" => 11,
         "lease-read" => 14,
         "replaced-leader" => 31,
-        "slow-disk-kept-out" => 47,
+        "slow-disk-kept-out" => 38,
         _ => 1,
     }
 }
