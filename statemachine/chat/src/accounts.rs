@@ -9,8 +9,13 @@ use std::{
 use statemachine::SessionId;
 
 use crate::{
-    conversations::Seat, credentials::PublicKey, devices::Device, mailbox::Mailbox, message::ConversationId,
-    names::looks, wildcard::Pattern,
+    conversations::Seat,
+    credentials::{PublicKey, Recovery},
+    devices::Device,
+    mailbox::Mailbox,
+    message::ConversationId,
+    names::looks,
+    wildcard::Pattern,
 };
 
 /// Maximum number of pattern-matching steps per page of an account listing, about 1 ms of work. Bounded because a
@@ -36,10 +41,7 @@ pub(crate) struct Identity {
 pub(crate) struct Account {
     pub(crate) identity: Identity,
     pub(crate) key: PublicKey,
-    /// Public key of the account's recovery code. None if the owner has set no code.
-    pub(crate) recovery_key: Option<PublicKey>,
-    /// The account that has set `recovery_key`: the owner or an operator. 0 if an earlier schema didn't record it.
-    pub(crate) recovery_issuer: AccountId,
+    pub(crate) recovery: Option<Recovery>,
     /// Sessions that are logged in to this account, ascending. *Invariant:* they agree with
     /// [`Logins`](crate::logins::Logins).
     pub(crate) sessions: Vec<SessionId>,
@@ -201,8 +203,7 @@ impl Accounts {
         let account = Account {
             identity,
             key,
-            recovery_key: None,
-            recovery_issuer: 0,
+            recovery: None,
             sessions: Vec::new(),
             devices: Vec::new(),
             mailbox: Mailbox::default(),

@@ -63,7 +63,7 @@ impl Chat {
     pub(crate) fn check_memory(&self, bytes: u64) -> Result<(), Refusal> {
         if self.credit_bytes.get() < bytes {
             let margin = (self.data_bytes() / TEXT_MARGIN_DIVISOR).max(TEXT_MARGIN_BYTES_MIN);
-            // A swap holds one file twice.
+            // A restore holds a file's snapshot record beside the copy that it stores, so leave space for the largest file.
             let margin = margin + FILE_BYTES_MAX.min(self.files.bytes() as usize);
             if !can_allocate(margin, self.messages.segment_bytes_max()) {
                 self.credit_bytes.set(0);

@@ -21,6 +21,14 @@ const RECOVERY_PREFIX: &[u8] = b"chat.v1 recovery\0";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PublicKey(pub(crate) [u8; 32]);
 
+/// An account's recovery code, which can set a new password once.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Recovery {
+    pub(crate) key: PublicKey,
+    /// The account that has set the code: the owner or an operator. 0 if an earlier schema didn't record it.
+    pub(crate) issuer: AccountId,
+}
+
 impl PublicKey {
     /// Checks a public key that a client has sent.
     pub(crate) fn new(bytes: &[u8]) -> Result<Self, Refusal> {
@@ -72,14 +80,14 @@ impl Chat {
         let key = PublicKey::new(&change.public_key)?;
         let account = self.accounts.find(&change.account).ok_or(Refusal::WRONG_PASSWORD)?;
         let signed = [PASSWORD_PREFIX, &context.session.0, &key.0, change.account.as_bytes()];
-        let mut keys = [Some(account.key), account.recovery_key].into_iter().flatten();
+        let mut keys = [Some(account.key), account.recovery.map(|recovery| recovery.key)].into_iter().flatten();
         if !keys.any(|key| key.verifies(&signed, signature)) {
             return Err(Refusal::WRONG_PASSWORD);
         }
         let id = account.identity.id;
         self.admission.check_unblocked(id)?;
         let account = self.accounts.get_mut(id).expect("the account was found");
-        (account.key, account.recovery_key) = (key, None);
+        (account.key, account.recovery) = (key, None);
         self.end_issued_codes(id);
         self.end_other_logins(context, id, output);
         reply(output, chat_response::Result::Done(Done {}));
@@ -109,7 +117,7 @@ impl Chat {
         }
         let (issuer, id) = (own.identity.id, account.identity.id);
         let account = self.accounts.get_mut(id).expect("the account was found");
-        (account.recovery_key, account.recovery_issuer) = (key, issuer);
+        account.recovery = key.map(|key| Recovery { key, issuer });
         reply(output, chat_response::Result::Done(Done {}));
         Ok(())
     }
@@ -118,8 +126,9 @@ impl Chat {
     /// its role.
     pub(crate) fn end_issued_codes(&mut self, issuer: AccountId) {
         if self.accounts.get(issuer).is_some_and(|account| self.config.is_operator(&account.identity.name)) {
-            let issued = self.accounts.iter_mut().filter(|account| account.recovery_issuer == issuer);
-            issued.filter(|account| account.identity.id != issuer).for_each(|account| account.recovery_key = None);
+            for account in self.accounts.iter_mut().filter(|account| account.identity.id != issuer) {
+                account.recovery.take_if(|recovery| recovery.issuer == issuer);
+            }
         }
     }
 }

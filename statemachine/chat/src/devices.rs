@@ -192,7 +192,7 @@ impl Chat {
             chat_response::Result::AccountDetails(AccountDetails {
                 account: own.identity.name.to_string(),
                 id: own.identity.id,
-                has_recovery_key: own.recovery_key.is_some(),
+                has_recovery_key: own.recovery.is_some(),
                 logins,
                 mailbox_messages: own.mailbox.received.len() as u64,
                 mailbox_messages_max: limit_or_zero(self.config.mailbox_messages_max),

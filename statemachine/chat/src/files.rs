@@ -1,6 +1,6 @@
 //! Stores the contents of attachments and of uploads in progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, TryReserveError};
 
 use replicator_proto::chat::v1::{FileData, ReadFile, Upload, Uploaded, chat_response};
 use statemachine::{Output, SessionId};
@@ -45,12 +45,20 @@ impl Files {
         self.uploads.get(&session).map(|data| data.len() as u64)
     }
 
-    /// Appends a part to the session's upload, and starts the upload if there is none.
-    pub(crate) fn insert_upload(&mut self, session: SessionId, part: &[u8]) {
-        let data = self.uploads.entry(session).or_default();
-        self.bytes += part.len() as u64 + if data.is_empty() { FILE_OVERHEAD_BYTES } else { 0 };
-        data.reserve_exact(part.len());
+    /// Begins the session's upload, in place of an earlier one.
+    pub(crate) fn begin_upload(&mut self, session: SessionId, part: &[u8]) {
+        self.drop_upload(session);
+        self.bytes += counted(part);
+        self.uploads.insert(session, part.to_vec());
+    }
+
+    /// Appends a part to the session's upload. Fails if no free block of the heap fits the whole file.
+    fn extend_upload(&mut self, session: SessionId, part: &[u8]) -> Result<(), TryReserveError> {
+        let data = self.uploads.get_mut(&session).expect("the upload has begun");
+        data.try_reserve_exact(part.len())?;
         data.extend_from_slice(part);
+        self.bytes += part.len() as u64;
+        Ok(())
     }
 
     pub(crate) fn drop_upload(&mut self, session: SessionId) {
@@ -90,13 +98,10 @@ impl Chat {
         }
         let others = self.files.bytes - uploaded.map_or(0, |uploaded| uploaded + FILE_OVERHEAD_BYTES);
         self.check_file_capacity(others + bytes + FILE_OVERHEAD_BYTES)?;
-        // The free memory may be in gaps that are too small for the whole file.
-        let data = self.files.uploads.get_mut(&session).filter(|_| upload.offset != 0);
-        data.map_or(Ok(()), |data| data.try_reserve_exact(upload.data.len())).map_err(|_| Refusal::FULL_FOR_FILES)?;
-        if upload.offset == 0 {
-            self.files.drop_upload(session);
+        match upload.offset {
+            0 => self.files.begin_upload(session, &upload.data),
+            _ => self.files.extend_upload(session, &upload.data).map_err(|_| Refusal::FULL_FOR_FILES)?,
         }
-        self.files.insert_upload(session, &upload.data);
         reply(output, chat_response::Result::Uploaded(Uploaded { bytes }));
         Ok(())
     }

@@ -99,8 +99,8 @@ pub struct Chat {
     lineage: Lineage,
     /// Bytes by which texts may grow before [`Chat::check_memory`] tests the free memory again.
     credit_bytes: Cell<u64>,
-    /// Contiguous memory that each query frees for its response, as the free memory of a full chat may be in small gaps.
-    /// The host discards the changes of a query, so the next one has it too.
+    /// An unused allocation that each query frees before it builds its response, because the heap of a full chat may be
+    /// too fragmented for that. The host discards a query's changes to the memory, which restores the allocation.
     query_reserve: RefCell<Vec<u8>>,
 }
 

@@ -7,7 +7,7 @@ use crate::{
     Chat,
     accounts::Account,
     conversations::Seat,
-    credentials::PublicKey,
+    credentials::{PublicKey, Recovery},
     devices::Device,
     groups::{Group, Topic},
     ids::IdSet,
@@ -39,10 +39,9 @@ impl Chat {
             kind::FILE_CONTENT => self.restore_content(fields),
             kind::UPLOAD => self.restore_upload(fields),
             kind::RECOVERY_KEY => {
-                // Reads the account before the key. An assignment would evaluate its right side first.
                 let account = self.restored_account(&mut fields)?;
-                account.recovery_key = Some(PublicKey(fields.array()?));
-                account.recovery_issuer = if schema < 5 { 0 } else { fields.number()? };
+                let (key, issuer) = (PublicKey(fields.array()?), if schema < 5 { 0 } else { fields.number()? });
+                account.recovery = Some(Recovery { key, issuer });
                 fields.end()
             }
             kind::DEVICE => self.restore_device(fields, schema),
@@ -58,7 +57,7 @@ impl Chat {
                 Ok(())
             }
             kind::ADMIN => self.restore_admin(fields),
-            kind::SETTING => self.restore_setting(fields.short()?, fields.rest()?),
+            kind::SETTING => self.restore_setting(schema, fields.short()?, fields.rest()?),
             kind::WEB_PUSH_KEY => self.restore_web_push_key(fields),
             kind::SUBSCRIPTION => self.restore_subscription(fields),
             kind::NOTIFICATION => self.restore_notification(fields),
@@ -152,7 +151,7 @@ impl Chat {
         if fields.0.is_empty() || !has_login || self.files.uploaded(session).is_some() {
             return Err("an upload is empty, or of no session that is logged in, or its second one".to_owned());
         }
-        self.files.insert_upload(session, fields.0);
+        self.files.begin_upload(session, fields.0);
         Ok(())
     }
 

@@ -82,8 +82,15 @@ impl Chat {
     }
 
     /// Restores a setting that was changed.
-    pub(crate) fn restore_setting(&mut self, key: &str, value: &str) -> Result<(), String> {
+    pub(crate) fn restore_setting(&mut self, schema: u32, key: &str, value: &str) -> Result<(), String> {
         self.config.set(key, value)?;
+        // Before schema 5, the setting could name accounts that didn't exist yet. All accounts precede this record.
+        if key == "operators"
+            && schema >= 5
+            && let Some(name) = self.config.operators.iter().find(|name| self.accounts.find(name).is_none())
+        {
+            return Err(format!("the operator {name:?} has no account"));
+        }
         match self.changed_settings.insert(key.to_owned(), value.to_owned()) {
             None => Ok(()),
             Some(_) => Err(format!("{key} has two records")),

@@ -202,8 +202,7 @@ fn id_set_records<const N: usize>(owner: u64, conversation: u64, sets: [&IdSet; 
 
 fn account_additions(account: &Account) -> impl Iterator<Item = Vec<u8>> {
     let owner = account.identity.id.to_le_bytes();
-    let issuer = account.recovery_issuer.to_le_bytes();
-    let recovery_key = account.recovery_key.map(|key| record(RECOVERY_KEY, &[&owner, &key.0, &issuer]));
+    let recovery_key = account.recovery.map(|it| record(RECOVERY_KEY, &[&owner, &it.key.0, &it.issuer.to_le_bytes()]));
     let devices = account.devices.iter().map(move |device| {
         let id = device.id.to_le_bytes();
         let times = [device.since_us, device.used_us].map(i64::to_le_bytes);

@@ -133,6 +133,14 @@ fn truncated_snapshot_is_refused() {
 }
 
 #[test]
+fn operator_without_an_account_is_refused() {
+    let mut stream = full().harness.snapshot().concat();
+    let setting = stream.windows(12).position(|bytes| bytes == b"operatorsada").unwrap();
+    stream[setting + 11] = b'm';
+    assert!(restore(&stream).err().unwrap().contains("the operator \"adm\" has no account"));
+}
+
+#[test]
 #[ignore = "takes long: make test-all"]
 fn flipped_bit_never_panics() {
     let stream = full().harness.snapshot().concat();
