@@ -31,6 +31,8 @@ pub(crate) enum Phase {
 thread_local! {
     static PHASE: Cell<Phase> = const { Cell::new(Phase::Build) };
     static TIME_US: Cell<i64> = const { Cell::new(0) };
+    /// How many calls this instance has begun.
+    static CALL_COUNT: Cell<u64> = const { Cell::new(0) };
     /// The current call's context. Null outside of [`lend`], and while [`with_context`] has borrowed it.
     static CONTEXT: Cell<*mut Context<'static>> = const { Cell::new(ptr::null_mut()) };
     /// The service's accounts. Null outside of [`lend`], and if the service has no accounts.
@@ -48,7 +50,13 @@ pub(crate) fn phase() -> Phase {
 pub(crate) fn begin(phase: Phase, time_us: i64) {
     PHASE.set(phase);
     TIME_US.set(time_us);
+    CALL_COUNT.update(|count| count + 1);
     runtime::forget_match();
+}
+
+/// Returns the number of the current call within this instance, from 1.
+pub(crate) fn call_number() -> u64 {
+    CALL_COUNT.get()
 }
 
 pub(crate) fn has_tables() -> bool {

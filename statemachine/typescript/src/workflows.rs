@@ -10,7 +10,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::ChaCha12Rng};
 
 use crate::{
     binding::{Arguments, add_functions},
-    call::{with_context, with_entry},
+    call::{call_number, with_context, with_entry},
     faults,
     js::{Result, Thrown, Value, context},
     literals,
@@ -37,6 +37,7 @@ pub(crate) fn install(native: &Value) {
     add_functions(
         native,
         &[
+            (c"callNumber", |_| Ok((call_number() as f64).into())),
             (c"enterStretch", enter_stretch),
             (c"leaveStretch", |_| {
                 set_cleaning_up(false);

@@ -24,7 +24,6 @@ import {
 import { native } from "./native.js";
 import { beginAnew, end, inheritCancellation, workflows } from "./runs.js";
 import { checkAlone } from "./signals.js";
-import { noteTaking } from "./successors.js";
 import { change, findRun, journalOf, select } from "./tables.js";
 
 /** @import { Trigger } from "./execution.js" */
@@ -180,7 +179,6 @@ export class Activation {
       this.advance(peeks[0], value, peeks);
     } else {
       deleteMessage(execution.run.id, message);
-      noteTaking(execution.run.id);
       this.advance(String(execution.findReceiver(message.name)), value);
     }
   }

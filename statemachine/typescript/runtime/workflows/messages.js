@@ -21,7 +21,7 @@ export const CANCEL_MESSAGE = "$cancel";
 const PEEKED = "#peeked:";
 /** The name of a row that says what a stopped run has left undone. It stays as long as the run's result. */
 export const NOTE = "#note";
-/** The name of the rows with runs that may get this id next (successors.js), and then the signals after their rows. */
+/** The name of a row with a `cx.start` that came while the run was under way, and may need a further run (successors.js). */
 export const NEXT_RUN = "#next";
 /** The name of the row that says how full a run's journal is, in percent, if that is more than half. */
 export const LARGE = "#large";

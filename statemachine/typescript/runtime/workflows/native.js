@@ -2,6 +2,7 @@
 
 /**
  * @typedef {object} Native
+ * @property {() => number} callNumber Tells the running call of a method or a timer from all others of this instance.
  * @property {(timeMs: number, seed: string, isReplay: boolean) => void} enterStretch A replay writes no log lines.
  * @property {() => number} leaveStretch Returns how many random bytes were drawn.
  * @property {() => void} enterCleanUp Until the stretch ends, promises wake only clean-ups.

@@ -6,7 +6,7 @@ import { ANSWER, CHILD, SINGLE } from "./batches.js";
 import { START, wakeCall } from "./execution.js";
 import { CANCEL_MESSAGE, LARGE, NEXT_RUN, NOTE, OWN_ROWS, deleteRows, hasMessages, send, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
-import { askForSuccessor, decideSuccessor, noteBeginning } from "./successors.js";
+import { askForSuccessor, decideSuccessor, noteBeginning, useStart } from "./successors.js";
 import { change, findRun, select } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
@@ -133,7 +133,7 @@ export function beginAnew(run, { workflow, args }) {
   change(`delete from rsm_messages where run = ? and (${ofRound})`, run.id);
   if (!next.is_cancelled) {
     deleteRows(run.id, NOTE);
-    noteBeginning(run.id, "round");
+    noteBeginning(run.id);
   }
   scheduleFirstStep(next, args);
   const update = "update rsm_runs set workflow = ?, waits = ? where id = ? and status = 'waiting'";
@@ -186,8 +186,8 @@ export function end(run, status, result) {
   change(`delete from rsm_messages where ${OWN_ROWS} and name not in ('${NOTE}', '${NEXT_RUN}')`, run.id);
   if (!next) return;
   change("delete from rsm_messages where run = ? and name glob '[$#]*' and name != ?", run.id, NEXT_RUN);
-  noteBeginning(run.id, "successor");
-  create(run.id, next, null);
+  useStart(run.id, next);
+  create(run.id, next.run, null);
 }
 
 /** @type {(run: Run) => void} */

@@ -3,26 +3,30 @@
 // For example, a customer's queue is sending its last mail when a request starts it again, and signals a task. The old
 // run will never read that signal, so a new one follows. Each such start is a row `NEXT_RUN` among the run's messages, so
 // starts and signals keep their order. When the run ends, the oldest start that still needs a run gets one, with its own
-// arguments and the signals after its row. Starts are never merged.
+// arguments and the signals after its row. So a start has at most one run, as if it had come just after the old run's end.
 
 import { NEXT_RUN, peekedForNextRun, store } from "./messages.js";
+import { native } from "./native.js";
 import { change, select } from "./tables.js";
 
 /**
  * @typedef {object} Start
  * @property {number} number The number of its row.
  * @property {import("./runs.js").NewRun} run
- * @property {number} time
  * @property {boolean} isCertain Whether it needs a run without any signal, as the old run had stopped. At most one does.
- * @property {[name: string, number: number][]} signals The last signal of each name that came with it.
- * @property {boolean} [isServed] Whether a successor has begun since, and has taken no signal yet. If that run ends so,
- *   the start gets no further one. This ends the chain of a workflow that ignores its signals.
- * @property {number} [inherited] Stored by release 0.8: the start is served while `countQueued` has this value.
+ * @property {[name: string, number: number][]} signals The last signal of each name that its call has sent after it.
+ * @property {number} [time] Only in a row of release 0.8, which stands for all starts during a run. Such a row stays when
+ *   its run begins.
+ * @property {number} [inherited] In such a row, `countQueued` when its last run began. If that run takes none of these
+ *   signals, no further run follows.
  */
 
 const OLDEST = "order by number";
 const NEWEST = "order by number desc";
 const CERTAIN = "and value ->> 'isCertain'";
+
+/** The ids for which the call with this number has stored a start. */
+let starting = { call: 0, ids: new Set() };
 
 /** Returns the first start that the SQL clause `which` selects. @type {(id: string, which: string) => Start | undefined} */
 function read(id, which) {
@@ -35,6 +39,9 @@ function read(id, which) {
 function write(id, { number, ...start }) {
   change("update rsm_messages set value = ? where run = ? and number = ?", JSON.stringify(start), id, number);
 }
+
+/** @type {(id: string, start: Start) => void} */
+const remove = (id, { number }) => void change("delete from rsm_messages where run = ? and number = ?", id, number);
 
 /** Counts the queued signals up to those of a start. @type {(id: string, start: Pick<Start, "signals">) => number} */
 function countQueued(id, { signals }) {
@@ -49,7 +56,7 @@ function countQueued(id, { signals }) {
 function dropStarts(id, end, isKept) {
   for (let start = read(id, end); start; start = read(id, end)) {
     if (start.isCertain || isKept(countQueued(id, start), start)) return start;
-    change("delete from rsm_messages where run = ? and number = ?", id, start.number);
+    remove(id, start);
   }
   return undefined;
 }
@@ -61,7 +68,9 @@ export function askForSuccessor(id, run, hasStopped) {
   // Later signals may get the numbers of those that were taken.
   if (newest) write(id, { ...newest, signals: newest.signals.filter((one) => countQueued(id, { signals: [one] }) > 0) });
   const isCertain = hasStopped && !read(id, CERTAIN);
-  store(id, NEXT_RUN, JSON.stringify({ run, time: Date.now(), isCertain, signals: [] }));
+  store(id, NEXT_RUN, JSON.stringify({ run, isCertain, signals: [] }));
+  if (starting.call !== native.callNumber()) starting = { call: native.callNumber(), ids: new Set() };
+  starting.ids.add(id);
 }
 
 /** Notes whether the signal that was just stored comes with a start. @type {(id: string, name: string) => void} */
@@ -70,31 +79,16 @@ export function noteSignal(id, name) {
   if (!start) return;
   /** @type {{number: number}[]} */
   const [{ number }] = select("select max(number) number from rsm_messages where run = ?", id);
-  const isWithStart = start.time === Date.now();
+  const isWithStart = starting.call === native.callNumber() && starting.ids.has(id);
   // A message may get the number of one that was read.
   const signals = start.signals.filter((last) => last[0] !== name || (!isWithStart && last[1] < number));
   write(id, { ...start, signals: isWithStart ? [...signals, [name, number]] : signals });
 }
 
-/**
- * Notes that a successor or a new round begins, which serves the starts without signals.
- * @type {(id: string, what: "successor" | "round") => void}
- */
-export function noteBeginning(id, what) {
+/** Notes that a successor or a new round begins, which serves the starts without signals. @param {string} id */
+export function noteBeginning(id) {
   const certain = read(id, CERTAIN);
   if (certain) write(id, { ...certain, isCertain: false });
-  if (what === "successor") setServed(id, true);
-}
-
-/** Notes that the run has taken a signal. @type {(id: string) => void} */
-export function noteTaking(id) {
-  if (read(id, OLDEST)?.isServed) setServed(id, false);
-}
-
-/** @type {(id: string, isServed: boolean) => void} */
-function setServed(id, isServed) {
-  const patch = JSON.stringify({ isServed, inherited: null });
-  change("update rsm_messages set value = json_patch(value, ?) where run = ? and name = ?", patch, id, NEXT_RUN);
 }
 
 /**
@@ -115,10 +109,16 @@ export function checkInheritance(execution) {
 }
 
 /**
- * Returns the successor of a run that is ending, and deletes the earlier starts, which need no run.
- * @type {(id: string) => Start["run"] | undefined}
+ * Returns the start whose run follows a run that is ending, and deletes the earlier starts, which need no run.
+ * @type {(id: string) => Start | undefined}
  */
 export function decideSuccessor(id) {
-  change("delete from rsm_messages where run = ? and name = ? and value ->> 'isServed'", id, NEXT_RUN);
-  return dropStarts(id, OLDEST, (queued, { inherited }) => queued > 0 && queued !== inherited)?.run;
+  return dropStarts(id, OLDEST, (queued, { inherited }) => queued > 0 && queued !== inherited);
+}
+
+/** Removes the start whose run begins. Its signals then belong to that run. @type {(id: string, start: Start) => void} */
+export function useStart(id, start) {
+  if (start.time === undefined) remove(id, start);
+  else write(id, { ...start, inherited: countQueued(id, start) });
+  noteBeginning(id);
 }

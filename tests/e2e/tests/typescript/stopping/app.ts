@@ -24,6 +24,11 @@ export default service({
       version.isFirst = true;
       cx.start(scripted, script, { id: "it", again });
     }),
+    enqueue: request({ ...Script, values: t.list(t.int) }, (cx, { values, ...script }) => {
+      version.isFirst = true;
+      cx.start(scripted, script, { id: "it", again: true });
+      for (const value of values) cx.signal("it", number, value);
+    }),
     begin_all: request({ names: t.list(t.string) }, (cx, { names }) => {
       for (const name of names) cx.start(scripted, { name });
     }),

@@ -145,8 +145,7 @@ for (const way of ["won", "lost at once", "lost later"])
   test(`a run can't leave a signal to the next run after a cx.peek that has ${way}`, async () => {
     const { service, ann, answer, pending } = await begun("peekingAgain", way);
     if (way === "lost later") await service.advance({ minutes: 2 });
-    await ann.begin({ name: "peekingAgain", text: way, again: true });
-    await ann.tell({ value: 7 });
+    await ann.enqueue({ name: "peekingAgain", text: way, values: [7] });
     expect(String(await answer("bye").catch((error) => error))).toContain("the run leaves the signal number queued");
     await service.swap();
     await service.advance({ minutes: 2 });
@@ -157,8 +156,7 @@ test("a signal that was peeked at before a start doesn't reach the next run", as
   const { service, ann, answer, pending } = await begun("peekingOnce");
   await ann.tell({ value: 7 });
   await service.advance({ seconds: 1 });
-  await ann.begin({ name: "peekingOnce", again: true });
-  await ann.tell({ value: 8 });
+  await ann.enqueue({ name: "peekingOnce", values: [8] });
   for (const value of [7, 8]) await answer(`mail/${value}`);
   expect([await pending(), (await ann.find()).status, await service.logs()]).toEqual([[], "done", []]);
 });
@@ -184,8 +182,7 @@ test("each further run has the arguments of the start whose signal it gets", asy
   await ann.tell({ value: 1 });
   for (const [text, value] of [["bob", 2], ["idle"], ["cy", 3], ["dee", 4], ["idle"]] as const) {
     await service.advance({ seconds: 1 });
-    await ann.begin({ name: "mailingOne", text, again: true });
-    if (value) await ann.tell({ value });
+    await ann.enqueue({ name: "mailingOne", text, values: value ? [value] : [] });
   }
   for (const path of ["ann/1", "bob/2", "cy/3", "dee/4"]) await answer(path);
   expect([await pending(), (await ann.find()).status, await service.logs()]).toEqual([[], "done", []]);
@@ -194,28 +191,39 @@ test("each further run has the arguments of the start whose signal it gets", asy
 
 test("a run that takes none of its inherited signals passes them on to no later start", async () => {
   const { service, ann, answer, pending } = await begun("checking");
-  await ann.begin({ name: "checking", again: true });
-  await ann.tell({ value: 2 });
+  await ann.enqueue({ name: "checking", values: [2] });
   await answer("check");
   await service.advance({ seconds: 1 });
-  await ann.begin({ name: "mailingOne", text: "third", again: true });
-  await ann.tell({ value: 3 });
+  await ann.enqueue({ name: "mailingOne", text: "third", values: [3] });
   for (const path of ["check", "third/3"]) await answer(path);
   expect([await pending(), await service.logs()]).toEqual([[], [UNREAD]]);
 });
 
-test("a run that takes no signal drops 900 starts with the default fuel", async () => {
-  const { ann, answer, pending } = await begun("checking");
-  for (let value = 0; value < 900; value++) await ann.begin({ name: "checking", again: true }).then(() => ann.tell({ value }));
-  for (const path of ["check", "check"]) await answer(path);
-  expect([await pending(), (await ann.find()).status]).toEqual([[], "done"]);
+test("a start with several signals gets one run, which leaves the next start's signal alone", async () => {
+  const { service, ann, answer, pending } = await begun("checking");
+  await ann.enqueue({ name: "mailingOne", text: "ann", values: [1, 2] });
+  await ann.enqueue({ name: "mailingOne", text: "bob", values: [3] });
+  for (const path of ["check", "ann/1", "bob/3"]) await answer(path);
+  expect([await pending(), await service.logs()]).toEqual([[], [UNREAD]]);
+});
+
+test("a further run may peek at its own start's signal", async () => {
+  const { service, ann, answer, pending } = await begun("checking");
+  for (const value of [1, 2]) await ann.enqueue({ name: "peekingOnce", values: [value] });
+  for (const path of ["check", "mail/1", "mail/2"]) await answer(path);
+  expect([await pending(), await service.logs()]).toEqual([[], []]);
+});
+
+test("900 starts get their runs in turn with the default fuel", async () => {
+  const { ann, answer } = await begun("checking");
+  for (let value = 0; value < 900; value++) await ann.enqueue({ name: "digest", values: [value] });
+  for (const path of ["check", "mail/0", "mail/1"]) await answer(path);
 });
 
 test("a stopped run doesn't pass on a signal that it has inherited and never taken", async () => {
   const { service, ann, answer } = await begun("ignoring", "first");
   await service.advance({ seconds: 1 });
-  await ann.begin({ name: "ignoring", text: "second", again: true });
-  await ann.tell({ value: 2 });
+  await ann.enqueue({ name: "ignoring", text: "second", values: [2] });
   await answer("bye");
   await service.advance({ seconds: 1 });
   await ann.begin({ name: "approving", text: "third", again: true });

@@ -95,16 +95,15 @@ for (const isCancelled of [false, true]) {
   });
 }
 
-for (const ms of [0, 1]) {
-  test(`only a signal that comes with a start gets a new run if the old one ends without it: ${ms} ms`, async () => {
+for (const isSameCall of [true, false]) {
+  test(`only a signal in the call of a start gets a new run if the old one ends without it: ${isSameCall}`, async () => {
     const { service, ann, answer, pending } = await begun("digest");
     await ann.tell({ value: 1 });
     await service.advance({ seconds: 1 });
-    await ann.begin({ name: "digest", again: true });
-    await service.advance({ ms });
-    await ann.tell({ value: 2 });
+    await ann.enqueue({ name: "digest", values: isSameCall ? [2] : [] });
+    if (!isSameCall) await ann.tell({ value: 2 });
     await answer("mail/1");
-    expect(await pending()).toEqual(ms ? [] : ["mail/2"]);
+    expect(await pending()).toEqual(isSameCall ? ["mail/2"] : []);
   });
 }
 
@@ -133,16 +132,17 @@ test("a look-up fails rather than deny a run of another workflow", async () => {
 
 test("a repeated signal starts no run, although the first came with a start", async () => {
   const { service, ann, answer, pending } = await begun("digest");
-  await ann.begin({ name: "digest", again: true });
-  for (let left = 2; left > 0; left--) await ann.tell({ value: 1 }).then(() => service.advance({ seconds: 1 }));
+  await ann.enqueue({ name: "digest", values: [1] });
+  await service.advance({ seconds: 1 });
+  await ann.tell({ value: 1 });
   await answer("mail/1");
   expect(await pending()).toEqual([]);
 });
 
-test("runs follow each other for as long as they take their tasks", async () => {
-  for (const [name, paths] of Object.entries({ digest: ["mail/1", "mail/2", "mail/3"], deaf: ["mail", "mail"] })) {
+test("each start whose task the old run leaves gets one run", async () => {
+  for (const [name, paths] of Object.entries({ digest: ["mail/1", "mail/2", "mail/3"], deaf: Array(4).fill("mail") })) {
     const { ann, answer } = await begun(name);
-    for (const value of [1, 2, 3]) await ann.begin({ name, again: true }).then(() => ann.tell({ value }));
+    for (const value of [1, 2, 3]) await ann.enqueue({ name, values: [value] });
     for (const path of paths) await answer(path);
     expect(await ann.find()).toMatchObject({ status: "done" });
   }

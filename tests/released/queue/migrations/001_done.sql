@@ -1,0 +1,1 @@
+create table done (task text not null);
