@@ -30,7 +30,7 @@ use std::{
 
 use futures::{FutureExt, Stream, future::BoxFuture};
 use rand::Rng as _;
-use replicator_tls::{Caller, Role, Tls};
+use replicator_tls::{Caller, Credentials, Role, Tls};
 pub use replicator_tls::{CertificateExpiry, CertificateRefused, CertificateUse};
 use rustix::{
     process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimit},
@@ -217,7 +217,7 @@ pub struct ConnectionOrigin {
     /// The client's identity according to its certificate.
     pub caller: Arc<Caller>,
     /// Checks bearer tokens. None if the connection isn't encrypted.
-    tls: Option<Arc<Tls>>,
+    credentials: Option<Arc<Credentials>>,
     /// The caller's IP address and port.
     pub address: Option<SocketAddr>,
     /// Counts the calls in progress on this connection.
@@ -243,13 +243,13 @@ impl ConnectionOrigin {
     pub fn new(caller: Caller, address: Option<SocketAddr>, calls: Option<SlotCalls>) -> Self {
         static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
         let number = CONNECTIONS.fetch_add(1, Ordering::Relaxed);
-        Self { caller: Arc::new(caller), tls: None, address, calls, number, refusals: Arc::default() }
+        Self { caller: Arc::new(caller), credentials: None, address, calls, number, refusals: Arc::default() }
     }
 
     /// Whether the connection uses TLS.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
-        self.tls.is_some()
+        self.credentials.is_some()
     }
 
     /// Returns the caller of a request with the given `Authorization` header: the bearer token's holder if there is a
@@ -257,9 +257,9 @@ impl ConnectionOrigin {
     #[must_use]
     pub fn caller(&self, authorization: Option<&str>) -> Arc<Caller> {
         let bearer = authorization.and_then(|given| given.split_once(' '));
-        match (&self.tls, bearer) {
-            (Some(tls), Some((scheme, token))) if scheme.eq_ignore_ascii_case("bearer") => {
-                let caller = Arc::new(tls.bearer(token.trim()));
+        match (&self.credentials, bearer) {
+            (Some(credentials), Some((scheme, token))) if scheme.eq_ignore_ascii_case("bearer") => {
+                let caller = Arc::new(credentials.accept_token(token.trim()));
                 self.identify(&caller);
                 caller
             }

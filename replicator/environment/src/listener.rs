@@ -148,7 +148,7 @@ impl TcpNetwork {
         set_tcp_keepidle(&stream, KEEPALIVE_INTERVAL)?;
         set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
         let mut is_certified = false;
-        let (mut io, caller, tls): (Box<dyn Io>, Caller, Option<Arc<Tls>>) = match &self.tls {
+        let (mut io, caller, credentials): (Box<dyn Io>, Caller, _) = match &self.tls {
             None => (Box::new(stream), Caller::Anybody, None),
             Some(tls) => {
                 let mut first = [0];
@@ -158,8 +158,9 @@ impl TcpNetwork {
                     (Box::new(stream), caller, None)
                 } else {
                     let (stream, caller) = tls.accept(stream).await?;
-                    is_certified = stream.get_ref().1.peer_certificates().is_some();
-                    (Box::new(stream), caller, Some(tls.clone()))
+                    is_certified = stream.get_ref().get_ref().1.peer_certificates().is_some();
+                    let credentials = stream.credentials();
+                    (Box::new(stream), caller, Some(credentials))
                 }
             }
         };
@@ -173,7 +174,7 @@ impl TcpNetwork {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "it speaks no HTTP that is answered here"));
             }
         }
-        let from = ConnectionOrigin { tls, ..ConnectionOrigin::new(caller, Some(from), None) };
+        let from = ConnectionOrigin { credentials, ..ConnectionOrigin::new(caller, Some(from), None) };
         // Only a connection with an invalid certificate is closed after a rejection. Without a certificate, other calls
         // may carry a valid token.
         let refused = (is_certified && matches!(*from.caller, Caller::Unknown(_)))

@@ -11,10 +11,10 @@ use tonic::{
 };
 use tower::util::BoxCloneService;
 
-use crate::Tls;
+use crate::{Revocable, Tls};
 
 /// Opens the TCP connections of a gRPC channel, with TLS.
-type Connector = BoxCloneService<Uri, TokioIo<TlsStream<TcpStream>>, io::Error>;
+type Connector = BoxCloneService<Uri, TokioIo<Revocable<TlsStream<TcpStream>>>, io::Error>;
 
 impl Tls {
     /// Connects to a node of the cluster, and returns the channel.

@@ -14,6 +14,7 @@ mod identity;
 mod pem;
 mod public;
 mod reloaded;
+mod revocable;
 mod subject;
 mod token;
 mod verifying;
@@ -29,6 +30,7 @@ use std::{
 
 use rustls::{
     ClientConfig, ServerConfig,
+    client::danger::ServerCertVerifier as _,
     crypto::CryptoProvider,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{Acceptor, danger::ClientCertVerifier},
@@ -40,6 +42,7 @@ pub use self::{
     authority::{Authority, Issued, write_secret},
     expiry::{CertificateExpiry, CertificateUse},
     public::WebTrust,
+    revocable::{Credentials, Revocable},
     subject::{Role, Subject},
     token::has_token_form,
 };
@@ -47,6 +50,7 @@ use self::{
     identity::Identity,
     public::PublicServer,
     reloaded::{Certified, Reloaded},
+    revocable::PeerChain,
     verifying::{AnyClient, Nodes},
 };
 
@@ -141,6 +145,7 @@ struct Loaded {
     server: Option<Arc<ServerConfig>>,
     client: Arc<ClientConfig>,
     callers: Arc<dyn ClientCertVerifier>,
+    nodes: Arc<Nodes>,
 }
 
 impl Tls {
@@ -198,17 +203,11 @@ impl Tls {
         Ok((token, Subject { until_s, ..own.subject }))
     }
 
-    /// Verifies a bearer token, and returns its holder.
-    #[must_use]
-    pub fn bearer(&self, token: &str) -> Caller {
-        self.own.current().bearer(token, UnixTime::now())
-    }
-
     /// Accepts a TLS connection, and returns the caller.
     ///
     /// # Errors
     /// If the handshake fails.
-    pub async fn accept<S>(&self, stream: S) -> io::Result<(server::TlsStream<S>, Caller)>
+    pub async fn accept<S>(self: &Arc<Self>, stream: S) -> io::Result<(Revocable<server::TlsStream<S>>, Caller)>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -223,27 +222,32 @@ impl Tls {
                 start.into_stream(if is_public { public.server.clone() } else { server }).await?
             }
         };
-        let caller = now.caller(stream.get_ref().1.peer_certificates(), UnixTime::now());
-        Ok((stream, caller))
+        let chain = stream.get_ref().1.peer_certificates();
+        let caller = now.caller(chain, UnixTime::now());
+        let peer = chain.filter(|_| matches!(caller, Caller::Known(_))).map(|chain| PeerChain::Client(chain.to_vec()));
+        Ok((Revocable::new(stream, self.clone(), now, peer), caller))
     }
 
     /// Performs the client handshake on `stream` with the node at `host`, a name or an IP address.
     ///
     /// # Errors
     /// If the handshake fails, or the other end isn't a node of this cluster.
-    pub async fn connect<S>(&self, host: &str, stream: S) -> io::Result<client::TlsStream<S>>
+    pub async fn connect<S>(self: &Arc<Self>, host: &str, stream: S) -> io::Result<Revocable<client::TlsStream<S>>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         // An IPv6 zone, as in `fe80::1%eth0`, isn't part of the server name.
         let host = host.split('%').next().unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let connected = TlsConnector::from(self.own.current().client.clone()).connect(name, stream).await;
-        connected.map_err(|error| match error.get_ref().and_then(|error| error.downcast_ref()) {
+        let now = self.own.current();
+        let connected = TlsConnector::from(now.client.clone()).connect(name.clone(), stream).await;
+        let stream = connected.map_err(|error| match error.get_ref().and_then(|error| error.downcast_ref()) {
             // Removes the words "unexpected error" that rustls puts in front of the reason.
             Some(rustls::Error::General(why)) => io::Error::other(CertificateRefused(why.clone())),
             _ => error,
-        })
+        })?;
+        let peer = stream.get_ref().1.peer_certificates().map(|chain| PeerChain::Server(chain.to_vec(), name));
+        Ok(Revocable::new(stream, self.clone(), now, peer))
     }
 }
 
@@ -279,7 +283,7 @@ impl Loaded {
         let callers = verifying::callers(identity, provider.clone())?;
         let nodes = Arc::new(Nodes::new(identity, provider.clone())?);
         let client = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
-        let client = client.map_err(text)?.dangerous().with_custom_certificate_verifier(nodes);
+        let client = client.map_err(text)?.dangerous().with_custom_certificate_verifier(nodes.clone());
         let mut client = match &identity.own {
             Some(own) => client.with_client_auth_cert(own.chain.clone(), own.key.clone_key()).map_err(text)?,
             None => client.with_no_client_auth(),
@@ -297,7 +301,21 @@ impl Loaded {
         };
         let authority_until_s =
             identity.own.as_ref().and_then(|own| expiry::of_authorities(own, &identity.authorities));
-        Ok(Self { tokens: Mutex::default(), own, authority_until_s, server, client: Arc::new(client), callers })
+        Ok(Self { tokens: Mutex::default(), own, authority_until_s, server, client: Arc::new(client), callers, nodes })
+    }
+
+    /// Verifies the certificate chain of the server `name`, leaf first, as a handshake at `now` would.
+    fn verify_node(
+        &self,
+        chain: &[CertificateDer<'static>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), String> {
+        let (leaf, intermediates) = chain.split_first().ok_or("no certificate was shown")?;
+        self.nodes.verify_server_cert(leaf, intermediates, name, &[], now).map(drop).map_err(|error| match error {
+            rustls::Error::General(why) => why,
+            error => error.to_string(),
+        })
     }
 
     fn bearer(&self, token: &str, now: UnixTime) -> Caller {
@@ -349,6 +367,7 @@ mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
     use tempfile::TempDir;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
@@ -362,12 +381,18 @@ mod tests {
         (dir, authority)
     }
 
-    fn read(dir: &TempDir, name: &str) -> Tls {
-        Tls::read(&dir.path().join(name)).unwrap()
+    fn read(dir: &TempDir, name: &str) -> Arc<Tls> {
+        Arc::new(Tls::read(&dir.path().join(name)).unwrap())
+    }
+
+    impl Tls {
+        fn bearer(&self, token: &str) -> Caller {
+            self.own.current().bearer(token, UnixTime::now())
+        }
     }
 
     /// Connects a client to a node. Returns the client's result, and the caller that the node saw.
-    async fn meet(node: &Tls, client: &Tls) -> (io::Result<()>, Option<Caller>) {
+    async fn meet(node: &Arc<Tls>, client: &Arc<Tls>) -> (io::Result<()>, Option<Caller>) {
         let (here, there) = tokio::io::duplex(1 << 14);
         let (accepted, connected) = tokio::join!(node.accept(here), client.connect("fe80::1%eth0", there));
         (connected.map(drop), accepted.ok().map(|(_, caller)| caller))
@@ -399,7 +424,7 @@ mod tests {
         fs::write(&both, format!("{own}{trusted}")).unwrap();
         fs::set_permissions(&both, fs::Permissions::from_mode(0o600)).unwrap();
         let n1 = read(&dir, "n1.pem");
-        let why = async |n1: &Tls, client: &Tls| match meet(n1, client).await {
+        let why = async |n1: &Arc<Tls>, client: &Arc<Tls>| match meet(n1, client).await {
             (Ok(()), Some(Caller::Unknown(why))) => why,
             other => panic!("{other:?}"),
         };
@@ -416,6 +441,33 @@ mod tests {
         assert_eq!(late, Caller::Unknown("the certificate of client \"ann\" has expired".to_owned()));
         authority_here.revoke("ann").unwrap();
         assert_eq!(why(&read(&dir, "n1.pem"), &ann).await, "the certificate of client \"ann\" was revoked");
+    }
+
+    #[tokio::test]
+    async fn revocation_ends_only_the_open_connections_of_that_name() {
+        // Whether the node can still read, the node can still write, and the client can still write.
+        for (revoked, expected) in [
+            ("ann", [false, false, true]),
+            ("bob", [false, false, true]),
+            ("n1", [true, true, false]),
+            ("cy", [true, true, true]),
+        ] {
+            let names = [("n1", Role::Node), ("ann", Role::Client), ("bob", Role::Operator), ("cy", Role::Client)];
+            let (dir, authority) = authority(&names);
+            let [n1, ann, bob] = ["n1.pem", "ann.pem", "bob.pem"].map(|name| read(&dir, name));
+            let (here, there) = tokio::io::duplex(1 << 14);
+            let (accepted, connected) = tokio::join!(n1.accept(here), ann.connect("n1", there));
+            let ((mut server, _), mut client) = (accepted.unwrap(), connected.unwrap());
+            let token = bob.token(Duration::from_hours(1)).unwrap().0;
+            assert!(matches!(server.credentials().accept_token(&token), Caller::Known(_)));
+            client.write_all(b"before").await.unwrap();
+
+            authority.revoke(revoked).unwrap();
+            n1.own.check_next_time();
+            ann.own.check_next_time();
+            let (read, written) = (server.read_u8().await, server.write_u8(0).await);
+            assert_eq!([read.is_ok(), written.is_ok(), client.write_u8(0).await.is_ok()], expected, "{revoked}");
+        }
     }
 
     #[test]
@@ -498,7 +550,7 @@ mod tests {
             fs::write(&path, file(of, name) + &other.map_or_else(String::new, |other| file(other, "authority")))
                 .unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-            Tls::read(&path).unwrap()
+            Arc::new(Tls::read(&path).unwrap())
         };
         let (old, new) = (&old.0, &new.0);
         // The nodes are reconfigured one after the other, so a node in each phase must reach one in the phase before.

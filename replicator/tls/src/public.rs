@@ -215,7 +215,7 @@ mod tests {
     }
 
     /// Connects like a browser that trusts only this certificate. Returns the caller that the node has identified.
-    async fn open(node: &Tls, trusted: &CertificateDer<'static>, name: &str) -> io::Result<Caller> {
+    async fn open(node: &Arc<Tls>, trusted: &CertificateDer<'static>, name: &str) -> io::Result<Caller> {
         let mut roots = RootCertStore::empty();
         roots.add(trusted.clone()).unwrap();
         let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
@@ -234,7 +234,7 @@ mod tests {
         let authority = Authority::make(cluster.path(), "shop").unwrap();
         authority.issue("n1", Role::Node, &["n1.internal".to_owned()], 1).unwrap();
         let first = issue(public.path(), &["shop.example", "*.shop.example"]);
-        let n1 = Tls::read(&cluster.path().join("n1.pem")).unwrap().with_public(public.path()).unwrap();
+        let n1 = Arc::new(Tls::read(&cluster.path().join("n1.pem")).unwrap().with_public(public.path()).unwrap());
         for name in ["shop.example", "www.shop.example"] {
             assert!(matches!(open(&n1, &first, name).await.unwrap(), Caller::Unknown(_)), "{name}");
         }

@@ -152,7 +152,7 @@ fn revoke(revoked: &Revoked) -> Result<(), Failure> {
     }
     let list = list.display().to_string();
     output::print(folder.output.output, json!({ "revoked": names, "list": list }), || {
-        format!("{} can't connect any more to nodes that have {list} beside their own certificate", names.join(", "))
+        format!("{} loses all access to the nodes that have {list} beside their own certificate", names.join(", "))
     })
 }
 
