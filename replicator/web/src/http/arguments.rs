@@ -1,104 +1,29 @@
-//! Reads the arguments of a method call from a request's body or URL.
+//! Parses the arguments of a method call from a request's body or URL.
 
-use std::{mem, time::Duration};
-
-use bytes::{Bytes, BytesMut};
-use http_body::Body as _;
-use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use percent_encoding::percent_decode_str;
 use replicator_environment::HeldMemory;
 use serde_json::Value;
 use statemachine_wire::surrogates::replace_halves;
 use tonic::{
     Status,
-    body::Body,
-    codegen::http::{HeaderValue, Request, StatusCode},
+    codegen::http::{HeaderValue, StatusCode},
 };
 
 use super::answer::HttpError;
 use crate::{
-    CLIENT_MESSAGE_BYTES_MAX, DEADLINE_MAX,
     interface::{Interface, canonical_json},
-    memory::{REQUEST_COPIES, memory_of, overloaded},
+    memory::overloaded,
 };
 
-/// Maximum size of a body that is read before routing.
-const SMALL_BODY_BYTES: u64 = 64 << 10;
 /// Estimated memory for one element of a parsed JSON array or object. `JSON_OBJECT_BYTES` estimates an object itself.
 const JSON_VALUE_BYTES: usize = 128;
 const JSON_OBJECT_BYTES: usize = 640;
 
-/// The body of a request, which may have been read in advance.
-pub enum RequestBody {
-    Unread(Body),
-    Read(Bytes),
-}
-
-impl RequestBody {
-    pub(super) fn into_stream(self) -> Body {
-        match self {
-            Self::Unread(body) => body,
-            Self::Read(bytes) => Body::new(Full::new(bytes)),
-        }
-    }
-}
-
-/// Buffers a small body before the request is handled. Some HTTP/2 clients, such as `curl` 7.88, report a broken
-/// connection if an error response arrives before they have sent the whole body.
-pub async fn read_small_body(request: &mut Request<RequestBody>) -> Result<(), HttpError> {
-    let RequestBody::Unread(body) = request.body_mut() else { return Ok(()) };
-    if matches!(body.size_hint().upper(), Some(1..=SMALL_BODY_BYTES)) {
-        let body = mem::take(body);
-        let memory = memory_of(request.extensions());
-        let bytes = read(body, DEADLINE_MAX, &memory).await?;
-        *request.body_mut() = RequestBody::Read(bytes);
-    }
-    Ok(())
-}
-
-/// Reads a whole body, charging it to `memory`. Fails if no frame arrives for `stall_timeout`. There is no overall
-/// timeout, so that slow uploads succeed.
-pub(super) async fn read(body: Body, stall_timeout: Duration, memory: &HeldMemory) -> Result<Bytes, HttpError> {
-    // Reserve the announced length up front, so that concurrent uploads don't all run out of memory halfway.
-    let announced = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-    let announced = announced.filter(|bytes| *bytes <= CLIENT_MESSAGE_BYTES_MAX).unwrap_or(0);
-    memory.grow(REQUEST_COPIES * announced).map_err(overloaded)?;
-    let mut body = Limited::new(body, CLIENT_MESSAGE_BYTES_MAX);
-    let mut bytes = BytesMut::with_capacity(announced);
-    loop {
-        let next = tokio::time::timeout(stall_timeout, body.frame()).await;
-        let Some(frame) = next.map_err(|_| Status::deadline_exceeded("the body has not come in time"))? else {
-            return Ok(bytes.freeze());
-        };
-        let frame = frame.map_err(|error| {
-            let is_too_large = error.is::<LengthLimitError>();
-            let status = if is_too_large { StatusCode::PAYLOAD_TOO_LARGE } else { StatusCode::BAD_REQUEST };
-            let why = error.downcast_ref::<Status>().map_or_else(|| error.to_string(), |why| why.message().to_owned());
-            HttpError::invalid(status, format!("the body: {why}"))
-        })?;
-        if let Ok(data) = frame.into_data() {
-            let unannounced = (bytes.len() + data.len()).saturating_sub(announced.max(bytes.len()));
-            memory.grow(REQUEST_COPIES * unannounced).map_err(overloaded)?;
-            bytes.extend_from_slice(&data);
-        }
-    }
-}
-
-/// Reads a call's JSON arguments from `body`, and returns them in canonical form. An empty body means no arguments.
+/// Parses a call's JSON arguments in the body `bytes`, and returns them in canonical form. An empty body means no arguments.
 ///
 /// Integers wider than 64 bits are preserved only if `has_int128`, that is, if the module's interface has such types.
 /// Otherwise they are rounded to floats, as older nodes do: a retry on an older node must yield identical request
 /// bytes.
-pub(super) async fn from_body(
-    body: Body,
-    stall_timeout: Duration,
-    has_int128: bool,
-    memory: &HeldMemory,
-) -> Result<String, HttpError> {
-    arguments_in(&read(body, stall_timeout, memory).await?, has_int128, memory)
-}
-
-/// Like [`from_body`], for a buffered body.
 pub(super) fn arguments_in(bytes: &[u8], has_int128: bool, memory: &HeldMemory) -> Result<String, HttpError> {
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     if text.trim_ascii().is_empty() {
@@ -164,8 +89,6 @@ pub(super) fn text_of(value: &HeaderValue) -> String {
 
 #[cfg(test)]
 mod tests {
-    use http_body::Frame;
-    use http_body_util::StreamBody;
     use replicator_environment::ClientMemory;
     use serde_json::json;
 
@@ -178,11 +101,9 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn body_becomes_canonical_arguments_and_has_a_deadline() {
+    #[test]
+    fn body_becomes_canonical_arguments() {
         let memory = &HeldMemory::default();
-        let sent =
-            async |text: &'static str| from_body(Body::new(text.to_owned()), DEADLINE_MAX, true, memory).await.ok();
         for (text, expected) in [
             ("", Some("{}")),
             // A client may format a repeated call differently.
@@ -193,25 +114,10 @@ mod tests {
             ("7", None),
             ("a=1&b=2", None),
         ] {
-            assert_eq!(sent(text).await.as_deref(), expected, "{text}");
+            assert_eq!(arguments_in(text.as_bytes(), true, memory).ok().as_deref(), expected, "{text}");
         }
-        let float =
-            from_body(Body::new("{\"a\": 100000000000000000000}".to_owned()), DEADLINE_MAX, false, memory).await.ok();
+        let float = arguments_in(b"{\"a\": 100000000000000000000}", false, memory).ok();
         assert_eq!(float, Some(json!({ "a": 1e20 }).to_string()));
-        let endless = StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Status>>());
-        let late = from_body(Body::new(endless), Duration::ZERO, false, memory).await.unwrap_err();
-        assert_eq!(late.status, StatusCode::GATEWAY_TIMEOUT);
-    }
-
-    #[tokio::test]
-    async fn only_a_body_beyond_the_limit_is_too_large() {
-        let long = Frame::data(Bytes::from(vec![0_u8; CLIENT_MESSAGE_BYTES_MAX + 1]));
-        for (frame, expected) in
-            [(Ok(long), StatusCode::PAYLOAD_TOO_LARGE), (Err(Status::unknown("a bad chunk")), StatusCode::BAD_REQUEST)]
-        {
-            let body = Body::new(StreamBody::new(futures::stream::iter([frame])));
-            assert_eq!(read(body, DEADLINE_MAX, &HeldMemory::default()).await.unwrap_err().status, expected);
-        }
     }
 
     #[test]

@@ -19,7 +19,8 @@ use tonic::{
 use super::{
     HttpApi,
     answer::{HttpError, HttpResponse, json_answer},
-    arguments::{from_body, pairs},
+    arguments::{arguments_in, pairs},
+    body::{SMALL_BODY_BYTES, read},
     notice::{Notice, is_opened_by_person},
 };
 use crate::{
@@ -42,7 +43,8 @@ impl HttpApi {
     /// Handles `POST /v1/login`: sets the login cookie, and responds with the user.
     pub(super) async fn log_in(&self, parts: &Parts, body: Body) -> Result<HttpResponse, HttpError> {
         self.check_address(&parts.extensions)?;
-        let login = from_body(body, DEADLINE, false, &memory_of(&parts.extensions)).await?;
+        let memory = memory_of(&parts.extensions);
+        let login = arguments_in(&read(body, SMALL_BODY_BYTES, DEADLINE, &memory).await?, false, &memory)?;
         let login: Login = serde_json::from_str(&login)
             .map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, format!("the body: {error}")))?;
         let site = self.users.site(&parts.headers);

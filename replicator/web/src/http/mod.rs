@@ -3,6 +3,7 @@
 mod answer;
 mod application;
 mod arguments;
+mod body;
 mod calls;
 mod compression;
 mod encryption;
@@ -38,7 +39,7 @@ use tonic::{
 pub use self::{
     answer::HttpError,
     application::Application,
-    arguments::{RequestBody, read_small_body},
+    body::{RequestBody, read_small_body},
     calls::{HttpCaller, caller_id},
     heartbeats::HEARTBEATS,
     notice::{explain, is_opened_by_person},
@@ -49,7 +50,8 @@ pub use self::{
 use self::{
     answer::{HttpResponse, json_answer, module_answer},
     application::ModuleDescription,
-    arguments::{decoded, from_body, from_query, read},
+    arguments::{arguments_in, decoded, from_query},
+    body::read,
     compression::{MessageCompressor, compress},
     events::{cursor_after, events, reconnect_answer, topics_in},
     heartbeats::{INTERVAL, answer_with_heartbeats},
@@ -60,7 +62,7 @@ pub(crate) use self::{
     compression::accepts_gzip, compression::compress_response, live::is_live, notice::ChosenByApplication,
 };
 use super::{
-    DEADLINE_MAX,
+    CLIENT_MESSAGE_BYTES_MAX, DEADLINE_MAX,
     access::{ApiPath, ToRoute},
     interface::Interface,
     memory::memory_of,
@@ -205,7 +207,10 @@ impl HttpApi {
             Endpoint::Watch => {
                 let subscriber = self.subscriber(parts, Vec::new());
                 let items = match parts.method {
-                    Method::POST => WatchedItems::in_body(&read(body, DEADLINE_MAX, &memory).await?, &memory)?,
+                    Method::POST => {
+                        let body = read(body, CLIENT_MESSAGE_BYTES_MAX as u64, DEADLINE_MAX, &memory).await?;
+                        WatchedItems::in_body(&body, &memory)?
+                    }
                     _ => WatchedItems::in_url(query),
                 };
                 return watch(subscriber, &self.pages, &self.compressor, items, &parts.headers).await;
@@ -232,7 +237,7 @@ impl HttpApi {
         let has_int128 = described.has_int128;
         match endpoint {
             Endpoint::Call(method) => {
-                let body = read(body, DEADLINE_MAX, &memory).await?;
+                let body = self.read_for_module(parts, body).await?;
                 self.call_method(&method, parts, body).await
             }
             Endpoint::Query(method) => {
@@ -242,7 +247,7 @@ impl HttpApi {
                         format!(
                             "{{{}:{}}}",
                             Value::from(method),
-                            from_body(body, DEADLINE_MAX, has_int128, &memory).await?
+                            arguments_in(&self.read_for_module(parts, body).await?, has_int128, &memory)?
                         )
                     }
                 };

@@ -22,12 +22,9 @@ use self::{secrets::Secrets, signature::Signed};
 use super::{
     HttpApi,
     answer::{HttpError, HttpResponse, json_answer},
-    arguments::read,
 };
 use crate::{
-    DEADLINE_MAX,
     interface::WebhookMethod,
-    memory::memory_of,
     users::{AdmittedCaller, WrongSignatures},
 };
 
@@ -79,7 +76,7 @@ impl HttpApi {
         if is_signed && !secrets.has_long() {
             wrong.check()?; // Saves reading the body.
         }
-        let body = read(body, DEADLINE_MAX, &memory_of(&parts.extensions)).await?;
+        let body = self.read_for_module(parts, body).await?;
         if is_challenge {
             return answer_challenge(&secrets, &wrong, name, &parts.headers).map(Verified::Challenge);
         }
