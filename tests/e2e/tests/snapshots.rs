@@ -553,6 +553,22 @@ fn client_of_the_original_cluster_gets_a_lineage_error_and_restarts() {
 }
 
 #[test]
+fn keep_deletes_only_the_files_of_its_cluster() {
+    scenario(async |s| {
+        let (own, other) = (s.cluster(1, &module("counter")).await?, s.cluster(1, &module("counter")).await?);
+        let folder = s.dir().join("saved");
+        fs::create_dir(&folder)?;
+        let files = [1, 2, 3].map(|year| folder.join(format!("replicator-200{year}-01-01T000000Z.snapshot")));
+        save(&own, &files[0], &[]).await?;
+        save(&other, &files[1], &[]).await?;
+        fs::write(&files[2], "unreadable")?;
+        save(&own, &folder, &["--keep", "1"]).await?;
+        ensure!(files.map(|file| file.exists()) == [false, true, true], "it has deleted the wrong files");
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "a further case: make test-all"]
 fn interrupted_save_leaves_no_file() {
     scenario(async |s| {

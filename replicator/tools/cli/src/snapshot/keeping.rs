@@ -3,6 +3,8 @@
 use std::{fs, io, path::Path, time::Duration};
 
 use jiff::Timestamp;
+use replicator_storage::SavedSnapshot;
+use replicator_types::ClusterId;
 
 use crate::new_file::UNFINISHED;
 
@@ -14,13 +16,27 @@ pub(super) fn name_of(now: Timestamp) -> String {
     format!("{}{}{}", NAMED.0, now.strftime("%FT%H%M%S"), NAMED.1)
 }
 
-/// Deletes the oldest snapshot files in `folder` until `keep` are left. Never deletes `saved`, the file just written,
-/// whose name may sort first if the clock was set back.
-pub(super) fn remove_oldest(folder: &Path, saved: &Path, keep: usize) -> io::Result<()> {
+/// Whether `file` is a saved snapshot of `cluster`. False if its head can't be read.
+pub(super) fn is_of_cluster(file: &Path, cluster: ClusterId) -> bool {
+    SavedSnapshot::open(file).is_ok_and(|saved| saved.head().manifest.info.cluster == cluster)
+}
+
+/// Deletes the oldest snapshot files in `folder` for which `is_own` holds, until `keep` are left. Never deletes `saved`,
+/// the file just written, whose name may sort first if the clock was set back.
+pub(super) fn remove_oldest(
+    folder: &Path,
+    saved: &Path,
+    keep: usize,
+    is_own: impl Fn(&Path) -> bool,
+) -> io::Result<()> {
     let mut named = Vec::new();
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name().into_string().unwrap_or_default();
-        if name.starts_with(NAMED.0) && name.ends_with(NAMED.1) && !saved.ends_with(&name) {
+        if name.starts_with(NAMED.0)
+            && name.ends_with(NAMED.1)
+            && !saved.ends_with(&name)
+            && is_own(&folder.join(&name))
+        {
             named.push(name);
         }
     }
@@ -57,7 +73,7 @@ mod tests {
             fs::write(folder.path().join(name), "").unwrap();
         }
         let left_beside = |saved: &str| {
-            remove_oldest(folder.path(), &folder.path().join(saved), 2).unwrap();
+            remove_oldest(folder.path(), &folder.path().join(saved), 2, |_| true).unwrap();
             let names =
                 fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
             let mut left: Vec<_> = names.filter(|name| name.ends_with(NAMED.1)).collect();

@@ -17,7 +17,7 @@ use replicator_types::LogIndex;
 
 use super::{
     images::saved_json,
-    keeping::{name_of, remove_oldest, remove_unfinished},
+    keeping::{is_of_cluster, name_of, remove_oldest, remove_unfinished},
     online::{candidates, fetch, name_node, save_from_any},
     until,
 };
@@ -60,7 +60,7 @@ pub struct SaveArgs {
     /// older image and the log after it, so it can't be older than they are
     #[arg(long, value_name = "TIME", value_parser = until::parse_time, conflicts_with_all = ["newest", "index", "keep"])]
     until: Option<i64>,
-    /// Name the file after the current time, and delete older such files in the folder, so that this many are left
+    /// Name the file after the current time, and delete this cluster's older such files in the folder, so that this many are left
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Replace an existing file
@@ -104,7 +104,7 @@ pub(super) async fn run(mut args: SaveArgs) -> Result<(), Failure> {
         format!("saved {} of {node} up to entry {index} ({bytes} of state) into {file}", info.cluster)
     })?;
     if let Some((folder, keep)) = kept {
-        remove_oldest(&folder, &args.file, keep as usize)
+        remove_oldest(&folder, &args.file, keep as usize, |file| is_of_cluster(file, head.manifest.info.cluster))
             .with_context(|| format!("can't remove older ones in {}", folder.display()))?;
     }
     Ok(())
