@@ -70,7 +70,7 @@ fi
 # Text that people write goes through replicator-input. So a file that reads input uses the decoder too, unless all that
 # it reads is binary, written by a program, or typed at a terminal. `read_to_string` is never right for such text.
 reads_no_text='^replicator/(input|storage|environment|tools/(cluster|codegen|console|bench))/'
-reads_no_text+='|/cli/src/(backup/restore|code_cache|init|new_file|node|recover|import/sqlite|module/(build|losses|web)|replay/source)[.]rs'
+reads_no_text+='|/cli/src/(backup/restore|code_cache|confirmation|init|new_file|node|import/sqlite|module/(build|web)|replay/source)[.]rs'
 reads_no_text+='|/(terminal/src/private_file|dev/src/local_cluster|typescript/src/engine|backup/src/folder)[.]rs'
 reads_no_text+='|^statemachine/chat/cli/src/(device|files|state|talk/(login|terminal))[.]rs'
 reads_no_text+='|/migration_files[.]rs' # Drizzle writes its journal.

@@ -20,12 +20,12 @@ level=$(source_level "$commit")
 archive=tests/released/stored/$commit-$kind.tar.xz
 [ ! -e "$archive" ] || fail "$archive exists already"
 
-restore_with_held_fetches() { # Replaces the cluster by a restored one. Only a restore can hold fetches.
+restore_with_held_fetches() { # Replaces the cluster by a restored one. Only a new lineage holds fetches.
   eventually has_level "$level" || fail "the cluster doesn't reach feature level $level"
   "$replicator" snapshot save "$dir/first.snapshot" >/dev/null
   stop KILL "${nodes[@]}"
   rm -r "$dir/nodes"
-  "$replicator" snapshot restore "$dir/first.snapshot" --config "$dir/n1.toml" --hold-fetches >/dev/null
+  "$replicator" snapshot restore "$dir/first.snapshot" --config "$dir/n1.toml" >/dev/null
   start "$replicator" "${nodes[@]}"
   wait_until_ready "${nodes[@]}"
   eventually has_no_learner || fail "the other nodes don't join the restored one"

@@ -313,6 +313,15 @@ fn tables_are_shown_and_sql_changes_them_only_after_a_confirmation() {
         page.shows("press('Change the data', '.sql button')").await?;
         page.confirm().await?;
         page.shows("textOf('.sql [role=status]') === 'Changed rows: 143'").await?;
-        page.shows("seek('[aria-label=Collections] button', 'orders')?.textContent === 'orders 7'").await
+        page.shows("seek('[aria-label=Collections] button', 'orders')?.textContent === 'orders 7'").await?;
+
+        let create = "create table labels (id references orders on delete cascade); insert into labels values (1)";
+        page.replicator(&["sql", "--write", create]).await?.exits(0)?;
+        page.ask("delete from orders where id = 1").await?;
+        page.shows("press('Change the data', '.sql button')").await?;
+        page.shows("press('Run', 'dialog button')").await?;
+        page.shows("textOf('dialog .losses').includes('1 row of labels')").await?;
+        page.confirm().await?;
+        page.shows("textOf('.sql [role=status]') === 'Changed rows: 1'").await
     });
 }

@@ -86,7 +86,7 @@ fn rollback_of_the_chat_names_the_lost_group_and_keeps_a_copy() {
         ensure!(planned["losses"].as_array().is_some_and(|losses| losses.iter().any(is_group)), "{planned}");
         ensure!(rows(&cluster, &["groups"]).await?.len() == 1, "the dry run has changed something");
 
-        let done = cluster.replicator(&["module", "rollback", "-o", "json"]).await?.exits(0)?;
+        let done = cluster.replicator(&["module", "rollback", "--yes", "-o", "json"]).await?.exits(0)?;
         let done = done.complains_of(&["groups: 1 record"])?.json()?;
         cluster.replicator(&["export", "groups"]).await?.exits(2)?.complains_of(&["no collection"])?;
         let saved = done["saved_state"].as_str().context("nothing was saved")?;

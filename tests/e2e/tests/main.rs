@@ -31,6 +31,7 @@ mod hostile_modules;
 mod identity;
 mod images;
 mod laboratory;
+mod losses;
 mod members;
 mod memory;
 mod offline;

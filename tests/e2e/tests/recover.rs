@@ -79,7 +79,7 @@ fn cluster_recovers_from_one_disk_after_losing_its_majority() {
         ensure!(told.stdout.contains("entries after") && told.stdout.contains("n2"), "{}", told.stdout);
         told.complains_of(&["doesn't name n2", "Nothing was changed"])?;
         recover(&cluster, 0, &["--dead", "n2,n3,n4", "--yes"]).await?.exits(2)?.complains_of(&["n4"])?;
-        recover(&cluster, 0, &["--dead", "n2,n3"]).await?.exits(2)?.complains_of(&["isn't a terminal", "--yes"])?;
+        recover(&cluster, 0, &["--dead", "n2,n3"]).await?.exits(2)?.complains_of(&["no terminal", "--yes"])?;
         recover(&cluster, 2, &["--yes"]).await?.exits(1)?.complains_of(&["holds no node"])?;
         ensure!(!cluster[2].data_dir.exists(), "a refusal made a folder");
 

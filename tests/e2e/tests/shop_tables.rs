@@ -119,7 +119,7 @@ fn shop_moves_into_tables_and_is_migrated_and_rolled_back() {
         output(&cluster, &["call", "fill", "20000"]).await?;
         let before = answers(&cluster).await?;
         let first = with_last_migration(s, "first", "")?;
-        let moved = losses(&cluster, &["module", "activate", &first, "--timeout", "300"]).await?;
+        let moved = losses(&cluster, &["module", "activate", &first, "--yes", "--timeout", "300"]).await?;
         ensure!(
             moved.contains(&"orders: 20000 entries; the table orders has gained as many rows".to_owned()),
             "{moved:?}"

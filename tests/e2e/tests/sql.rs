@@ -101,7 +101,7 @@ fn import_names_the_migrations_that_it_runs() {
 
         let export = path(s, "new.db");
         cluster.replicator(&["export", "--file", &export]).await?.exits(0)?;
-        let imported = cluster.replicator(&["import", &export, "--replace"]).await?.exits(0)?;
+        let imported = cluster.replicator(&["import", &export, "--replace", "--yes"]).await?.exits(0)?;
         ensure!(!imported.stderr.contains("later migrations"), "{}", imported.stderr);
         Ok(())
     });
@@ -293,7 +293,7 @@ async fn import_and_export_database(s: &Scenario, cluster: &mut Cluster) -> Resu
     // The primary dies after the first of more than a hundred chunks.
     let primary = cluster.wait_primary().await?;
     let logged = cluster.status(primary).await?.last_log_index;
-    let import = ["import", &file, "--replace"];
+    let import = ["import", &file, "--replace", "--yes"];
     let (imported, killed) = tokio::join!(cluster.replicator(&import), async {
         cluster.wait_status(primary, "has chunks", |status| status.last_log_index > logged + 5).await?;
         cluster[primary].send_kill()

@@ -390,6 +390,9 @@ fn dev_follows_sources_migrations_and_the_page() {
         ensure!(answer("query", "worth").await? == "6\n", "the migration hasn't run once");
         app.write("web/style.css", "")?;
         printed("runs from log index", 3).await?;
+        app.write("migrations/003_forget.sql", "delete from counter;")?;
+        printed("no terminal", 1).await?;
+        ensure!(answer("query", "worth").await? == "6\n", "the row was deleted unasked");
 
         let pid = dev.id().context("dev has ended")?.to_string();
         run(Path::new("kill"), ["-INT", &pid], &[]).await?.exits(0)?;

@@ -9,7 +9,7 @@
 //! The whole application log is kept. Three things are new:
 //!
 //! - The disk id, so that nobody mistakes this replica for the replica that made promises to the old members.
-//! - The lineage, both in `meta` and through a logged `Recover` command.
+//! - The lineage, both in `meta` and through a logged `Recover` command, after which the module's fetches are held.
 //! - In chain mode, the configuration group's log.
 //!
 //! docs/operations/recovery.md explains what the operator must confirm.

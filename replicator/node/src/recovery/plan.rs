@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use replicator_chain::MemberId;
 use replicator_environment::Environment;
-use replicator_machine::{Command, Entry, limits::Limit};
+use replicator_machine::{Command, Entry, Rules, limits::Limit};
 use replicator_replication::{Member, Placement, chain::offline as group, majority::offline};
 use replicator_storage::{DiskLog, DiskLogOptions, KnownMember, Log, LogRecord, Meta, NodeDir, NodeKind, StorageError};
 use replicator_types::{
@@ -26,11 +26,11 @@ use crate::folder::{GROUP_LOG, LOG, known_member};
 pub(crate) enum PendingOperation {
     /// `replicator recover`.
     Recovery(Plan),
-    /// `replicator snapshot restore`.
+    /// A restore that an earlier release has begun. It doesn't hold fetches, so it isn't resumed.
     Restore(Box<RestorePlan>),
-    /// `replicator snapshot restore` with limits that the operator has set.
+    /// Like `Restore`, with limits that the operator has set.
     RestoreWithLimits(Box<RestorePlan>, Vec<(Limit, u64)>),
-    /// A restore with `--hold-fetches`, and the limits that the operator has set, if any.
+    /// `replicator snapshot restore`, with the limits that the operator has set, if any.
     RestoreHoldingFetches(Box<RestorePlan>, Vec<(Limit, u64)>),
 }
 
@@ -150,7 +150,10 @@ impl Plan {
         let lineage = std::iter::repeat_with(|| Lineage(random())).find(new).expect("random");
         let placement = if own.never_votes() { Placement::Ordinary } else { own.placement };
         let own = Member { disk, voter: true, placement, ..own };
-        let commands = [Command::Recover { replaces, lineage }].into_iter().chain(commands);
+        // The old lineage may have sent the module's HTTP requests in entries that are lost, so hold all of them.
+        let level = Rules::level_of(|rules| rules.holds_fetches);
+        let hold = [Command::RaiseLevel { level }, Command::HoldFetches { is_held: true }];
+        let commands = [Command::Recover { replaces, lineage }].into_iter().chain(commands).chain(hold);
         let entry = |command| Entry { time_us: environment.clock.now_us(), seed: Seed(environment.random()), command };
         let entries: Vec<Vec<u8>> = commands.map(|command| codec::encode(&entry(command))).collect();
         let (log, group, term, least_chain) = match chain {

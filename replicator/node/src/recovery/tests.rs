@@ -116,9 +116,9 @@ fn check_recovered(path: &Path, mode: Mode, old: DiskId, plan: &Plan) {
             });
             let members: Vec<(String, bool)> = ledger.unwrap().members.into_iter().map(|m| (m.node, m.voter)).collect();
             assert_eq!(members, [("n1".into(), true), ("n2".into(), false), ("n3".into(), false)]);
-            // The log has four old entries, and after them the membership and the recovery, in a term above the
-            // vote's term.
-            assert_eq!(end, Position::new(10, 5));
+            // The log has four old entries, and after them the membership, the recovery and the two entries of the
+            // hold, in a term above the vote's term.
+            assert_eq!(end, Position::new(10, 7));
         }
         Mode::Chain => {
             offline::for_each::<_, StorageError>(&log, |record| {
@@ -126,7 +126,7 @@ fn check_recovered(path: &Path, mode: Mode, old: DiskId, plan: &Plan) {
                 Ok(())
             })
             .unwrap();
-            assert_eq!(end, Position::new(12, 9), "above the promise");
+            assert_eq!(end, Position::new(12, 11), "above the promise");
             let (group_log, _) = DiskLog::open(&dir, GROUP_LOG, DiskLogOptions::default()).unwrap();
             let book = chain_log::read(&group_log).unwrap();
             let now = book.record.configuration.unwrap();

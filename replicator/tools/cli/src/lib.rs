@@ -8,6 +8,7 @@ mod call;
 mod certificates;
 pub mod chain;
 pub mod code_cache;
+pub mod confirmation;
 mod connections;
 mod erase;
 pub mod export;

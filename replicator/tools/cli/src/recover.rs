@@ -1,11 +1,10 @@
 //! `replicator recover`: restarts a cluster from one node's data directory after a permanent loss of quorum.
 
 use std::{
-    io::{self, BufRead, IsTerminal as _, Write as _},
+    io::{self, Write as _},
     path::PathBuf,
 };
 
-use anyhow::anyhow;
 use clap::Args;
 use replicator_environment::Environment;
 use replicator_node::{FolderSummary, Recovered, Recovery};
@@ -15,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::{
     Failure, Output,
+    confirmation::{Question, Unconfirmed, confirm_loss},
     output::{self, Format},
 };
 
@@ -114,29 +114,15 @@ fn confirm_lost_members(account: &FolderSummary, args: &RecoverArgs) -> Result<(
             missing.join(", ")
         )));
     }
-    if args.yes {
-        return Ok(());
-    }
-    if !io::stdin().is_terminal() {
-        return Err(Failure::Usage(
-            "can't ask for confirmation, because standard input isn't a terminal. Nothing was changed. Give --yes"
-                .into(),
-        ));
-    }
-    let mut stderr = io::stderr();
-    write!(stderr, "\nThis can't be undone. To go on, type the node's name or the cluster's id: ")?;
-    stderr.flush()?;
-    match is_confirmed(&mut io::stdin().lock(), account)? {
-        true => Ok(()),
-        false => Err(anyhow!("it was not confirmed; nothing was changed").into()),
-    }
-}
-
-fn is_confirmed(input: &mut impl BufRead, account: &FolderSummary) -> io::Result<bool> {
-    let mut typed = String::new();
-    input.read_line(&mut typed)?;
     let cluster = account.cluster.map(|cluster| cluster.to_string());
-    Ok(typed.trim() == account.node || cluster.is_some_and(|cluster| typed.trim() == cluster))
+    let answers: Vec<&str> = [Some(account.node.as_str()), cluster.as_deref()].into_iter().flatten().collect();
+    let prompt = "To go on, type the node's name or the cluster's id:";
+    let question = Question { prompt, answers: &answers, ignores_case: false };
+    let loss = "a recovery can't be undone, and loses the writes that this data directory lacks";
+    confirm_loss(args.output.output, loss, args.yes, &question).map_err(|error| match error {
+        Unconfirmed::NoTerminal(_) => Failure::Usage(error.to_string()),
+        _ => error.into(),
+    })
 }
 
 fn print(account: &FolderSummary) -> io::Result<()> {
@@ -201,7 +187,8 @@ pub(super) fn next(Recovered { node, others, least_chain, .. }: &Recovered, join
             "- the chain takes writes from {least_chain} members on (chain.least_length): until then it only reads\n"
         );
     }
-    next
+    next + "- the module's requests to other servers are held, as they may have been sent before: `replicator fetches` lists, ends \
+            and releases them\n"
 }
 
 fn summary_json(account: &FolderSummary) -> Value {
@@ -226,37 +213,4 @@ fn summary_json(account: &FolderSummary) -> Value {
         "losses": account.losses,
         "backup_stores": Vec::from_iter(account.backup_stores.iter().map(|(name, history)| json!({ "name": name, "history": history }))),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use replicator_types::{ClusterId, DiskId, Lineage, Position};
-
-    use super::*;
-    use replicator_node::config::Mode;
-
-    #[test]
-    fn recovery_is_confirmed_by_node_name_or_cluster_id() {
-        let cluster = ClusterId([0xab; 16]);
-        let account = FolderSummary {
-            node: "n1".into(),
-            disk: DiskId(1),
-            cluster: Some(cluster),
-            lineage: Lineage(2),
-            mode: Mode::Chain,
-            last: Position::new(1, 1),
-            committed: None,
-            peers_durable: None,
-            own: None,
-            others: Vec::new(),
-            chain: None,
-            losses: Vec::new(),
-            backup_stores: Vec::new(),
-        };
-        let said = |typed: &str| is_confirmed(&mut typed.as_bytes(), &account).unwrap();
-        assert!(said("n1\n") && said(&format!("  {cluster}  \n")) && said("n1"));
-        for typed in ["", "\n", "y\n", "yes\n", "n2\n", "N1\n", "0000000000000001\n"] {
-            assert!(!said(typed), "{typed:?} was taken");
-        }
-    }
 }

@@ -65,6 +65,9 @@ pub struct DevArgs {
     /// Begin with the data of a saved snapshot, such as a backup of a real cluster
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
+    /// Activate a version that loses data without asking
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     settings: Settings,
 }
@@ -161,7 +164,7 @@ impl DevArgs {
                     step("it builds, and the nodes run this version already");
                     Ok(())
                 }
-                Ok(build) if has_started => update(&self.settings, cluster, build, &mut steps).await,
+                Ok(build) if has_started => update(self, cluster, build, &mut steps).await,
                 Ok(build) => self.begin(cluster, build, &mut steps, &mut has_started).await,
                 Err(error) => Err(anyhow!("{error:#}")),
             };
@@ -199,7 +202,7 @@ impl DevArgs {
         steps.time("starting the nodes", starting).await?;
         *has_started = true;
         let is_active = cluster.status(0).await?.module_sha256 == upload::hash(&build.module);
-        let activated = if is_active { Ok(()) } else { update(&self.settings, cluster, build, steps).await };
+        let activated = if is_active { Ok(()) } else { update(self, cluster, build, steps).await };
         print_introduction(cluster, "").await?;
         print_page_address(cluster, &build.module);
         print_console_address(cluster, None).await?;

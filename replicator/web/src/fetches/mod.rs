@@ -305,7 +305,9 @@ impl Fetches {
         let pending = self.queue.pending();
         // Any restore without hosts may start a hold, even if the module never fetches. Don't report that case.
         if self.queue.is_held() && !(pending.is_empty() && self.sender.hosts.0.is_empty()) {
-            return Some("requests to other servers are held since a restore; see `replicator fetches`".to_owned());
+            return Some(
+                "requests to other servers are held since a restore or recovery; see `replicator fetches`".to_owned(),
+            );
         }
         let progress = self.sender.progress();
         if progress.values().any(|progress| progress.is_blocked) {

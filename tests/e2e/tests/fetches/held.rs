@@ -1,4 +1,4 @@
-//! A restored cluster that holds the module's requests until the operator ends or releases them.
+//! A restored or recovered cluster that holds the module's requests until the operator ends or releases them.
 
 use std::{fs, net::TcpListener};
 
@@ -56,6 +56,37 @@ fn held_requests_outlast_an_image_and_a_failover() {
 }
 
 #[test]
+fn recovered_cluster_sends_nothing_before_the_release() {
+    scenario(async |s| {
+        let server = TicketServer::start().await?;
+        let (host, secret) = (server.url.split('/').nth(2).context("no host")?, s.file("secret", "s3cret")?);
+        let settings = format!("[[fetch_host]]\nhost = \"{host}\"\nsecret_files = {{ mail = {secret:?} }}\n");
+        let mut cluster = s.prepare_with(1, 0, &settings).await?;
+        cluster.start_all().await?;
+        let config = s.file("hall.json", json!({ "ticket_url": server.url }).to_string())?.display().to_string();
+        cluster.init(&module("hall"), &["--app-config", &config]).await?;
+        order_ticket(&cluster, &server, Phase::During, "1-1").await?;
+        cluster[0].kill()?;
+        let (sent_before, folder) = (server.requests(), cluster[0].data_dir.display().to_string());
+        cluster.replicator(&["recover", "--data-dir", &folder, "--yes"]).await?.exits(0)?;
+        server.phase.send_replace(Phase::After);
+        cluster.restart(0).await?;
+        let listed = cluster.replicator(&["fetches", "-o", "json"]).await?.exits(0)?.json()?;
+        ensure!(listed["held"] == true && listed["fetches"][0]["method"] == "POST", "{listed}");
+        ensure!(cluster.replicator(&["status"]).await?.stdout.contains("are held"), "`status` doesn't mention it");
+        ensure!(server.requests() == sent_before, "a held request was sent");
+
+        cluster.replicator(&["fetches", "--release"]).await?.exits(0)?;
+        wait_until("the released request is answered", async || {
+            let sent = cluster.replicator(&["query", "tickets_sent"]).await?.exits(0)?.stdout;
+            ensure!(sent.trim() == "1", "{sent} tickets were sent");
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
 fn restored_requests_wait_for_their_host_and_secret() {
     scenario(async |s| {
         let server = TicketServer::start().await?;
@@ -75,8 +106,7 @@ fn restored_requests_wait_for_their_host_and_secret() {
         let whole = fs::read_to_string(&node)?;
         let without_secret = whole.replace(&secret, "");
         fs::write(&node, without_secret.replace(&host, ""))?;
-        let restored = cluster.replicator(&["snapshot", "restore", &file, "--config", &node]).await?.exits(0)?;
-        ensure!(!restored.stderr.contains("don't start"), "{}", restored.stderr);
+        cluster.replicator(&["snapshot", "restore", &file, "--config", &node]).await?.exits(0)?;
         cluster.restart(0).await?;
         order_ticket(&cluster, &server, Phase::Before, "1-2").await?;
         server.phase.send_replace(Phase::After);
@@ -125,7 +155,7 @@ fn list_and_release_name_the_requests_that_are_not_sent_again() {
         cluster.replicator(&["snapshot", "save", &file]).await?.exits(0)?;
         cluster[0].kill()?;
         cluster.wipe(0)?;
-        cluster.replicator(&["snapshot", "restore", &file, "--config", &node, "--hold-fetches"]).await?.exits(0)?;
+        cluster.replicator(&["snapshot", "restore", &file, "--config", &node]).await?.exits(0)?;
         cluster.restart(0).await?;
         cluster.replicator(&["call", "send", &url, "1", "after"]).await?.exits(0)?;
 
@@ -159,9 +189,7 @@ fn restore_of_a_snapshot_names_an_overdue_timer() {
         cluster.wipe(0)?;
         fs::write(&node, fs::read_to_string(&node)? + "\n[[fetch_host]]\nhost = \"mail.example\"\n")?;
         let restored = cluster.replicator(&["snapshot", "restore", &file, "--config", &node]).await?.exits(0)?;
-        restored.complains_of(&["overdue timer", "release", "7-7", "--hold-fetches"])?;
-        cluster.wipe(0)?;
-        cluster.replicator(&["snapshot", "restore", &file, "--config", &node, "--hold-fetches"]).await?.exits(0)?;
+        restored.complains_of(&["overdue timer", "release", "7-7"])?;
         cluster.restart(0).await?;
         let released = cluster.replicator(&["fetches", "--release", "-o", "json"]).await?.exits(0)?.json()?;
         ensure!(released["released"] == true, "nothing was held");

@@ -7,7 +7,7 @@
 //! The state, retained pushes, log time, digest and log position are **kept**: the log continues after the image. The
 //! cluster id, lineage and disk id are **new**, so that no node, session or cursor of the old cluster is accepted by
 //! the new cluster. The first entry after the image is a `Recover` command, which closes all sessions. Entries for the
-//! operator's limits and `--hold-fetches` follow. The node starts as the only voter. Its configured peers are
+//! operator's limits and for the hold of fetches follow. The node starts as the only voter. Its configured peers are
 //! non-voting members until they join with new disk ids.
 
 mod plan;
@@ -75,8 +75,6 @@ pub struct Restore {
     lineages: Vec<Lineage>,
     /// Overrides of the snapshot's limits for the new cluster.
     limits: Vec<(Limit, u64)>,
-    /// If true, the new cluster holds the module's outgoing HTTP requests until an operator releases them.
-    holds_fetches: bool,
 }
 
 impl Restore {
@@ -117,7 +115,7 @@ impl Restore {
             )));
         }
         let lineages = machine.lineages().to_vec();
-        Ok((Self { saved, modules, lineages, limits: Vec::new(), holds_fetches: false }, machine))
+        Ok((Self { saved, modules, lineages, limits: Vec::new() }, machine))
     }
 
     /// Checks that a new restore could create this node, so that callers can fail before a slow snapshot download.
@@ -127,12 +125,6 @@ impl Restore {
     pub fn check_target(config: &NodeConfig, witnesses: &[String]) -> Result<(), RestoreError> {
         check(config, witnesses)?;
         Ok(NodeDir::check_blank(&config.data_dir)?)
-    }
-
-    /// Sets whether the new cluster holds the module's outgoing HTTP requests until an operator releases them.
-    #[must_use]
-    pub fn holding_fetches(self, holds_fetches: bool) -> Self {
-        Self { holds_fetches, ..self }
     }
 
     /// Overrides limits for the new cluster. Validates them by applying them to a scratch state machine with the saved
@@ -196,18 +188,10 @@ impl Restore {
         check(config, witnesses)?;
         let path = &config.data_dir;
         let begin = |disk| {
-            let mut commands = commands(&self.limits);
-            if self.holds_fetches {
-                let level = Rules::level_of(|rules| rules.holds_fetches);
-                commands.extend([Command::RaiseLevel { level }, Command::HoldFetches { is_held: true }]);
-            }
+            let commands = commands(&self.limits);
             let plan =
                 Box::new(RestorePlan::make(&self.saved, &self.lineages, asked.clone(), commands, disk, environment));
-            codec::encode(&match self.limits.as_slice() {
-                limits if self.holds_fetches => PendingOperation::RestoreHoldingFetches(plan, limits.to_vec()),
-                [] => PendingOperation::Restore(plan),
-                limits => PendingOperation::RestoreWithLimits(plan, limits.to_vec()),
-            })
+            codec::encode(&PendingOperation::RestoreHoldingFetches(plan, self.limits.clone()))
         };
         let dir = NodeDir::open_for_restore(path, config.name.as_str(), begin)?;
         let carried_on = !dir.created();
@@ -219,19 +203,20 @@ impl Restore {
         let other = |what: &str, instead: &str| {
             Err(refused(format!("{what} was begun here and has not ended. Nothing was changed; {instead}")))
         };
-        let (plan, limits, holds_fetches) = match begun {
+        let (plan, limits) = match begun {
             PendingOperation::Recovery(_) => return other("a recovery", "carry that on with `replicator recover`"),
-            PendingOperation::Restore(plan) => (plan, Vec::new(), false),
-            PendingOperation::RestoreWithLimits(plan, limits) => (plan, limits, false),
-            PendingOperation::RestoreHoldingFetches(plan, limits) => (plan, limits, true),
+            PendingOperation::Restore(_) | PendingOperation::RestoreWithLimits(..) => {
+                return other("a restore by an earlier release", "restore into an empty directory");
+            }
+            PendingOperation::RestoreHoldingFetches(plan, limits) => (plan, limits),
         };
         if plan.seal != self.saved.seal() {
             return other("the restore of another file", "name that file, or another directory");
         }
-        if plan.asked != asked || limits != self.limits || holds_fetches != self.holds_fetches {
+        if plan.asked != asked || limits != self.limits {
             return other(
                 "a restore with other settings",
-                "give the same name, addresses, peers, mode, limits and --hold-fetches, or another directory",
+                "give the same name, addresses, peers, mode and limits, or another directory",
             );
         }
         let what = "restore a saved snapshot as a new cluster".to_owned();

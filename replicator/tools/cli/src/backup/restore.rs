@@ -63,7 +63,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         let nameless = File::open(&file).map_err(OfflineError::Scratch)?;
         drop(scratch);
         let file = PathBuf::from(format!("/dev/fd/{}", nameless.as_raw_fd()));
-        args.node.restore(&config, &file, true).await
+        args.node.restore(&config, &file).await
     };
     run_until_signal(restoring).await??;
     let expected = codec::encode(&BackupStores::restored_from(source.to_string()));

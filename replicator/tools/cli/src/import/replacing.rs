@@ -1,21 +1,18 @@
-//! Guards the rows that `import --replace` deletes: rejects an empty input, and warns before a SQLite file.
+//! Guards the rows that `import --replace` deletes: rejects an empty input, and asks before a SQLite file.
 //!
 //! A SQLite file replaces the whole database, and not only the tables and columns of the file. Say that a service
 //! has gained the table `keys` and the column `customers.tier` since its first import. A second import of the old
-//! application's file then deletes the keys and the tiers. So the warning names every table with rows, whatever the
+//! application's file then deletes the keys and the tiers. So the question names every table with rows, whatever the
 //! file has.
 
 use anyhow::ensure;
 use replicator_offline::quoted;
 
 use super::rows::Rows;
-use crate::{
-    output,
-    sql::{
-        live::LiveTables,
-        protocol::{Call, Refusal, Schema},
-        writer::TableWriter,
-    },
+use crate::sql::{
+    live::LiveTables,
+    protocol::{Call, Refusal, Schema},
+    writer::TableWriter,
 };
 
 /// Explains why an input with neither rows nor a schema, as a failed export leaves it, can't replace `tables`.
@@ -32,21 +29,18 @@ pub(super) async fn check_rows(writer: &mut TableWriter<'_>, table: &str, rows: 
     Ok(())
 }
 
-/// Names the cluster's tables that have rows. Fails unless the file `has_tables`, or if the operator declines the loss.
-/// With `--yes`, with `-o json` or without a terminal, the function asks nothing.
+/// Names the cluster's tables that have rows. Fails unless the file `has_tables` and the operator accepts the loss.
 pub(super) async fn confirm(writer: &mut TableWriter<'_>, has_tables: bool) -> anyhow::Result<()> {
     let mut filled = find_filled(&mut writer.tables).await?;
     filled.retain(|table| !matches!(table.as_str(), "rsm_logins" | "rsm_names"));
     filled.iter_mut().filter(|table| *table == "rsm_accounts").for_each(|table| *table += " (if the file has it)");
     if !filled.is_empty() {
         ensure!(has_tables, explain_empty_input(&filled.join(", ")));
-        let remark = format!(
-            "the file replaces the whole database, also tables and columns that it lacks. All present rows are deleted: {}",
+        writer.confirm(&format!(
+            "the file replaces the whole database, also tables and columns that it lacks. All present rows are deleted: {}\n\
+             `replicator export --file before.sqlite` saves all tables as they are now",
             filled.join(", ")
-        );
-        output::print_remark(writer.cluster.format(), &remark);
-        let advice = "`replicator export --file before.sqlite` saves all tables as they are now";
-        ensure!(writer.ask_to_go_on()?.unwrap_or(true), advice);
+        ))?;
     }
     Ok(())
 }

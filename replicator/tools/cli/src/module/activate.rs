@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::{
     losses::{
-        LossCheck, VERSION_ADVICE, announce_pause, changed_past_text, confirm, losses_json, losses_text, one_way_text,
+        LossCheck, VERSION_ADVICE, announce_pause, changed_past_text, losses_json, losses_text, one_way_text,
         stranded_text,
     },
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
@@ -25,9 +25,9 @@ use super::{
 };
 use crate::{
     ClusterArgs, Failure,
+    confirmation::{Question, can_ask, confirm_loss},
     failure::error_json,
-    init,
-    output::{self, Format},
+    init, output,
     sql::writer::{TableWriter, WriteArgs},
 };
 
@@ -43,8 +43,8 @@ takes a snapshot of the active module and restores it into the new one. If that 
 the reason is printed, and the exit code is 1. Sessions, subscriptions and stored answers are kept. After a lost answer, repeat
 the command with the same --expected: it prints the log index of the activation.
 
-First the activation is tried on this computer. If it would lose data, the command names that data, asks if you are at a
-terminal, and saves the state from before the activation."
+First the activation is tried on this computer. If it would lose data, the command names that data and asks. Without a
+terminal, it fails unless you give --yes. If it goes on, it saves the state from before the activation."
 )]
 pub struct ActivateArgs {
     /// The module: its file, which is uploaded first, or the first digits of its hash
@@ -79,7 +79,7 @@ struct SwitchArgs {
     /// Only show which data would be lost, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Don't ask if data is lost, if there is no way back, if the past of waiting runs changes, or if the service pauses for more than 10 s
+    /// Go on without asking, also if data is lost
     #[arg(short, long)]
     yes: bool,
     /// Go on although waiting runs of workflows don't fit the module. They wait for a version that fits
@@ -135,9 +135,7 @@ impl SwitchArgs {
         {
             return Ok(None);
         }
-        let check = LossCheck::run(&self.cluster, module, self.timeout).await?;
-        one_way_text(&check.rehearsal).iter().for_each(|text| output::print_remark(self.cluster.format(), text));
-        Ok(Some(check))
+        Ok(Some(LossCheck::run(&self.cluster, module, self.timeout).await?))
     }
 
     async fn print_dry_run(&self, nodes: &Nodes, incoming: Incoming<'_>, expected: &Bytes) -> Result<(), Failure> {
@@ -146,6 +144,7 @@ impl SwitchArgs {
         let check = self.rehearse(nodes, incoming, expected).await?.context(nothing)?;
         check.replica.release_log().await;
         self.check_pause(&check)?;
+        one_way_text(&check.rehearsal).iter().for_each(|text| output::print_remark(self.cluster.format(), text));
         check.print(&self.cluster)?;
         Ok(self.check_runs(&check)?)
     }
@@ -179,9 +178,13 @@ impl SwitchArgs {
         announce_pause(self.cluster.format(), rehearsal.pause, self.max_pause)
     }
 
-    /// Whether the pause makes calls time out, and the operator hasn't accepted it by `--max-pause`.
-    fn must_confirm_pause(&self, rehearsal: &Rehearsal) -> bool {
-        rehearsal.pause > DEFAULT_DEADLINE && self.max_pause.is_none()
+    /// Lists the drawbacks of a swap other than losses: that it can't be rolled back, and a pause that makes calls time
+    /// out, unless the operator has accepted that by `--max-pause`.
+    fn drawbacks(&self, rehearsal: &Rehearsal) -> impl Iterator<Item = String> {
+        let times_out = rehearsal.pause > DEFAULT_DEADLINE && self.max_pause.is_none();
+        let timeouts = times_out.then(|| format!("calls that wait for more than {DEFAULT_DEADLINE:?} will time out"));
+        let way_back = |text| format!("{text}. To keep a way back, first run `replicator snapshot save FILE`");
+        timeouts.into_iter().chain(one_way_text(rehearsal).map(way_back))
     }
 
     /// Waits for the active module's backfills, and prints its migration warnings, except for the losses already
@@ -201,7 +204,7 @@ impl SwitchArgs {
         writer.finish_migrations(is_named).await.map(drop)
     }
 
-    /// Simulates the swap, prints its pause and the data that it would lose, and fails if the operator declines. None
+    /// Simulates the swap, prints its pause and the data that it would lose, and fails unless the operator accepts. None
     /// if there is no result, for example with `--skip-check`.
     async fn accept_losses(
         &self,
@@ -217,22 +220,10 @@ impl SwitchArgs {
             .iter()
             .flatten()
             .try_for_each(|check| self.check_runs(check).and_then(|()| self.check_pause(check)))?;
-        let (warning, check) = match rehearsed {
+        let (loss, check) = match rehearsed {
             Err(failure) if self.max_pause.is_some() => return Err(failure),
-            Ok(Some(check)) if !check.rehearsal.losses.list.is_empty() => {
-                let losses = losses_text(&check.rehearsal.losses);
-                (format!("{} loses this data:\n{}", check.rehearsal.new.1, losses.trim_end()), Some(check))
-            }
-            Ok(Some(check)) if !check.rehearsal.stranded.changed_calls.is_empty() => {
-                (format!("{} changes the past of waiting runs", check.rehearsal.new.1), Some(check))
-            }
-            Ok(Some(check)) if self.must_confirm_pause(&check.rehearsal) => {
-                (format!("calls that wait for more than {DEFAULT_DEADLINE:?} will time out"), Some(check))
-            }
-            Ok(Some(check)) if one_way_text(&check.rehearsal).is_some() => {
-                ("to keep a way back, first run `replicator snapshot save FILE`".to_owned(), Some(check))
-            }
-            Ok(check) => return Ok(check),
+            Ok(Some(check)) => (loss_text(&check.rehearsal), Some(check)),
+            Ok(None) => return Ok(None),
             Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::Backfill(_))) => {
                 return Err(error.into());
             }
@@ -250,13 +241,15 @@ impl SwitchArgs {
                     )
                     .into());
                 }
-                (format!("can't find out whether data is lost: {}", failure.message()), None)
+                (Some(format!("can't find out whether data is lost: {}", failure.message())), None)
             }
         };
-        let format = self.cluster.format();
-        output::print_remark(format, &warning);
-        if !self.yes && format == Format::Table && !confirm()? {
-            return Err(anyhow!("it was not confirmed; the active module goes on").into());
+        // A script needs no `--yes` for mere drawbacks. Otherwise it would pass that flag always, and accept losses too.
+        let is_accepted = self.yes || loss.is_none() && !can_ask();
+        let drawbacks = check.iter().flat_map(|check| self.drawbacks(&check.rehearsal));
+        let text = drawbacks.chain(loss).collect::<Vec<_>>().join("\n");
+        if !text.is_empty() {
+            confirm_loss(self.cluster.format(), &text, is_accepted, &Question::ACTIVATE)?;
         }
         Ok(check)
     }
@@ -298,6 +291,14 @@ impl SwitchArgs {
         }
         Ok(self.finish_migrations(&named).await?)
     }
+}
+
+/// Describes the data that a swap loses, or else its changes to the past of waiting runs. None if there is neither.
+fn loss_text(Rehearsal { new: (_, module), losses, stranded, .. }: &Rehearsal) -> Option<String> {
+    if !losses.list.is_empty() {
+        return Some(format!("{module} loses this data:\n{}", losses_text(losses).trim_end()));
+    }
+    (!stranded.changed_calls.is_empty()).then(|| format!("{module} changes the past of waiting runs"))
 }
 
 /// Resolves `--expected`, or else returns the active module's hash. It is resolved only once, so that the activation is

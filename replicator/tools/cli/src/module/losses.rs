@@ -1,8 +1,7 @@
-//! Simulates an activation locally to find data loss, asks the operator to confirm, and saves the previous state.
+//! Simulates an activation locally to find data loss, and saves the previous state.
 
 use std::{
     env, fs,
-    io::{self, IsTerminal as _, Write as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -14,7 +13,6 @@ use replicator_offline::{
     DownloadedHistory, History as _, Loss, LossKind, Losses, OfflineError, Rehearsal, StrandedRuns, rehearse,
 };
 use replicator_types::{LogIndex, ModuleHash};
-use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
 use serde_json::{Value, json};
 
 use super::{
@@ -186,28 +184,10 @@ pub(super) fn losses_json(losses: &Losses) -> Value {
     losses.list.iter().map(each).collect()
 }
 
-/// Asks the operator to confirm the activation. Returns true without asking if there is no terminal.
-pub fn confirm() -> io::Result<bool> {
-    Ok(ask("Activate it anyway?")?.unwrap_or(true))
-}
-
 /// Prints how long a change will pause the service. Fails instead if `pause` exceeds `max`.
 pub(crate) fn announce_pause(format: Format, pause: Duration, max: Option<Duration>) -> anyhow::Result<()> {
     let text = format!("pause for about {pause:.1?}, as measured on this computer");
     anyhow::ensure!(max.is_none_or(|max| pause <= max), "the service would {text}, which is more than --max-pause");
     output::print_remark(format, &format!("the service will {text}"));
     Ok(())
-}
-
-/// Asks a yes/no question. None unless the process runs in the foreground of a terminal.
-pub(crate) fn ask(question: &str) -> io::Result<Option<bool>> {
-    let is_in_foreground = tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
-    if !is_in_foreground || !io::stdout().is_terminal() || !io::stderr().is_terminal() {
-        return Ok(None);
-    }
-    let _ = tcflush(io::stdin(), QueueSelector::IFlush); // Discard input typed before the prompt.
-    write!(io::stderr(), "{question} [y/N] ")?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(Some(matches!(&*answer.trim().to_lowercase(), "y" | "yes")))
 }

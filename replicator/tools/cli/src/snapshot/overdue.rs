@@ -18,16 +18,13 @@ pub(super) struct OverdueWork {
     has_unlisted_timers: bool,
     /// Method and URL of each pending outbound HTTP request.
     fetches: Vec<String>,
-    /// Whether outbound HTTP requests were paused in the snapshot, so that they stay paused after the restore.
-    #[serde(skip)]
-    pub(super) is_held: bool,
 }
 
 impl OverdueWork {
     pub(super) fn find(machine: &mut Machine, now_us: i64) -> Self {
         let (timers, has_unlisted_timers) = timers::list_due(machine, now_us);
         let fetches = machine.pending_fetches().iter().map(|(_, fetch)| describe_request(fetch)).collect();
-        Self { timers, has_unlisted_timers, fetches, is_held: machine.holds_fetches() }
+        Self { timers, has_unlisted_timers, fetches }
     }
 
     /// Lists the overdue timers and pending HTTP requests as text. None if there are none.

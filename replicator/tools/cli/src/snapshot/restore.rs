@@ -24,7 +24,6 @@ use crate::{
     Failure, Output,
     export::in_background,
     limits::ChangeFlags,
-    module::losses::ask,
     output::{self, Format},
     recover,
 };
@@ -61,10 +60,6 @@ pub(crate) struct NewNodeArgs {
     /// The names of the peers that are witnesses, which vote in a chain and hold no data
     #[arg(long = "witness", value_name = "NAME,…", value_delimiter = ',')]
     witnesses: Vec<String>,
-    /// Send none of the module's requests to other servers until `replicator fetches --release`, because the old cluster
-    /// may have sent them already
-    #[arg(long)]
-    hold_fetches: bool,
     #[command(flatten)]
     limits: ChangeFlags,
     #[command(flatten)]
@@ -74,7 +69,7 @@ pub(crate) struct NewNodeArgs {
 pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     restrict_umask();
     refuse_store(&args.file)?;
-    args.node.restore(&args.node.config()?, &args.file, false).await
+    args.node.restore(&args.node.config()?, &args.file).await
 }
 
 impl NewNodeArgs {
@@ -100,9 +95,8 @@ impl NewNodeArgs {
         }
     }
 
-    /// Creates the node's data directory from the snapshot `file`, and prints the next steps. `holds_unasked` is the
-    /// non-interactive default for pausing outbound HTTP requests if work is overdue.
-    pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path, holds_unasked: bool) -> Result<(), Failure> {
+    /// Creates the node's data directory from the snapshot `file`, and prints the next steps.
+    pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path) -> Result<(), Failure> {
         let (file, limits) = (file.to_owned(), self.limits.changes()?);
         let (restore, overdue, has_accounts) = in_background(move || {
             let (restore, mut machine) = Restore::open_with_machine(&file)?;
@@ -112,8 +106,7 @@ impl NewNodeArgs {
             Ok((restore.with_limits(limits)?, overdue, has_accounts))
         })
         .await?;
-        let holds_fetches = self.decide_hold(config, &overdue, holds_unasked).await?;
-        let restore = restore.holding_fetches(holds_fetches);
+        overdue.describe().iter().for_each(|work| output::print_remark(self.output.output, work));
         let restored =
             restore.carry_out(config, &self.witnesses, &Environment::real(), &mut output::byte_bar("restoring"))?;
         if let Some(old) = old_cluster(config).await {
@@ -122,40 +115,7 @@ impl NewNodeArgs {
         if has_accounts {
             output::print_remark(self.output.output, OLD_LOGINS);
         }
-        print(self.output.output, config, &restore, &restored, (&overdue, holds_fetches))
-    }
-
-    /// Prints the overdue work, and returns whether to pause outbound HTTP requests. Asks the operator if there is a
-    /// terminal.
-    async fn decide_hold(
-        &self,
-        config: &NodeConfig,
-        overdue: &OverdueWork,
-        holds_unasked: bool,
-    ) -> Result<bool, Failure> {
-        let (format, is_held) = (self.output.output, self.hold_fetches || overdue.is_held);
-        let Some(work) = overdue.describe() else { return Ok(is_held) };
-        output::print_remark(format, &work);
-        // This node can't send HTTP requests, so the overdue timers' requests would fail permanently unless they are
-        // paused.
-        if config.fetch_hosts.is_empty() {
-            let remark = "the configuration has no [[fetch_host]], so this node reaches no other server. Any requests wait, as with --hold-fetches";
-            output::print_remark(format, remark);
-            return Ok(true);
-        }
-        if is_held {
-            return Ok(true);
-        }
-        let question = "Send requests to other servers at once? Otherwise they wait until you release them.";
-        let sends = match format {
-            Format::Table => tokio::task::spawn_blocking(|| ask(question)).await??,
-            Format::Json => None,
-        };
-        if sends.is_none() && !holds_unasked {
-            let advice = "that may repeat a payment or a mail. To look at each request first, don't start the node: empty its data directory, and restore with --hold-fetches";
-            output::print_remark(format, advice);
-        }
-        Ok(sends.map_or(holds_unasked, |sends| !sends))
+        print(self.output.output, config, &restore, &restored, &overdue)
     }
 }
 
@@ -164,7 +124,7 @@ fn print(
     config: &NodeConfig,
     restore: &Restore,
     restored: &Recovered,
-    (overdue, holds_fetches): (&OverdueWork, bool),
+    overdue: &OverdueWork,
 ) -> Result<(), Failure> {
     if restored.carried_on {
         output::print_remark(format, "a restore was begun here before, and had not ended: it was carried on");
@@ -180,18 +140,13 @@ fn print(
             "least_chain": restored.least_chain,
             "join": restored.others.iter().map(|(name, _)| name).collect::<Vec<_>>(),
             "carried_on": restored.carried_on,
-            "holds_fetches": holds_fetches,
+            "holds_fetches": true,
         },
         "overdue": overdue,
     });
     output::print(format, json, || {
         let Recovered { node, disk, cluster, lineage, .. } = restored;
         let old = &restore.head().manifest.info;
-        let held = if holds_fetches {
-            "\n- requests to other servers are held: `replicator fetches` lists, ends and releases them"
-        } else {
-            ""
-        };
         let joining = [
             "with new data directories: they join by themselves",
             "with `replicator witness`, with new data directories too",
@@ -199,7 +154,7 @@ fn print(
         format!(
             "{node} is the first node of the new cluster {cluster}, lineage {lineage}, with replica id {disk} and all of {} up to entry {}. Next:\n{}\
              - clients with a session, an event cursor or a log index of the old cluster get LINEAGE_MISMATCH here: they open a new session, and read \
-             the state again{held}",
+             the state again",
             old.cluster,
             old.position.index,
             recover::next(restored, joining)

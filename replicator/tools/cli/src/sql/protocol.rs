@@ -230,9 +230,9 @@ pub(crate) enum Refusal {
     /// The module has rejected a row of an import. `row` counts from 1.
     #[error("{message}")]
     Row { row: usize, message: String },
-    /// Other tables would lose rows. `is_unasked` is true if the cause isn't a `delete` or an `update`.
-    #[error("{message}")]
-    Losses { message: String, is_unasked: bool },
+    /// Other tables would lose rows.
+    #[error("{0}")]
+    Losses(String),
     /// An import can't run in steps, for this reason.
     #[error("{0}")]
     NeedsOneRequest(String),
@@ -274,7 +274,7 @@ pub(super) fn read_answer(answer: &[u8]) -> Result<Value, Refusal> {
     #[serde(untagged)]
     enum Reason {
         Text(String),
-        Losses { message: String, is_unasked: bool },
+        Losses { message: String },
         Steps { needs_one_request: String },
         Row { row: usize, message: String },
     }
@@ -282,7 +282,7 @@ pub(super) fn read_answer(answer: &[u8]) -> Result<Value, Refusal> {
         Ok(SqlResponse::Ok(value)) => Ok(value),
         Ok(SqlResponse::Error(Reason::Text(message))) => Err(Refusal::Sql(message)),
         Ok(SqlResponse::Error(Reason::Row { row, message })) => Err(Refusal::Row { row, message }),
-        Ok(SqlResponse::Error(Reason::Losses { message, is_unasked })) => Err(Refusal::Losses { message, is_unasked }),
+        Ok(SqlResponse::Error(Reason::Losses { message })) => Err(Refusal::Losses(message)),
         Ok(SqlResponse::Error(Reason::Steps { needs_one_request })) => Err(Refusal::NeedsOneRequest(needs_one_request)),
         Err(_) => Err(Refusal::Sql(format!("the module answers {:.300}", String::from_utf8_lossy(answer)))),
     }

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 use replicator_offline::{OfflineError, Replay, check::LONG_SQL_OPERATOR, client_response};
@@ -18,9 +18,10 @@ use super::{
 };
 use crate::{
     ClusterArgs, Failure,
+    confirmation::{Question, Unconfirmed, confirm_loss},
     export::StateArgs,
-    module::losses::{announce_pause, ask},
-    output::{self, Format},
+    module::losses::announce_pause,
+    output,
 };
 
 /// The error for a module whose SDK lacks a part of the protocol for writes.
@@ -29,7 +30,7 @@ pub(super) const OUTDATED_SDK: &str = "the module's SDK is too old for this prog
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct WriteArgs {
-    /// Don't ask if other tables lose rows, as by foreign keys or triggers
+    /// Go on without asking if further data is lost, as by foreign keys or triggers
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// Try the change on this computer first, and refuse it if other requests would wait for longer
@@ -89,9 +90,9 @@ impl<'a> TableWriter<'a> {
             };
             let executed = executed.await;
             match executed.as_ref().err().and_then(anyhow::Error::downcast_ref) {
-                Some(Refusal::Losses { message, is_unasked }) if self.refuses_losses => {
+                Some(Refusal::Losses(message)) if self.refuses_losses => {
                     let further = if effort == Effort::Step { " in the next step, and perhaps more later" } else { "" };
-                    self.accept_losses(&call, &format!("{message}{further}"), *is_unasked)?;
+                    self.accept_losses(&call, format!("{message}{further}"))?;
                 }
                 Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed => {
                     is_rehearsed = true;
@@ -111,23 +112,18 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Asks "Go on?". Returns None without asking with `--yes`, with `-o json`, or without a terminal.
-    pub(crate) fn ask_to_go_on(&self) -> anyhow::Result<Option<bool>> {
-        let may_ask = !self.args.yes && self.cluster.format() == Format::Table;
-        Ok(may_ask.then(|| ask("Go on?")).transpose()?.flatten())
+    /// Prints `loss`, and fails unless the operator accepts it.
+    pub(crate) fn confirm(&self, loss: &str) -> Result<(), Unconfirmed> {
+        confirm_loss(self.cluster.format(), loss, self.args.yes, &Question::GO_ON)
     }
 
-    /// Prints `losses`, and fails unless the operator accepts them. Without a prompt, they are accepted with `--yes` or
-    /// if `is_unasked` is false.
-    fn accept_losses(&mut self, call: &Call, losses: &str, is_unasked: bool) -> anyhow::Result<()> {
-        losses.lines().for_each(|loss| output::print_remark(self.cluster.format(), loss));
-        if !self.ask_to_go_on()?.unwrap_or(self.args.yes || !is_unasked) {
-            ensure!(!matches!(call, Call::ImportFile { .. }), "its migrations may lose data. --yes accepts that");
-            bail!(
-                "other tables would lose data. --yes accepts that; to rebuild a table, begin with `pragma foreign_keys = off`"
-            );
-        }
-        (self.refuses_losses, self.named_losses) = (false, losses.to_owned());
+    /// Fails unless the operator accepts the `losses` of `call`. Later calls then don't look for losses.
+    fn accept_losses(&mut self, call: &Call, losses: String) -> anyhow::Result<()> {
+        self.confirm(&losses).map_err(|error| match call {
+            Call::ImportFile { .. } => error.into(),
+            _ => anyhow!("{error}. To rebuild a table instead, begin with `pragma foreign_keys = off`"),
+        })?;
+        (self.refuses_losses, self.named_losses) = (false, losses);
         Ok(())
     }
 

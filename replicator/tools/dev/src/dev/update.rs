@@ -6,22 +6,22 @@ use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use replicator_cli::{
     Failure,
+    confirmation::{Question, confirm_loss},
     failure::error_json,
     module::{
         activate::activate_module,
-        losses::confirm,
         nodes::{Nodes, word},
         trial::{self, Finding},
         upload,
     },
-    output,
+    output::{self, Format},
 };
 use replicator_client::Client;
 use replicator_cluster::Cluster;
 use replicator_proto::replicator::v1 as pb;
 use serde_json::Value;
 
-use super::{build::Build, finish, replicator_command, steps::Steps};
+use super::{DevArgs, build::Build, finish, replicator_command, steps::Steps};
 use crate::demo::{Settings, print_line, step};
 
 /// Timeout for an upload or an activation. Generous, because the nodes share one host and the state may be large.
@@ -40,7 +40,7 @@ const LARGE_MODULE_BYTES: usize = 2 << 20;
 
 /// Activates the new version. If its code is new, checks it first, and compares it with the active version.
 pub(super) async fn update(
-    settings: &Settings,
+    &DevArgs { ref settings, yes, .. }: &DevArgs,
     cluster: &Cluster,
     build: &Build,
     steps: &mut Steps,
@@ -65,8 +65,11 @@ pub(super) async fn update(
     };
     let uploaded = uploaded?;
     upload::judge(&uploaded)?;
-    if may_lose_data && !tokio::task::spawn_blocking(confirm).await?? {
-        bail!("The version before goes on, with all its data");
+    if may_lose_data {
+        let confirm = move || confirm_loss(Format::Table, "the new version may lose data", yes, &Question::ACTIVATE);
+        if let Err(error) = tokio::task::spawn_blocking(confirm).await? {
+            bail!("{error}.\n  The version before goes on, with all its data");
+        }
     }
     let activated = async {
         if may_lose_data {
@@ -162,7 +165,7 @@ fn select_lines(text: &str) -> (Vec<&str>, bool) {
 async fn activate_and_save(cluster: &Cluster, hash: &[u8]) -> anyhow::Result<(u64, Duration)> {
     let (hash, timeout) = (output::hex(hash), STEP_TIMEOUT.as_secs().to_string());
     let mut command = replicator_command()?;
-    command.args(["module", "activate", &hash, "--timeout", &timeout, "-o", "json"]);
+    command.args(["module", "activate", &hash, "--yes", "--timeout", &timeout, "-o", "json"]);
     command.arg("--endpoints").arg(cluster.replica_endpoints().join(","));
     command.arg("--save-dir").arg(cluster.dir().join("saved"));
     let output = finish(command).await?;

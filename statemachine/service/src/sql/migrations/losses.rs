@@ -27,8 +27,6 @@ pub(crate) struct Losses {
     counts: BTreeMap<(String, Option<String>), i64>,
     /// Descriptions of the losses of finished scripts, such as `3 rows of orders`.
     lost: Vec<String>,
-    /// Whether a loss came from an implicit deletion or update, as in `drop table` or `replace`.
-    is_unasked: bool,
 }
 
 impl Losses {
@@ -47,12 +45,12 @@ impl Losses {
             return run();
         }
         let words = Vec::from_iter(script::outer_tokens(sql).map(|(_, word)| word.to_ascii_lowercase()));
-        let is_unasked = words.iter().any(|word| word == "into" || word == "drop")
+        let deletes_implicitly = words.iter().any(|word| word == "into" || word == "drop")
             || words.windows(3).any(|three| three == ["update", "or", "replace"]);
         let mut places = Vec::from_iter(seen.deleted.iter().map(|table| (table.clone(), None)));
         // Counting values scans the table, so do it only for foreign keys that an implicit deletion may set to null or
         // default.
-        for (table, column) in seen.updated.iter().filter(|_| is_unasked) {
+        for (table, column) in seen.updated.iter().filter(|_| deletes_implicitly) {
             let key = "select 1 from pragma_foreign_key_list(?) where lower(\"from\") = ? and on_delete like 'SET %'";
             places.extend(
                 connection.prepare(key)?.exists([table, column])?.then(|| (table.clone(), Some(column.clone()))),
@@ -65,7 +63,6 @@ impl Losses {
         for (place, before) in places.into_iter().zip(before) {
             if let Some(lost @ 1..) = before.zip(count(connection, &place)?).map(|(before, after)| before - after) {
                 *self.counts.entry(place).or_default() += lost;
-                self.is_unasked |= is_unasked;
             }
         }
         Ok(result)
@@ -103,7 +100,7 @@ impl Losses {
             lines.pop();
         }
         lines.extend((lines.len() < count).then(|| format!("and {} more", count - lines.len())));
-        refuse(&json!({ "message": lines.join("\n"), "is_unasked": self.is_unasked && lost.is_some() }))
+        refuse(&json!({ "message": lines.join("\n") }))
     }
 }
 

@@ -132,7 +132,7 @@ fn cascade_of_a_missing_migration_is_named_first() {
     assert_eq!(prices(&migrations, &script, json!({ "refuse_losses": false })), "[[7]]");
     let risky = [migrations[0], migrations[1], r#"update item set name = "nme""#];
     let both = prices(&risky, &script, json!({ "refuse_losses": true }));
-    assert!(both.contains(r"of b in 2.sql\n3.sql has words") && both.contains(r#""is_unasked":true"#), "{both}");
+    assert!(both.contains(r"of b in 2.sql\n3.sql has words"), "{both}");
 }
 
 #[test]
@@ -140,10 +140,7 @@ fn risks_of_missing_migrations_are_named_until_they_are_accepted() {
     let migrations = [&[SHOP[0], SHOP[2]][..], &[r#"update item set name = "nme""#; 20]].concat();
     for fields in [json!({}), json!({ "refuse_losses": true })] {
         let refusal = prices(&migrations, SHOP[0], fields);
-        assert!(
-            ["3.sql has words", " more", r#""is_unasked":false"#].iter().all(|it| refusal.contains(it)),
-            "{refusal}"
-        );
+        assert!(["3.sql has words", " more"].iter().all(|it| refusal.contains(it)), "{refusal}");
     }
     assert_eq!(prices(&migrations, SHOP[0], json!({ "refuse_losses": false })), "[[7]]");
 }

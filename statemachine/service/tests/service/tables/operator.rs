@@ -103,13 +103,12 @@ fn rows_that_other_tables_would_lose_are_named_first() {
     let mut write =
         |sql| machine.operate(true, json!({ "$sql": { "sql": sql, "refuse_losses": true } }).to_string().as_bytes());
     let both = "1 row of child, 1 value of tag.parent";
-    for (sql, lost, is_unasked) in [
-        ("delete from parent", "1 row of child", false),
-        ("drop table parent", both, true),
-        ("replace into parent values (1, 'b')", both, true),
+    for (sql, lost) in [
+        ("delete from parent", "1 row of child"),
+        ("drop table parent", both),
+        ("replace into parent values (1, 'b')", both),
     ] {
-        let error =
-            json!({ "message": format!("foreign keys or triggers also remove {lost}"), "is_unasked": is_unasked });
+        let error = json!({ "message": format!("foreign keys or triggers also remove {lost}") });
         assert_eq!(write(sql), Err(json!({ "error": error }).to_string()));
     }
     write("delete from parent where id = 2; drop table parent; drop table child; drop table tag").unwrap();

@@ -54,6 +54,7 @@ export function SqlTables({ changed }: { changed: () => void }) {
     propose({
       title: "Change the data",
       command: commandOf(sql, "--write"),
+      acceptingLosses: commandOf(sql, "--write", "--yes"),
       text: "The statements run on all replicas, as one transaction, without the rules of the service's methods. They can't be undone.",
       isDangerous: true,
       describeResult: (result) => `Changed rows: ${count((result as Rows).changes)}.`,

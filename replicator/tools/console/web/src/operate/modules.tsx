@@ -53,10 +53,12 @@ export function Modules() {
         losses.length === 0
           ? "The module takes over the whole state as it is now."
           : `The module doesn't keep the whole state${migrates ? ", unless its conversion moves this data elsewhere" : ""}. The state from before is saved to a file on the console's computer.`;
+      // The check holds only as long as nobody else replaces the module.
+      const checked: Command = [...command, "--expected", active.module_sha256.slice(0, 12)];
       propose({
         title: `${verb} ${describeModule(next.module)}`,
-        // The check holds only as long as nobody else replaces the module.
-        command: [...command, "--expected", active.module_sha256.slice(0, 12)],
+        command: checked,
+        acceptingLosses: [...checked, "--yes"],
         text: `${kept} ${(await compare?.()) ?? ""}`,
         losses: losses.map(({ text }) => text),
         describeResult: describeSavedState,

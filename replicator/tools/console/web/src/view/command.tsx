@@ -14,12 +14,17 @@ export interface Action {
   text: string;
   /** The data that the command destroys. */
   losses?: string[];
+  /** The command with `--yes`. It runs only after the dialog has shown the losses: those above, or those of an error. */
+  acceptingLosses?: Command;
   isDangerous?: boolean;
   /** Says what the operator must know of the command's result. */
   describeResult?: (result: unknown) => string;
   /** Called with the command's result after it has succeeded. */
   done?: (result: unknown) => void;
 }
+
+/** Matches the error of a command that would lose data and lacks `--yes`, and captures the loss. */
+const UNCONFIRMED = /([^]*)\nThere is no terminal at which to ask/;
 
 const open = signal<Action>();
 
@@ -43,7 +48,10 @@ export const CommandDialog = () => open.value && <Confirmation key={open.value.t
 
 function Confirmation({ action }: { action: Action }) {
   const [state, setState] = useState<{ isRunning?: boolean; result?: unknown; error?: string }>({});
-  const hasLosses = (action.losses?.length ?? 0) > 0;
+  const [reportedLoss, setReportedLoss] = useState("");
+  const losses = reportedLoss ? [reportedLoss] : (action.losses ?? []);
+  const hasLosses = losses.length > 0;
+  const command = (hasLosses && action.acceptingLosses) || action.command;
   const start = useRef<HTMLButtonElement>(null);
   const ending = useRef(new AbortController());
   useEffect(() => {
@@ -54,11 +62,14 @@ function Confirmation({ action }: { action: Action }) {
   const execute = async () => {
     setState({ isRunning: true });
     try {
-      const result = await ask(action.command, { signal: ending.current.signal });
+      const result = await ask(command, { signal: ending.current.signal });
       setState({ result: result ?? null });
       action.done?.(result);
     } catch (error) {
-      setState({ error: (error as Error).message });
+      const { message } = error as Error;
+      const loss = action.acceptingLosses && UNCONFIRMED.exec(message)?.[1];
+      if (loss) setReportedLoss(loss);
+      setState(loss ? {} : { error: message });
     }
   };
   return (
@@ -67,10 +78,10 @@ function Confirmation({ action }: { action: Action }) {
       {hasLosses && state.result === undefined && (
         <div class="error losses" role="alert">
           <b>This data would be lost:</b>
-          <ul>{action.losses!.map((loss) => <li key={loss}>{loss}</li>)}</ul>
+          <ul>{losses.map((loss) => <li key={loss}>{loss}</li>)}</ul>
         </div>
       )}
-      <CommandText command={action.command} />
+      <CommandText command={command} />
       {state.error && (
         <p class="error" role="alert">
           {state.error}
@@ -86,7 +97,7 @@ function Confirmation({ action }: { action: Action }) {
       )}
       <div class="row">
         {state.result === undefined && (
-          <button ref={start} type="button" class={action.isDangerous || hasLosses ? "danger" : "primary"} disabled={state.isRunning} onClick={execute}>
+          <button key={reportedLoss} ref={start} type="button" class={action.isDangerous || hasLosses ? "danger" : "primary"} disabled={state.isRunning} onClick={execute}>
             {state.isRunning ? "Running…" : hasLosses ? "Run, and lose it" : "Run"}
           </button>
         )}

@@ -1,0 +1,74 @@
+//! Runs each command that can lose data without a terminal. It must fail and change nothing, unless it has `--yes`.
+
+use std::{collections::BTreeSet, fs};
+
+use anyhow::{Result, ensure};
+use replicator_tests::{Cluster, chat, run, scenario, source};
+
+use crate::chat::chat_of_schema;
+
+/// Checks that `command` names `loss` and leaves the output of `probe` unchanged, and changes it with `--yes`.
+async fn needs_yes(cluster: &Cluster, command: &[&str], loss: &str, probe: &[&str]) -> Result<()> {
+    let before = cluster.replicator(probe).await?.exits(0)?.stdout;
+    for format in ["table", "json"] {
+        let refused = cluster.replicator(&[command, &["-o", format]].concat()).await?;
+        refused.exits(1)?.complains_of(&[loss, "no terminal", "--yes"])?;
+        ensure!(cluster.replicator(probe).await?.stdout == before, "{command:?} has lost data");
+    }
+    cluster.replicator(&[command, &["--yes"]].concat()).await?.exits(0)?;
+    ensure!(cluster.replicator(probe).await?.stdout != before, "{command:?} --yes has changed nothing");
+    Ok(())
+}
+
+#[test]
+fn every_command_with_yes_has_a_test_without_a_terminal() -> Result<()> {
+    let reference = fs::read_to_string(source().join("docs/reference/commands.md"))?;
+    let sections = reference.split("\n#").filter(|section| section.contains("`--yes` |"));
+    let commands: BTreeSet<_> = sections.filter_map(|text| text.lines().next()?.split("replicator ").nth(1)).collect();
+    // The tests of `dev`, `recover` and `upgrade` are in typescript.rs, recover.rs and swap.rs.
+    let tested = ["dev", "import", "module activate", "module rollback", "recover", "sql", "upgrade"];
+    ensure!(commands == tested.into(), "{commands:?}");
+    Ok(())
+}
+
+#[test]
+fn changes_of_tables_lose_no_rows_unasked() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &source().join("statemachine/typescript/tests/app.ts")).await?;
+        let create = "create table owner (id integer primary key);
+            create table pet (owner references owner on delete cascade)";
+        cluster.replicator(&["sql", "--write", create]).await?.exits(0)?;
+        let empty = s.dir().join("empty.sqlite").display().to_string();
+        cluster.replicator(&["export", "--file", &empty]).await?.exits(0)?;
+        for command in [
+            &["sql", "--write", "delete from owner"][..],
+            &["sql", "--write", "--in-steps", "delete from owner"],
+            &["import", "--replace", &empty],
+        ] {
+            let fill = "insert into owner values (1); insert into pet values (1)";
+            cluster.replicator(&["sql", "--write", fill]).await?.exits(0)?;
+            needs_yes(&cluster, command, "pet", &["sql", "select count(*) from pet"]).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn swaps_lose_no_records_unasked() {
+    scenario(async |s| {
+        let (without_groups, with_groups) = (chat_of_schema(1), chat_of_schema(4).display().to_string());
+        let cluster = s.cluster(1, &without_groups).await?;
+        let (endpoints, home) = (cluster.endpoints().join(","), s.dir().join("ann").display().to_string());
+        let environment =
+            [("CHAT_ENDPOINTS", &*endpoints), ("CHAT_STATE_DIR", &home), ("CHAT_PASSWORD", "a long password")];
+        run(&chat(), ["register", "ann"], &environment).await?.exits(0)?;
+        for command in [&["module", "rollback"][..], &["module", "activate", &without_groups.display().to_string()]] {
+            cluster.replicator(&["module", "activate", &with_groups]).await?.exits(0)?;
+            for words in ["login ann", "group new Team"] {
+                run(&chat(), words.split(' '), &environment).await?.exits(0)?;
+            }
+            needs_yes(&cluster, command, "groups: 1 record", &["export", "groups"]).await?;
+        }
+        Ok(())
+    });
+}
