@@ -20,6 +20,8 @@ const FILE_MARGIN_DIVISOR: usize = 5;
 const FILE_MARGIN_BYTES_MIN: usize = 10 << 20;
 /// The free memory below which the [journal](crate::journal) is emptied.
 pub(crate) const JOURNAL_MARGIN_BYTES: usize = 1 << 20;
+/// A journal with fewer entries takes too little memory to be emptied for new data.
+const RECLAIMED_ENTRIES_MIN: usize = 1_024;
 /// Size of [`Chat::query_reserve`]. Fits a response of the default `max_answer_bytes` while its buffer grows.
 pub(crate) const QUERY_RESERVE_BYTES: usize = 1 << 20;
 /// Bytes by which texts may grow after the margin was allocated, before it is tried again.
@@ -82,6 +84,18 @@ impl Chat {
         }
         let margin = (self.data_bytes() / FILE_MARGIN_DIVISOR).max(FILE_MARGIN_BYTES_MIN);
         if can_allocate(margin, PART_BYTES_MAX) { Ok(()) } else { Err(Refusal::FULL_FOR_FILES) }
+    }
+
+    /// Makes the memory that deletions have freed usable, after new data was rejected. Returns false if there is nothing to
+    /// gain.
+    pub(crate) fn reclaim_memory(&mut self) -> bool {
+        // The journal records each deletion, so it may hold much of the freed memory.
+        let has_journal = self.journal.len() >= RECLAIMED_ENTRIES_MIN;
+        if has_journal {
+            self.journal.clear();
+        }
+        self.messages.begin_compaction();
+        self.messages.compact() || has_journal
     }
 
     fn data_bytes(&self) -> usize {

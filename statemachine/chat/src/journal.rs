@@ -81,12 +81,14 @@ impl Journal {
         Stamp { message_id, sequence: self.last }
     }
 
-    /// Drops all entries, to free their memory. Returns false if there were none.
-    pub(crate) fn clear(&mut self) -> bool {
-        let Some(&(_, newest)) = self.order.back() else { return false };
-        self.complete_after = Some(newest);
+    pub(crate) fn len(&self) -> usize {
+        self.order.len()
+    }
+
+    /// Drops all entries, to free their memory.
+    pub(crate) fn clear(&mut self) {
+        self.complete_after = self.order.back().map(|&(_, newest)| newest).or(self.complete_after);
         (self.entries, self.order) = Default::default();
-        true
     }
 
     pub(crate) fn record(&mut self, audience: Audience, stamp: Stamp, entry: Entry) {

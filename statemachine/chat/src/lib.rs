@@ -149,8 +149,7 @@ impl StateMachine for Chat {
         self.journal.begin_entry(context.index);
         let totals = self.totals();
         let mut result = self.execute(context, request, output);
-        // The journal records each deletion, so it may hold much of the memory that deletions have freed.
-        if [Err(Refusal::FULL), Err(Refusal::FULL_FOR_FILES)].contains(&result) && self.journal.clear() {
+        if [Err(Refusal::FULL), Err(Refusal::FULL_FOR_FILES)].contains(&result) && self.reclaim_memory() {
             result = self.execute(context, request, output);
         }
         match result {
@@ -185,6 +184,7 @@ impl StateMachine for Chat {
         self.replace_stale_topics(context, output);
         self.clean(output);
         self.delete_expired(context.time_us);
+        self.messages.compact();
     }
 
     fn timer(&mut self, context: &Context, output: &mut Output) {

@@ -38,7 +38,7 @@ pub(crate) fn letters(name: &str) -> String {
     name.nfkd().flat_map(char::to_lowercase).flat_map(char::to_uppercase).filter(|c| c.is_alphanumeric()).collect()
 }
 
-/// Folds `text` for searching: converts it to lower case and strips accents, in any Unicode normalization form.
+/// Folds `text` for searching: converts it to lower case and normal width, and strips accents, in any Unicode normalization form.
 fn simplified(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
@@ -57,9 +57,14 @@ fn simplified(text: &str) -> String {
 }
 
 fn push_simplified(simplified: &mut String, text: &str) {
-    let is_accent = |c: &char| ('\u{300}'..='\u{36f}').contains(c);
-    for c in text.to_lowercase().nfd().filter(|c| !is_accent(c)) {
+    for c in text.nfkd().flat_map(char::to_lowercase) {
         match c {
+            // Accents, and the optional vowel marks of Hebrew and Arabic.
+            '\u{300}'..='\u{36f}' | '\u{591}'..='\u{5bd}' | '\u{5bf}' | '\u{5c1}' | '\u{5c2}' | '\u{5c7}' => {}
+            '\u{64b}'..='\u{65f}' | '\u{670}' => {}
+            // Greek's final sigma, and the typographic apostrophe.
+            '\u{3c2}' => simplified.push('\u{3c3}'),
+            '\u{2019}' => simplified.push('\''),
             // These letters have no Unicode decomposition, so map them by hand.
             '\u{e6}' => simplified.push_str("ae"),
             '\u{153}' => simplified.push_str("oe"),
@@ -97,6 +102,21 @@ mod tests {
         }
         for search in ["tea", "cafe tea", "7 8"] {
             assert!(!finds(search, text), "{search}");
+        }
+    }
+
+    #[test]
+    fn other_spellings_of_a_word_are_found() {
+        for (search, text) in [
+            ("\u{39a}\u{39f}\u{3a3}", "\u{39a}\u{39f}\u{3a3}\u{39c}\u{39f}\u{3a3}"), // A sigma ends the search.
+            ("\u{3bf}\u{3c3}", "\u{3bf}\u{3c2}"),
+            ("\u{627}\u{62d}\u{645}\u{62f}", "\u{623}\u{64e}\u{62d}\u{652}\u{645}\u{64e}\u{62f}"),
+            ("\u{5e9}\u{5dc}", "\u{5e9}\u{5b8}\u{5c1}\u{5dc}"),
+            ("ab", "\u{ff21}\u{ff22}"),
+            ("file", "\u{fb01}le"),
+            ("don't", "don\u{2019}t"),
+        ] {
+            assert!(finds(search, text), "{search}");
         }
     }
 

@@ -69,10 +69,33 @@ fn chat_that_is_emptied_and_filled_again_can_be_exported() {
         .await?;
         let second = fill(&carl).await?;
         bob.json(&["export", "carl", &s.dir().join("export").display().to_string()]).await?;
-        // A swap closes the gaps that the deletions have left.
+        ensure!(second > first * 8 / 10, "{first} texts, then {second}");
         cluster.replicator(&["module", "activate", &module("chat-v1").display().to_string()]).await?.exits(0)?;
         let third = fill(&carl).await?;
-        ensure!(second > first / 3 && second + third > first * 9 / 10, "{first} texts, then {second} and {third}");
+        ensure!(second + third > first * 9 / 10, "{first} texts, then {second} and {third}");
+        ensure!(cluster.status(0).await?.traps == 0, "the module has run out of memory");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "a further case: make test-all"]
+fn scattered_deletions_make_room() {
+    scenario(async |s| {
+        let cluster = s.cluster_with(1, &module("chat"), &["--memory-pages", "160"]).await?;
+        let (ann, bob) = (User::new(s, &cluster, "ann"), User::new(s, &cluster, "bob"));
+        ann.enter().await?;
+        bob.json(&["register", "bob"]).await?;
+        let lines = format!("{}\n", "x".repeat(4_000)).repeat(3_000);
+        let fill = async || {
+            let sent = ann.run_with(&["send", "bob", "--stdin", "--window", "100"], lines.as_bytes()).await?;
+            anyhow::Ok(sent.exits(1)?.complains_of(&["the chat is full"])?.stdout.lines().count())
+        };
+        let first = fill().await?;
+        let script: String = (1..=first).step_by(2).map(|id| format!("/unsend #{id}\n")).collect();
+        ann.run_with(&[], format!("/to bob\n{script}").as_bytes()).await?.exits(0)?;
+        let second = fill().await?;
+        ensure!(second > first * 4 / 10, "{first} texts, and {second} after half of them were deleted");
         ensure!(cluster.status(0).await?.traps == 0, "the module has run out of memory");
         Ok(())
     });
