@@ -18,6 +18,8 @@ create "$replicator" "$dir/old.wasm"
 for task in a b c d; do enqueue $task; done
 "$replicator" module activate "$dir/new.wasm" &>"$dir/activate.log" </dev/null || fail "$(<"$dir/activate.log")"
 enqueue e
+! "$replicator" module rollback &>"$dir/rollback.log" </dev/null || fail "a rollback may drop starts unasked"
+grep -q "older SDK" "$dir/rollback.log" || fail "$(<"$dir/rollback.log")"
 for tasks in a ab abc abcd abcde; do
   "$replicator" call --deadline 60 proceed >/dev/null
   eventually has_done $tasks || fail "the tasks $tasks aren't done"

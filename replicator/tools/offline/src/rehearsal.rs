@@ -76,8 +76,9 @@ pub(crate) fn assess_takeover(
     waiting: WaitingRuns,
     kept: &ModuleState,
 ) -> Result<(Losses, StrandedRuns), OfflineError> {
+    let mut risks = Vec::from_iter(waiting.find_risk(&machine));
     let stranded = waiting.check(&mut machine)?;
-    let risks = crate::check::find_risks(kept, &mut machine)?;
+    risks.extend(crate::check::find_risks(kept, &mut machine)?);
     drop(machine); // Frees its memory for the comparison.
     let mut losses = Losses::between(written, kept)?;
     losses.list.extend(risks);

@@ -8,7 +8,7 @@ use replicator_types::User;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::{FuelUse, OfflineError};
+use crate::{FuelUse, Loss, LossKind, OfflineError};
 
 /// The privileged user that may query a module's workflow runs.
 pub const WORKFLOWS_USER: &str = "operator:workflows";
@@ -61,11 +61,27 @@ struct Batch {
 /// The suspended workflow runs, listed before a module swap.
 pub(crate) struct WaitingRuns {
     pub(crate) all: StrandedRuns,
+    /// The version of the SDK that has stored the runs.
+    sdk: Option<Vec<u32>>,
+}
+
+/// Returns the major and the minor version of the active module's SDK.
+fn sdk_of(machine: &Machine) -> Option<Vec<u32>> {
+    word(&machine.stats().module_description, "sdk")?.split('.').take(2).map(|number| number.parse().ok()).collect()
 }
 
 impl WaitingRuns {
     pub(crate) fn list(machine: &mut Machine) -> Result<Self, OfflineError> {
-        Ok(Self { all: StrandedRuns::all_waiting(machine)? })
+        Ok(Self { all: StrandedRuns::all_waiting(machine)?, sdk: sdk_of(machine) })
+    }
+
+    /// After the swap, returns a risk if runs wait and the new module has an older SDK. That SDK can replay the runs'
+    /// journals, but can't tell whether it understands all their other rows, such as pending starts.
+    pub(crate) fn find_risk(&self, machine: &Machine) -> Option<Loss> {
+        let what = "the module has an older SDK than the waiting runs, and may drop their pending signals and starts; build \
+                    its source again with this program";
+        let is_older = self.all.count > 0 && sdk_of(machine) < self.sdk;
+        is_older.then(|| Loss { what: what.to_owned(), kind: LossKind::Risk, count: 1, moved_to: None })
     }
 
     /// After the swap, returns the runs that the new module on `machine` can't resume.

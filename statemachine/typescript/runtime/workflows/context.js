@@ -3,12 +3,12 @@
 import { t } from "../types.js";
 import { runChild } from "./children.js";
 import { hashOf } from "./hashes.js";
-import { CANCEL_MESSAGE, send } from "./messages.js";
+import { cancelRun } from "./messages.js";
 import { native } from "./native.js";
 import { checkStart, nameOf, resultOf, start, workflows } from "./runs.js";
 import { asSignal, peek, waitFor } from "./signals.js";
 import { sleep } from "./sleep.js";
-import { noteSignal } from "./successors.js";
+import { sendSignal } from "./successors.js";
 import { findRun } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
@@ -112,13 +112,8 @@ export function withRuns(plain) {
     /** @type {(workflow: Declaration, args: unknown, options?: StartOptions) => string} */
     start: (workflow, args, options) => startAs(native.user(), workflow, args, options),
     /** @type {(id: string, signal: Signal, value: unknown) => boolean} */
-    signal(id, signal, value) {
-      const isSent = send(id, asSignal(signal).name, signal.type.stringify(value));
-      if (isSent) noteSignal(id, signal.name);
-      return isSent;
-    },
-    /** @type {(id: string) => boolean} */
-    cancelRun: (id) => send(id, CANCEL_MESSAGE, ""),
+    signal: (id, signal, value) => sendSignal(id, asSignal(signal).name, signal.type.stringify(value)),
+    cancelRun,
     /** @type {(workflow: Declaration, id: string) => object | null} */
     findRun: (workflow, id) => describeRun(workflow, readRun(workflow, id)),
   };

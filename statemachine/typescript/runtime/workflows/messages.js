@@ -23,6 +23,11 @@ const PEEKED = "#peeked:";
 export const NOTE = "#note";
 /** The name of a row with a `cx.start` that came while the run was under way, and may need a further run (successors.js). */
 export const NEXT_RUN = "#next";
+/**
+ * The prefix of a signal that is meant for the next run, as its call has started that run after this run had stopped. No
+ * wait has such a name, so a clean-up can't take the signal.
+ */
+export const RESERVED = "~";
 /** The name of the row that says how full a run's journal is, in percent, if that is more than half. */
 export const LARGE = "#large";
 /** The condition for the rows of the run `?1`, without those for the next run with its id. */
@@ -113,7 +118,7 @@ export function unreadSignals(id) {
   /** @type {Message[]} */
   const signals = select(newest, id);
   const unread = signals.filter(({ name, number }) => number > Number(readRows(id, PEEKED + name)[0] ?? 0));
-  return unread.map(({ name }) => name);
+  return unread.map(({ name }) => name.replace(RESERVED, ""));
 }
 
 /**
@@ -140,7 +145,6 @@ function prepareFor(run, name) {
   const { id } = run;
   const isFirst = !hasMessage(id, name);
   if (name === CANCEL_MESSAGE) {
-    deleteRows(id, NEXT_RUN);
     native.retryFailed(wakeCall(run).slice(0, -"}}".length));
     if (isFirst) change("update rsm_runs set is_cancelled = 1 where id = ?", id);
     return isFirst ? 0 : undefined;
@@ -149,6 +153,13 @@ function prepareFor(run, name) {
   if (select(last, id, SIGNALS_MAX - 1).length > 0)
     throw new RangeError(`${SIGNALS_MAX} signals wait for this run already`);
   return isFirst && Object.values(findRun(id)?.waits ?? {}).some((wait) => wait.message === name) ? 0 : undefined;
+}
+
+/** Cancels a run by its id, and drops the starts that wait for its end. Returns false if it has ended. @param {string} id */
+export function cancelRun(id) {
+  const isSent = send(id, CANCEL_MESSAGE, "");
+  if (isSent) deleteRows(id, NEXT_RUN);
+  return isSent;
 }
 
 /** Cancels the children that a run awaits, except for those of its clean-ups. @type {(run: Run) => void} */

@@ -5,7 +5,7 @@ import { Declaration, signalTypes } from "../functions.js";
 import { asType, t } from "../types.js";
 import { Activation } from "./activation.js";
 import { START } from "./execution.js";
-import { CANCEL_MESSAGE, LARGE, NOTE, cancelChildren, readRows, send, store } from "./messages.js";
+import { LARGE, NOTE, cancelChildren, cancelRun, readRows, store } from "./messages.js";
 import { native } from "./native.js";
 import { end, phaseOf, workflows } from "./runs.js";
 import { change, findRun, journalOf, select, selectRuns } from "./tables.js";
@@ -133,7 +133,7 @@ export const operatorFunctions = Object.entries({
   $large_runs: forOperators("query", { limit: t.int }, listLargeRuns),
   $check_runs: forOperators("query", { after: t.string, limit: t.int, replays: t.boolean }, checkRuns),
   $cancel_run: forOperators("request", { id: t.string }, (/** @type {{id: string}} */ { id }) =>
-    send(id, CANCEL_MESSAGE, ""),
+    cancelRun(id),
   ),
   $end_run: forOperators("request", { id: t.string }, endRun),
 });

@@ -5,7 +5,7 @@
 // starts and signals keep their order. When the run ends, the oldest start that still needs a run gets one, with its own
 // arguments and the signals after its row. So a start has at most one run, as if it had come just after the old run's end.
 
-import { NEXT_RUN, peekedForNextRun, store } from "./messages.js";
+import { NEXT_RUN, RESERVED, forgetRows, peekedForNextRun, send, store } from "./messages.js";
 import { native } from "./native.js";
 import { change, select } from "./tables.js";
 
@@ -25,8 +25,8 @@ const OLDEST = "order by number";
 const NEWEST = "order by number desc";
 const CERTAIN = "and value ->> 'isCertain'";
 
-/** The ids for which the call with this number has stored a start. */
-let starting = { call: 0, ids: new Set() };
+/** The ids for which the call with this number has stored a start, each with whether the old run had stopped. */
+let starting = { call: 0, hasStopped: new Map() };
 
 /** Returns the first start that the SQL clause `which` selects. @type {(id: string, which: string) => Start | undefined} */
 function read(id, which) {
@@ -45,8 +45,8 @@ const remove = (id, { number }) => void change("delete from rsm_messages where r
 
 /** Counts the queued signals up to those of a start. @type {(id: string, start: Pick<Start, "signals">) => number} */
 function countQueued(id, { signals }) {
-  const queued = "select count(*) count from rsm_messages where run = ? and name = ? and number <= ?";
-  return signals.reduce((count, signal) => count + select(queued, id, ...signal)[0].count, 0);
+  const queued = "select count(*) count from rsm_messages where run = ? and ltrim(name, ?) = ? and number <= ?";
+  return signals.reduce((count, signal) => count + select(queued, id, RESERVED, ...signal)[0].count, 0);
 }
 
 /**
@@ -69,26 +69,35 @@ export function askForSuccessor(id, run, hasStopped) {
   if (newest) write(id, { ...newest, signals: newest.signals.filter((one) => countQueued(id, { signals: [one] }) > 0) });
   const isCertain = hasStopped && !read(id, CERTAIN);
   store(id, NEXT_RUN, JSON.stringify({ run, isCertain, signals: [] }));
-  if (starting.call !== native.callNumber()) starting = { call: native.callNumber(), ids: new Set() };
-  starting.ids.add(id);
+  if (starting.call !== native.callNumber()) starting = { call: native.callNumber(), hasStopped: new Map() };
+  starting.hasStopped.set(id, hasStopped);
 }
 
-/** Notes whether the signal that was just stored comes with a start. @type {(id: string, name: string) => void} */
-export function noteSignal(id, name) {
+/**
+ * Sends a signal, and notes whether it comes with a start. Returns false if the run has ended.
+ * @type {(id: string, name: string, json: string) => boolean}
+ */
+export function sendSignal(id, name, json) {
+  const isWithStart = starting.call === native.callNumber() && starting.hasStopped.has(id);
+  if (!send(id, isWithStart && starting.hasStopped.get(id) ? RESERVED + name : name, json)) return false;
   const start = read(id, NEWEST);
-  if (!start) return;
+  if (!start) return true;
   /** @type {{number: number}[]} */
   const [{ number }] = select("select max(number) number from rsm_messages where run = ?", id);
-  const isWithStart = starting.call === native.callNumber() && starting.ids.has(id);
   // A message may get the number of one that was read.
   const signals = start.signals.filter((last) => last[0] !== name || (!isWithStart && last[1] < number));
   write(id, { ...start, signals: isWithStart ? [...signals, [name, number]] : signals });
+  return true;
 }
 
-/** Notes that a successor or a new round begins, which serves the starts without signals. @param {string} id */
+/**
+ * Notes that a successor or a new round begins. It serves the starts without signals, and can take the reserved signals.
+ * @param {string} id
+ */
 export function noteBeginning(id) {
   const certain = read(id, CERTAIN);
   if (certain) write(id, { ...certain, isCertain: false });
+  if (change("update rsm_messages set name = ltrim(name, ?2) where run = ?1 and name glob ?2 || '*'", id, RESERVED)) forgetRows();
 }
 
 /**

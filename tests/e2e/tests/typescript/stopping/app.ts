@@ -24,10 +24,10 @@ export default service({
       version.isFirst = true;
       cx.start(scripted, script, { id: "it", again });
     }),
-    enqueue: request({ ...Script, values: t.list(t.int) }, (cx, { values, ...script }) => {
+    enqueue: request({ ...Script, values: t.list(t.int), id: t.string.optional() }, (cx, { values, id = "it", ...script }) => {
       version.isFirst = true;
-      cx.start(scripted, script, { id: "it", again: true });
-      for (const value of values) cx.signal("it", number, value);
+      cx.start(scripted, script, { id, again: true });
+      for (const value of values) cx.signal(id, number, value);
     }),
     begin_all: request({ names: t.list(t.string) }, (cx, { names }) => {
       for (const name of names) cx.start(scripted, { name });

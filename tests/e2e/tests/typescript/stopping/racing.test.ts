@@ -207,6 +207,27 @@ test("a start with several signals gets one run, which leaves the next start's s
   expect([await pending(), await service.logs()]).toEqual([[], [UNREAD]]);
 });
 
+test("a clean-up takes all signals but those of the starts after the stop", async () => {
+  const { service, ann, answer, pending } = await begun("draining", "old");
+  await ann.tell({ value: 1 });
+  await service.advance({ seconds: 1 });
+  await ann.cancel();
+  for (const value of [2, 3]) await ann.enqueue({ name: "mailingOne", text: `new${value}`, values: [value] });
+  await service.advance({ seconds: 5 });
+  await ann.tell({ value: 4 });
+  for (const path of ["new2/2", "new3/3"]) await answer(path);
+  expect([await ann.notes(), await pending(), await service.logs()]).toEqual([["old drops 1", "old ends with 4"], [], []]);
+});
+
+test("the cancellation of a parent drops no start with its child's id", async () => {
+  const { service, ann, answer } = await begun("parenting");
+  await service.advance({ seconds: 2 });
+  await ann.cancel();
+  await ann.enqueue({ id: "child", name: "mailingOne", text: "new", values: [1] });
+  await service.advance({ seconds: 2 });
+  await answer("new/1");
+});
+
 test("a further run may peek at its own start's signal", async () => {
   const { service, ann, answer, pending } = await begun("checking");
   for (const value of [1, 2]) await ann.enqueue({ name: "peekingOnce", values: [value] });

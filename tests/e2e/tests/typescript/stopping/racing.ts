@@ -139,6 +139,14 @@ export const racing: Record<string, (cx: WorkflowContext, text: string) => unkno
     note(`${text} ${await cx.waitFor(number)}`);
   },
   mailingOne: async (cx, text) => void (await post(`${text}/${await cx.waitFor(number)}`)),
+  async draining(cx, text) {
+    cx.undo(async () => {
+      for (let value; (value = await cx.waitFor(number, { timeoutMs: 0 })) !== undefined;) note(`${text} drops ${value}`);
+      note(`${text} ends with ${await cx.waitFor(number)}`);
+    });
+    await cx.sleep(MINUTE_MS);
+  },
+  parenting: (cx) => cx.run(scripted, { name: "digest" }, { id: "child" }),
   checking: async () => void (await post("check")),
   ignoring: (cx) => cx.atEnd(() => post("bye")),
   peekingForRound: (cx) => cx.peek(number).then(() => nextRound(cx, "deaf")),
