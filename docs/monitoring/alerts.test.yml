@@ -220,6 +220,19 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="ReplicatorFetchesFail", job="replicator-a"}', value: 1 }
+  - name: requests stay held after a recovery
+    interval: 1m
+    input_series:
+      - { series: 'replicator_ready{job="replicator-a", instance="n1"}', values: 1+0x20 }
+      - { series: 'replicator_fetches_held{job="replicator-a", instance="n1"}', values: 0 2+0x19 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="ReplicatorFetchesHeld", job="replicator-a"}', value: 1 }
   - name: a timer fails for two minutes and succeeds; later it keeps failing
     interval: 1m
     input_series:

@@ -75,6 +75,11 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "{{ $labels.host }} answers no requests of {{ $labels.job }}" }
+      - alert: ReplicatorFetchesHeld
+        expr: max by (job) (replicator_fetches_held) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.job }} holds its requests to other servers since a restore or recovery" }
       - alert: ReplicatorBackupMissing
         expr: >-
           max by (job) (replicator_saved_snapshot_timestamp_seconds) == 0

@@ -304,7 +304,10 @@ fn endless_queries_let_a_page_pass_are_shown_across_a_swap_and_end_with_their_cl
 /// Activates `text` as the second version.
 async fn activate(s: &Scenario, cluster: &Cluster, text: &str) -> Result<()> {
     let module = s.file("next.wasm", wat::parse_str(text.replace("version=1", "version=2"))?)?;
-    cluster.replicator(&["module", "activate", "--skip-check", &module.display().to_string()]).await?.exits(0)?;
+    cluster
+        .replicator(&["module", "activate", "--skip-check", "--yes", &module.display().to_string()])
+        .await?
+        .exits(0)?;
     Ok(())
 }
 

@@ -40,10 +40,12 @@ fn changes_of_tables_lose_no_rows_unasked() {
         cluster.replicator(&["sql", "--write", create]).await?.exits(0)?;
         let empty = s.dir().join("empty.sqlite").display().to_string();
         cluster.replicator(&["export", "--file", &empty]).await?.exits(0)?;
+        let header = s.file("pet.csv", "owner\n")?.display().to_string();
         for command in [
             &["sql", "--write", "delete from owner"][..],
             &["sql", "--write", "--in-steps", "delete from owner"],
             &["import", "--replace", &empty],
+            &["import", "--replace", &header],
         ] {
             let fill = "insert into owner values (1); insert into pet values (1)";
             cluster.replicator(&["sql", "--write", fill]).await?.exits(0)?;
@@ -62,12 +64,17 @@ fn swaps_lose_no_records_unasked() {
         let environment =
             [("CHAT_ENDPOINTS", &*endpoints), ("CHAT_STATE_DIR", &home), ("CHAT_PASSWORD", "a long password")];
         run(&chat(), ["register", "ann"], &environment).await?.exits(0)?;
-        for command in [&["module", "rollback"][..], &["module", "activate", &without_groups.display().to_string()]] {
+        let older = without_groups.display().to_string();
+        for (command, loss) in [
+            (&["module", "rollback"][..], "groups: 1 record"),
+            (&["module", "activate", &older], "groups: 1 record"),
+            (&["module", "rollback", "--skip-check"], "may be lost"),
+        ] {
             cluster.replicator(&["module", "activate", &with_groups]).await?.exits(0)?;
             for words in ["login ann", "group new Team"] {
                 run(&chat(), words.split(' '), &environment).await?.exits(0)?;
             }
-            needs_yes(&cluster, command, "groups: 1 record", &["export", "groups"]).await?;
+            needs_yes(&cluster, command, loss, &["export", "groups"]).await?;
         }
         Ok(())
     });

@@ -83,7 +83,7 @@ fn empty_input_empties_no_table() {
         }
         ensure!(rows(&cluster, &["select * from pets"]).await? == json!([["Rex"]]), "the row is gone");
         replace("toys.jsonl", b"", &[]).await?.exits(0)?; // The table is empty too.
-        replace("pets.csv", b"name\n", &[]).await?.exits(0)?;
+        replace("pets.csv", b"name\n", &["--yes"]).await?.exits(0)?;
         ensure!(rows(&cluster, &["select * from pets"]).await? == json!([]), "the row has stayed");
         Ok(())
     });
@@ -245,7 +245,7 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     for without_key in [&b"name\nEve\n"[..], b"id,name\n,Eve\n"] {
         import("people.csv", without_key, &["--replace"]).await?.exits(1)?.complains_of(&["other parents"])?;
     }
-    import("people.csv", csv.as_bytes(), &["--replace"]).await?.exits(0)?;
+    import("people.csv", csv.as_bytes(), &["--replace", "--yes"]).await?.exits(0)?;
     ensure!(cluster.replicator(&["export", "people"]).await?.exits(0)?.stdout == before, "the rows have changed");
     ensure!(rows(cluster, &["select * from notes"]).await? == json!([[1]]), "the child is gone");
     Ok(())
@@ -255,7 +255,7 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
 async fn decline_loss_of_newer_table(cluster: &Cluster, file: &str) -> Result<()> {
     let newer = "create table [new keys] as select 7; create table unused (id); create view constant as select 1";
     sql(cluster, &["--write", newer]).await?.exits(0)?;
-    let import = format!("'{}' import '{file}' --replace", replicator().display());
+    let import = format!("'{}' import '{file}' --replace </dev/null", replicator().display());
     // `script` gives the command a terminal.
     let mut terminal = Command::new("script");
     terminal.args(["--quiet", "--return", "--command", &import, "/dev/null"]).kill_on_drop(true);

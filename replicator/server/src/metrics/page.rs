@@ -255,6 +255,8 @@ fn method_label(method: &MethodLoad) -> &str {
 fn write_fetches(page: &mut MetricsText, fetches: &Fetches, status: &NodeStatus) {
     let help = "The module's requests to other servers that have no answer yet.";
     page.gauge("fetches_pending", help, status.applied.fetches.len() as f64);
+    let help = "Requests to other servers that wait for `replicator fetches --release`, since a restore or recovery.";
+    page.gauge("fetches_held", help, fetches.held_count() as f64);
     let age = fetches.oldest_age().unwrap_or_default();
     let help = "How long the oldest request to another server has been without an answer.";
     page.gauge("fetch_oldest_seconds", help, age.as_secs_f64());

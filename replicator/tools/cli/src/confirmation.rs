@@ -1,6 +1,9 @@
 //! Asks the operator before a command loses data. No answer means no.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::{
+    fs::File,
+    io::{self, BufRead as _, BufReader, IsTerminal as _, Write as _},
+};
 
 use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
 
@@ -10,7 +13,9 @@ use crate::output::{self, Format};
 #[derive(Debug, thiserror::Error)]
 pub enum Unconfirmed {
     /// Nobody could be asked about the loss that the text describes.
-    #[error("{0}\nThere is no terminal at which to ask, so this isn't done. --yes accepts the loss")]
+    #[error(
+        "{0}\nThere is no terminal at which to ask, so this isn't done. To accept the loss, run the command with --yes"
+    )]
     NoTerminal(String),
     #[error("it was not confirmed, so it isn't done")]
     Declined,
@@ -44,23 +49,24 @@ impl Question<'_> {
 /// Prints `loss`, and succeeds only if the operator accepts it: beforehand by `--yes` (`is_accepted`), or by answering
 /// `question`.
 pub fn confirm_loss(format: Format, loss: &str, is_accepted: bool, question: &Question<'_>) -> Result<(), Unconfirmed> {
-    if !is_accepted && !can_ask() {
-        return Err(Unconfirmed::NoTerminal(loss.to_owned()));
-    }
-    output::print_remark(format, loss);
     if is_accepted {
+        output::print_remark(format, loss);
         return Ok(());
     }
-    let _ = tcflush(io::stdin(), QueueSelector::IFlush); // Discard input typed before the prompt.
+    let terminal = open_terminal().ok_or_else(|| Unconfirmed::NoTerminal(loss.to_owned()))?;
+    output::print_remark(format, loss);
+    let _ = tcflush(&terminal, QueueSelector::IFlush); // Discard input typed before the prompt.
     write!(io::stderr(), "{} ", question.prompt)?;
     let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
+    BufReader::new(terminal).read_line(&mut typed)?;
     if question.is_confirmed_by(&typed) { Ok(()) } else { Err(Unconfirmed::Declined) }
 }
 
-/// Whether the process runs in the foreground of a terminal that shows its prompts.
-pub(crate) fn can_ask() -> bool {
-    tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp()) && io::stderr().is_terminal()
+/// Opens the controlling terminal, if the process runs in its foreground and standard error shows prompts there.
+/// Standard input may be a file or a pipe, as with the statements of `sql`.
+pub(crate) fn open_terminal() -> Option<File> {
+    let terminal = File::open("/dev/tty").ok().filter(|_| io::stderr().is_terminal())?;
+    (tcgetpgrp(&terminal).ok()? == rustix::process::getpgrp()).then_some(terminal)
 }
 
 #[cfg(test)]

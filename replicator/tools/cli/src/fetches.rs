@@ -15,8 +15,8 @@ use super::{
     timers,
 };
 
-const HELD_ADVICE: &str = "all requests are held since a restore. A server that honours Idempotency-Key ignores those whose key \
-    it knows. End the others that the old cluster has sent with --give-up, then --release the rest\n";
+const HELD_ADVICE: &str = "all requests are held since a restore or recovery. A server that honours Idempotency-Key ignores those whose key \
+    it knows. End the others that were sent before with --give-up, then --release the rest\n";
 
 const UNREPEATABLE_NOTE: &str = "at most once: it isn't sent again, and ends with an error";
 
@@ -31,7 +31,7 @@ pub struct FetchesArgs {
     /// End all requests in the list
     #[arg(long, conflicts_with = "give_up")]
     give_up_all: bool,
-    /// Send the requests that are held since a restore, and all later ones
+    /// Send the requests that are held since a restore or recovery, and all later ones
     #[arg(long, conflicts_with_all = ["give_up", "give_up_all"])]
     release: bool,
     #[command(flatten)]
@@ -105,7 +105,7 @@ fn describe_unrepeatable(fetches: &[pb::Fetch]) -> String {
     if ended.is_empty() {
         return String::new();
     }
-    format!("except for these, which the old cluster may have sent:\n{}", table(&ended, &HashMap::new()))
+    format!("except for these, which may have been sent before:\n{}", table(&ended, &HashMap::new()))
 }
 
 /// Returns advice about the fetches that stay paused because the node lacks their host or a secret. Empty if there are

@@ -195,6 +195,7 @@ impl DevArgs {
         let starting = async {
             if let Some(backup) = self.from.as_deref().filter(|_| !has_data(cluster)) {
                 restore(cluster, backup).await?;
+                print_line("requests to other servers are held until you run `replicator fetches --release`");
             }
             self.start(cluster).await?;
             self.settings.found_running(cluster, &build.module).await

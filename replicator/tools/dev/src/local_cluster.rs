@@ -89,7 +89,8 @@ pub async fn found_with(
 /// Like [`found_with`], for nodes that are already running.
 pub async fn found_running(cluster: &Cluster, module: &Bytes, config: Bytes, limits: pb::Limits) -> anyhow::Result<()> {
     let first = cluster.wait_answers(0).await?;
-    if first.cluster_id.is_empty() && first.state() != NodeState::Checking {
+    let is_new = first.cluster_id.is_empty() && first.state() != NodeState::Checking;
+    if is_new {
         let client = cluster.builder().endpoints(cluster.endpoints()).build()?;
         let mut tries = 1;
         // On a busy host the nodes may not connect in time. Each attempt resumes where the previous attempt stopped.
@@ -101,7 +102,12 @@ pub async fn found_running(cluster: &Cluster, module: &Bytes, config: Bytes, lim
         }
     }
     for index in 0..cluster.len() {
-        cluster.wait_healthy(index).await?;
+        // Stored data may bring lasting faults, such as a failing timer, or requests that are held since a restore.
+        if is_new {
+            cluster.wait_healthy(index).await?
+        } else {
+            cluster.wait_serves(index).await?
+        };
     }
     Ok(())
 }

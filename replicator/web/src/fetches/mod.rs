@@ -300,10 +300,15 @@ impl Fetches {
         pending.iter().map(|(_, fetch)| fetch.began_us).min().map(|began_us| self.queue.age(began_us))
     }
 
+    /// Returns the number of fetches that wait for an operator's release.
+    pub fn held_count(&self) -> usize {
+        if self.queue.is_held() { self.queue.pending().len() } else { 0 }
+    }
+
     /// Returns a message for operators if fetches are held or blocked, or have been failing for longer than `SLOW`.
     pub fn describe_problem(&self) -> Option<String> {
         let pending = self.queue.pending();
-        // Any restore without hosts may start a hold, even if the module never fetches. Don't report that case.
+        // Every restore or recovery starts a hold. It doesn't matter to a node that has nothing to send, and no hosts.
         if self.queue.is_held() && !(pending.is_empty() && self.sender.hosts.0.is_empty()) {
             return Some(
                 "requests to other servers are held since a restore or recovery; see `replicator fetches`".to_owned(),

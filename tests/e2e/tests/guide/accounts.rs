@@ -81,7 +81,7 @@ fn members_are_invited_banned_renamed_erased_and_moved_as_on_the_page() {
 
         // Ann's login comes along, and Bob's number stays used.
         let other = s.cluster(1, &author.folder.join("app.wasm")).await?;
-        for files in ["club.sqlite", "--replace club/rsm_*", "--replace club/rsm_accounts.jsonl"] {
+        for files in ["club.sqlite", "--replace --yes club/rsm_*", "--replace --yes club/rsm_accounts.jsonl"] {
             let imported = reader_at(&author, &other).run(&format!("replicator import {files}")).await?.exits(0)?;
             ensure!(!imported.stderr.contains("will fail"), "{imported:?}");
             expect(&other, 'a', "", "account:#1").await?;

@@ -32,7 +32,7 @@ fn long_swap_is_named_and_outlasts_the_timeout_of_activate() {
         cluster.replicator(&["limits", "--restore-fuel", "100000000000"]).await?.exits(0)?;
         cluster.replicator(&["module", "upload", &second]).await?.exits(0)?;
 
-        let activate = ["module", "activate", "--skip-check", "--timeout", "1", &second];
+        let activate = ["module", "activate", "--skip-check", "--yes", "--timeout", "1", &second];
         let observe = async {
             wait_until_within(STEP_MAX, "the node reports its swap", async || {
                 let swap = cluster.status(0).await?.swap;

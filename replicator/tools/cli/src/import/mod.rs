@@ -160,8 +160,8 @@ impl ImportArgs {
             rows.remarks.push(format!("each row fires the table's insert triggers, like a new row: {names}"));
         }
         if self.replace {
-            replacing::check_rows(writer, &table.name, &rows).await.with_context(|| input.failed())?;
             rows.check_children(writer, &table.name).await.with_context(|| input.failed())?;
+            replacing::confirm_table(writer, &table.name, &rows).await.with_context(|| input.failed())?;
         }
         let prefix = if self.files.len() > 1 { format!("{}: ", input.name) } else { String::new() };
         rows.remarks

@@ -1,4 +1,4 @@
-//! Guards the rows that `import --replace` deletes: rejects an empty input, and asks before a SQLite file.
+//! Guards the rows that `import --replace` deletes: rejects an empty input, and asks before all others.
 //!
 //! A SQLite file replaces the whole database, and not only the tables and columns of the file. Say that a service
 //! has gained the table `keys` and the column `customers.tier` since its first import. A second import of the old
@@ -9,10 +9,13 @@ use anyhow::ensure;
 use replicator_offline::quoted;
 
 use super::rows::Rows;
-use crate::sql::{
-    live::LiveTables,
-    protocol::{Call, Refusal, Schema},
-    writer::TableWriter,
+use crate::{
+    output,
+    sql::{
+        live::LiveTables,
+        protocol::{Call, Refusal, Schema},
+        writer::TableWriter,
+    },
 };
 
 /// Explains why an input with neither rows nor a schema, as a failed export leaves it, can't replace `tables`.
@@ -22,10 +25,13 @@ fn explain_empty_input(tables: &str) -> String {
     )
 }
 
-/// Fails if the input has neither `rows` nor a header, and would replace a `table` that isn't empty.
-pub(super) async fn check_rows(writer: &mut TableWriter<'_>, table: &str, rows: &Rows) -> anyhow::Result<()> {
-    let is_empty = rows.lines.is_empty() && rows.columns.is_empty();
-    ensure!(!is_empty || !may_have_rows(&mut writer.tables, table).await?, explain_empty_input(table));
+/// If `table` has rows, fails if the input has neither `rows` nor a header, and unless the operator accepts their loss.
+pub(super) async fn confirm_table(writer: &mut TableWriter<'_>, table: &str, rows: &Rows) -> anyhow::Result<()> {
+    if may_have_rows(&mut writer.tables, table).await? {
+        ensure!(!rows.lines.is_empty() || !rows.columns.is_empty(), explain_empty_input(table));
+        let count = output::count(rows.lines.len(), "row");
+        writer.confirm(&format!("all present rows of {table} are deleted, and replaced by {count}"))?;
+    }
     Ok(())
 }
 

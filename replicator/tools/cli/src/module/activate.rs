@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     ClusterArgs, Failure,
-    confirmation::{Question, can_ask, confirm_loss},
+    confirmation::{Question, confirm_loss, open_terminal},
     failure::error_json,
     init, output,
     sql::writer::{TableWriter, WriteArgs},
@@ -213,6 +213,8 @@ impl SwitchArgs {
         expected: &Bytes,
     ) -> Result<Option<LossCheck>, Failure> {
         if self.skip_check {
+            let loss = "with --skip-check, data may be lost, and the state from before isn't saved";
+            confirm_loss(self.cluster.format(), loss, self.yes, &Question::ACTIVATE)?;
             return Ok(None);
         }
         let rehearsed = self.rehearse(nodes, incoming, expected).await;
@@ -245,7 +247,7 @@ impl SwitchArgs {
             }
         };
         // A script needs no `--yes` for mere drawbacks. Otherwise it would pass that flag always, and accept losses too.
-        let is_accepted = self.yes || loss.is_none() && !can_ask();
+        let is_accepted = self.yes || loss.is_none() && open_terminal().is_none();
         let drawbacks = check.iter().flat_map(|check| self.drawbacks(&check.rehearsal));
         let text = drawbacks.chain(loss).collect::<Vec<_>>().join("\n");
         if !text.is_empty() {

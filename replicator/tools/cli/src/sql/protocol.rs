@@ -274,9 +274,10 @@ pub(super) fn read_answer(answer: &[u8]) -> Result<Value, Refusal> {
     #[serde(untagged)]
     enum Reason {
         Text(String),
-        Losses { message: String },
         Steps { needs_one_request: String },
         Row { row: usize, message: String },
+        // Last, because serde takes the first variant whose fields are present.
+        Losses { message: String },
     }
     match serde_json::from_slice(answer) {
         Ok(SqlResponse::Ok(value)) => Ok(value),

@@ -30,7 +30,7 @@ pub(super) const OUTDATED_SDK: &str = "the module's SDK is too old for this prog
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct WriteArgs {
-    /// Go on without asking if further data is lost, as by foreign keys or triggers
+    /// Go on without asking if rows are lost by --replace, foreign keys or triggers
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// Try the change on this computer first, and refuse it if other requests would wait for longer
@@ -92,7 +92,9 @@ impl<'a> TableWriter<'a> {
             match executed.as_ref().err().and_then(anyhow::Error::downcast_ref) {
                 Some(Refusal::Losses(message)) if self.refuses_losses => {
                     let further = if effort == Effort::Step { " in the next step, and perhaps more later" } else { "" };
-                    self.accept_losses(&call, format!("{message}{further}"))?;
+                    let losses = format!("{message}{further}");
+                    self.confirm(&losses)?;
+                    (self.refuses_losses, self.named_losses) = (false, losses);
                 }
                 Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed => {
                     is_rehearsed = true;
@@ -115,16 +117,6 @@ impl<'a> TableWriter<'a> {
     /// Prints `loss`, and fails unless the operator accepts it.
     pub(crate) fn confirm(&self, loss: &str) -> Result<(), Unconfirmed> {
         confirm_loss(self.cluster.format(), loss, self.args.yes, &Question::GO_ON)
-    }
-
-    /// Fails unless the operator accepts the `losses` of `call`. Later calls then don't look for losses.
-    fn accept_losses(&mut self, call: &Call, losses: String) -> anyhow::Result<()> {
-        self.confirm(&losses).map_err(|error| match call {
-            Call::ImportFile { .. } => error.into(),
-            _ => anyhow!("{error}. To rebuild a table instead, begin with `pragma foreign_keys = off`"),
-        })?;
-        (self.refuses_losses, self.named_losses) = (false, losses);
-        Ok(())
     }
 
     /// Times `request` on a local copy of the state, and prints the expected pause. Fails if it exceeds `--max-pause`.

@@ -181,7 +181,7 @@ def run_round(rng, plain, module):
 def run_seed(rng, plain, module, versions):
     for version in versions:
         run_round(rng, plain, module)
-        module.command("module", "activate", "--skip-check", version)
+        module.command("module", "activate", "--skip-check", "--yes", version)
         compare(plain, module, "read", FULL_READS)
     run_round(rng, plain, module)
     savepoint = "update tally set n = -n; savepoint s; update wide set n = 0; rollback to s; release s"
