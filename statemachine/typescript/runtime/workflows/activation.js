@@ -59,7 +59,7 @@ export function wake(_, { run: id, since, wait = "", isRepeated = false }) {
   if (!wait && !hasMessages(id)) return;
   const run = findRun(id);
   if (run?.status !== "waiting" || run.started_ms !== since) return;
-  if (run.parent !== null && !run.is_cancelled && inheritCancellation(run)) run.is_cancelled = 1;
+  inheritCancellation(run);
   // The timer of this call needs no cancelling.
   if (wait in run.waits) run.waits[wait].timer = null;
   const first = run.waits[START];

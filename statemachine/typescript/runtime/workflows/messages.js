@@ -10,6 +10,7 @@ import { change, findRun, hasMessage, select } from "./tables.js";
 
 /** @import { Run } from "./tables.js" */
 /** @typedef {{number: number, name: string}} Message */
+/** @typedef {Pick<Run, "id" | "workflow" | "started_ms" | "is_cancelled">} Recipient */
 
 const SIGNALS_MAX = 1_000;
 /** The name of a cancellation. The names of all messages but signals begin with `$`. */
@@ -127,8 +128,8 @@ export function unreadSignals(id) {
  */
 export function send(id, name, json) {
   if (typeof id !== "string") throw new TypeError("the id of a run must be a string");
-  /** @type {{id: string, workflow: string, started_ms: number}[]} */
-  const [run] = select("select id, workflow, started_ms from rsm_runs where id = ? and status = 'waiting'", id);
+  /** @type {Recipient[]} */
+  const [run] = select("select id, workflow, started_ms, is_cancelled from rsm_runs where id = ? and status = 'waiting'", id);
   if (!run) return false;
   const delayMs = name === CANCEL_MESSAGE || name[0] !== "$" ? prepareFor(run, name) : registerResult(id);
   if (name !== CANCEL_MESSAGE || delayMs !== undefined) store(id, name, json);
@@ -139,12 +140,14 @@ export function send(id, name, json) {
 /**
  * Prepares a run for a signal or a cancellation. Returns 0 if a timer must wake the run. If a message of the same name
  * is pending, its timer serves this message too.
- * @type {(run: {id: string, workflow: string, started_ms: number}, name: string) => 0 | undefined}
+ * @type {(run: Recipient, name: string) => 0 | undefined}
  */
 function prepareFor(run, name) {
   const { id } = run;
   const isFirst = !hasMessage(id, name);
   if (name === CANCEL_MESSAGE) {
+    // An ancestor's cancellation may arrive twice. The starts between both came after it.
+    if (!run.is_cancelled) dropAllStarts(id);
     native.retryFailed(wakeCall(run).slice(0, -"}}".length));
     if (isFirst) change("update rsm_runs set is_cancelled = 1 where id = ?", id);
     return isFirst ? 0 : undefined;
@@ -158,8 +161,19 @@ function prepareFor(run, name) {
 /** Cancels a run by its id, and drops the starts that wait for its end. Returns false if it has ended. @param {string} id */
 export function cancelRun(id) {
   const isSent = send(id, CANCEL_MESSAGE, "");
-  if (isSent) deleteRows(id, NEXT_RUN);
+  if (isSent) dropAllStarts(id);
   return isSent;
+}
+
+/** @param {string} id */
+function dropAllStarts(id) {
+  if (change("delete from rsm_messages where run = ? and name = ?", id, NEXT_RUN)) releaseReserved(id);
+}
+
+/** Lets the run take the signals that were reserved for the next run. @param {string} id */
+export function releaseReserved(id) {
+  if (change("update rsm_messages set name = ltrim(name, ?2) where run = ?1 and name glob ?2 || '*'", id, RESERVED))
+    forgetRows();
 }
 
 /** Cancels the children that a run awaits, except for those of its clean-ups. @type {(run: Run) => void} */

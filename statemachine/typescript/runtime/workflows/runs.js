@@ -67,6 +67,8 @@ export function start(declaration, args, { id, user, parent, again }) {
   }
   const wanted = { workflow, user, args: json, again };
   if (existing) {
+    // A cancellation that is on its way down from an ancestor precedes this start.
+    if (again && existing.status === "waiting") inheritCancellation(existing);
     const isFree = again && (existing.status !== "waiting" || hasStopped(existing));
     if (existing.workflow !== workflow && !isFree) throw new TypeError(`a run of ${existing.workflow} has this id`);
     if (!replaces(existing, wanted)) return id;
@@ -142,10 +144,11 @@ export function beginAnew(run, { workflow, args }) {
 
 /**
  * Cancels a run at once if a cancellation is on its way down from an ancestor. Otherwise the run could begin new work
- * after `cx.cancelRun` has returned. Returns whether there is such a cancellation.
- * @type {(run: Run) => boolean}
+ * after `cx.cancelRun` has returned.
+ * @type {(run: Run) => void}
  */
 export function inheritCancellation(run) {
+  if (run.parent === null || run.is_cancelled) return;
   const ancestors = `with recursive ancestors(id) as
     (select ? union select parent from rsm_runs join ancestors using (id) where status = 'waiting')`;
   /** @type {{run: string}[]} */
@@ -158,10 +161,12 @@ export function inheritCancellation(run) {
     const [parent, message] = [findRun(child.parent), CHILD + child.id];
     const wait = Object.values(parent?.waits ?? {}).find((wait) => wait.message === message);
     if (!parent || !wait || wait.phase) break;
-    if (cancelled.some((ancestor) => ancestor.run === parent.id)) return send(run.id, CANCEL_MESSAGE, "");
+    if (cancelled.some((ancestor) => ancestor.run === parent.id)) {
+      if (send(run.id, CANCEL_MESSAGE, "")) run.is_cancelled = 1;
+      return;
+    }
     child = parent;
   }
-  return false;
 }
 
 /**

@@ -5,7 +5,7 @@
 // starts and signals keep their order. When the run ends, the oldest start that still needs a run gets one, with its own
 // arguments and the signals after its row. So a start has at most one run, as if it had come just after the old run's end.
 
-import { NEXT_RUN, RESERVED, forgetRows, peekedForNextRun, send, store } from "./messages.js";
+import { NEXT_RUN, RESERVED, peekedForNextRun, releaseReserved, send, store } from "./messages.js";
 import { native } from "./native.js";
 import { change, select } from "./tables.js";
 
@@ -97,7 +97,7 @@ export function sendSignal(id, name, json) {
 export function noteBeginning(id) {
   const certain = read(id, CERTAIN);
   if (certain) write(id, { ...certain, isCertain: false });
-  if (change("update rsm_messages set name = ltrim(name, ?2) where run = ?1 and name glob ?2 || '*'", id, RESERVED)) forgetRows();
+  releaseReserved(id);
 }
 
 /**

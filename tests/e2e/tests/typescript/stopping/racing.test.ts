@@ -219,13 +219,36 @@ test("a clean-up takes all signals but those of the starts after the stop", asyn
   expect([await ann.notes(), await pending(), await service.logs()]).toEqual([["old drops 1", "old ends with 4"], [], []]);
 });
 
-test("the cancellation of a parent drops no start with its child's id", async () => {
-  const { service, ann, answer } = await begun("parenting");
+test("a parent's cancellation drops the earlier starts with its child's id, and no later start", async () => {
+  const { service, ann, answer, pending } = await begun("parenting", "discarding");
+  await service.advance({ seconds: 2 });
+  await ann.enqueue({ id: "child", name: "mailingOne", text: "early", values: [1] });
+  await ann.cancel();
+  await ann.enqueue({ id: "child", name: "mailingOne", text: "late", values: [2] });
+  await service.advance({ seconds: 10 });
+  await answer("late/2");
+  expect([await ann.notes(), await pending()]).toEqual([["child drops 1"], []]);
+});
+
+test("a clean-up doesn't get the signal of a start right after its parent's cancellation", async () => {
+  const { service, ann, answer } = await begun("parenting", "discarding");
   await service.advance({ seconds: 2 });
   await ann.cancel();
-  await ann.enqueue({ id: "child", name: "mailingOne", text: "new", values: [1] });
-  await service.advance({ seconds: 2 });
-  await answer("new/1");
+  await ann.enqueue({ id: "child", name: "mailingOne", text: "late", values: [2] });
+  await service.advance({ seconds: 10 });
+  await answer("late/2");
+  expect(await ann.notes()).toEqual(["child drops undefined"]);
+});
+
+test("a clean-up gets the signal of a start that a second cancellation has dropped", async () => {
+  const { service, ann, pending } = await begun("discarding", "old");
+  await service.advance({ seconds: 1 });
+  await ann.cancel();
+  await service.advance({ seconds: 1 });
+  await ann.enqueue({ name: "mailingOne", text: "new", values: [1] });
+  await ann.cancel();
+  await service.advance({ seconds: 10 });
+  expect([await ann.notes(), await pending()]).toEqual([["old drops 1"], []]);
 });
 
 test("a further run may peek at its own start's signal", async () => {

@@ -146,7 +146,11 @@ export const racing: Record<string, (cx: WorkflowContext, text: string) => unkno
     });
     await cx.sleep(MINUTE_MS);
   },
-  parenting: (cx) => cx.run(scripted, { name: "digest" }, { id: "child" }),
+  parenting: (cx, name) => cx.run(scripted, { name, text: "child" }, { id: "child" }),
+  discarding(cx, text) {
+    cx.undo(async () => note(`${text} drops ${await cx.waitFor(number, { timeoutMs: 5_000 })}`));
+    return cx.sleep(MINUTE_MS);
+  },
   checking: async () => void (await post("check")),
   ignoring: (cx) => cx.atEnd(() => post("bye")),
   peekingForRound: (cx) => cx.peek(number).then(() => nextRound(cx, "deaf")),
