@@ -86,19 +86,22 @@ impl Chat {
         if can_allocate(margin, PART_BYTES_MAX) { Ok(()) } else { Err(Refusal::FULL_FOR_FILES) }
     }
 
-    /// Makes the memory that deletions have freed usable, after new data was rejected. Returns false if there is nothing to
-    /// gain.
-    pub(crate) fn reclaim_memory(&mut self) -> bool {
-        // The journal records each deletion, so it may hold much of the freed memory.
-        let has_journal = self.journal.len() >= RECLAIMED_ENTRIES_MIN;
-        if has_journal {
+    /// Makes freed memory usable if `refusal` says that the chat is full. Returns whether the request may fit now.
+    pub(crate) fn reclaim_memory(&mut self, refusal: &Refusal) -> bool {
+        if ![Refusal::FULL, Refusal::FULL_FOR_FILES].contains(refusal) {
+            return false;
+        }
+        // The journal records each deletion, so it may hold much of the freed memory. But a chat can stay too full for
+        // files for long, and its feeds shouldn't have gaps meanwhile.
+        let clears_journal = *refusal == Refusal::FULL && self.journal.len() >= RECLAIMED_ENTRIES_MIN;
+        if clears_journal {
             self.journal.clear();
         }
-        self.messages.begin_compaction();
-        self.messages.compact() || has_journal
+        self.begin_compaction();
+        self.compact() || clears_journal
     }
 
-    fn data_bytes(&self) -> usize {
+    pub(crate) fn data_bytes(&self) -> usize {
         self.messages.encoded_bytes() + self.files.bytes() as usize
     }
 

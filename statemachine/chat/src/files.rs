@@ -20,6 +20,8 @@ pub(crate) struct Files {
     sent: BTreeMap<u64, Vec<u8>>,
     uploads: BTreeMap<SessionId, Vec<u8>>,
     bytes: u64,
+    /// Total size of the sent files that were ever removed, in this instance of the module.
+    pub(crate) freed_bytes: u64,
 }
 
 fn counted(data: &[u8]) -> u64 {
@@ -77,7 +79,14 @@ impl Files {
     }
 
     pub(crate) fn remove(&mut self, id: u64) {
-        self.bytes -= self.sent.remove(&id).map_or(0, |data| counted(&data));
+        let Some(data) = self.sent.remove(&id) else { return };
+        self.bytes -= counted(&data);
+        self.freed_bytes += data.len() as u64;
+    }
+
+    /// Iterates over the contents of all sent files, for a [compaction](crate::compaction).
+    pub(crate) fn buffers(&mut self) -> impl Iterator<Item = &mut Vec<u8>> {
+        self.sent.values_mut()
     }
 }
 

@@ -15,6 +15,7 @@
 //!                    └▶ settings, admission              limits, invitations and blocks, for the cluster's operators
 //! timer ─┬▶ notifications ─▶ web_push                    for browsers whose page is closed
 //!        └▶ cleaning, retention                          deletes unreferenced messages; deletes old ones if asked to
+//! full chat ─▶ compaction                                merges the gaps that deletions have left in the heap
 //! connect ─▶ lineage                                     ends all device keys after a restore
 //! snapshot, restoring, migration: the whole state, as records; showing: requests and records as JSON, for people
 //! ```
@@ -30,6 +31,7 @@ mod admission;
 mod capacity;
 mod changes;
 mod cleaning;
+mod compaction;
 mod config;
 mod conversations;
 mod credentials;
@@ -76,9 +78,9 @@ use std::{
 use statemachine::{Context, Output, Shown, StateMachine, export, setup};
 
 use crate::{
-    accounts::Accounts, admission::Admission, cleaning::Cleaner, config::Config, files::Files, groups::Group,
-    journal::Journal, lineage::Lineage, logins::Logins, message::ConversationId, messages::Messages,
-    notifications::Notifications, refusal::Refusal,
+    accounts::Accounts, admission::Admission, cleaning::Cleaner, compaction::Compaction, config::Config, files::Files,
+    groups::Group, journal::Journal, lineage::Lineage, logins::Logins, message::ConversationId, messages::Messages,
+    notifications::Notifications,
 };
 
 #[derive(Debug)]
@@ -95,6 +97,7 @@ pub struct Chat {
     files: Files,
     journal: Journal,
     cleaner: Cleaner,
+    compaction: Compaction,
     notifications: Notifications,
     lineage: Lineage,
     /// Bytes by which texts may grow before [`Chat::check_memory`] tests the free memory again.
@@ -138,6 +141,7 @@ impl StateMachine for Chat {
             files: Files::default(),
             journal: Journal::default(),
             cleaner: Cleaner::default(),
+            compaction: Compaction::default(),
             notifications: Notifications::default(),
             lineage: Lineage::default(),
             credit_bytes: Cell::new(0),
@@ -149,7 +153,7 @@ impl StateMachine for Chat {
         self.journal.begin_entry(context.index);
         let totals = self.totals();
         let mut result = self.execute(context, request, output);
-        if [Err(Refusal::FULL), Err(Refusal::FULL_FOR_FILES)].contains(&result) && self.reclaim_memory() {
+        if result.as_ref().is_err_and(|refusal| self.reclaim_memory(refusal)) {
             result = self.execute(context, request, output);
         }
         match result {
@@ -184,7 +188,7 @@ impl StateMachine for Chat {
         self.replace_stale_topics(context, output);
         self.clean(output);
         self.delete_expired(context.time_us);
-        self.messages.compact();
+        self.compact();
     }
 
     fn timer(&mut self, context: &Context, output: &mut Output) {

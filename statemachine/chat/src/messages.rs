@@ -13,11 +13,6 @@ const SLOTS: usize = 32;
 /// Size of the offset table at the start of a segment.
 const TABLE_BYTES: usize = 4 * SLOTS;
 
-/// A compaction begins only if deletions and edits have freed this fraction of the messages' size since the last one.
-const COMPACTION_DIVISOR: usize = 64;
-/// Maximum number of bytes that one step of a compaction moves, apart from its last segment.
-const COMPACTED_BYTES_MAX: usize = 16 << 20;
-
 /// The encoded messages with the ids `n * SLOTS..(n + 1) * SLOTS`, where `n` is the segment's number.
 ///
 /// Layout: `SLOTS` little-endian `u32` with the end offset of each message, and then the messages without gaps. The
@@ -79,22 +74,13 @@ pub(crate) struct Messages {
     encoded_bytes: usize,
     /// Message ids start at 1, ascend, and are never used twice.
     pub(crate) next_id: u64,
-    /// Bytes by which segments have shrunk since the last compaction began.
-    freed_bytes: usize,
-    /// The number of the segment that the running compaction moves next.
-    compacting: Option<u64>,
+    /// Total of the bytes by which segments have ever shrunk, in this instance of the module.
+    pub(crate) freed_bytes: u64,
 }
 
 impl Default for Messages {
     fn default() -> Self {
-        Self {
-            segments: BTreeMap::new(),
-            stored_bytes: 0,
-            encoded_bytes: 0,
-            next_id: 1,
-            freed_bytes: 0,
-            compacting: None,
-        }
+        Self { segments: BTreeMap::new(), stored_bytes: 0, encoded_bytes: 0, next_id: 1, freed_bytes: 0 }
     }
 }
 
@@ -182,7 +168,7 @@ impl Messages {
         }
         let old_len = segment.replace(slot, bytes);
         self.encoded_bytes = self.encoded_bytes + bytes.len() - old_len;
-        self.freed_bytes = self.freed_bytes.saturating_add(old_len.saturating_sub(bytes.len()));
+        self.freed_bytes += old_len.saturating_sub(bytes.len()) as u64;
         self.stored_bytes = self.stored_bytes - before + after;
         if segment.0.len() == TABLE_BYTES {
             self.segments.remove(&number);
@@ -191,35 +177,9 @@ impl Messages {
         }
     }
 
-    /// Begins a compaction, unless one is running or too little has been freed since the last one.
-    ///
-    /// A segment shrinks in place, which leaves a gap that is too small for a new segment. A compaction frees each segment
-    /// and allocates it again, so that the allocator merges these gaps.
-    pub(crate) fn begin_compaction(&mut self) {
-        if self.compacting.is_none() && self.freed_bytes > self.encoded_bytes / COMPACTION_DIVISOR {
-            (self.compacting, self.freed_bytes) = (Some(0), 0);
-        }
-    }
-
-    /// Moves the next segments of the running compaction. Returns false if none is running.
-    pub(crate) fn compact(&mut self) -> bool {
-        let Some(first) = self.compacting.take() else { return false };
-        let (mut buffer, mut moved_bytes) = (Vec::new(), 0);
-        for (number, Segment(bytes)) in self.segments.range_mut(first..) {
-            if moved_bytes > COMPACTED_BYTES_MAX {
-                self.compacting = Some(*number);
-                break;
-            }
-            buffer.clear();
-            if buffer.try_reserve(bytes.len()).is_ok() {
-                buffer.extend_from_slice(bytes);
-                // Free first, so that the segment can move into the gap before it. Its old place fits it in any case.
-                drop(std::hint::black_box(std::mem::take(bytes)));
-                *bytes = buffer.clone();
-                moved_bytes += bytes.len();
-            }
-        }
-        true
+    /// Iterates over the buffers of all segments, for a [compaction](crate::compaction).
+    pub(crate) fn buffers(&mut self) -> impl Iterator<Item = &mut Vec<u8>> {
+        self.segments.values_mut().map(|segment| &mut segment.0)
     }
 
     /// Iterates over the numbers and the bytes of all segments, for a snapshot.

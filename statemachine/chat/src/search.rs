@@ -57,11 +57,14 @@ fn simplified(text: &str) -> String {
 }
 
 fn push_simplified(simplified: &mut String, text: &str) {
-    for c in text.nfkd().flat_map(char::to_lowercase) {
+    // NFKD would turn the acute accent, which people type for an apostrophe, into a space.
+    for c in text.chars().map(|c| if c == '\u{b4}' { '\'' } else { c }).nfkd().flat_map(char::to_lowercase) {
         match c {
             // Accents, and the optional vowel marks of Hebrew and Arabic.
             '\u{300}'..='\u{36f}' | '\u{591}'..='\u{5bd}' | '\u{5bf}' | '\u{5c1}' | '\u{5c2}' | '\u{5c7}' => {}
             '\u{64b}'..='\u{65f}' | '\u{670}' => {}
+            // The soft hyphen, Arabic's tatweel, and the variation selectors of emoji.
+            '\u{ad}' | '\u{640}' | '\u{fe0e}' | '\u{fe0f}' => {}
             // Greek's final sigma, and the typographic apostrophe.
             '\u{3c2}' => simplified.push('\u{3c3}'),
             '\u{2019}' => simplified.push('\''),
@@ -115,6 +118,9 @@ mod tests {
             ("ab", "\u{ff21}\u{ff22}"),
             ("file", "\u{fb01}le"),
             ("don't", "don\u{2019}t"),
+            ("don't", "don\u{b4}t"),
+            ("donaudampf", "Donau\u{ad}dampf"),
+            ("\u{2764}\u{fe0f}", "\u{2764}"),
         ] {
             assert!(finds(search, text), "{search}");
         }

@@ -100,3 +100,30 @@ fn scattered_deletions_make_room() {
         Ok(())
     });
 }
+
+#[test]
+#[ignore = "a further case: make test-all"]
+fn deleted_files_make_room_for_larger_files() {
+    scenario(async |s| {
+        let cluster = s.cluster_with(1, &module("chat"), &["--memory-pages", "320"]).await?;
+        let ann = User::new(s, &cluster, "ann");
+        ann.enter().await?;
+        let fill = async |bytes: usize| {
+            let (file, mut ids) = (s.file("photo.jpg", vec![7; bytes])?.display().to_string(), Vec::new());
+            loop {
+                let sent = ann.run(&["send", "ann", "--file", &file, "-o", "json"]).await?;
+                match sent.json().ok().and_then(|sent| sent["message_id"].as_u64()) {
+                    Some(id) => ids.push(id),
+                    None => return sent.exits(1)?.complains_of(&["too full for files"]).map(|_| ids),
+                }
+            }
+        };
+        let small = fill(100_000).await?;
+        for id in small.iter().step_by(2) {
+            ann.json(&["unsend", &id.to_string()]).await?;
+        }
+        let (small, large) = (small.len(), fill(300_000).await?.len());
+        ensure!(large * 3 > small / 3, "{small} small files, and {large} large ones after half of them were deleted");
+        Ok(())
+    });
+}
