@@ -6,11 +6,11 @@
 import { CHILD, registerResult } from "./batches.js";
 import { wakeCall } from "./execution.js";
 import { native } from "./native.js";
-import { change, findRun, hasMessage, select } from "./tables.js";
+import { change, findRun, hasMessage, hasStopped, select } from "./tables.js";
 
 /** @import { Run } from "./tables.js" */
 /** @typedef {{number: number, name: string}} Message */
-/** @typedef {Pick<Run, "id" | "workflow" | "started_ms" | "is_cancelled">} Recipient */
+/** @typedef {Pick<Run, "id" | "workflow" | "started_ms">} Recipient */
 
 const SIGNALS_MAX = 1_000;
 /** The name of a cancellation. The names of all messages but signals begin with `$`. */
@@ -129,7 +129,7 @@ export function unreadSignals(id) {
 export function send(id, name, json) {
   if (typeof id !== "string") throw new TypeError("the id of a run must be a string");
   /** @type {Recipient[]} */
-  const [run] = select("select id, workflow, started_ms, is_cancelled from rsm_runs where id = ? and status = 'waiting'", id);
+  const [run] = select("select id, workflow, started_ms from rsm_runs where id = ? and status = 'waiting'", id);
   if (!run) return false;
   const delayMs = name === CANCEL_MESSAGE || name[0] !== "$" ? prepareFor(run, name) : registerResult(id);
   if (name !== CANCEL_MESSAGE || delayMs !== undefined) store(id, name, json);
@@ -146,8 +146,8 @@ function prepareFor(run, name) {
   const { id } = run;
   const isFirst = !hasMessage(id, name);
   if (name === CANCEL_MESSAGE) {
-    // An ancestor's cancellation may arrive twice. The starts between both came after it.
-    if (!run.is_cancelled) dropAllStarts(id);
+    // A parent can't stop a child that has stopped already, so it has no say in the runs that follow.
+    if (hasMessage(id, NEXT_RUN) && !hasStopped(/** @type {Run} */ (findRun(id)))) dropAllStarts(id);
     native.retryFailed(wakeCall(run).slice(0, -"}}".length));
     if (isFirst) change("update rsm_runs set is_cancelled = 1 where id = ?", id);
     return isFirst ? 0 : undefined;

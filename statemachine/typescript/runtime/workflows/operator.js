@@ -7,8 +7,8 @@ import { Activation } from "./activation.js";
 import { START } from "./execution.js";
 import { LARGE, NOTE, cancelChildren, cancelRun, readRows, store } from "./messages.js";
 import { native } from "./native.js";
-import { end, phaseOf, workflows } from "./runs.js";
-import { change, findRun, journalOf, select, selectRuns } from "./tables.js";
+import { end, workflows } from "./runs.js";
+import { change, findRun, journalOf, phaseOf, select, selectRuns } from "./tables.js";
 
 /** @import { Stretch } from "./execution.js" */
 /** @import { Run } from "./tables.js" */

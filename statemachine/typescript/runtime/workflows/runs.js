@@ -7,7 +7,7 @@ import { START, wakeCall } from "./execution.js";
 import { CANCEL_MESSAGE, LARGE, NEXT_RUN, NOTE, OWN_ROWS, deleteRows, hasMessages, send, unreadSignals } from "./messages.js";
 import { native } from "./native.js";
 import { askForSuccessor, decideSuccessor, noteBeginning, useStart } from "./successors.js";
-import { change, findRun, select } from "./tables.js";
+import { change, findRun, hasStopped, select } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
 /** @import { Run } from "./tables.js" */
@@ -33,12 +33,6 @@ export function nameOf(workflow) {
 /** @type {(workflow: Declaration, json: string | null) => unknown} */
 export const resultOf = (workflow, json) =>
   workflow.returns === t.void ? undefined : workflow.returns.parse(json ?? "null", "result");
-
-/** @type {(run: Run) => import("./tables.js").Phase | undefined} */
-export const phaseOf = (run) => Object.values(run.waits)[0]?.phase;
-
-/** Whether a waiting run was cancelled, or its function has ended. @type {(run: Run) => boolean} */
-const hasStopped = (run) => run.is_cancelled === 1 || phaseOf(run) !== undefined;
 
 /**
  * Throws at an unknown option or argument of `call`, which starts a run.

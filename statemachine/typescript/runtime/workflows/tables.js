@@ -88,6 +88,12 @@ export function findRun(id) {
   return selectRuns("id = ?", id)[0];
 }
 
+/** @type {(run: Run) => Phase | undefined} */
+export const phaseOf = (run) => Object.values(run.waits)[0]?.phase;
+
+/** Whether a waiting run was cancelled, or its function has ended. @type {(run: Run) => boolean} */
+export const hasStopped = (run) => run.is_cancelled === 1 || phaseOf(run) !== undefined;
+
 /**
  * Returns the stretches of a run as JSON, with their sizes. Step 0 is no stretch (batches.js).
  * @type {(id: string) => {stretch: string, bytes: number}[]}

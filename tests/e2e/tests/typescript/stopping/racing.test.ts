@@ -240,6 +240,15 @@ test("a clean-up doesn't get the signal of a start right after its parent's canc
   expect(await ann.notes()).toEqual(["child drops undefined"]);
 });
 
+test("a parent's stop drops no start that waits for a child that has returned", async () => {
+  const { service, ann, answer } = await begun("parenting", "ignoring");
+  await service.advance({ seconds: 2 });
+  await ann.enqueue({ id: "child", name: "mailingOne", text: "next", values: [1] });
+  await ann.cancel();
+  await service.advance({ seconds: 2 });
+  for (const path of ["bye", "next/1"]) await answer(path);
+});
+
 test("a clean-up gets the signal of a start that a second cancellation has dropped", async () => {
   const { service, ann, pending } = await begun("discarding", "old");
   await service.advance({ seconds: 1 });
