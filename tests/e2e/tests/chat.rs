@@ -162,7 +162,10 @@ fn stored_module_without_a_feed_is_reported_and_swapped_out() {
         let alice = User::new(s, &cluster, "alice");
         alice.enter().await?;
         alice.json(&["send", "alice", "kept"]).await?;
-        cluster.replicator(&["module", "activate", &chat_of_schema(1).display().to_string()]).await?.exits(0)?;
+        cluster
+            .replicator(&["module", "activate", "--yes", &chat_of_schema(1).display().to_string()])
+            .await?
+            .exits(0)?;
         // The empty command is the interactive mode.
         for command in ["read", "listen", "messages", "whoami", "chats", "send alice lost", "", "login alice"] {
             let words: Vec<&str> = command.split_whitespace().collect();

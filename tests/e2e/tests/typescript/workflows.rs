@@ -267,7 +267,7 @@ fn run_gets_a_new_clean_up_and_operators_see_its_changes_and_its_size() {
         command(&cluster, "call begin").await?.exits(0)?;
         wait_for_status(&cluster, "a", "waiting").await?;
         let dearer = build(&app, "dearer", &undoing.replace("1900", "2400")).await?;
-        let named = command(&cluster, &format!("module activate {dearer}")).await?.exits(0)?;
+        let named = command(&cluster, &format!("module activate --yes {dearer}")).await?.exits(0)?;
         named.complains_of(&["job: app.ts:2: update counter, in 1 run: a", "changes the past"])?;
         let activated =
             json_of(&cluster, &format!("module activate {}", build(&app, "undoing", &undoing).await?)).await?;

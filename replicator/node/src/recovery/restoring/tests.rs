@@ -224,7 +224,7 @@ fn restore_interrupted_while_writing_image_or_log_is_resumed() {
             let planned = restore(&saved, &dir, mode, &Step::ALL[..if cut == 0 { 1 } else { 2 }]).unwrap();
             let opened = NodeDir::open_for_recovery(&dir).unwrap();
             let begun = codec::decode(opened.meta().recovery.as_ref().unwrap()).unwrap();
-            let PendingOperation::Restore(plan) = begun else { panic!("another plan") };
+            let PendingOperation::RestoreHoldingFetches(plan, _) = begun else { panic!("another plan") };
             if cut == 0 {
                 let file = SavedSnapshot::open(&saved).unwrap();
                 let store = opened.snapshots(IMAGES, ImageStoreOptions::default()).unwrap();
@@ -312,7 +312,7 @@ fn restore_refuses_a_folder_with_other_files() {
     let recovering = temp.path().join("recovering");
     restore(&saved, &recovering, Mode::Majority, &Step::ALL).unwrap();
     let recovery = Recovery::open(&recovering, &Environment::real()).unwrap();
-    assert_eq!(recovery.account().unwrap().last.index, LogIndex(BASE.index.0 + 2));
+    assert_eq!(recovery.account().unwrap().last.index, LogIndex(BASE.index.0 + 4));
     recovery.run(&plan::STEPS[..1]).unwrap();
     drop(recovery);
     assert!(try_restore(&recovering, Mode::Majority).contains("`replicator recover`"));
