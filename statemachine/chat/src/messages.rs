@@ -105,6 +105,14 @@ impl Messages {
         self.segments.get(&number)?.get(slot)
     }
 
+    /// Whether message `id` has a file. Unlike [`Self::get`], accepts a restored segment with a malformed message.
+    pub(crate) fn has_file(&self, id: u64) -> bool {
+        let (number, slot) = locate(id);
+        let message =
+            self.segments.get(&number).and_then(|segment| StoredMessage::decode(&segment.0[segment.range(slot)]));
+        message.is_some_and(|message| message.extras.file.is_some())
+    }
+
     /// All messages from this id on.
     pub(crate) fn since(&self, id: u64) -> impl Iterator<Item = (u64, StoredMessage<'_>)> {
         self.segments.range(locate(id).0..).flat_map(move |(number, segment)| segment.messages(*number, id))

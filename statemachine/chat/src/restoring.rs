@@ -82,8 +82,13 @@ impl Chat {
         let (owner, conversation, [number]) = (fields.number()?, fields.number()?, fields.array()?);
         let (ids, []) = fields.0.as_chunks() else { return Err("a record is truncated".to_owned()) };
         let ids: Vec<u64> = ids.iter().copied().map(u64::from_le_bytes).collect();
-        let are_assigned = ids.last().is_some_and(|last| *last < self.messages.next_id);
-        match self.id_set(owner, conversation, number).is_some_and(|set| are_assigned && set.append(&ids)) {
+        let are_assigned = ids.first() > Some(&0) && ids.last() < Some(&self.messages.next_id);
+        // Only the last record of a set has fewer ids than the maximum.
+        let is_open = |set: &IdSet| set.len().is_multiple_of(kind::RECORD_IDS_MAX);
+        match self
+            .id_set(owner, conversation, number)
+            .is_some_and(|set| are_assigned && is_open(set) && set.append(&ids))
+        {
             true => Ok(()),
             false => {
                 Err(format!("id set {number} of {owner} in conversation {conversation} contradicts an earlier record"))
@@ -138,8 +143,7 @@ impl Chat {
 
     fn restore_content(&mut self, mut fields: Fields<'_>) -> Result<(), String> {
         let id = fields.number()?;
-        let has_file = self.messages.get(id).is_some_and(|message| message.extras.file.is_some());
-        if !has_file || !self.files.insert(id, fields.0.to_vec()) {
+        if !self.messages.has_file(id) || !self.files.insert(id, fields.0.to_vec()) {
             return Err(format!("message {id} has no file, or two"));
         }
         Ok(())

@@ -48,7 +48,7 @@ use crate::{
 };
 
 /// Maximum number of ids in a record. A larger set has several records.
-const RECORD_IDS_MAX: usize = 4_096;
+pub(crate) const RECORD_IDS_MAX: usize = 4_096;
 
 pub(crate) const COUNTERS: u8 = 0;
 pub(crate) const ACCOUNT: u8 = 1;
