@@ -178,7 +178,7 @@ fn full_shop_is_read_emptied_and_swapped_but_a_dropped_column_has_no_way_back() 
         output(&cluster, &["call", PLACE]).await?;
 
         output(&cluster, &["limits", "--memory-pages", "1024"]).await?;
-        output(&cluster, &["module", "activate", &without_payments(s)?]).await?;
+        output(&cluster, &["module", "activate", "--yes", &without_payments(s)?]).await?;
         cluster
             .replicator(&["module", "rollback"])
             .await?
