@@ -111,7 +111,10 @@ fn no_version_strands_a_run_unasked() {
         let file = s.dir().join("tables.sqlite").display().to_string();
         command(&cluster, &format!("export --file {file}")).await?.exits(0)?;
         for file in [file, empty] {
-            command(&cluster, &format!("import --replace {file}")).await?.exits(1)?.complains_of(&["waiting runs"])?;
+            command(&cluster, &format!("import --replace --yes {file}"))
+                .await?
+                .exits(1)?
+                .complains_of(&["waiting runs"])?;
         }
         let place = r#"run "a" of job, step 1: app.ts:3: "#;
         command(&cluster, &format!("module activate --yes {unfit}")).await?.exits(1)?.complains_of(&[place])?;
@@ -173,7 +176,7 @@ fn version_argument_changes_the_past_and_a_dropped_timeout_is_named_and_ends_no_
         command(&cluster, &format!("module upload {new}")).await?.exits(0)?;
         command(&cluster, "call begin old").await?.exits(0)?;
         wait_for_status(&cluster, "old", "waiting").await?;
-        let activated = command(&cluster, &format!("module activate {new}")).await?.exits(0)?;
+        let activated = command(&cluster, &format!("module activate --yes {new}")).await?.exits(0)?;
         activated.complains_of(&["subscription: app.ts:11: cx.waitFor go, in 1 run: old", "`version`"])?;
         for id in ["old", "new"] {
             command(&cluster, &format!("call begin {id}")).await?.exits(0)?;
