@@ -145,7 +145,7 @@ fn no_version_strands_a_run_unasked() {
         command(&cluster, &format!("module activate {slow}")).await?.exits(1)?.complains_of(&[r#"run "b""#, "fuel"])?;
         command(&cluster, "workflows --cancel b").await?.exits(0)?;
         shows("b", "status", "cancelled").await?;
-        let delete = ["sql", "--write", "delete from rsm_runs"];
+        let delete = ["sql", "--write", "--yes", "delete from rsm_runs"];
         cluster.replicator(&delete).await?.exits(1)?.complains_of(&["can only be read"])?;
         command(&cluster, &format!("module activate --yes {plain}")).await?.exits(0)?;
         cluster.replicator(&delete).await?.exits(0).map(drop)
