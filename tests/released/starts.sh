@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 find_old_program "$folder"
 
 enqueue() { "$replicator" call --deadline 60 enqueue --task "$1" >/dev/null; }
-has_done() { [ "$("$replicator" query --deadline 60 tasks)" = "\"$1\"" ]; }
+has_done() { [ "$("$replicator" query --deadline 60 tasks | tr -d '"')" = "$1" ]; }
 
 cp -R tests/released/queue "$dir/app"
 "$old" module build "$dir/app" --out "$dir/old.wasm" >/dev/null
