@@ -41,7 +41,7 @@ pub use image::{Image, ImageChecker, ImageSummary, ImageUnavailable, image_time_
 pub use logins::{LOGINS_MAX, LogOut, Login, LoginTable, USER_LOGINS_MAX};
 pub use machine::{
     BriefQueries, CHECKPOINT_ENTRIES, CostlyTimer, LogTime, Machine, ModuleSource, SURVEY_PAGE_BYTES, StateHashes,
-    StatePartHashes, Stats, is_checkpoint,
+    StatePartHashes, Stats, is_checkpoint, session_id,
 };
 pub use pushes::{CursorExpired, PushCursor, RetainedPush};
 pub use replicator_module::{

@@ -49,6 +49,7 @@ mod timers;
 
 pub use checkpoint::{CHECKPOINT_ENTRIES, is_checkpoint};
 use commands::load_active_module;
+pub use commands::session_id;
 pub use queries::BriefQueries;
 pub use survey::{SURVEY_PAGE_BYTES, StateHashes, StatePartHashes};
 pub use timers::CostlyTimer;

@@ -443,7 +443,8 @@ fn reply_bytes_max(max: u64, others: u64, own: u64) -> usize {
 
 /// Derives a session id: the low 4 bytes of the lineage, then 12 bytes of a hash of the seed and the log index. Hashing
 /// the index keeps a duplicate entry from reopening the same session.
-fn session_id(lineage: Lineage, position: Position, seed: Seed) -> SessionId {
+#[must_use]
+pub fn session_id(lineage: Lineage, position: Position, seed: Seed) -> SessionId {
     const LINEAGE_BYTES: usize = SessionId::LINEAGE_BYTES;
     let lineage = lineage.0.to_le_bytes();
     let mixed = xxh3_128_with_seed(&seed.0, position.index.0).to_le_bytes();

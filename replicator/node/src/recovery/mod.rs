@@ -24,6 +24,7 @@ mod tests;
 
 use std::path::Path;
 
+use bytes::Bytes;
 use replicator_environment::Environment;
 use replicator_machine::{Command, Entry};
 use replicator_replication::{
@@ -32,7 +33,7 @@ use replicator_replication::{
     majority::offline::{self, GroupHistory, GroupHistoryError},
 };
 use replicator_storage::{DiskLog, DiskLogOptions, ImageManifest, ImageStoreOptions, Log, Meta, NodeDir, StorageError};
-use replicator_types::{ClusterId, DiskId, Lineage, Position, codec};
+use replicator_types::{ClusterId, DiskId, Lineage, Position, User, codec};
 
 use self::plan::{PendingOperation, Plan, STEPS, Step};
 pub use self::{
@@ -110,6 +111,19 @@ impl Recovery {
     /// # Errors
     /// If the directory is locked, corrupt or not a node's, or holds an unfinished restore or nothing to recover from.
     pub fn open(path: &Path, environment: &Environment) -> Result<Self, RecoveryError> {
+        Self::open_with_requests(path, &[], environment)
+    }
+
+    /// Like [`Self::open`], but the new lineage begins with `requests` to the module, each with its caller. An interrupted
+    /// plan keeps its own requests.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_with_requests(
+        path: &Path,
+        requests: &[(User, Bytes)],
+        environment: &Environment,
+    ) -> Result<Self, RecoveryError> {
         let dir = NodeDir::open_for_recovery(path)?;
         let opened_us = environment.clock.now_us();
         let meta = dir.meta();
@@ -128,7 +142,7 @@ impl Recovery {
             };
         }
         let found = Findings::of(&dir, &meta)?;
-        let plan = Plan::make(&dir, &found, environment)?;
+        let plan = Plan::make(&dir, &found, requests, environment)?;
         let account = FolderSummary::of(&meta, &found, &BackupStores::read(&dir));
         Ok(Self { dir, account: Some(account), plan, opened_us })
     }

@@ -9,11 +9,11 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use replicator_chain::MemberId;
 use replicator_environment::Environment;
-use replicator_machine::{Command, Entry, Rules, limits::Limit};
+use replicator_machine::{Command, Entry, Rules, limits::Limit, session_id};
 use replicator_replication::{Member, Placement, chain::offline as group, majority::offline};
 use replicator_storage::{DiskLog, DiskLogOptions, KnownMember, Log, LogRecord, Meta, NodeDir, NodeKind, StorageError};
 use replicator_types::{
-    ClusterId, DiskId, Epoch, Incarnation, Lineage, Position, Seed, SessionId,
+    ClusterId, DiskId, Epoch, Incarnation, Lineage, LogIndex, Position, Seed, Sequence, SessionId, User,
     codec::{self, Format},
 };
 use serde::{Deserialize, Serialize};
@@ -105,10 +105,17 @@ pub(crate) struct LineageStart<'a> {
     pub(crate) chain: Option<(Epoch, u32)>,
     /// Commands to append after the `Recover` command that starts the lineage.
     pub(crate) commands: Vec<Command>,
+    /// Requests to the module, each with its caller, that the new lineage executes before those of clients.
+    pub(crate) requests: &'a [(User, Bytes)],
 }
 
 impl Plan {
-    pub(super) fn make(dir: &NodeDir, found: &Findings, environment: &Environment) -> Result<Self, RecoveryError> {
+    pub(super) fn make(
+        dir: &NodeDir,
+        found: &Findings,
+        requests: &[(User, Bytes)],
+        environment: &Environment,
+    ) -> Result<Self, RecoveryError> {
         let meta = &dir.meta();
         let replaces = meta.cluster.map(|(_, lineage)| lineage).or(found.lineages.last().copied());
         let voted = dir.vote().as_deref().map(offline::term_of).transpose();
@@ -135,13 +142,15 @@ impl Plan {
             term,
             chain,
             commands: Vec::new(),
+            requests,
         };
         Ok(Self::begin(beginning, environment))
     }
 
     /// Creates the plan for a new lineage, with the exact bytes of all new entries.
     pub(crate) fn begin(from: LineageStart<'_>, environment: &Environment) -> Self {
-        let LineageStart { founds, incarnation, own, places, known, replaces, base, term, chain, commands } = from;
+        let LineageStart { founds, incarnation, own, places, known, replaces, base, term, chain, commands, requests } =
+            from;
         let random = || u64::from_le_bytes(environment.random());
         let disk = DiskId(std::iter::repeat_with(random).find(|id| *id != own.disk.0).expect("random"));
         let known = || known.iter().copied().chain([replaces]);
@@ -155,7 +164,16 @@ impl Plan {
         let hold = [Command::RaiseLevel { level }, Command::HoldFetches { is_held: true }];
         let commands = [Command::Recover { replaces, lineage }].into_iter().chain(commands).chain(hold);
         let entry = |command| Entry { time_us: environment.clock.now_us(), seed: Seed(environment.random()), command };
-        let entries: Vec<Vec<u8>> = commands.map(|command| codec::encode(&entry(command))).collect();
+        let mut entries: Vec<Vec<u8>> = commands.map(|command| codec::encode(&entry(command))).collect();
+        if !requests.is_empty() {
+            // A session's id depends on the index of the entry that opens it. In majority mode, the new entries follow an
+            // entry with the membership.
+            let index = LogIndex(base.index.0 + 1 + u64::from(chain.is_none()) + entries.len() as u64);
+            let open = entry(Command::OpenSharedSession);
+            let session = session_id(lineage, Position { index, ..base }, open.seed);
+            entries.push(open.encode());
+            entries.extend(session_commands(session, requests).map(|command| entry(command).encode()));
+        }
         let (log, group, term, least_chain) = match chain {
             None => {
                 let term = term.max(base.epoch).next();
@@ -250,6 +268,14 @@ impl Plan {
             }),
         }
     }
+}
+
+/// Returns the commands that execute `requests` in the newly opened `session`, and then close it.
+fn session_commands(session: SessionId, requests: &[(User, Bytes)]) -> impl Iterator<Item = Command> {
+    let requests = (1..).map(Sequence).zip(requests.iter().cloned()).map(move |(sequence, (user, request))| {
+        Command::UserRequest { user, session, sequence, acked_below: sequence, request }
+    });
+    requests.chain([Command::CloseSession { session }])
 }
 
 /// Returns one non-voting placeholder for each other node name. If a name has several disk ids, a voter's entry is

@@ -47,7 +47,7 @@ impl Accounts {
 }
 
 /// Runs `query` as `user`, and returns the reply's `ok` field. Returns `None` on any failure, such as an unknown query.
-fn query_ok(machine: &mut Machine, user: &User, query: &[u8]) -> Result<Option<Value>, OfflineError> {
+pub(crate) fn query_ok(machine: &mut Machine, user: &User, query: &[u8]) -> Result<Option<Value>, OfflineError> {
     Ok(match machine.query_as(Some(user), None, query).map_err(OfflineError::Query)? {
         QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } => {
             serde_json::from_slice::<Value>(&reply).ok().and_then(|answer| answer.get("ok").cloned())

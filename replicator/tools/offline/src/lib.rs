@@ -17,6 +17,7 @@ pub mod check;
 pub mod module_comparison;
 pub mod wasi;
 
+mod account_reset;
 mod accounts;
 mod answer;
 mod calls;
@@ -39,6 +40,7 @@ mod state;
 mod tally;
 mod workflows;
 
+pub use account_reset::AccountReset;
 pub use accounts::{ACCOUNT_QUERY, has_accounts};
 pub use answer::client_response;
 pub use calls::{CallFilter, CallKind, LoggedCall, list_calls};

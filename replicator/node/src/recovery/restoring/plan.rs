@@ -127,6 +127,7 @@ impl RestorePlan {
             term: Epoch(0),
             chain: chain.then_some((Epoch(0), asked.least_chain)),
             commands,
+            requests: &[],
         };
         let plan = Plan::begin(beginning, environment);
         let own = Member { disk: plan.disk, ..own };

@@ -11,7 +11,10 @@ mod packed;
 mod records;
 mod tables;
 
-use std::io::{self, Read};
+use std::{
+    collections::BTreeSet,
+    io::{self, Read},
+};
 
 use bytes::Bytes;
 use replicator_machine::{Machine, ModuleSource, SharedModule, SwapError, description::word, prepare};
@@ -48,12 +51,8 @@ impl ModuleState {
         modules: &dyn ModuleSource,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Self, OfflineError> {
-        let failed = OfflineError::at(machine.applied().unwrap_or_default());
         let module = active_module(machine, modules)?;
-        let stream = Stream::read(machine.state_reader().map_err(&failed)?, progress);
-        let stream =
-            stream.map_err(|error| error.downcast::<SwapError>().map_or_else(OfflineError::Scratch, failed))?;
-        Ok(Self { stream, module })
+        Ok(Self { stream: Stream::export(machine, progress)?, module })
     }
 
     /// Returns the snapshot's size in bytes, including its framing.
@@ -109,6 +108,14 @@ pub(crate) fn active_module(machine: &Machine, modules: &dyn ModuleSource) -> Re
     prepare(hash, &modules.module(&hash).ok_or(OfflineError::NoModule(hash))?).map_err(OfflineError::Query)
 }
 
+/// Returns the strings that begin with `prefix` in the state of a service, without its tables. Empty for other modules.
+pub(crate) fn texts_with_prefix(machine: &mut Machine, prefix: &str) -> Result<BTreeSet<String>, OfflineError> {
+    let stream = Stream::export(machine, &mut |_| {})?;
+    let texts = stream.service_state().into_iter().flat_map(Packed::texts);
+    let texts = texts.filter(|text| text.starts_with(prefix.as_bytes()));
+    Ok(texts.map(|text| String::from_utf8_lossy(text).into_owned()).collect())
+}
+
 /// A module's state, encoded as one valid MessagePack value.
 #[derive(Debug, Clone)]
 pub struct ReadableState(Bytes);
@@ -133,6 +140,13 @@ struct Stream {
 }
 
 impl Stream {
+    /// Exports the snapshot of the active module of `machine`.
+    fn export(machine: &mut Machine, progress: &mut dyn FnMut(u64)) -> Result<Self, OfflineError> {
+        let failed = OfflineError::at(machine.applied().unwrap_or_default());
+        let stream = Self::read(machine.state_reader().map_err(&failed)?, progress);
+        stream.map_err(|error| error.downcast::<SwapError>().map_or_else(OfflineError::Scratch, failed))
+    }
+
     fn read(mut source: impl Read, progress: &mut dyn FnMut(u64)) -> io::Result<Self> {
         let (mut content, mut lengths, mut tail, mut bytes) = (Spool::new(), Vec::new(), Vec::new(), 0);
         loop {

@@ -140,6 +140,13 @@ impl<'a> Packed<'a> {
         matches!(Token::read(&mut rest), Some(Token::Map(1..))) && Token::read(&mut rest) == Some(Token::Text(key))
     }
 
+    /// Returns the bytes of all strings in the value, at any depth, including the keys of maps.
+    pub(super) fn texts(self) -> impl Iterator<Item = &'a [u8]> {
+        let mut rest = self.0;
+        let tokens = std::iter::from_fn(move || Token::read(&mut rest));
+        tokens.filter_map(|token| if let Token::Text(text) = token { Some(text) } else { None })
+    }
+
     /// Returns the items of an array, or the keys and values of a map in turn.
     fn children(self) -> impl Iterator<Item = Self> {
         let mut rest = self.0;
