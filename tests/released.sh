@@ -48,6 +48,7 @@ else
 fi
 check $here/interface.sh
 for mode in chain majority; do check $here/upgrade.sh $mode ${folder:+"$folder/$last"}; done
+check $here/without_tls.sh ${folder:+"$folder/$last"}
 check $here/accounts.sh ${folder:+"$folder/$last"}
 check $here/signals.sh
 check $here/starts.sh ${folder:+"$folder/$last"}

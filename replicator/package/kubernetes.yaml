@@ -1,10 +1,8 @@
-# A cluster of three nodes. docs/operations/installing.md has the commands that build the image, write its name into this file, and
-# create the cluster.
+# A cluster of three nodes. docs/operations/installing.md has the commands that make the Secret with
+# the certificates, build the image, write its name into this file, and create the cluster.
 #
 # `kubectl scale statefulset replicator --replicas 5` adds members, and a lower number removes members. 0 stops all
-# nodes without removing them. For TLS, mount each pod's certificate as a secret with defaultMode 0440, and set
-# REPLICATOR_TLS_IDENTITY to its path (docs/operations/security.md). To remove members, a pod then also needs an operator's
-# certificate in REPLICATOR_TLS.
+# nodes without removing them.
 apiVersion: v1
 kind: Service
 metadata:
@@ -117,13 +115,15 @@ spec:
             - { name: REPLICATOR_PEER_ADDRESS, value: "$(REPLICATOR_NAME).replicator.$(REPLICATOR_NAMESPACE).svc:7201" }
             - { name: REPLICATOR_CLIENT_LISTEN_ADDRESS, value: "0.0.0.0:7101" }
             - { name: REPLICATOR_PEER_LISTEN_ADDRESS, value: "0.0.0.0:7201" }
+            - { name: REPLICATOR_TLS_IDENTITY, value: "/certificates/$(REPLICATOR_NAME).pem" }
             # The first nodes of the cluster. Later ones use REPLICATOR_JOIN.
             - name: REPLICATOR_PEERS
               value: "replicator-0=replicator-0.replicator.$(REPLICATOR_NAMESPACE).svc:7201,\
                 replicator-1=replicator-1.replicator.$(REPLICATOR_NAMESPACE).svc:7201,\
                 replicator-2=replicator-2.replicator.$(REPLICATOR_NAMESPACE).svc:7201"
             - { name: REPLICATOR_JOIN, value: "replicator-0.replicator.$(REPLICATOR_NAMESPACE).svc:7201" }
-            # For commands that operators run in the pod.
+            # For the stop script, and for commands that operators run in the pod.
+            - { name: REPLICATOR_TLS, value: /certificates/pods.pem }
             - name: REPLICATOR_ENDPOINTS
               value: "replicator-0.replicator.$(REPLICATOR_NAMESPACE).svc:7101,\
                 replicator-1.replicator.$(REPLICATOR_NAMESPACE).svc:7101,\
@@ -139,8 +139,10 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: scripts, mountPath: /scripts }
+            - { name: certificates, mountPath: /certificates, readOnly: true }
       volumes:
         - { name: scripts, configMap: { name: replicator, defaultMode: 0555 } }
+        - { name: certificates, secret: { secretName: replicator, defaultMode: 0440 } }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

@@ -96,13 +96,13 @@ pub const METHODS: [(&str, AccessLevel); 48] = [
     // Kubernetes calls this without a certificate and without TLS.
     ("/grpc.health.v1.Health/Check", AccessLevel::Everybody),
     ("/grpc.health.v1.Health/Watch", AccessLevel::Everybody),
-    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", AccessLevel::Clients),
-    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", AccessLevel::Clients),
+    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", AccessLevel::Users),
+    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", AccessLevel::Users),
 ];
 
 /// Access level of each HTTP API path, keyed by its first two segments. Other paths under `/v1` return 404. All
 /// remaining paths but the module's routes serve its web page, and are open to everybody.
-const PATHS: [(&str, AccessLevel); 9] = [
+pub const PATHS: [(&str, AccessLevel); 9] = [
     ("/v1/call", AccessLevel::Public),
     ("/v1/query", AccessLevel::Public),
     ("/v1/webhook", AccessLevel::Public),

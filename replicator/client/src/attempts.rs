@@ -311,7 +311,8 @@ pub(crate) mod tests {
 
     /// A node of `pool`, with a connection that is never opened.
     pub(crate) fn target(pool: &Pool) -> Target {
-        let link = Link::new(Endpoint::from_static("http://a:1").connect_lazy(), "a:1".to_owned(), LinkKind::General);
+        let link =
+            Link::new(Endpoint::from_static("http://a:1").connect_lazy().into(), "a:1".to_owned(), LinkKind::General);
         Target { node: Route::new(pool).next(pool), link: Arc::new(link) }
     }
 

@@ -1,4 +1,5 @@
-//! A wrapper of the gRPC channel that sets `grpc-timeout`, and tracks whether a large response is being received.
+//! A wrapper of the gRPC channel that sets `grpc-timeout` and the operator's secret, and tracks whether a large response
+//! is being received.
 
 use std::{
     sync::{Arc, Mutex},
@@ -8,6 +9,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
+use replicator_tls::OperatorSecret;
 use tokio::time::Instant;
 use tonic::{
     body::Body,
@@ -26,24 +28,36 @@ const TIMEOUT_MAX_S: u64 = 99_999_999;
 /// they can't explain why another response is late.
 const LONG_FRAME_BYTES: usize = 4 << 10;
 
-/// A gRPC channel to a node. Clones share `received_at`.
-#[derive(Clone)]
-pub(crate) struct CallChannel {
+/// A gRPC channel to a node. Clones share the connection.
+#[derive(Debug, Clone)]
+pub struct CallChannel {
     channel: Channel,
+    /// The value of [`OperatorSecret::HEADER`] in each call.
+    secrets: Option<HeaderValue>,
     /// The header `grpc-timeout`, if the node's default is too short.
     timeout: Option<HeaderValue>,
-    /// When the last frame of at least `LONG_FRAME_BYTES` arrived.
+    /// When the last frame of at least `LONG_FRAME_BYTES` arrived. Shared by clones.
     received_at: Arc<Mutex<Option<Instant>>>,
 }
 
+impl From<Channel> for CallChannel {
+    fn from(channel: Channel) -> Self {
+        Self { channel, secrets: None, timeout: None, received_at: Arc::default() }
+    }
+}
+
 impl CallChannel {
-    pub(crate) fn new(channel: Channel) -> Self {
-        Self { channel, timeout: None, received_at: Arc::default() }
+    /// Sends `secrets` with each call.
+    pub(crate) fn with_secrets(self, secrets: &[OperatorSecret]) -> Self {
+        let texts: Vec<&str> = secrets.iter().map(OperatorSecret::as_str).collect();
+        let mut value = HeaderValue::try_from(texts.join(",")).expect("secrets are ASCII");
+        value.set_sensitive(true);
+        Self { secrets: (!secrets.is_empty()).then_some(value), ..self }
     }
 
     /// Returns a channel on the same connection with its own `received_at`.
     pub(crate) fn separate(self) -> Self {
-        Self::new(self.channel)
+        Self { secrets: self.secrets, ..self.channel.into() }
     }
 
     /// Sets `grpc-timeout` so that the node doesn't abandon a unary call before `deadline`.
@@ -75,6 +89,9 @@ impl Service<Request<Body>> for CallChannel {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if let Some(timeout) = self.timeout.clone() {
             request.headers_mut().insert("grpc-timeout", timeout);
+        }
+        if let Some(secrets) = self.secrets.clone() {
+            request.headers_mut().insert(OperatorSecret::HEADER, secrets);
         }
         let (response, received_at) = (self.channel.call(request), Arc::clone(&self.received_at));
         Box::pin(async move { Ok(response.await?.map(|body| record_arrivals(body, received_at))) })

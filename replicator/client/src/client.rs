@@ -11,11 +11,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::{TryFutureExt as _, future::BoxFuture};
 use replicator_proto::replicator::v1::{
     self as pb, admin_service_client::AdminServiceClient, replicator_service_client::ReplicatorServiceClient,
 };
-use replicator_tls::Tls;
+use replicator_tls::{OperatorSecret, Tls};
 use replicator_types::{Lineage, LogIndex, SessionId};
 use tokio::time::Instant;
 use tonic::{
@@ -27,12 +27,14 @@ use tonic::{
 use crate::{
     attempts::after,
     call::{call, send},
+    channel::CallChannel,
     error::{Error, Result},
     lane::Queries,
     link::LinkKind,
     live::LiveQuery,
-    pool::{Connector, Pool},
+    pool::{Connector, Pool, host_and_port},
     saved::SavedSession,
+    secrets,
     session::Session,
     subscription::{Cursor, Subscription},
 };
@@ -102,7 +104,9 @@ pub struct ClientBuilder {
     connect: Duration,
     streams: Option<bool>,
     tls: Option<PathBuf>,
-    connector: Connector,
+    secret: Option<OperatorSecret>,
+    /// Replaces TCP.
+    connector: Option<Connector>,
 }
 
 impl std::fmt::Debug for ClientBuilder {
@@ -120,7 +124,8 @@ impl Default for ClientBuilder {
             connect: Duration::from_secs(1),
             streams: None,
             tls: None,
-            connector: Arc::new(|endpoint| Box::pin(async move { endpoint.connect().await })),
+            secret: None,
+            connector: None,
         }
     }
 }
@@ -200,6 +205,16 @@ impl ClientBuilder {
         self
     }
 
+    /// Shows `secret` to nodes without TLS, to be their operator.
+    ///
+    /// By default, the client shows the secret in the file that `REPLICATOR_SECRET_FILE` names. Without that variable,
+    /// it shows the secret in `~/.replicator-secret` if one of the endpoints is on this computer.
+    #[must_use]
+    pub fn secret(mut self, secret: OperatorSecret) -> Self {
+        self.secret = Some(secret);
+        self
+    }
+
     /// Opens connections with `connect` instead of TCP, for simulated networks.
     #[must_use]
     pub fn connect_with<F, Fut>(mut self, connect: F) -> Self
@@ -207,7 +222,7 @@ impl ClientBuilder {
         F: Fn(Endpoint) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<Channel, tonic::transport::Error>> + Send + 'static,
     {
-        self.connector = Arc::new(move |endpoint| Box::pin(connect(endpoint)));
+        self.connector = Some(Arc::new(move |endpoint| Box::pin(connect(endpoint).map_ok(CallChannel::from))));
         self
     }
 
@@ -217,15 +232,15 @@ impl ClientBuilder {
     /// [`Error::NoEndpoints`]; [`Error::InvalidEndpoint`]; [`Error::InvalidCertificate`] if the files of
     /// [`ClientBuilder::tls`] can't be used.
     pub fn build(mut self) -> Result<Client> {
-        let connector = match self.tls {
-            None => self.connector,
+        let connector: Connector = match self.tls.take() {
+            None => self.connector_without_tls(),
             Some(path) => {
                 let read = Tls::read(&path).map_err(|error| Error::InvalidCertificate { message: error.to_string() });
                 let tls = Arc::new(read?);
                 for endpoint in &mut self.endpoints {
                     *endpoint = endpoint.trim().trim_start_matches("https://").to_owned();
                 }
-                Arc::new(move |endpoint| Box::pin(tls.clone().channel(endpoint)) as _)
+                Arc::new(move |endpoint| Box::pin(tls.clone().channel(endpoint).map_ok(CallChannel::from)))
             }
         };
         let pool = Pool::new(&self.endpoints, self.connect, self.attempt, connector)?;
@@ -237,6 +252,27 @@ impl ClientBuilder {
             has_checked_clusters: AtomicBool::default(),
         };
         Ok(Client { shared: Arc::new(shared), deadline: self.deadline })
+    }
+
+    /// Returns a connector whose channels show the operator's secret, if there is one.
+    fn connector_without_tls(&self) -> Connector {
+        let (custom, given) = (self.connector.clone(), self.secret.clone());
+        let endpoints: Arc<[String]> = self.endpoints.iter().map(|address| host_and_port(address).to_owned()).collect();
+        Arc::new(move |endpoint| {
+            let (custom, given, endpoints) = (custom.clone(), given.clone(), endpoints.clone());
+            Box::pin(async move {
+                let channel = match &custom {
+                    Some(connect) => connect(endpoint).await?,
+                    None => endpoint.connect().await?.into(),
+                };
+                Ok(match given {
+                    Some(secret) => channel.with_secrets(&[secret]),
+                    // The addresses of a simulated network mean nothing on this computer.
+                    None if custom.is_some() => channel,
+                    None => channel.with_secrets(&secrets::find(&endpoints).await),
+                })
+            })
+        })
     }
 }
 
@@ -445,7 +481,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::InvalidEndpoint`], [`Error::Unavailable`].
-    pub async fn admin(&self, endpoint: &str) -> Result<AdminServiceClient<Channel>> {
+    pub async fn admin(&self, endpoint: &str) -> Result<AdminServiceClient<CallChannel>> {
         let channel = self.shared.pool.channel_to(endpoint, LinkKind::General).await?;
         Ok(administration(channel))
     }
@@ -455,7 +491,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::InvalidEndpoint`], [`Error::Unavailable`].
-    pub async fn admin_for_uploads(&self, endpoint: &str) -> Result<AdminServiceClient<Channel>> {
+    pub async fn admin_for_uploads(&self, endpoint: &str) -> Result<AdminServiceClient<CallChannel>> {
         Ok(administration(self.shared.pool.channel_to(endpoint, LinkKind::Uploads).await?))
     }
 
@@ -463,7 +499,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::InvalidEndpoint`], [`Error::Unavailable`].
-    pub async fn node(&self, endpoint: &str) -> Result<ReplicatorServiceClient<Channel>> {
+    pub async fn node(&self, endpoint: &str) -> Result<ReplicatorServiceClient<CallChannel>> {
         Ok(service(self.shared.pool.channel_to(endpoint, LinkKind::General).await?))
     }
 

@@ -2,8 +2,6 @@
 
 use std::sync::OnceLock;
 
-use tonic::transport::Channel;
-
 use crate::{
     channel::CallChannel,
     lane::{Executions, Lane, OptionalLane, Queries},
@@ -40,9 +38,9 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn new(channel: Channel, address: String, kind: LinkKind) -> Self {
+    pub(crate) fn new(channel: CallChannel, address: String, kind: LinkKind) -> Self {
         Self {
-            channel: CallChannel::new(channel),
+            channel,
             address,
             kind,
             executions: OnceLock::new(),

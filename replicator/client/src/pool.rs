@@ -15,12 +15,10 @@ use futures::{
     future::{BoxFuture, Shared, WeakShared},
 };
 use tokio::sync::Semaphore;
-use tonic::{
-    Status,
-    transport::{Channel, Endpoint},
-};
+use tonic::{Status, transport::Endpoint};
 
 use crate::{
+    channel::CallChannel,
     error::{Error, Result},
     link::{Link, LinkKind},
 };
@@ -41,7 +39,7 @@ const CONNECT_ROUND_TRIPS: u32 = 3;
 
 /// Opens a connection. Tests and simulations supply their own function.
 pub(crate) type Connector =
-    Arc<dyn Fn(Endpoint) -> BoxFuture<'static, Result<Channel, tonic::transport::Error>> + Send + Sync>;
+    Arc<dyn Fn(Endpoint) -> BoxFuture<'static, Result<CallChannel, tonic::transport::Error>> + Send + Sync>;
 
 /// A node, as an index into the pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -190,7 +188,7 @@ impl Pool {
     }
 
     /// Opens a separate connection to `address`, which needn't be in the pool.
-    pub(crate) async fn channel_to(&self, address: &str, kind: LinkKind) -> Result<Channel> {
+    pub(crate) async fn channel_to(&self, address: &str, kind: LinkKind) -> Result<CallChannel> {
         let endpoint = Node::new(address, self.connect_timeout)?.endpoint(kind);
         (self.connector)(endpoint).await.map_err(|error| {
             let cause = Box::new(connect_status(address, &error));
@@ -241,10 +239,15 @@ fn lock(nodes: &Mutex<Vec<Node>>) -> MutexGuard<'_, Vec<Node>> {
     nodes.lock().expect("no code panics while it holds the pool")
 }
 
+/// Strips the scheme, the trailing slash and the whitespace that a configured address may have.
+pub(crate) fn host_and_port(address: &str) -> &str {
+    address.trim().trim_start_matches("http://").trim_end_matches('/')
+}
+
 impl Node {
     fn new(address: &str, connect_timeout: Duration) -> Result<Self> {
         let invalid = || Error::InvalidEndpoint { endpoint: address.to_owned() };
-        let host_port = address.trim().trim_start_matches("http://").trim_end_matches('/');
+        let host_port = host_and_port(address);
         let (host, port) = host_port.rsplit_once(':').ok_or_else(invalid)?;
         if host.is_empty() || port.parse::<u16>().is_err() || host_port.contains(['/', '@', '?', '#', ' ']) {
             return Err(invalid());
@@ -326,7 +329,7 @@ mod tests {
 
     fn pool(addresses: &[&str]) -> Result<Pool> {
         let addresses: Vec<String> = addresses.iter().map(|&a| a.to_owned()).collect();
-        let connector: Connector = Arc::new(|endpoint| Box::pin(async move { endpoint.connect().await }));
+        let connector: Connector = Arc::new(|endpoint| Box::pin(async move { Ok(endpoint.connect().await?.into()) }));
         Pool::new(&addresses, Duration::from_secs(1), Duration::from_secs(1), connector)
     }
 
@@ -389,7 +392,7 @@ mod tests {
 
     #[tokio::test]
     async fn failure_of_an_old_connection_keeps_the_new_one() {
-        let connector: Connector = Arc::new(|endpoint| Box::pin(async move { Ok(endpoint.connect_lazy()) }));
+        let connector: Connector = Arc::new(|endpoint| Box::pin(async move { Ok(endpoint.connect_lazy().into()) }));
         let pool = Pool::new(&["a:1".to_owned()], Duration::from_secs(1), Duration::from_secs(1), connector).unwrap();
         let old = pool.connect(NodeRef(0), LinkKind::General).await.unwrap();
         pool.failed(NodeRef(0), Some(&old));

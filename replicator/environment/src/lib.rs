@@ -31,7 +31,7 @@ use std::{
 use futures::{FutureExt, Stream, future::BoxFuture};
 use rand::Rng as _;
 use replicator_tls::{Caller, Credentials, Role, Tls};
-pub use replicator_tls::{CertificateExpiry, CertificateRefused, CertificateUse};
+pub use replicator_tls::{CertificateExpiry, CertificateRefused, CertificateUse, OperatorSecret};
 use rustix::{
     process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimit},
     time::{
@@ -50,7 +50,7 @@ pub use self::{
     client_memory::{COUNTED_BYTES_MIN, ClientMemory, ConnectionMemory, HeldMemory, MemoryFull},
     connection_slots::{CallGuard, ConnectionCounts, ConnectionSlot, ConnectionSlots, SlotCalls, SlotHolder},
     faults::Faults,
-    listener::{TcpNetwork, bind},
+    listener::{TcpNetwork, bind, resolve},
     outside::ConnectError,
     panics::{EndsOnPanic, Panicked, catch_panic, contain_panics},
     runtime::{build_main_runtime, build_runtime},

@@ -14,7 +14,7 @@ use replicator_tls::{Caller, CertificateExpiry, Tls};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl, set_tcp_user_timeout};
 use tokio::{
     io::AsyncReadExt as _,
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpStream, lookup_host},
     sync::mpsc,
     time::timeout,
 };
@@ -77,15 +77,23 @@ impl Network for TcpNetwork {
     }
 }
 
-/// Listens on `address` (`host:port`). Unlike the standard library, accepts a named IPv6 zone, as in
-/// `[fe80::1%eth0]:7101`. The system's resolver understands zones, but only without the brackets.
+/// Listens on `address` (`host:port`).
 ///
 /// # Errors
 /// If `address` is malformed, or can't be resolved or bound.
 pub async fn bind(address: &str) -> io::Result<TcpListener> {
+    TcpListener::bind(&*resolve(address).await?).await
+}
+
+/// Resolves `address` (`host:port`). Unlike the standard library, accepts a named IPv6 zone, as in
+/// `[fe80::1%eth0]:7101`. The system's resolver understands zones, but only without the brackets.
+///
+/// # Errors
+/// If `address` is malformed, or can't be resolved.
+pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     let split = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     let (host, port) = split.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is no host:port"))?;
-    TcpListener::bind((host.trim_start_matches('[').trim_end_matches(']'), port)).await
+    Ok(lookup_host((host.trim_start_matches('[').trim_end_matches(']'), port)).await?.collect())
 }
 
 async fn accept(

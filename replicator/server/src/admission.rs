@@ -12,7 +12,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use http_body_util::BodyExt as _;
 use replicator_environment::{CallGuard, ConnectionOrigin, contain_panics};
 use replicator_node::NodeError;
-use replicator_tls::Caller;
+use replicator_tls::{Caller, OperatorSecret};
 use replicator_types::{LoginHash, User};
 use replicator_web::credentials::loggable_path;
 use tonic::{
@@ -22,7 +22,7 @@ use tonic::{
         Service,
         http::{
             self,
-            header::{AUTHORIZATION, FORWARDED, HeaderName, ORIGIN, VIA},
+            header::{AUTHORIZATION, ORIGIN},
         },
     },
     server::NamedService,
@@ -48,26 +48,15 @@ pub(super) const UNKNOWN_ORIGIN: &str = "nobody knows where this call comes from
 const TOKEN_WITHOUT_TLS: &str = "this node has no [tls] in its configuration, so it can't verify the token; programs can log in with a \
      login secret instead, which is 32 random bytes in URL-safe base64";
 
-/// The errors for calls that came through a proxy.
-const ONLY_APPLICATION: &str =
-    "callers through a proxy may use the application alone, and this address is among the node's trusted_proxies";
+/// The errors from a node without TLS for a method that needs the [`OperatorSecret`]. Anybody can read them, so they name
+/// no path of this node.
+const NO_SECRET: &str = "this method is for operators, and the call has no secret: run the command on a node's computer, as the \
+     node's user, or set REPLICATOR_SECRET_FILE to a copy of that user's ~/.replicator-secret";
+const WRONG_SECRET: &str = "this method is for operators, and the call's secret isn't this node's: run the command as the node's \
+     user. All nodes of a cluster need the same ~/.replicator-secret, which they read at their start";
+/// The errors from a node without TLS for a caller of the application who has shown nothing.
 const NOT_ANONYMOUS: &str = "anonymous callers may not use this method: log in";
 const NOT_PUBLIC: &str = "this application isn't public: log in";
-const FORWARDED_TO_OPERATORS: &str = "this method is for operators, and the call has a proxy's header such as X-Forwarded-For: \
-     connect to the node directly";
-
-/// The headers that mark a call as forwarded by a proxy. Excludes `X-Forwarded-Proto`, which service meshes also add to
-/// direct calls.
-static FORWARDING_HEADERS: [HeaderName; 8] = [
-    HeaderName::from_static("x-forwarded-for"),
-    HeaderName::from_static("x-forwarded-host"),
-    HeaderName::from_static("x-real-ip"),
-    HeaderName::from_static("x-client-ip"),
-    HeaderName::from_static("true-client-ip"),
-    HeaderName::from_static("cf-connecting-ip"),
-    FORWARDED,
-    VIA,
-];
 
 /// Authorizes `request`, and returns the caller's identity and privileges. `login` is the call's verified login, if
 /// any.
@@ -88,7 +77,6 @@ fn admit<B>(
     }
     let user = login.map(|login| login.user);
     let caller = origin.caller(request.headers().get(AUTHORIZATION).and_then(|given| given.to_str().ok()));
-    let is_forwarded = || FORWARDING_HEADERS.iter().any(|name| request.headers().contains_key(name));
     // Reject an unrecognized bearer token, instead of silently treating its sender as anonymous. Webhooks and routes
     // are exempt, because their callers have their own tokens.
     let takes_any_token = matches!(method, "/v1/webhook" | access::ROUTES);
@@ -96,13 +84,7 @@ fn admit<B>(
     let why = match &*caller {
         Caller::Known(subject) if level.lets_in(subject.role) => {
             let user = user.or_else(|| User::of_certificate(&subject.cluster, &subject.name).ok());
-            // A forwarded call's certificate is the proxy's, so it grants no operator rights. A token is the caller's
-            // own.
-            let is_own = || !is_forwarded() || bearer_token(request.headers()).is_some();
-            let is_operator = AccessLevel::Operators.lets_in(subject.role) && is_own();
-            if level == AccessLevel::Operators && !is_operator {
-                return Err(Status::permission_denied(FORWARDED_TO_OPERATORS));
-            }
+            let is_operator = AccessLevel::Operators.lets_in(subject.role);
             return Ok(AdmittedCaller { user, is_operator, is_anonymous: false });
         }
         Caller::Known(subject) => return Err(denied_error(subject, method, level)),
@@ -110,20 +92,20 @@ fn admit<B>(
         Caller::Anybody if has_unknown_token && level != AccessLevel::Everybody => {
             return Err(Status::unauthenticated(TOKEN_WITHOUT_TLS));
         }
-        Caller::Anybody if users.is_proxied(origin) => match level {
-            _ if !level.lets_users_in() => ONLY_APPLICATION,
-            _ if users.leaves_access_to_proxies() => return Ok(AdmittedCaller { user, ..AdmittedCaller::default() }),
-            _ if users.admits_public() => NOT_ANONYMOUS,
-            _ => NOT_PUBLIC,
-        },
-        // Without TLS, every direct caller is an operator. Peer RPCs always count as direct.
-        Caller::Anybody if level == AccessLevel::Nodes || !is_forwarded() => {
+        // Only the peer address serves this level. Without TLS, that address is on loopback or in a private network.
+        Caller::Anybody if level == AccessLevel::Nodes => return Ok(AdmittedCaller::default()),
+        Caller::Anybody if users.has_operator_secret(request.headers()) => {
             return Ok(AdmittedCaller { user, is_operator: true, is_anonymous: false });
         }
-        // The call was forwarded by a proxy that isn't in `trusted_proxies`.
-        Caller::Anybody if level == AccessLevel::Operators => FORWARDED_TO_OPERATORS,
-        Caller::Anybody if users.forbids_public() => NOT_PUBLIC,
-        Caller::Anybody => return Ok(AdmittedCaller { user, ..AdmittedCaller::default() }),
+        Caller::Anybody if !level.lets_users_in() => match request.headers().contains_key(OperatorSecret::HEADER) {
+            true => WRONG_SECRET,
+            false => NO_SECRET,
+        },
+        Caller::Anybody if users.has_only_private_callers() => {
+            return Ok(AdmittedCaller { user, ..AdmittedCaller::default() });
+        }
+        Caller::Anybody if users.admits_public() => NOT_ANONYMOUS,
+        Caller::Anybody => NOT_PUBLIC,
     };
     match level {
         // The caller is anonymous. API requests such as logins are rate-limited, but files and health checks aren't.
@@ -212,6 +194,8 @@ impl AdmittedCall {
         let origin = request.extensions().get::<ConnectionOrigin>();
         let (admitted, guard) = admit_and_count(users, origin, login, request, is_long_lasting)?;
         request.extensions_mut().insert(admitted);
+        // A route gets the request's headers, which are then logged.
+        request.headers_mut().remove(OperatorSecret::HEADER);
         Ok(Self { guard, is_long_lasting, stored_login })
     }
 
@@ -309,13 +293,13 @@ impl<S: HttpService> Service<http::Request<Body>> for AccessControlled<S> {
 
 #[cfg(test)]
 mod tests {
-    use std::{pin::Pin, time::Duration};
+    use std::pin::Pin;
 
     use bytes::Bytes;
     use futures::future::Ready;
     use http_body::Frame;
     use replicator_environment::{ConnectionSlot, ConnectionSlots};
-    use replicator_node::config::{AccessConfig, LoginConfig};
+    use replicator_node::config::AccessConfig;
     use replicator_tls::{Role, Subject};
     use tonic::codegen::http::header::CACHE_CONTROL;
 
@@ -404,8 +388,7 @@ mod tests {
             let (name, cluster) = ("ann".to_owned(), "chat".to_owned());
             Caller::Known(Subject { name, role: Some(role), cluster, until_s: 0 })
         };
-        let callers = [Caller::Anybody, known(Role::Operator), known(Role::Client)];
-        assert_eq!(callers.map(may), [true, true, false]);
+        assert_eq!([known(Role::Operator), known(Role::Client)].map(may), [true, false]);
         assert!(for_operators(&tonic::Request::new(()), "state_hash").is_err(), "nobody has admitted this call");
     }
 
@@ -466,13 +449,13 @@ mod tests {
         assert_eq!(unlisted.code(), Code::Unimplemented);
     }
 
-    /// Returns whether a caller may read the application, and whether it may read the log.
-    fn doors(access: &AccessConfig, caller: &Caller, from: &str, header: Option<&'static str>) -> [bool; 2] {
-        let (users, origin) =
-            (Users::new(access, false), ConnectionOrigin::new(caller.clone(), from.parse().ok(), None));
-        [QUERY, "/replicator.v1.AdminService/ReadLog"].map(|method| {
+    /// Returns whether a caller without TLS may read the application, the status and the log.
+    fn doors(access: &AccessConfig, from: &str, header: Option<(&'static str, &'static str)>) -> [bool; 3] {
+        let users = Users::new(access, false);
+        let origin = ConnectionOrigin::new(Caller::Anybody, from.parse().ok(), None);
+        [QUERY, "/replicator.v1.AdminService/Status", "/replicator.v1.AdminService/ReadLog"].map(|method| {
             let mut request = request(method);
-            header.map(|name| request.headers_mut().insert(name, http::HeaderValue::from_static("198.51.100.7")));
+            header.map(|(name, value)| request.headers_mut().insert(name, http::HeaderValue::from_static(value)));
             // Anybody can get a login secret, so it opens no door.
             let login = LoggedIn { user: User::of_login(&[1; 32]), is_vouched: false, stored: None };
             let [without, with] = [None, Some(login)].map(|login| admit(&users, &origin, login, &request).is_ok());
@@ -482,33 +465,24 @@ mod tests {
     }
 
     #[test]
-    fn proxies_admit_strangers_only_if_the_configuration_does() {
-        let trusted_proxies = vec!["10.0.0.1".parse().unwrap()];
-        let silent = AccessConfig { trusted_proxies, public_calls_per_sec: 9, ..AccessConfig::default() };
-        let (issuer, audience) = ("https://id.example".to_owned(), vec!["shop".to_owned()]);
-        let login = LoginConfig { issuer, audience, lasts: Duration::ZERO, ..LoginConfig::default() };
-        for (access, by_listed, by_unlisted) in [
-            (silent.clone(), true, true),
-            (AccessConfig { public: true, is_public_set: true, ..silent.clone() }, true, true),
-            (AccessConfig { is_public_set: true, ..silent.clone() }, false, false),
-            (AccessConfig { logins: vec![login], ..silent }, false, true),
+    fn without_tls_only_the_secret_makes_an_operator() {
+        const SECRET: &str = "0123456789abcdef0123456789abcdef";
+        let private = AccessConfig { operator_secret: SECRET.parse().ok(), ..AccessConfig::default() };
+        let proxied = AccessConfig { trusted_proxies: vec!["10.0.0.1".parse().unwrap()], ..private.clone() };
+        for (access, admits_strangers) in [
+            (private.clone(), true),
+            (AccessConfig { is_public_set: true, ..private }, false),
+            (proxied.clone(), false),
+            (AccessConfig { public: true, is_public_set: true, public_calls_per_sec: 99, ..proxied }, true),
         ] {
-            let doors = |from, header| doors(&access, &Caller::Anybody, from, header);
-            assert_eq!(doors("10.0.0.1:5", None), [by_listed, false], "{access:?}");
-            for header in ["x-forwarded-for", "forwarded", "x-real-ip", "via"] {
-                assert_eq!(doors("10.0.0.1:5", Some(header)), [by_listed, false], "{header}, {access:?}");
-                assert_eq!(doors("10.0.0.2:5", Some(header)), [by_unlisted, false], "{header}, {access:?}");
+            for from in ["127.0.0.1:5", "10.0.0.1:5"] {
+                for header in [None, Some(("x-forwarded-for", "198.51.100.7")), Some((OperatorSecret::HEADER, "guess"))]
+                {
+                    assert_eq!(doors(&access, from, header), [admits_strangers, false, false], "{header:?} {access:?}");
+                }
+                assert_eq!(doors(&access, from, Some((OperatorSecret::HEADER, SECRET))), [true; 3], "{access:?}");
             }
-            assert_eq!(doors("10.0.0.2:5", None), [true, true], "{access:?}");
         }
-    }
-
-    #[test]
-    fn proxy_does_not_pass_on_the_rights_of_an_operators_certificate() {
-        let (name, cluster) = ("proxy".to_owned(), "shop".to_owned());
-        let proxy = Caller::Known(Subject { name, role: Some(Role::Operator), cluster, until_s: 0 });
-        let doors = |header| doors(&AccessConfig::default(), &proxy, "10.0.0.1:5", header);
-        assert_eq!([doors(None), doors(Some("x-forwarded-for"))], [[true, true], [true, false]]);
     }
 
     #[test]

@@ -90,13 +90,6 @@ async fn bind_and_serve(node: Arc<Node>) -> io::Result<RunningServers> {
     );
     let (client_address, incoming) =
         bind(&node, "client", &config.client_address, config.client_listen_address.as_ref(), slots.clone()).await?;
-    let access = &config.access;
-    if config.tls.is_none() && !access.trusted_proxies.is_empty() && access.leaves_access_to_proxies() {
-        tracing::warn!(
-            "whoever passes a trusted proxy may use the application, without a login or a rate limit: set public = true \
-             to limit anonymous callers, or public = false to refuse them"
-        );
-    }
     let users = Users::of_node(&node);
     let fetches = Fetches::start(&node);
     let monitored = Arc::new(Monitored::new(node.clone(), fetches.clone(), slots.clone()));

@@ -16,9 +16,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{Caller, Loaded, Tls};
 
-/// The certificates and tokens of the other end of one connection that this process has accepted.
+/// The certificate and the bearer tokens that the remote end of one connection has presented, and that were valid.
 ///
-/// Each is verified again for the time at which it was accepted, so its expiry doesn't end the connection.
+/// They are verified again when the certificate files change, to detect a revocation. That check uses the time at
+/// which each credential was presented, so an expiry alone doesn't close the connection.
 pub struct Credentials {
     tls: Arc<Tls>,
     /// The certificate chain of the handshake, unless there was none or it was invalid.

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use forgetful::Disk;
 use replicator_client::{
-    Client, ErrorReason,
+    CallChannel, Client, ErrorReason,
     proto::{Consistency, QueryRequest, StatusResponse, replicator_service_client::ReplicatorServiceClient},
 };
 use replicator_cluster::DEFAULT_TIMEOUT;
@@ -116,14 +116,14 @@ impl Cluster {
     }
 
     /// A gRPC client of one node.
-    pub async fn node(&self, index: usize) -> Result<ReplicatorServiceClient<Channel>> {
+    pub async fn node(&self, index: usize) -> Result<ReplicatorServiceClient<CallChannel>> {
         Ok(self.observer().node(&self[index].client_address).await?)
     }
 
-    /// A new connection to one node.
-    pub async fn channel(&self, index: usize) -> Result<Channel> {
+    /// A new connection to one node, on which calls show no secret.
+    pub async fn channel(&self, index: usize) -> Result<CallChannel> {
         let endpoint = Channel::from_shared(format!("http://{}", self[index].client_address))?;
-        Ok(endpoint.connect().await?)
+        Ok(endpoint.connect().await?.into())
     }
 
     /// Creates the cluster with `replicator init`, and waits until every node serves at this program's feature level.

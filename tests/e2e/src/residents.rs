@@ -14,12 +14,12 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use replicator_client::{
-    Consistency, ErrorReason,
+    CallChannel, Consistency, ErrorReason,
     proto::{QueryRequest, replicator_service_client::ReplicatorServiceClient},
 };
 use test_harness::load::{self, Application, Load};
 use tokio::task::JoinSet;
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Code, Status};
 
 use crate::{Cluster, DEFAULT_TIMEOUT, reason, within};
 
@@ -212,7 +212,7 @@ async fn read(
     load: Load,
     residents: Arc<[Resident]>,
     index: usize,
-    mut node: ReplicatorServiceClient<Channel>,
+    mut node: ReplicatorServiceClient<CallChannel>,
     consistency: Consistency,
 ) -> Result<()> {
     let own = &residents[index];

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use replicator_client::{
-    ErrorReason,
+    CallChannel, ErrorReason,
     proto::{Error, ExecuteRequest, OpenSessionRequest, replicator_service_client::ReplicatorServiceClient},
 };
-use tonic::{Request, Status, transport::Channel};
+use tonic::{Request, Status};
 use tonic_types::StatusExt as _;
 
 /// A gRPC client of one node, which repeats no call.
-pub type RawNode = ReplicatorServiceClient<Channel>;
+pub type RawNode = ReplicatorServiceClient<CallChannel>;
 
 /// A request with a deadline, sent as `grpc-timeout`.
 pub fn within<T>(limit: Duration, message: T) -> Request<T> {
@@ -47,7 +47,7 @@ pub trait Requests {
     async fn session(&mut self, ttl_ms: u64) -> Result<Bytes, Status>;
 }
 
-impl Requests for ReplicatorServiceClient<Channel> {
+impl Requests for ReplicatorServiceClient<CallChannel> {
     async fn session(&mut self, ttl_ms: u64) -> Result<Bytes, Status> {
         Ok(self.open_session(OpenSessionRequest { ttl_ms }).await?.into_inner().session_id)
     }

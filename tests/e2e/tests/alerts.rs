@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
+use replicator_client::CallChannel;
 use replicator_tests::{
     Cluster, Requests as _, find_program, free_ports, module, replicator, run, scenario, source, wait_until,
 };
@@ -19,7 +20,7 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
-use tonic::{Code, transport::Channel};
+use tonic::Code;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_client::HealthClient};
 
 /// The time between two readings, as the rules see it. Between the test's own readings, less time passes.
@@ -171,7 +172,7 @@ fn with_few_files(dir: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-type Call = (HealthClient<Channel>, tonic::Streaming<HealthCheckResponse>);
+type Call = (HealthClient<CallChannel>, tonic::Streaming<HealthCheckResponse>);
 
 /// Opens connections with a call that lasts, until one is refused. The places are full while the result lives.
 async fn fill_places(cluster: &Cluster, index: usize) -> Result<Vec<Call>> {

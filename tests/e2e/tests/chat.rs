@@ -327,7 +327,7 @@ fn accounts_are_listed_by_wildcard() {
             let listed = anybody.json(&args).await?;
             ensure!(listed["accounts"] == Value::from(expected), "{pattern:?}: {listed}");
         }
-        // Without TLS, everybody is an operator of the cluster.
+        // Without TLS, whoever can read the nodes' secret is an operator of the cluster.
         anybody.refused(&["settings", "max_accounts=2"], &["4 are used"]).await?;
         let settings = anybody.json(&["settings", "operators=alice,bob"]).await?;
         ensure!(settings["operators"]["value"] == "alice,bob", "{settings}");

@@ -6,16 +6,16 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use replicator_client::{
-    ErrorReason as Reason,
+    CallChannel, ErrorReason as Reason,
     proto::{
         ExecuteRequest, ExecuteResponse, ExecuteStreamRequest, NodeState, StatusResponse,
         execute_result::Result as Executed, replicator_service_client::ReplicatorServiceClient,
     },
 };
 use replicator_tests::{Cluster, Requests as _, module, reason, request, scenario, wait_until, within};
-use tonic::{Code, transport::Channel};
+use tonic::Code;
 
-type Node = ReplicatorServiceClient<Channel>;
+type Node = ReplicatorServiceClient<CallChannel>;
 
 /// The gRPC method that sends a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -305,7 +305,7 @@ fn moved_nodes_are_found_at_their_new_addresses() {
             cluster.client()?.open_session(None).await?.execute("add meanwhile 1").await?;
             let [client_address, peer_address] = new_addresses()?;
             let listening = format!(
-                "mode = \"{mode}\"\nclient_listen_address = \"{}\"\npeer_listen_address = \"{}\"\n",
+                "mode = \"{mode}\"\nprivate_network = true\nclient_listen_address = \"{}\"\npeer_listen_address = \"{}\"\n",
                 client_address.replace("127.0.0.1", "0.0.0.0"),
                 peer_address.replace("127.0.0.1", "0.0.0.0")
             );

@@ -4,6 +4,7 @@ use std::{any::Any, fs, future::poll_fn};
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
+use replicator_client::CallChannel;
 use replicator_proto::replicator::v1::{self as pb, replicator_service_client::ReplicatorServiceClient};
 use replicator_tests::{Cluster, Requests as _, reason, scenario, wait_until};
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, sync::mpsc, task::JoinSet};
@@ -28,7 +29,7 @@ const PUSH: u32 = 1;
 
 /// The connections and streams that make the node hold memory, until they are dropped.
 type Held = Box<dyn Any + Send>;
-type Client = ReplicatorServiceClient<Channel>;
+type Client = ReplicatorServiceClient<CallChannel>;
 
 #[test]
 #[ignore = "a further case: make test-all"]
@@ -120,9 +121,9 @@ fn watch(requests: impl IntoIterator<Item = Bytes>) -> pb::WatchRequest {
 }
 
 /// Opens a connection on which the node can send headers, but no answers.
-async fn unread_channel(cluster: &Cluster) -> Result<Channel> {
+async fn unread_channel(cluster: &Cluster) -> Result<CallChannel> {
     let endpoint = Channel::from_shared(format!("http://{}", cluster[0].client_address))?;
-    Ok(endpoint.initial_stream_window_size(1).connect().await?)
+    Ok(endpoint.initial_stream_window_size(1).connect().await?.into())
 }
 
 /// Returns a stream of requests that stays open until its sender is dropped.
@@ -142,7 +143,7 @@ async fn keep_all<T: Send + 'static>(
 }
 
 /// Sends a request of the HTTP API, and returns when the headers of the response have arrived.
-async fn post(mut channel: Channel, path: &str, body: String) -> Result<http::Response<Body>> {
+async fn post(mut channel: CallChannel, path: &str, body: String) -> Result<http::Response<Body>> {
     poll_fn(|cx| channel.poll_ready(cx)).await?;
     Ok(channel.call(http::Request::post(path).body(Body::new(body))?).await?)
 }

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use replicator_client::{
-    ErrorReason as Reason,
+    CallChannel, ErrorReason as Reason,
     proto::{
         CloseSessionRequest, ExecuteRequest, ExecuteResponse, ExecuteResult, ExecuteStreamRequest, KeepAliveRequest,
         execute_result::Result as Executed, replicator_service_client::ReplicatorServiceClient,
@@ -19,9 +19,9 @@ use replicator_client::{
 use replicator_tests::{Cluster, Requests as _, last_sequence, module, reason, request, scenario, wait_until};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Response, Status, Streaming, transport::Channel};
+use tonic::{Code, Response, Status, Streaming};
 
-type Node = ReplicatorServiceClient<Channel>;
+type Node = ReplicatorServiceClient<CallChannel>;
 
 async fn nodes(cluster: &Cluster) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();

@@ -325,7 +325,8 @@ fn a_proxy_gives_the_public_no_access_to_the_log() {
             )
         };
         let answers = (read_log(proxy).await?, read_log(Ipv4Addr::LOCALHOST).await?);
-        ensure!(answers == (Err(Code::Unauthenticated), Ok(())), "{answers:?}");
+        ensure!(answers == (Err(Code::Unauthenticated), Err(Code::Unauthenticated)), "{answers:?}");
+        cluster.client()?.admin(&address).await?.read_log(pb::ReadLogRequest::default()).await?;
         Ok(())
     });
 }

@@ -225,7 +225,7 @@ async fn dropped_call_is_removed_and_a_late_one_times_out() {
     // Accepts connections, but never answers.
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::from_shared(format!("http://{}", mute.local_addr().unwrap())).unwrap();
-    let lane = Lane::<Queries>::open(crate::channel::CallChannel::new(endpoint.connect_lazy()), Duration::MAX);
+    let lane = Lane::<Queries>::open(endpoint.connect_lazy().into(), Duration::MAX);
     let short = Duration::from_millis(20);
     tokio::time::timeout(short, lane.call(Default::default(), later()).unwrap()).await.unwrap_err();
     assert_eq!(lane.shared.ledger().len().0, 0);

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use replicator_environment::OperatorSecret;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::{ConfigError, WebhookConfig, file::seconds};
@@ -33,24 +34,21 @@ pub struct AccessConfig {
     pub logins: Vec<LoginConfig>,
     /// The methods whose webhooks are authenticated by signature.
     pub webhooks: Vec<WebhookConfig>,
+    /// The secret that operators show to a node without TLS. The node reads it at its start, and not from the
+    /// configuration file. With `None`, only certificates make an operator.
+    pub operator_secret: Option<OperatorSecret>,
 }
 
 impl AccessConfig {
-    /// Returns true if a node without TLS delegates access control to its trusted proxies, which it does if the
-    /// configuration has neither `public` nor a login provider.
+    /// Returns true if a node without TLS admits everybody who reaches it to the application, without the limits for
+    /// anonymous callers. It does unless `public` or `trusted_proxies` says that strangers reach the node.
     #[must_use]
-    pub fn leaves_access_to_proxies(&self) -> bool {
-        !self.public && !self.is_public_set && self.logins.is_empty()
+    pub fn has_only_private_callers(&self) -> bool {
+        !self.public && !self.is_public_set && self.trusted_proxies.is_empty()
     }
 
-    pub(super) fn check(&self, has_tls: bool) -> Result<(), ConfigError> {
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
         let refused = |why: &str| Err(ConfigError::Settings(why.to_owned()));
-        if self.public && !has_tls && self.trusted_proxies.is_empty() {
-            return refused(
-                "public = true tells the public from others, and for that it needs [tls], or a proxy among \
-                 trusted_proxies. Without both, whoever reaches this node may do everything",
-            );
-        }
         let issuers: BTreeSet<&str> = self.logins.iter().map(|login| login.issuer.as_str()).collect();
         match issuers.len() == self.logins.len() {
             true => Ok(()),

@@ -183,6 +183,7 @@ pub(super) struct File {
     pub(super) peer_address: Option<HostPort>,
     pub(super) client_listen_address: Option<HostPort>,
     pub(super) peer_listen_address: Option<HostPort>,
+    pub(super) private_network: bool,
     pub(super) metrics_address: Option<HostPort>,
     pub(super) allowed_origins: Vec<String>,
     pub(super) public: Option<bool>,
@@ -218,6 +219,7 @@ impl File {
             trusted_proxies: self.trusted_proxies.clone(),
             logins: self.login.clone(),
             webhooks: self.webhook.clone(),
+            operator_secret: None,
         }
     }
 

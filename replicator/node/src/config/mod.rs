@@ -97,6 +97,11 @@ pub struct NodeFlags {
     /// folder with such files. Nodes, operators and clients must then authenticate
     #[arg(long, env = "REPLICATOR_TLS_IDENTITY", value_name = "PATH")]
     pub tls_identity: Option<PathBuf>,
+    /// Without TLS, also listen on addresses other than loopback. Only for a network that is encrypted and closed to
+    /// strangers, such as WireGuard
+    #[arg(long, env = "REPLICATOR_PRIVATE_NETWORK", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub private_network: Option<bool>,
     /// Address that serves /metrics, /readyz and /livez over plain HTTP, without authentication. Not served if not set
     #[arg(long, env = "REPLICATOR_METRICS_ADDRESS", value_name = "HOST:PORT")]
     pub metrics_address: Option<HostPort>,
@@ -144,6 +149,8 @@ pub struct NodeConfig {
     pub client_listen_address: Option<HostPort>,
     /// The address to listen on for peers, if different from `peer_address`.
     pub peer_listen_address: Option<HostPort>,
+    /// Whether the node may listen on addresses other than loopback without TLS.
+    pub private_network: bool,
     /// The address that serves /metrics, /readyz and /livez. None if they aren't served.
     pub metrics_address: Option<HostPort>,
     /// The web origins whose scripts may call this node. `*` allows any.
@@ -209,6 +216,7 @@ impl NodeConfig {
             peer_address: given("peer_address", &flags.peer_address, file.peer_address)?,
             client_listen_address: flags.client_listen_address.clone().or(file.client_listen_address),
             peer_listen_address: flags.peer_listen_address.clone().or(file.peer_listen_address),
+            private_network: flags.private_network.unwrap_or(file.private_network),
             metrics_address: flags.metrics_address.clone().or(file.metrics_address),
             allowed_origins: file.allowed_origins,
             access,
@@ -268,7 +276,7 @@ impl NodeConfig {
             }
         }
         self.fetch_hosts.iter().try_for_each(FetchHost::check)?;
-        self.access.check(self.tls.is_some())?;
+        self.access.check()?;
         match (self.mode, names.len()) {
             (Mode::Majority, _) if self.witness => {
                 refused("only a chain has witnesses; set mode = \"chain\"".to_owned())

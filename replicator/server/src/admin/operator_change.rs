@@ -89,7 +89,7 @@ pub(super) fn call_about<T>(request: &Request<T>, list: ChangeList, verb: &str, 
     OperatorCall { data: name[kept..].to_owned(), ..call(request, list, format!("{verb} {}", &name[..kept])) }
 }
 
-/// Returns the caller's name from the certificate, token or login, or "anybody" if there is none, as without TLS.
+/// Returns the caller's name from the certificate, token or login, or "operator" for a caller with only the secret.
 fn operator<T>(request: &Request<T>) -> String {
     let authorization = request.metadata().get(AUTHORIZATION.as_str()).and_then(|given| given.to_str().ok());
     let caller = request.extensions().get::<ConnectionOrigin>().map(|origin| origin.caller(authorization));
@@ -97,7 +97,7 @@ fn operator<T>(request: &Request<T>) -> String {
         return subject.name.clone();
     }
     let login = request.extensions().get::<AdmittedCaller>().and_then(|caller| caller.user.as_ref());
-    login.map_or_else(|| "anybody".to_owned(), ToString::to_string)
+    login.map_or_else(|| "operator".to_owned(), ToString::to_string)
 }
 
 /// Describes a request that an operator sends as `user`. If `user` is an operator, as for operators' tools, the
@@ -163,6 +163,6 @@ mod tests {
         };
         let (name, cluster) = ("ann".to_owned(), "shop".to_owned());
         let ann = Subject { name, role: Some(Role::Operator), cluster, until_s: 0 };
-        assert_eq!([Caller::Known(ann), Caller::Anybody].map(called_by), ["ann", "anybody"]);
+        assert_eq!([Caller::Known(ann), Caller::Anybody].map(called_by), ["ann", "operator"]);
     }
 }

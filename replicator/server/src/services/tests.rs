@@ -12,7 +12,7 @@ use replicator_node::{
     config::{AccessConfig, NodeConfig, NodeFlags},
 };
 use replicator_proto::replicator::v1::FILE_DESCRIPTOR_SET;
-use replicator_tls::Caller;
+use replicator_tls::{Caller, OperatorSecret};
 use replicator_web::fetches::Fetches;
 use tonic::{
     Code, Status,
@@ -24,7 +24,11 @@ use tonic::{
 
 use super::*;
 use crate::{
-    access::METHODS, admission::UNKNOWN_ORIGIN, client_services, frequent_calls::ResponseBody, metrics::MetricsHistory,
+    access::{METHODS, PATHS},
+    admission::UNKNOWN_ORIGIN,
+    client_services,
+    frequent_calls::ResponseBody,
+    metrics::MetricsHistory,
 };
 
 /// What the public may call, according to docs/operations/security.md.
@@ -39,6 +43,26 @@ const PUBLIC_METHODS: [&str; 10] = [
     "/replicator.v1.ReplicatorService/Query",
     "/replicator.v1.ReplicatorService/Subscribe",
     "/replicator.v1.ReplicatorService/Watch",
+];
+
+/// What users may call besides [`PUBLIC_METHODS`].
+const USER_METHODS: [&str; 4] = [
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+    "/replicator.v1.ReplicatorService/ExecuteStream",
+    "/replicator.v1.ReplicatorService/QueryStream",
+];
+/// The HTTP paths for everybody who may use the application.
+const APPLICATION_PATHS: [&str; 9] = [
+    "/v1/call",
+    "/v1/query",
+    "/v1/webhook",
+    "/v1/events",
+    "/v1/watch",
+    "/v1/interface",
+    "/v1/login",
+    "/v1/logout",
+    "/v1/user",
 ];
 
 /// Returns the configuration of a node that belongs to no cluster.
@@ -62,6 +86,8 @@ async fn blank_node(data_dir: &Path) -> Arc<Node> {
 struct Reached {
     dispatcher: Dispatcher,
     origin: Option<ConnectionOrigin>,
+    /// The operators' secret, if the caller shows it.
+    secret: Option<&'static str>,
 }
 
 impl Reached {
@@ -74,11 +100,14 @@ impl Reached {
             MetricsHistory::default(),
         )
         .expect("they fit");
-        Self { dispatcher: services.dispatcher, origin }
+        Self { dispatcher: services.dispatcher, origin, secret: None }
     }
 
     async fn post(&self, path: &str, content_type: &str) -> Response<ResponseBody> {
-        let request = Request::post(path).header(CONTENT_TYPE, content_type).body(Body::empty()).expect("a path");
+        let request = Request::post(path).header(CONTENT_TYPE, content_type);
+        let request =
+            self.secret.iter().fold(request, |request, secret| request.header(OperatorSecret::HEADER, *secret));
+        let request = request.body(Body::empty()).expect("a path");
         self.dispatcher.answer(self.origin.as_ref(), Arc::default(), request).await
     }
 
@@ -132,9 +161,10 @@ async fn the_public_may_call_the_application_and_nothing_else() {
         ..AccessConfig::default()
     };
     let with_tls = origin(stranger(), "192.0.2.1:5");
+    let direct = origin(Caller::Anybody, "127.0.0.1:5");
     let proxied = origin(Caller::Anybody, "10.0.0.9:5");
     let proxied_by_ipv6 = origin(Caller::Anybody, "[::ffff:10.0.0.9]:5");
-    for origin in [with_tls, proxied, proxied_by_ipv6] {
+    for origin in [with_tls, direct, proxied, proxied_by_ipv6] {
         let reached = Reached::by(&node, &access, origin);
         for content_type in ["application/grpc", "application/grpc-web+proto", "application/json"] {
             let answering = reached.answering_methods(content_type).await;
@@ -143,11 +173,47 @@ async fn the_public_may_call_the_application_and_nothing_else() {
     }
     let unknown = Reached::by(&node, &access, None);
     assert_eq!(unknown.answering_methods("application/grpc").await, Vec::<String>::new(), "nobody knows the caller");
+}
 
-    // Without TLS, whoever connects directly is an operator. This shows that the calls above can succeed.
-    let operator = Reached::by(&node, &access, origin(Caller::Anybody, "127.0.0.1:5"));
-    let answering = operator.answering_methods("application/grpc").await;
-    assert!(answering.iter().any(|method| method.ends_with("/ReadLog")), "{answering:?}");
+/// A plain proxy adds no header, so the node can't tell its visitors from programs on its own computer.
+#[tokio::test(flavor = "multi_thread")]
+async fn visitor_behind_a_plain_proxy_gets_at_most_the_application() {
+    const SECRET: &str = "0123456789abcdef0123456789abcdef";
+    let dir = tempfile::tempdir().expect("a folder");
+    let node = blank_node(dir.path()).await;
+    let with_tls = AccessConfig::default();
+    let without_tls = AccessConfig { operator_secret: SECRET.parse().ok(), ..AccessConfig::default() };
+    let closed = AccessConfig { is_public_set: true, ..without_tls.clone() };
+    let health = &PUBLIC_METHODS[..2];
+    let mut application = [&PUBLIC_METHODS[..], &USER_METHODS].concat();
+    application.sort_unstable();
+    let logins = ["/v1/login", "/v1/logout"];
+    for (access, caller, methods, paths) in [
+        (&with_tls, stranger(), health, &logins[..]),
+        (&closed, Caller::Anybody, health, &logins),
+        (&without_tls, Caller::Anybody, &application, &APPLICATION_PATHS),
+    ] {
+        let visitor = Reached::by(&node, access, origin(caller, "127.0.0.1:5"));
+        assert_eq!(visitor.answering_methods("application/grpc").await, methods, "{access:?}");
+        for content_type in ["application/grpc-web+proto", "application/json"] {
+            let answering = visitor.answering_methods(content_type).await;
+            assert!(answering.iter().all(|method| methods.contains(&method.as_str())), "{answering:?} {access:?}");
+        }
+        let mut answering = Vec::new();
+        for (path, _) in PATHS {
+            if visitor.post(path, "application/json").await.status() != StatusCode::UNAUTHORIZED {
+                answering.push(path);
+            }
+        }
+        assert_eq!(answering, paths, "{access:?}");
+    }
+
+    // The secret opens the other methods, which shows that the calls above can succeed. With TLS, it opens none.
+    for (access, caller, is_operator) in [(&closed, Caller::Anybody, true), (&with_tls, stranger(), false)] {
+        let reached = Reached { secret: Some(SECRET), ..Reached::by(&node, access, origin(caller, "127.0.0.1:5")) };
+        let answering = reached.answering_methods("application/grpc").await;
+        assert_eq!(answering.iter().any(|method| method.ends_with("/ReadLog")), is_operator, "{answering:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -174,10 +240,9 @@ async fn pages_and_logins_have_the_same_outcome_with_and_without_the_router() {
     const ADMITTED: u16 = 503;
     let dir = tempfile::tempdir().expect("a folder");
     let node = blank_node(dir.path()).await;
-    let access = AccessConfig { is_public_set: true, ..AccessConfig::default() };
-    let direct = Reached::by(&node, &access, origin(Caller::Anybody, "127.0.0.1:5"));
+    let direct = Reached::by(&node, &AccessConfig::default(), origin(Caller::Anybody, "127.0.0.1:5"));
     let dispatcher = Dispatcher { plain_http: None, ..direct.dispatcher.clone() };
-    let routed = Reached { dispatcher, origin: direct.origin.clone() };
+    let routed = Reached { dispatcher, origin: direct.origin.clone(), secret: None };
     let [cookie, token] = ["__Host-replicator-login=", "Bearer "].map(|start| start.to_owned() + &"A".repeat(43));
     let (page, cookie, token) =
         (("origin", "http://n1"), ("cookie", cookie.as_str()), ("authorization", token.as_str()));
@@ -189,7 +254,6 @@ async fn pages_and_logins_have_the_same_outcome_with_and_without_the_router() {
         (vec![cookie], 403),
         (vec![("origin", "https://other.example"), cookie], 403),
         (vec![page, ("authorization", "Bearer x.y.z")], 401),
-        (vec![page, cookie, ("x-forwarded-for", "192.0.2.1")], 401),
     ] {
         // HTTP/1.1 has the host in a header, and HTTP/2 in the URL.
         for (url, more) in [

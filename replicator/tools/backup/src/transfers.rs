@@ -4,16 +4,19 @@ use std::{fs::File, io::Write as _, os::fd::AsRawFd as _};
 
 use anyhow::ensure;
 use bytes::{Bytes, BytesMut};
-use replicator_client::proto::{self as pb, admin_service_client::AdminServiceClient};
+use replicator_client::{
+    CallChannel,
+    proto::{self as pb, admin_service_client::AdminServiceClient},
+};
 use replicator_machine::load::MODULE_BYTES_MAX;
 use replicator_offline::OfflineError;
 use replicator_storage::{SavedSnapshot, StorageError};
 use ring::digest::{SHA256, digest};
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
 use crate::Progress;
 
-type Admin = AdminServiceClient<Channel>;
+type Admin = AdminServiceClient<CallChannel>;
 
 /// Downloads a module from one node.
 ///

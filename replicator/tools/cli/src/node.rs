@@ -1,5 +1,7 @@
 //! `replicator node`: runs one node until it is told to stop or can't continue.
 
+mod authentication;
+
 use std::{
     io::{self, IsTerminal},
     path::PathBuf,
@@ -18,7 +20,6 @@ use replicator_node::{
 use replicator_replication::majority::RAFT_LOG_FILTER;
 use replicator_server::RunningServers;
 use replicator_storage::restrict_umask;
-use replicator_tls::{Role, Tls};
 use rustix::process::Signal;
 use sd_notify::NotifyState;
 use tokio::{
@@ -100,7 +101,7 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
         rustix::process::set_parent_process_death_signal(Some(Signal::CONT))
             .context("can't ask to be woken when the parent process dies")?;
     }
-    let config = NodeConfig::load(&args.flags, witness).map_err(|error| Failure::Usage(error.to_string()))?;
+    let mut config = NodeConfig::load(&args.flags, witness).map_err(|error| Failure::Usage(error.to_string()))?;
     log_to_stderr(&config.log, config.log_format)?;
     let _ends_on_panic = EndsOnPanic::begin();
     restrict_umask();
@@ -109,24 +110,8 @@ pub(super) async fn run(args: NodeArgs, witness: bool, mut environment: Environm
         tracing::warn!("this program is unoptimised, and several times slower than the one that `make` builds");
     }
     match &config.tls {
-        Some(path) => {
-            let (name, file) = (&config.name, path.display());
-            let tls = Tls::read(path).map_err(|error| Failure::Usage(error.to_string()))?;
-            let own = tls.own().ok_or_else(|| Failure::Usage(format!("{file}: no private key")))?;
-            if (own.role, own.name.as_str()) != (Some(Role::Node), name.as_str()) {
-                let why = format!("{file}: the certificate is of {own}, and this is node {name}");
-                return Err(Failure::Usage(why));
-            }
-            tracing::info!(cluster = own.cluster, until = own.until(), "clients and peers must show certificates");
-            let tls = match &config.tls_public {
-                Some(path) => tls.with_public(path).map_err(|error| Failure::Usage(error.to_string()))?,
-                None => tls,
-            };
-            environment = environment.with_tls(Arc::new(tls));
-        }
-        None => tracing::warn!(
-            "without [tls], whoever reaches this node may read and change everything; `replicator certificates` makes what it needs"
-        ),
+        Some(path) => environment = environment.with_tls(Arc::new(authentication::read_certificates(&config, path)?)),
+        None => config.access.operator_secret = Some(authentication::prepare_without_tls(&config).await?),
     }
     if let Err(error) = replicator_environment::raise_files_max() {
         tracing::warn!(%error, "can't raise this process's limit on open files, so it accepts fewer clients");

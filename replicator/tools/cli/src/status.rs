@@ -237,7 +237,6 @@ fn text(nodes: &[NodeSurvey]) -> String {
         .chain(backup::health::lines(answers(nodes).map(|(_, status)| status)))
         .chain(describe_fetches(nodes))
         .chain(describe_held_upgrade(nodes))
-        .chain(describe_nodes_without_tls(nodes))
         .map(|line| line + "\n");
     output::table_text(&mut table) + &lines.collect::<String>() + &output::remarks(remarks)
 }
@@ -331,14 +330,6 @@ fn describe_held_upgrade(nodes: &[NodeSurvey]) -> Option<String> {
             holding.join(", ")
         )
     })
-}
-
-/// Returns a warning that names the nodes without TLS, which accept any client.
-fn describe_nodes_without_tls(nodes: &[NodeSurvey]) -> Option<String> {
-    let open: Vec<&str> =
-        answers(nodes).filter(|(_, status)| status.open).map(|(_, status)| status.node_id.as_str()).collect();
-    let who = if open.len() == answers(nodes).count() { "the nodes".to_owned() } else { open.join(", ") };
-    (!open.is_empty()).then(|| format!("whoever reaches {who} may read and change everything: there is no [tls]"))
 }
 
 pub fn node_json(NodeSurvey { endpoint, status }: &NodeSurvey) -> Value {

@@ -11,6 +11,8 @@ mod ports;
 mod proxy;
 mod wait;
 
+use replicator_client::OperatorSecret;
+
 pub use self::{
     cluster::Cluster,
     links::LinkFault,
@@ -21,9 +23,11 @@ pub use self::{
 };
 
 /// Removes the `REPLICATOR_*` and `CHAT_*` variables from the environment of `command`. Keeps `REPLICATOR_PERF_MAP`, so
-/// that the nodes of `dev` and `bench` can be profiled.
+/// that the nodes of `dev` and `bench` can be profiled, and the path of the operators' secret, which this process must
+/// share with its nodes.
 pub fn clear_environment(command: &mut std::process::Command) {
-    for (key, _) in std::env::vars_os().filter(|(key, _)| key != "REPLICATOR_PERF_MAP") {
+    let is_kept = |key: &std::ffi::OsStr| key == "REPLICATOR_PERF_MAP" || key == OperatorSecret::FILE_VARIABLE;
+    for (key, _) in std::env::vars_os().filter(|(key, _)| !is_kept(key)) {
         if key.to_str().is_some_and(|key| key.starts_with("REPLICATOR_") || key.starts_with("CHAT_")) {
             command.env_remove(key);
         }

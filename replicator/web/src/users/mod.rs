@@ -19,7 +19,7 @@ mod verified_tokens;
 
 use std::{net::IpAddr, sync::Arc, time::Instant};
 
-use replicator_environment::ConnectionOrigin;
+use replicator_environment::{ConnectionOrigin, OperatorSecret};
 use replicator_node::{Node, config::AccessConfig};
 use replicator_types::{LoginHash, User};
 use tonic::{Status, codegen::http::HeaderMap};
@@ -109,19 +109,19 @@ impl Users {
         self.0.config.public
     }
 
-    /// Returns true if the configuration sets `public = false` explicitly, and not just by default.
-    pub fn forbids_public(&self) -> bool {
-        self.0.config.is_public_set && !self.0.config.public
+    /// See [`AccessConfig::has_only_private_callers`].
+    pub fn has_only_private_callers(&self) -> bool {
+        self.0.config.has_only_private_callers()
     }
 
-    /// Returns true if, on a node without TLS, every caller that comes through a trusted proxy may use the application.
-    pub fn leaves_access_to_proxies(&self) -> bool {
-        self.0.config.leaves_access_to_proxies()
+    /// Returns true if `headers` have the secret of this node's operators. Only a node without TLS has a secret.
+    pub fn has_operator_secret(&self, headers: &HeaderMap) -> bool {
+        let Some(secret) = &self.0.config.operator_secret else { return false };
+        headers.get(OperatorSecret::HEADER).is_some_and(|shown| secret.is_in(shown.as_bytes()))
     }
 
-    /// Returns true if a connection may come from a trusted proxy. An unknown address counts if any proxy is trusted,
-    /// because without TLS a direct caller is treated as an operator.
-    pub fn is_proxied(&self, origin: &ConnectionOrigin) -> bool {
+    /// Returns true if a connection may come from a trusted proxy. An unknown address counts if any proxy is trusted.
+    pub(crate) fn is_proxied(&self, origin: &ConnectionOrigin) -> bool {
         let trusted = &self.0.config.trusted_proxies;
         match origin.address {
             Some(address) => trusted.iter().any(|range| range.contains(address.ip().to_canonical())),

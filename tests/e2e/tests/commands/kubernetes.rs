@@ -54,6 +54,8 @@ impl<'a> StatefulSet<'a> {
             ("REPLICATOR_PEERS", founders.map(|pod| format!("replicator-{pod}={}", peer(pod))).join(",")),
             ("REPLICATOR_JOIN", peer(0)),
             ("REPLICATOR_ENDPOINTS", founders.map(client).join(",")),
+            ("REPLICATOR_TLS_IDENTITY", format!("{dir}/certificates/replicator-{pod}.pem")),
+            ("REPLICATOR_TLS", format!("{dir}/certificates/pods.pem")),
         ]
     }
 
@@ -101,6 +103,11 @@ fn scaling_a_stateful_set_adds_and_removes_members() {
     scenario(async |s| {
         let set = StatefulSet::new(s)?;
         set.scale(3)?;
+        let dir = s.dir().display();
+        let certify = format!(
+            "cd '{dir}'; replicator certificates node replicator-{{0..4}}; replicator certificates operator pods"
+        );
+        set.run(0, "/bin/bash", &["-ec", &certify]).await?;
         let _founders = [set.start(0)?, set.start(1)?, set.start(2)?];
         let (program, counter) = (replicator(), module("counter"));
         let (program, counter) = (program.to_str().context("a plain path")?, counter.to_str().context("a plain path")?);

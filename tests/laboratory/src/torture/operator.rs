@@ -6,9 +6,9 @@ use std::{
 };
 
 use anyhow::bail;
-use replicator_client::Client;
+use replicator_client::{CallChannel, Client};
 use replicator_proto::replicator::v1::admin_service_client::AdminServiceClient;
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status};
 
 use super::run::Run;
 
@@ -27,7 +27,7 @@ pub(super) async fn send<M: Clone, T>(
     run: &Run,
     first: usize,
     message: M,
-    call: impl AsyncFn(AdminServiceClient<Channel>, Request<M>) -> Result<Response<T>, Status>,
+    call: impl AsyncFn(AdminServiceClient<CallChannel>, Request<M>) -> Result<Response<T>, Status>,
     mut may_retry: impl FnMut(&Status) -> bool,
 ) -> anyhow::Result<T> {
     let began = Instant::now();

@@ -55,7 +55,8 @@ pub(super) fn answers() -> u64 {
 
 /// Returns a client of the cluster.
 pub(super) fn connect(settings: Settings) -> Client {
-    let client = Client::builder().endpoints((0..settings.hosts()).map(client_address));
+    let client =
+        Client::builder().endpoints((0..settings.hosts()).map(client_address)).secret(super::host::operator_secret());
     let client = client.connect_with(async |endpoint| Ok(SimulatedNetwork(HOST).channel(endpoint)));
     client.build().unwrap_or_else(|error| fail(&error.to_string()))
 }

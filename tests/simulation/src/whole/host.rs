@@ -205,7 +205,14 @@ fn data_dir(folder: &Path, host: usize) -> PathBuf {
 
 fn load_config(file: PathBuf, is_witness: bool) -> NodeConfig {
     let flags = NodeFlags { config: Some(file), ..NodeFlags::default() };
-    NodeConfig::load(&flags, is_witness).unwrap_or_else(|error| fail(&error.to_string()))
+    let mut config = NodeConfig::load(&flags, is_witness).unwrap_or_else(|error| fail(&error.to_string()));
+    config.access.operator_secret = Some(operator_secret());
+    config
+}
+
+/// Returns the secret that the simulated nodes demand of their operators.
+pub(super) fn operator_secret() -> replicator_client::OperatorSecret {
+    "the-secret-of-all-simulated-nodes".parse().expect("it is long enough")
 }
 
 /// Returns the configuration of the node `original`, with the data directory and the addresses of the host `at`.

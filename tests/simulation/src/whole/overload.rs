@@ -8,12 +8,11 @@ use std::{
 
 use futures::future::join_all;
 use replicator_client::{
-    Client, Error, ErrorReason, LogIndex,
+    CallChannel, Client, Error, ErrorReason, LogIndex,
     proto::{self as pb, replicator_service_client::ReplicatorServiceClient},
 };
 use replicator_environment::Faults;
 use tokio::time::{Instant, sleep};
-use tonic::transport::Channel;
 
 use super::{
     clients,
@@ -195,7 +194,7 @@ pub(super) async fn check_late_call(client: &Client) -> Result<()> {
 /// Sends one request after the other, sooner than the refusals ask for.
 async fn call_until(
     session: &RawSession<'_>,
-    mut node: ReplicatorServiceClient<Channel>,
+    mut node: ReplicatorServiceClient<CallChannel>,
     end: Instant,
     seen: &RefCell<Observations>,
 ) -> Result<()> {

@@ -11,11 +11,11 @@ use std::{
 
 use bytes::Bytes;
 use replicator_client::{
-    Client, ErrorReason,
+    CallChannel, Client, ErrorReason,
     proto::{self as pb, replicator_service_client::ReplicatorServiceClient},
 };
 use tokio::time::{Instant, sleep};
-use tonic::{Request, Status, transport::Channel};
+use tonic::{Request, Status};
 
 use super::{
     access, clients,
@@ -402,7 +402,7 @@ async fn write_and_read(client: &Client, host: usize, deadline: Option<Duration>
     Ok(())
 }
 
-pub(super) async fn open(node: &mut ReplicatorServiceClient<Channel>, ttl: Duration) -> Result<Bytes> {
+pub(super) async fn open(node: &mut ReplicatorServiceClient<CallChannel>, ttl: Duration) -> Result<Bytes> {
     let request = pb::OpenSessionRequest { ttl_ms: ttl.as_millis().try_into()? };
     Ok(node.open_session(request).await?.into_inner().session_id)
 }

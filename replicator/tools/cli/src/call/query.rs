@@ -11,14 +11,15 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use futures::{StreamExt as _, stream};
 use replicator_client::{
-    Answer, Client, Consistency, Error, Lineage, LiveQuery, LogIndex, SavedSession, Sequence, Session, SessionId,
+    Answer, CallChannel, Client, Consistency, Error, Lineage, LiveQuery, LogIndex, SavedSession, Sequence, Session,
+    SessionId,
 };
 use replicator_proto::replicator::v1::{
     self as pb, admin_service_client::AdminServiceClient, replicator_service_client::ReplicatorServiceClient,
 };
 use replicator_types::User;
 use tokio::sync::mpsc;
-use tonic::{Code, Request, Status, transport::Channel};
+use tonic::{Code, Request, Status};
 
 use super::{
     AnswerArgs,
@@ -221,9 +222,9 @@ enum QueryTarget {
     /// Any available node, with retries.
     Cluster { client: Client, session: Option<Session>, consistency: Consistency },
     /// Only this node, without retries.
-    Node { service: ReplicatorServiceClient<Channel>, address: String, query: pb::QueryRequest, deadline: Duration },
+    Node { service: ReplicatorServiceClient<CallChannel>, address: String, query: pb::QueryRequest, deadline: Duration },
     /// Only this node, as another user.
-    AsUser { admin: AdminServiceClient<Channel>, address: String, user: User, deadline: Duration },
+    AsUser { admin: AdminServiceClient<CallChannel>, address: String, user: User, deadline: Duration },
 }
 
 impl QueryTarget {

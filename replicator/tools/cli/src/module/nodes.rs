@@ -10,11 +10,11 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use replicator_client::Client;
+use replicator_client::{CallChannel, Client};
 pub use replicator_machine::description::word;
 use replicator_proto::replicator::v1::{self as pb, admin_service_client::AdminServiceClient};
 use replicator_types::ModuleHash;
-use tonic::{Code, Request, Status, transport::Channel};
+use tonic::{Code, Request, Status};
 
 use super::super::{
     output::{self, Format},
@@ -33,7 +33,7 @@ const REUSE_MAX: Duration = Duration::from_secs(1);
 const DIGITS_MIN: usize = 6;
 
 /// The gRPC client for one node's admin service.
-pub type Admin = AdminServiceClient<Channel>;
+pub type Admin = AdminServiceClient<CallChannel>;
 
 /// An admin client that tries each replica in turn until an RPC succeeds or a deadline passes.
 pub struct Nodes {

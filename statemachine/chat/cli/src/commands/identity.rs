@@ -52,7 +52,7 @@ pub(super) async fn register(global: &Global, name: Option<String>, invitation: 
     let _ = session.close().await; // If this fails, the session expires.
     let needs_invitation = |error: &anyhow::Error| is_refused(error, chat::ChatErrorCode::InvitationNeeded);
     let reply = match registered {
-        // The user may be an operator of the cluster: without TLS, the nodes take everybody for one.
+        // The user may be an operator of the cluster: without TLS, the client finds the nodes' secret by itself.
         Err(first) if invitation.is_none() && needs_invitation(&first) => {
             // Another refusal, such as of an invalid name, would come with an invitation too.
             let is_about_account = |error: &anyhow::Error| error.is::<Refused>() && !needs_invitation(error);

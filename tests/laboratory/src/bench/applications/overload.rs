@@ -15,10 +15,9 @@ use futures::{
     stream,
 };
 use replicator_bench::load::{self, DEADLINE};
-use replicator_client::{Client, Consistency};
+use replicator_client::{CallChannel, Client, Consistency};
 use replicator_cluster::Cluster;
 use replicator_proto::replicator::v1::{self as pb, replicator_service_client::ReplicatorServiceClient};
-use tonic::transport::Channel;
 
 use super::{Figures, quantile_ms, queries::steps_for};
 use crate::bench::work::{Load, Work};
@@ -40,7 +39,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
 /// An open-loop load with its own connection, and one session per request.
 struct Offer {
-    node: ReplicatorServiceClient<Channel>,
+    node: ReplicatorServiceClient<CallChannel>,
     sessions: Vec<Bytes>,
 }
 
