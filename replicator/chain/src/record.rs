@@ -144,11 +144,18 @@ pub enum ConfigurationCommand {
         /// The position at which the new members' logs end. None if the logs are empty.
         start: Option<Position>,
     },
+    /// Changes the minimum chain length for accepting writes. Leaves the epoch and its attempt unchanged.
+    SetLeastChain(u32),
 }
 
 impl Format for ConfigurationCommand {
     const WHAT: &'static str = "chain command";
     const VERSION: u8 = 2;
+    const VERSION_MAX: u8 = 3;
+
+    fn version(&self) -> u8 {
+        if matches!(self, Self::SetLeastChain(_)) { 3 } else { 2 }
+    }
 }
 
 /// Whether a command has changed the configuration record.
@@ -186,6 +193,12 @@ impl ConfigurationRecord {
                 }
                 self.configuration = Some(Configuration { epoch: epoch.next(), chain, start });
                 self.attempt = Attempt::default();
+            }
+            ConfigurationCommand::SetLeastChain(least_chain) => {
+                if self.configuration.is_none() {
+                    return CommandResult::Stale;
+                }
+                self.least_chain = least_chain;
             }
         }
         CommandResult::Done
@@ -233,6 +246,15 @@ mod tests {
         let configuration = record.configuration.unwrap();
         assert_eq!((configuration.epoch, configuration.start), (Epoch(1), None));
         assert_eq!((record.attempt, record.least_chain), (Attempt::default(), 2));
+    }
+
+    #[test]
+    fn change_of_the_least_length_leaves_a_granted_attempt_valid() {
+        let mut record = founded();
+        record.apply(attempt(1, 1, 5));
+        assert_eq!(record.apply(ConfigurationCommand::SetLeastChain(1)), CommandResult::Done);
+        assert_eq!(record.apply(configure(1, 1, &[member_id(1)])), CommandResult::Done);
+        assert_eq!(record.least_chain, 1);
     }
 
     #[test]

@@ -51,6 +51,10 @@ pub trait ApplySink: Send + Sync + 'static {
     fn spawn_feeder(&self, applying: BoxFuture<'static, ()>) {
         tokio::spawn(applying);
     }
+
+    /// Tells all clients that wait for an entry that its outcome is unknown. Called before entries are committed that
+    /// must not be acknowledged, because too few disks have them.
+    fn abandon_waiters(&self) {}
 }
 
 /// Metadata of an image: a snapshot of the whole state machine, stored in this node's data directory.
@@ -173,6 +177,8 @@ pub struct ChainView {
     pub epoch: Epoch,
     /// The members, from primary to tail.
     pub members: Vec<MemberId>,
+    /// The operator's minimum chain length for accepting writes. 0 before the chain is founded.
+    pub least_length: u32,
     /// The last epoch that this replica has sealed, by promising to acknowledge nothing more in it.
     pub sealed: Epoch,
     /// The last index known to be committed.
@@ -277,6 +283,12 @@ pub trait Strategy: Send + Sync + 'static {
     /// group. Does nothing in majority mode.
     fn remove_from_chain(&self, _disk: DiskId) -> BoxFuture<'_, Result<(), ChangeError>> {
         std::future::ready(Ok(())).boxed()
+    }
+
+    /// Changes the minimum chain length for accepting writes. Needs a quorum of the configuration group, but no working
+    /// chain. Fails in majority mode.
+    fn set_least_length(&self, _length: u32) -> BoxFuture<'_, Result<(), ChangeError>> {
+        std::future::ready(Err(ChangeError::Refused("only a chain has a least length".into()))).boxed()
     }
 
     /// Handles a stream of chain messages with the header `envelope`, until the stream ends. `arrivals` tracks when the

@@ -237,7 +237,8 @@ impl AdminService for AdminApi {
     ) -> Result<Response<pb::ListLimitsResponse>, Status> {
         let listed = self.node.modules.limits(deadline(&request)).await;
         let (used, level) = listed.map_err(|error| errors::error_with_details(&self.node, error))?;
-        let limits = used.into_iter().map(limits::message).collect();
+        let least_length = self.node.modules.least_length().map(limits::least_length_message);
+        let limits = used.into_iter().map(limits::message).chain(least_length).collect();
         Ok(Response::new(pb::ListLimitsResponse { feature_level: level.into(), limits }))
     }
 
@@ -249,13 +250,18 @@ impl AdminService for AdminApi {
         let given = &request.get_ref().limits;
         let named = given.iter().map(|limit| format!("{} {}", limit.name, limit.value)).collect::<Vec<_>>();
         let change = self.change(&request, format!("set limits: {}", named.join(", "))).await;
-        let (change, changes) = change.check(limits::changes(given.clone()).map_err(invalid_argument)).await?;
-        let set = self.node.modules.set_limits(changes, deadline).await;
+        let (change, changes) = change.check(limits::parse_change(given.clone()).map_err(invalid_argument)).await?;
+        let modules = &self.node.modules;
+        let set = match changes {
+            limits::LimitChange::Application(changes) => modules.set_limits(changes, deadline).await.map(Some),
+            limits::LimitChange::LeastLength(length) => modules.set_least_length(length).await.map(|()| None),
+        };
         let index = set.map_err(|error| match error {
             SetLimitsError::Node(error) => errors::error_with_details(&self.node, error).into(),
             error => refused(error),
         });
-        Ok(Response::new(pb::SetLimitsResponse { log_index: change.end(index).await?.0 }))
+        let index = change.end(index).await?;
+        Ok(Response::new(pb::SetLimitsResponse { log_index: index.unwrap_or_default().0 }))
     }
 
     async fn erase(&self, request: Request<pb::EraseRequest>) -> Result<Response<pb::EraseResponse>, Status> {

@@ -68,11 +68,13 @@ impl Coordinator {
                     "only {disk} can answer clients: wait until the state machine of another replica is as far"
                 ))
             }
+            // The minimum doesn't apply to a cluster with one replica, so one of two replicas may be removed.
             ChangeRequest::Remove(_) | ChangeRequest::Leave(_)
-                if members <= self.record.least_chain as usize && members > 1 =>
+                if members <= self.record.least_chain as usize && members > 1 && self.voters.len() > 2 =>
             {
                 Err(format!(
-                    "the chain has {members} members, and takes writes from {} on: add a replica first",
+                    "the chain has {members} members, and takes writes from {} on: add a replica first, or lower \
+                     `replicator limits --least-length`",
                     self.record.least_chain
                 ))
             }

@@ -51,9 +51,9 @@ pub struct Replica {
     promise_stored: Promise,
     measurements: Measurements,
     configuration: Option<Configuration>,
-    /// Minimum chain length for accepting writes. `None` until the configuration record is known; until then a primary
-    /// rejects writes.
-    least_chain: Option<u32>,
+    /// Minimum chain length for accepting writes, and the epoch of the configuration record that states it. `None` until
+    /// the record is known; until then a primary rejects writes.
+    least_chain: Option<(u32, Epoch)>,
     log_progress: LogProgress,
     state: State,
     fetching: Fetching,
@@ -121,7 +121,7 @@ impl Replica {
         match event {
             ReplicaEvent::Tick => self.tick(log),
             ReplicaEvent::Configured { configuration, least_chain } => {
-                self.least_chain = Some(least_chain);
+                self.least_chain = Some((least_chain, configuration.epoch));
                 self.adopt_configuration(configuration, log);
             }
             ReplicaEvent::Received { from, message } => self.on_message(from, message, log),
@@ -239,7 +239,10 @@ impl Replica {
 
     fn on_proposal(&mut self, entries: Vec<Bytes>, log: &dyn LogView) {
         let length = self.configuration.as_ref().map_or(0, |configuration| configuration.chain.len());
-        let long_enough = self.least_chain.is_some_and(|least| length >= least as usize);
+        // A peer's message may bring a configuration before the record does. A chain of one must not rely on the record
+        // of an earlier epoch, as the minimum may have risen since.
+        let is_current = |epoch| length > 1 || epoch >= self.epoch();
+        let long_enough = self.least_chain.is_some_and(|(least, epoch)| length >= least as usize && is_current(epoch));
         let taken = self.if_active(log, |active, context| {
             if !active.is_primary() {
                 Err(ProposalRefusal::NotPrimary)

@@ -178,4 +178,8 @@ impl ApplySink for ApplyHandle {
         let work = self.work.clone();
         tokio::spawn(async move { work.send(Work::Spawn(applying)).await });
     }
+
+    fn abandon_waiters(&self) {
+        self.waiters.clear();
+    }
 }

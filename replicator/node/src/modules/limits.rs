@@ -1,4 +1,5 @@
 //! Reads and changes the application's resource limits, such as memory and sessions. A change is a log entry.
+//! A chain's minimum length is a limit too, but is stored by the chain's configuration group.
 
 use std::time::Instant;
 
@@ -6,6 +7,7 @@ use replicator_machine::{
     Command, LimitsRefusal, Outcome,
     limits::{Limit, LimitUse},
 };
+use replicator_replication::ChangeError;
 use replicator_types::LogIndex;
 
 use super::{
@@ -26,6 +28,9 @@ pub enum SetLimitsError {
     /// The change needs a new module instance, and its dry run couldn't finish, for example for lack of memory.
     #[error("{0}")]
     Unable(String),
+    /// The chain's minimum length can't have this value, or can't be changed now.
+    #[error("{0}. Nothing was done")]
+    LeastLength(String),
 }
 
 impl Modules {
@@ -63,5 +68,31 @@ impl Modules {
             Outcome::Refused(refusal) => Err(NodeError::from(refusal).into()),
             other => unreachable!("a change of limits became {other:?}"),
         }
+    }
+
+    /// Returns the minimum chain length for accepting writes. `None` in majority mode.
+    #[must_use]
+    pub fn least_length(&self) -> Option<u32> {
+        Some(self.replica.running().ok()?.strategy.chain()?.least_length)
+    }
+
+    /// Changes the minimum chain length for accepting writes. Works while the chain is too short for writes.
+    ///
+    /// # Errors
+    /// As [`Self::set_limits`].
+    pub async fn set_least_length(&self, length: u32) -> Result<(), SetLimitsError> {
+        let (running, refused) = (self.replica.running()?, SetLimitsError::LeastLength);
+        let replicas = running.members().iter().filter(|member| !member.witness).count();
+        if length as usize > replicas.max(2) {
+            return Err(refused(format!("there are {replicas} replicas: the chain would never take a write")));
+        }
+        if self.holds_upgrade() {
+            let why = "an older program can't read this change: first end the hold with `replicator upgrade --finish`";
+            return Err(refused(why.into()));
+        }
+        running.strategy.set_least_length(length).await.map_err(|error| match error {
+            ChangeError::Refused(why) => refused(why),
+            _ => NodeError::OutcomeUnknown.into(),
+        })
     }
 }

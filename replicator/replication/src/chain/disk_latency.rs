@@ -5,42 +5,23 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use replicator_chain::SLOW_LATENCY;
 use replicator_storage::Log;
-use replicator_types::{
-    DiskId,
-    codec::{self, Format},
-};
-use serde::{Deserialize, Serialize};
+use replicator_types::DiskId;
 use tokio::sync::{mpsc::UnboundedSender, watch};
 
-use super::Input;
-use crate::{
-    ChainView, GroupView, Member,
-    transport::{Envelope, Peers},
+use super::{
+    Input,
+    questions::{ChainLinks, ChainQuestion},
 };
+use crate::{ChainView, GroupView, Member};
 
 /// Interval between measurements.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Timeout of the `DiskLatency` RPC. The transport adds an allowance for network latency.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// An RPC between the nodes of a chain.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum ChainQuestion {
-    /// Requests the receiver's current fsync latency. Response: [`Duration`].
-    DiskLatency,
-}
-
-impl Format for ChainQuestion {
-    const WHAT: &'static str = "request of a chain";
-    /// Distinguishes these RPCs from Raft's and the steward's, which also arrive as `PeerRequest::Strategy`.
-    const VERSION: u8 = 128;
-}
-
 /// The task that monitors this node's fsync latency and, on the coordinator, that of all replicas.
 pub(super) struct DiskWatch {
-    pub(super) peers: Peers,
-    /// The header of outgoing messages. Each RPC fills in the receiver.
-    pub(super) envelope: Envelope,
+    pub(super) links: ChainLinks,
     pub(super) log: Arc<dyn Log>,
     pub(super) view: watch::Receiver<GroupView>,
     pub(super) chain: watch::Receiver<ChainView>,
@@ -63,7 +44,7 @@ impl DiskWatch {
             }
             was_slow = is_slow;
             let coordinator = self.chain.borrow().coordinator;
-            if coordinator == Some(self.envelope.from) {
+            if coordinator == Some(self.links.envelope.from) {
                 let members = self.view.borrow().members.clone();
                 let asked = members.iter().filter(|member| !member.witness).map(|member| self.latency_of(member));
                 let latencies = join_all(asked).await.into_iter().flatten().collect();
@@ -74,13 +55,10 @@ impl DiskWatch {
 
     /// Returns `member`'s fsync latency, or `None` if the RPC fails.
     async fn latency_of(&self, member: &Member) -> Option<(DiskId, Duration)> {
-        if member.disk == self.envelope.from {
+        if member.disk == self.links.envelope.from {
             return Some((member.disk, self.log.flush_time()));
         }
-        let channel = self.peers.member(member.disk, &member.peer_address).ok()?;
-        let envelope = Envelope { to: member.disk, ..self.envelope };
-        let question = codec::encode(&ChainQuestion::DiskLatency).into();
-        let latency = channel.strategy(envelope, question, ANSWER_MAX).await.ok()?;
+        let latency = self.links.ask(member, ChainQuestion::DiskLatency, ANSWER_MAX).await.ok()?;
         Some((member.disk, latency))
     }
 }

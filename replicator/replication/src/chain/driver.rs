@@ -18,10 +18,10 @@ use std::{
 use bytes::Bytes;
 use replicator_chain::{
     ChangeRequest, CommandResult, ConfigurationCommand, ConfigurationRecord, Coordinator, CoordinatorEffect,
-    CoordinatorEvent, Measurements, MemberId, Message, Replica, ReplicaEvent,
+    CoordinatorEvent, Measurements, MemberId, Message, Replica, ReplicaEffect, ReplicaEvent,
 };
 use replicator_storage::Log;
-use replicator_types::{DiskId, Epoch, LogIndex, codec};
+use replicator_types::{DiskId, Epoch, LogIndex, Position, codec};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{
@@ -42,7 +42,7 @@ use super::{
     proposals::{Proposals, Proposer},
 };
 use crate::{
-    ChainView, ChangeError, GroupView, Images, Member, PromiseStore, ProposalOutcome, Strategy as _,
+    ApplySink, ChainView, ChangeError, GroupView, Images, Member, PromiseStore, ProposalOutcome, Strategy as _,
     applying::ApplyTarget,
     majority::Majority,
     transport::{Envelope, Frame},
@@ -69,8 +69,8 @@ pub(super) enum Input {
     Read(oneshot::Sender<Option<LogIndex>>),
     /// The local steward's request to reconfigure the chain, and the channel for its result.
     ChangeRequest(ChangeRequest, oneshot::Sender<Result<(), ChangeError>>),
-    /// A command that the configuration group has committed.
-    Decided(ConfigurationCommand),
+    /// A command that the configuration group has committed, and its position in that group's log.
+    Decided(Position, ConfigurationCommand),
     /// A command that this node proposed to the configuration group, and that was rejected or has an unknown outcome.
     ProposalRefused(ConfigurationCommand),
     /// A durable image covers the log through this index, so those entries may be purged.
@@ -106,6 +106,7 @@ pub(super) struct DriverParts {
     pub(super) log: Arc<dyn Log>,
     pub(super) promises: Arc<dyn PromiseStore>,
     pub(super) images: Arc<dyn Images>,
+    pub(super) sink: Arc<dyn ApplySink>,
     pub(super) group: Arc<Majority>,
     pub(super) mesh: Mesh,
     /// The minimum chain length for accepting writes. Used only if this node proposes the first configuration.
@@ -136,6 +137,10 @@ pub(super) struct Driver {
     members: Arc<[Member]>,
     /// The chain's configuration, as decided by the configuration group.
     record: ConfigurationRecord,
+    /// The position, in the configuration group's log, of the last command that left the chain with several members.
+    last_replicated: Option<Position>,
+    /// The minimum chain length in force, as last passed to the replica and the coordinator.
+    least_in_force: u32,
     /// The replicas that sent a `Beat` (a heartbeat to the coordinator) before the chain had its first configuration.
     alive: KnownReplicas,
     ticks: u64,
@@ -172,6 +177,8 @@ impl Driver {
             transfer: None,
             members: Arc::default(),
             record: ConfigurationRecord::default(),
+            last_replicated: None,
+            least_in_force: 0,
             alive: KnownReplicas::default(),
             ticks: 0,
             leader: None,
@@ -256,7 +263,7 @@ impl Driver {
                 self.change_requests.add(request, self.parts.view.borrow().epoch, done);
                 self.repeat_change_requests();
             }
-            Input::Decided(command) => self.apply_configuration_command(command),
+            Input::Decided(position, command) => self.apply_configuration_command(position, command),
             Input::ProposalRefused(command) => self.step_coordinator(CoordinatorEvent::ProposalRefused(command)),
             Input::Purge(through) => self.purge(through),
             Input::Unable(disks) => self.step_coordinator(CoordinatorEvent::Unable(disks)),
@@ -266,19 +273,37 @@ impl Driver {
     }
 
     /// Applies a committed `command` to the configuration record and, unless it is stale, notifies both state machines.
-    fn apply_configuration_command(&mut self, command: ConfigurationCommand) {
+    fn apply_configuration_command(&mut self, position: Position, command: ConfigurationCommand) {
         self.change_requests.record_progress(self.record.configuration.as_ref());
         if self.record.apply(command) == CommandResult::Stale {
             return;
         }
-        if let Some(configuration) = self.record.configuration.clone() {
-            self.step_replica(ReplicaEvent::Configured { configuration, least_chain: self.record.least_chain });
+        if self.record.configuration.as_ref().is_some_and(|now| now.chain.len() > 1) {
+            self.last_replicated = Some(position);
         }
-        self.step_coordinator(CoordinatorEvent::Recorded(self.record.clone()));
+        self.announce_record();
         if self.change_requests.wanted().next().is_some() {
             self.publish_state(); // Publish first, so that a requester sees its change in this node's view.
             self.answer_fulfilled_requests();
         }
+    }
+
+    /// Returns the minimum chain length for accepting writes: the recorded minimum, or 1 in a cluster with one replica.
+    /// When such a cluster grows, the exception lasts until a second replica has joined the chain, so that writes
+    /// continue while that replica copies the state.
+    fn find_least_length(&self) -> u32 {
+        let is_alone = self.record.configuration.as_ref().is_some_and(|now| now.chain.len() == 1);
+        if is_alone && self.parts.group.had_one_replica(self.last_replicated) { 1 } else { self.record.least_chain }
+    }
+
+    /// Passes the configuration record to both state machines, with the minimum chain length in force.
+    fn announce_record(&mut self) {
+        let least_chain = self.find_least_length();
+        self.least_in_force = least_chain;
+        if let Some(configuration) = self.record.configuration.clone() {
+            self.step_replica(ReplicaEvent::Configured { configuration, least_chain });
+        }
+        self.step_coordinator(CoordinatorEvent::Recorded(ConfigurationRecord { least_chain, ..self.record.clone() }));
     }
 
     /// Routes `message` to the coordinator, the replica or both. A `Beat` is for the coordinator, but the replica also
@@ -306,6 +331,9 @@ impl Driver {
     fn tick(&mut self) {
         self.ticks += 1;
         self.measure();
+        if self.find_least_length() != self.least_in_force {
+            self.announce_record(); // All replicas but one have been removed.
+        }
         let voters = self.members.iter().filter(|member| member.voter).count();
         let cut_off = voters > 0 && 2 * self.voters_away().count() >= voters;
         self.cut_off_ticks = if cut_off { self.cut_off_ticks + 1 } else { 0 };
@@ -479,6 +507,15 @@ impl Driver {
         let effects = replica.step(event, &DriverLog { log: &*self.parts.log, failed: &unreadable });
         if let Some(what) = unreadable.into_inner() {
             return self.fail(what);
+        }
+        // A new epoch commits the entries that were in flight, although only its members may have them. If these are too
+        // few, no client may get an outcome. Retries are new entries, which wait until the chain is long enough.
+        let is_too_short = |effect: &ReplicaEffect| match effect {
+            ReplicaEffect::Entered(now) | ReplicaEffect::Left(now) => now.chain.len() < self.least_in_force as usize,
+            _ => false,
+        };
+        if effects.iter().any(is_too_short) {
+            self.parts.sink.abandon_waiters();
         }
         for effect in effects {
             if self.failed.is_some() {

@@ -19,7 +19,7 @@ impl ApplySink for GroupSink {
             match codec::decode::<ConfigurationCommand>(&entry) {
                 Ok(command) => {
                     tracing::debug!(%position, ?command, "the configuration group has decided");
-                    let _ = self.0.send(Input::Decided(command));
+                    let _ = self.0.send(Input::Decided(position, command));
                 }
                 // A newer release wrote this entry. Skipping it would make the nodes' configuration records diverge.
                 Err(error) => {

@@ -10,11 +10,13 @@ mod disk_latency;
 mod driver;
 mod founding;
 mod group;
+mod least_length;
 mod log_view;
 mod measuring;
 mod mesh;
 pub mod offline;
 mod proposals;
+mod questions;
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
@@ -36,11 +38,12 @@ use tokio::{
 };
 
 use self::{
-    disk_latency::{ChainQuestion, DiskWatch},
+    disk_latency::DiskWatch,
     driver::{Driver, DriverMessage, Input},
     group::GroupSink,
     measuring::IncomingStream,
     mesh::Mesh,
+    questions::{ChainLinks, ChainQuestion},
 };
 use crate::{
     ApplySink, ChainView, ChangeError, CommittedEntry, GroupView, Images, PeerMessageError, PromiseStore,
@@ -82,6 +85,9 @@ pub struct Chain {
     member_id: MemberId,
     log: Arc<dyn Log>,
     group: Arc<Majority>,
+    /// The configuration group's runtime, which owns the connections of `links`.
+    runtime: Handle,
+    links: ChainLinks,
     inputs: mpsc::UnboundedSender<Input>,
     /// Limits the number of queued messages from peers.
     wire_permits: Arc<Semaphore>,
@@ -127,7 +133,7 @@ impl Chain {
         let (commit, committable) = watch::channel(ApplyTarget::of_image(image));
         let applying = ApplyFeeder {
             log: parts.log.clone(),
-            sink: parts.sink,
+            sink: parts.sink.clone(),
             images: Some(parts.images.clone()),
             ahead: ReadAhead::default(),
             decode: decode_record,
@@ -136,9 +142,9 @@ impl Chain {
         let (failing, told) = (applied.clone().failed(), inputs.clone());
         group.spawn(async move { told.send(Input::Failed(failing.await)) });
         let log = parts.log.clone();
+        let links = ChainLinks { peers: parts.peers.clone(), envelope: parts.envelope };
         let disks = DiskWatch {
-            peers: parts.peers.clone(),
-            envelope: parts.envelope,
+            links: links.clone(),
             log: log.clone(),
             view: viewed.clone(),
             chain: seen.clone(),
@@ -153,6 +159,7 @@ impl Chain {
             log: parts.log,
             promises: parts.promises,
             images: parts.images,
+            sink: parts.sink,
             group: majority.clone(),
             mesh: Mesh::new(parts.peers, parts.envelope, inputs.clone(), tick),
             least_chain: parts.least_chain,
@@ -165,7 +172,19 @@ impl Chain {
         let ended = group.spawn(Driver::new(driver).run(incoming));
         let ended = ended.map(|why| why.unwrap_or_else(|_| "its task has ended".to_owned())).boxed().shared();
         let wire_permits = Arc::new(Semaphore::new(WIRE_WAITING_MAX));
-        Ok(Self { member_id, log, group: majority, inputs, wire_permits, view: viewed, chain: seen, ended, applied })
+        Ok(Self {
+            member_id,
+            log,
+            group: majority,
+            runtime: group.clone(),
+            links,
+            inputs,
+            wire_permits,
+            view: viewed,
+            chain: seen,
+            ended,
+            applied,
+        })
     }
 
     /// Sends an input to the driver, and awaits the reply. `None` if the driver has stopped or drops the reply channel.
@@ -254,6 +273,11 @@ impl Strategy for Chain {
         self.request_change(ChangeRequest::Remove(disk))
     }
 
+    fn set_least_length(&self, length: u32) -> BoxFuture<'_, Result<(), ChangeError>> {
+        let change = least_length::set(length, self.links.clone(), self.group.clone(), self.chain.clone());
+        self.runtime.spawn(change).map(|done| done.unwrap_or(Err(ChangeError::Stopping))).boxed()
+    }
+
     fn on_messages(
         &self,
         envelope: Envelope,
@@ -299,8 +323,14 @@ impl Strategy for Chain {
         if question.first() != Some(&ChainQuestion::VERSION) {
             return self.group.on_question(question);
         }
-        let question: Result<ChainQuestion, PeerMessageError> = codec::decode(&question).map_err(Into::into);
-        std::future::ready(question.map(|ChainQuestion::DiskLatency| Frame::new(self.log.flush_time()))).boxed()
+        async move {
+            Ok(match codec::decode(&question)? {
+                ChainQuestion::DiskLatency => Frame::new(self.log.flush_time()),
+                ChainQuestion::KnowsLeastLength => Frame::new(()),
+                ChainQuestion::SetLeastLength(length) => Frame::new(least_length::propose(&self.group, length).await),
+            })
+        }
+        .boxed()
     }
 
     fn chain(&self) -> Option<ChainView> {

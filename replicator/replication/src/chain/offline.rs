@@ -31,6 +31,7 @@ pub fn read<L: ReadLog + ?Sized>(log: &L) -> Result<ConfigurationHistory, GroupH
         greatest = greatest.max(match &command {
             ConfigurationCommand::Found { epoch, .. } | ConfigurationCommand::Attempt { epoch, .. } => *epoch,
             ConfigurationCommand::Configure { epoch, .. } => epoch.next(),
+            ConfigurationCommand::SetLeastChain(_) => Epoch(0),
         });
         record.apply(command);
         let known = configurations.last().map(|last| last.epoch);

@@ -10,7 +10,7 @@ use openraft::{
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
 use replicator_steward::{Leadership, MemberChange, MembershipState, Tenure};
-use replicator_types::{DiskId, Epoch, LogIndex};
+use replicator_types::{DiskId, Epoch, LogIndex, Position};
 
 use super::{
     Majority,
@@ -58,6 +58,12 @@ impl Majority {
         let leader = metrics.current_leader.filter(|leader| *leader == vote.voted_for);
         let leader = leader.map(|disk| Tenure { epoch: Epoch(vote.term), disk });
         GroupState { leader, members: members.into(), version: MembersVersion(*stored.log_id()), leadership }
+    }
+
+    /// Returns true if a committed membership after the log position `after` has only one replica. Only for a group
+    /// without images, which keeps all its memberships.
+    pub(crate) fn had_one_replica(&self, after: Option<Position>) -> bool {
+        self.memberships.had_one_replica(after)
     }
 
     /// Completes when [`Self::state`] may have changed, which happens with every log entry.

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use super::{
     log_store::invalid,
-    types::{ImageMembership, LogId, TypeConfig, encoded_command, log_id, position},
+    types::{ImageMembership, LogId, TypeConfig, encoded_command, log_id, members, position},
 };
 use crate::{
     CommittedEntry, Image, Images,
@@ -52,6 +52,13 @@ impl Memberships {
 
     fn last(&self) -> Members {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).last().cloned().unwrap_or_default()
+    }
+
+    /// Returns true if a membership after position `after` has exactly one node that isn't a witness. Learners count.
+    pub(super) fn had_one_replica(&self, after: Option<Position>) -> bool {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut later = all.iter().rev().take_while(|stored| stored.log_id().as_ref().map(position) > after);
+        later.any(|stored| members(stored.membership()).iter().filter(|member| !member.witness).count() == 1)
     }
 
     /// Returns the encoded membership as of position `at`, for an image. Discards older memberships, so `at` must not

@@ -7,8 +7,32 @@ use replicator_machine::{
 };
 use replicator_proto::replicator::v1 as pb;
 
+/// The name of a chain's minimum length for accepting writes.
+const LEAST_LENGTH: &str = "least_length";
+
+/// A valid request to change limits.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum LimitChange {
+    Application(Vec<(Limit, u64)>),
+    /// Is stored in another log than the application's limits, so one request can't change both atomically.
+    LeastLength(u32),
+}
+
+pub(super) fn parse_change(given: Vec<pb::LimitValue>) -> Result<LimitChange, String> {
+    match given.iter().find(|limit| limit.name == LEAST_LENGTH).map(|limit| u32::try_from(limit.value)) {
+        None => changes(given).map(LimitChange::Application),
+        Some(_) if given.len() > 1 => Err(format!("{LEAST_LENGTH} can't be changed together with other limits")),
+        Some(Ok(length @ 1..)) => Ok(LimitChange::LeastLength(length)),
+        Some(_) => Err(format!("{LEAST_LENGTH} must be from 1 to the number of replicas")),
+    }
+}
+
+pub(super) fn least_length_message(length: u32) -> pb::LimitUse {
+    pb::LimitUse { name: LEAST_LENGTH.into(), value: length.into(), used: None }
+}
+
 /// Resolves the limit names in a request, and returns each limit with its new value. Fails on an unknown name.
-pub(super) fn changes(given: Vec<pb::LimitValue>) -> Result<Vec<(Limit, u64)>, String> {
+fn changes(given: Vec<pb::LimitValue>) -> Result<Vec<(Limit, u64)>, String> {
     let change = |pb::LimitValue { name, value }| {
         Limit::from_operators(&name, value).ok_or_else(|| format!("no limit is called {name:?}; ListLimits names them"))
     };

@@ -32,6 +32,10 @@ and a half times the memory of --memory-pages, which also leaves enough to activ
 pub struct LimitsArgs {
     #[command(flatten)]
     changes: ChangeFlags,
+    /// In a chain: how many replicas must store a write, unless the cluster has only one. Default: 2. With 1, the last
+    /// replica goes on alone, and the loss of its disk loses acknowledged writes. Give no other limit with it
+    #[arg(long, value_name = "N")]
+    least_length: Option<u32>,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
@@ -53,13 +57,15 @@ pub(super) async fn run(args: LimitsArgs) -> Result<(), Failure> {
     let mut admin = client.admin(endpoint).await?;
     let mut told = admin.list_limits(pb::ListLimitsRequest {}).await?.into_inner();
     warn_if_old(status, args.cluster.format());
-    let limits = args.changes.limit_values()?;
+    let mut limits = args.changes.limit_values()?;
+    limits.extend(args.least_length.map(|length| pb::LimitValue { name: "least_length".into(), value: length.into() }));
     let pages = limits.iter().find(|limit| limit.name == Limit::MemoryPages.name()).map(|limit| limit.value);
     let mut changed = None;
     if !limits.is_empty() {
         let mut request = Request::new(pb::SetLimitsRequest { limits });
         request.set_timeout(CHANGE_TIMEOUT);
-        changed = Some(admin.set_limits(request).await?.into_inner().log_index);
+        // A change of the least length is no entry of the application's log.
+        changed = Some(admin.set_limits(request).await?.into_inner().log_index).filter(|index| *index > 0);
         told = admin.list_limits(pb::ListLimitsRequest {}).await?.into_inner();
     }
     let limits: Vec<_> = told

@@ -182,9 +182,10 @@ pub(super) fn next(Recovered { node, others, least_chain, .. }: &Recovered, join
             next += &format!("- start {} {how}\n", names.join(", "));
         }
     }
-    if *least_chain > 1 {
+    if *least_chain > 1 && others.iter().any(|(_, witness)| !witness) {
         next += &format!(
-            "- the chain takes writes from {least_chain} members on (chain.least_length): until then it only reads\n"
+            "- the chain takes writes from {least_chain} members on: until then it only reads, unless you lower \
+             `replicator limits --least-length`\n"
         );
     }
     next + "- the module's requests to other servers are held, as they may have been sent before: `replicator fetches` lists, ends \

@@ -42,7 +42,8 @@ const COMMANDS: [(&str, &str, Operands); 31] = [
     (
         "limits",
         "--apply-fuel --query-fuel --memory-pages --request-bytes --output-bytes --sessions --session-window --session-ttl-ms \
-         --session-ttl-max-ms --retained-push-bytes --tick-ms --snapshot-fuel --restore-fuel --chunk-bytes --kept-reply-bytes",
+         --session-ttl-max-ms --retained-push-bytes --tick-ms --snapshot-fuel --restore-fuel --chunk-bytes --kept-reply-bytes \
+         --least-length",
         Operands::Plain,
     ),
     ("logout", "", Operands::Plain),

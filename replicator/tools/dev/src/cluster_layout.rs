@@ -80,11 +80,14 @@ impl ClusterLayout {
         self.nodes().saturating_sub(1) / 2
     }
 
-    /// The settings of the replication mode, which are appended to every node's configuration.
+    /// The settings of the replication mode, which are appended to every node's configuration. A chain goes on with
+    /// its last replica: all nodes share one computer, so a second copy would protect nothing.
     pub fn settings(&self) -> String {
         match self.mode {
             Mode::Majority => String::new(),
-            Mode::Chain => format!("mode = \"chain\"\n\n[chain]\npersist_order = \"{}\"\n", self.order()),
+            Mode::Chain => {
+                format!("mode = \"chain\"\n\n[chain]\nleast_length = 1\npersist_order = \"{}\"\n", self.order())
+            }
         }
     }
 

@@ -6,22 +6,28 @@ use anyhow::Context as _;
 use replicator_cluster::Cluster;
 use replicator_node::config::{ConfigError, NodeConfig, NodeFlags};
 
-/// Merges two TOML texts. `defaults` has one key per line, followed by at most one table. A top-level key in `given`
-/// overrides the same key in `defaults`.
+/// Merges two TOML texts. `defaults` has one key per line, followed by at most one table. A key in `given` overrides the
+/// same key in `defaults`.
 #[must_use]
 pub(crate) fn combine(defaults: &str, given: &str) -> String {
     fn key(line: &str) -> Option<&str> {
         Some(line.split_once('=')?.0.trim())
     }
     let is_before_tables = |line: &&str| !line.trim_start().starts_with('[');
-    let replaced: Vec<&str> = given.lines().take_while(is_before_tables).filter_map(key).collect();
-    let is_kept = |line: &&str| key(line).is_some_and(|key| !replaced.contains(&key));
+    let is_set_in = |lines: &[&str], line: &str| {
+        key(line).is_some() && lines.iter().copied().take_while(is_before_tables).any(|other| key(other) == key(line))
+    };
+    let given: Vec<&str> = given.lines().collect();
+    let is_kept = |line: &&str| key(line).is_some() && !is_set_in(&given, line);
     let mut lines: Vec<&str> = defaults.lines().take_while(is_before_tables).filter(is_kept).collect();
-    lines.extend(given.lines());
+    lines.extend(&given);
     // TOML allows each header only once, and all keys that follow it belong to its table.
-    let table: Vec<&str> = defaults.lines().skip_while(is_before_tables).collect();
+    let mut table: Vec<&str> = defaults.lines().skip_while(is_before_tables).collect();
     match table.first().and_then(|header| lines.iter().position(|line| line.trim_start().starts_with(header))) {
-        Some(at) => drop(lines.splice(at..=at, table)),
+        Some(at) => {
+            table.retain(|line| !is_set_in(&lines[at + 1..], line));
+            lines.splice(at..=at, table);
+        }
         None => lines.extend(table),
     }
     lines.join("\n") + "\n"
@@ -56,6 +62,7 @@ mod tests {
     #[test]
     fn given_settings_replace_and_extend_the_defaults() {
         assert_eq!(combine("a = 1\nb = 1\n[t]\nc = 1\n", "a = 2\r\n[t]\r\nb = 2"), "b = 1\na = 2\n[t]\nc = 1\nb = 2\n");
+        assert_eq!(combine("[t]\nb = 1\nc = 1\n", "[t]\nb = 2\n[u]\nc = 2"), "[t]\nc = 1\nb = 2\n[u]\nc = 2\n");
         for given in ["", "log = \"debug\"", "[chain]\nleast_length = 2", "[[fetch_host]]\nhost = \"localhost:9\""] {
             assert_eq!(checked(given), Ok(()));
         }

@@ -82,6 +82,8 @@ async fn list(client: &Client, endpoint: &str) -> anyhow::Result<pb::ListLimitsR
     Ok(client.admin(endpoint).await?.list_limits(pb::ListLimitsRequest {}).await?.into_inner())
 }
 
+/// Returns the application's limits. A chain's least length must stay, as the injected faults rely on it.
 fn values(listed: pb::ListLimitsResponse) -> Vec<pb::LimitValue> {
-    listed.limits.into_iter().map(|pb::LimitUse { name, value, .. }| pb::LimitValue { name, value }).collect()
+    let limits = listed.limits.into_iter().filter(|limit| limit.name != "least_length");
+    limits.map(|pb::LimitUse { name, value, .. }| pb::LimitValue { name, value }).collect()
 }

@@ -139,9 +139,12 @@ fn impossible_change_requests_are_refused_with_a_remedy() {
     let mut harness = Harness::new(&[1]);
     refused(&mut harness, ChangeRequest::Remove(DiskId(1)), "add a replica first");
     refused(&mut harness, ChangeRequest::Primary(DiskId(2)), "wait until it has joined");
+    let mut harness = Harness::new(&[1, 2, 3]);
+    harness.coordinator.record.least_chain = 3;
+    refused(&mut harness, ChangeRequest::Remove(DiskId(1)), "takes writes from 3");
     let mut harness = Harness::new(&[1, 2]);
     harness.coordinator.record.least_chain = 2;
-    refused(&mut harness, ChangeRequest::Remove(DiskId(1)), "takes writes from 2");
+    assert_eq!(harness.coordinator.check_request(ChangeRequest::Remove(DiskId(1))), Ok(()), "one replica is left");
     harness.grants = false;
     harness.done.clear();
     harness.step(CoordinatorEvent::ChangeRequested(ChangeRequest::Primary(DiskId(2))));

@@ -130,6 +130,17 @@ fn chain_below_its_minimum_length_refuses_writes() {
 }
 
 #[test]
+fn chain_of_one_does_not_rely_on_the_minimum_of_an_earlier_epoch() {
+    let mut harness = Harness::new(member_id(1), PersistOrder::Parallel, timing(), Vec::new());
+    let [first, later] = [1, 3].map(|epoch| configuration(epoch, &[member_id(1)], None));
+    harness.step(ReplicaEvent::Configured { configuration: first, least_chain: 1 });
+    harness.receive(2, Message::Configured { configuration: later.clone() });
+    assert_eq!(harness.propose(&["x"]), [ReplicaEffect::Refused(ProposalRefusal::ChainTooShort)]);
+    harness.step(ReplicaEvent::Configured { configuration: later, least_chain: 1 });
+    assert!(matches!(harness.propose(&["x"])[0], ReplicaEffect::Accepted(_)));
+}
+
+#[test]
 fn empty_proposal_is_refused() {
     let mut harness = Harness::member(1, PersistOrder::Parallel, timing());
     assert_eq!(harness.propose(&[]), vec![ReplicaEffect::Refused(ProposalRefusal::Empty)]);

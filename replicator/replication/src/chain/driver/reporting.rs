@@ -84,11 +84,12 @@ impl Driver {
             let is_member = self.parts.replica.as_ref().is_some_and(|replica| !replica.status().chain.is_empty());
             return (!is_member).then(|| "there is no chain yet".to_owned());
         };
-        let (length, least) = (configuration.chain.len(), self.record.least_chain as usize);
+        let (length, least) = (configuration.chain.len(), self.least_in_force as usize);
         if length < least {
             let members = self.chain_names(&configuration.chain);
             return Some(format!(
-                "the chain has {length} of the {least} replicas that writes need ({members}): start or add a replica"
+                "the chain has {length} of the {least} replicas that writes need ({members}): start or add a replica, \
+                 or accept fewer copies with `replicator limits --least-length {length}`"
             ));
         }
         let seconds = (self.parts.tick * u32::try_from(self.interrupted_ticks).unwrap_or(u32::MAX)).as_secs();
@@ -128,6 +129,7 @@ impl Driver {
         self.parts.chain.send_replace(ChainView {
             epoch,
             members: chain,
+            least_length: self.record.least_chain,
             sealed: status.as_ref().map(|status| status.promise.epoch).unwrap_or_default(),
             committed: status.as_ref().and_then(|status| Some(status.commit?.index)),
             link: status.and_then(|status| status.link),
