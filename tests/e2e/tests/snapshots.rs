@@ -564,6 +564,11 @@ fn keep_deletes_only_the_files_of_its_cluster() {
         fs::write(&files[2], "unreadable")?;
         save(&own, &folder, &["--keep", "1"]).await?;
         ensure!(files.map(|file| file.exists()) == [false, true, true], "it has deleted the wrong files");
+
+        let keep = ["--keep", "1"];
+        let shared = s.dir().join("shared");
+        tokio::try_join!(save(&own, &shared, &keep), save(&other, &shared, &keep))?;
+        ensure!(fs::read_dir(&shared)?.count() == 2, "saves of the same second haven't left a file each");
         Ok(())
     });
 }

@@ -25,6 +25,8 @@ use crate::{
 
 /// The prefix and suffix of temporary file names.
 pub(crate) const UNFINISHED: (&str, &str) = (".replicator-", ".new");
+/// The mode of a file that is kept. The umask applies, as to any new file.
+const ORDINARY_MODE: u32 = 0o666;
 
 /// An output file that is written atomically. Dropping it before [`Self::finish`] deletes the temporary file.
 pub struct NewFile {
@@ -45,18 +47,11 @@ impl NewFile {
     /// whether an existing file may be replaced; None means never.
     pub fn begin(path: &Path, force: Option<bool>) -> Result<Self, Failure> {
         let destination = Destination::find(path, force)?;
-        let folder = match &destination {
-            Destination::Named { path, .. } => folder_of(path).to_owned(),
-            Destination::Stream(_) => std::env::temp_dir(),
+        let scratch = match &destination {
+            Destination::Named { path, .. } => create_scratch(folder_of(path), ORDINARY_MODE)?,
+            Destination::Stream(_) => create_scratch(&std::env::temp_dir(), 0o600)?,
         };
-        let mut builder = Builder::new();
-        builder.prefix(UNFINISHED.0).suffix(UNFINISHED.1);
-        if matches!(destination, Destination::Named { .. }) {
-            builder.permissions(Permissions::from_mode(0o666)); // The umask applies, as to any new file.
-        }
-        let made =
-            builder.tempfile_in(&folder).with_context(|| format!("can't create a file in {}", folder.display()))?;
-        Ok(Self { scratch: made.into_temp_path(), destination })
+        Ok(Self { scratch, destination })
     }
 
     /// Finishes the file, and prints the command's result. If the file went to standard output, the result goes to
@@ -94,6 +89,44 @@ impl NewFile {
             }
         }
     }
+}
+
+/// An output file that gets the first free name in its folder, even if other programs create files there meanwhile.
+/// Dropping it before [`Self::finish`] deletes the temporary file.
+pub(crate) struct UnnamedFile {
+    /// The temporary file: write to it, or replace it by another file.
+    pub(crate) scratch: TempPath,
+    folder: PathBuf,
+}
+
+impl UnnamedFile {
+    pub(crate) fn begin(folder: &Path) -> Result<Self, Failure> {
+        Ok(Self { scratch: create_scratch(folder, ORDINARY_MODE)?, folder: folder.to_owned() })
+    }
+
+    /// Durably renames the file to the first of `names` that doesn't exist, and returns its path.
+    pub(crate) fn finish(self, names: impl IntoIterator<Item = String>) -> Result<PathBuf, Failure> {
+        let Self { mut scratch, folder } = self;
+        let rename = || {
+            File::open(&scratch)?.sync_all()?;
+            for path in names.into_iter().map(|name| folder.join(name)) {
+                match scratch.persist_noclobber(&path) {
+                    Ok(()) => return File::open(&folder)?.sync_all().map(|()| path),
+                    Err(failed) if failed.error.kind() == ErrorKind::AlreadyExists => scratch = failed.path,
+                    Err(failed) => return Err(failed.error),
+                }
+            }
+            Err(ErrorKind::AlreadyExists.into())
+        };
+        Ok(rename().with_context(|| format!("can't write a file in {}", folder.display()))?)
+    }
+}
+
+fn create_scratch(folder: &Path, mode: u32) -> anyhow::Result<TempPath> {
+    let mut builder = Builder::new();
+    builder.prefix(UNFINISHED.0).suffix(UNFINISHED.1).permissions(Permissions::from_mode(mode));
+    let made = builder.tempfile_in(folder).with_context(|| format!("can't create a file in {}", folder.display()))?;
+    Ok(made.into_temp_path())
 }
 
 impl Destination {
@@ -164,6 +197,20 @@ mod tests {
         assert_eq!(fs::read_to_string(&file).unwrap(), "two");
         assert!(matches!(write(folder.path(), true, "x"), Err(Failure::Usage(_))));
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn files_that_are_written_together_get_different_names() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = ["one", "two"].map(|content| {
+            let new = UnnamedFile::begin(folder.path()).unwrap();
+            fs::write(&new.scratch, content).unwrap();
+            new
+        });
+        let paths = files.map(|new| new.finish(["a", "b", "c"].map(String::from)).unwrap());
+        assert_eq!(paths, ["a", "b"].map(|name| folder.path().join(name)));
+        assert_eq!(paths.map(|path| fs::read_to_string(path).unwrap()), ["one", "two"]);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
     }
 
     #[test]

@@ -10,9 +10,17 @@ use crate::new_file::UNFINISHED;
 
 /// The prefix and suffix of the file names that --keep creates. Between them is the time.
 const NAMED: (&str, &str) = ("replicator-", "Z.snapshot");
+/// How many names a save tries.
+const NAMES_MAX: u64 = 3_600;
+
+/// Returns the possible names of a snapshot that is saved at `now`, the best first. Another save into the same folder
+/// may have begun in the same second, so the names of the next seconds follow.
+pub(super) fn names_from(now: Timestamp) -> impl Iterator<Item = String> {
+    (0..NAMES_MAX).map(move |seconds| name_of(now + Duration::from_secs(seconds)))
+}
 
 /// Returns the file name for a snapshot that is saved at this time. The names sort by time.
-pub(super) fn name_of(now: Timestamp) -> String {
+fn name_of(now: Timestamp) -> String {
     format!("{}{}{}", NAMED.0, now.strftime("%FT%H%M%S"), NAMED.1)
 }
 

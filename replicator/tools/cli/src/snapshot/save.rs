@@ -14,17 +14,18 @@ use replicator_storage::{
     NodeDir, SavedSnapshotHead, SavedSnapshotSource, SavedSnapshotWriter, StorageError, restrict_umask,
 };
 use replicator_types::LogIndex;
+use serde_json::Value;
 
 use super::{
     images::saved_json,
-    keeping::{is_of_cluster, name_of, remove_oldest, remove_unfinished},
+    keeping::{is_of_cluster, names_from, remove_oldest, remove_unfinished},
     online::{candidates, fetch, name_node, save_from_any},
     until,
 };
 use crate::{
     ClusterArgs, Failure,
     module::online::{Reach, Replica},
-    new_file::NewFile,
+    new_file::{NewFile, UnnamedFile},
     output::{self, Format},
     signals::run_until_signal,
     stopped,
@@ -70,22 +71,36 @@ pub struct SaveArgs {
     cluster: ClusterArgs,
 }
 
-pub(super) async fn run(mut args: SaveArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: SaveArgs) -> Result<(), Failure> {
     restrict_umask();
-    let kept = args.keep.map(|keep| (args.file.clone(), keep));
-    if let Some((folder, _)) = &kept {
-        fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
-        remove_unfinished(folder);
-        args.file = folder.join(name_of(Timestamp::now()));
-    }
-    let new = NewFile::begin(&args.file, Some(args.force))?;
+    let format = args.cluster.output.output;
+    let Some(keep) = args.keep else {
+        let new = NewFile::begin(&args.file, Some(args.force))?;
+        let (head, up_to_date) = save(&args, &new.scratch).await?;
+        let (json, text) = describe(&head, up_to_date, &args.file);
+        return new.finish_with(format, json, || text);
+    };
+    let folder = &args.file;
+    fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
+    remove_unfinished(folder);
+    let (names, new) = (names_from(Timestamp::now()), UnnamedFile::begin(folder)?);
+    let (head, up_to_date) = save(&args, &new.scratch).await?;
+    let saved = new.finish(names)?;
+    let (json, text) = describe(&head, up_to_date, &saved);
+    output::print(format, json, || text)?;
+    let removed = remove_oldest(folder, &saved, keep as usize, |file| is_of_cluster(file, head.manifest.info.cluster));
+    Ok(removed.with_context(|| format!("can't remove older ones in {}", folder.display()))?)
+}
+
+/// Writes the snapshot into `file`. Returns the same as [`from_cluster`].
+async fn save(args: &SaveArgs, file: &Path) -> Result<(SavedSnapshotHead, Option<bool>), Failure> {
     let format = args.cluster.output.output;
     let (head, up_to_date) = match (&args.data_dir, args.until) {
-        (Some(folder), None) => (from_folder(folder, args.index.map(LogIndex), &new.scratch)?, None),
-        (Some(folder), Some(until_us)) => (from_log(folder, until_us, &new.scratch, format)?, None),
+        (Some(folder), None) => (from_folder(folder, args.index.map(LogIndex), file)?, None),
+        (Some(folder), Some(until_us)) => (from_log(folder, until_us, file, format)?, None),
         (None, _) => {
-            // After a signal, returning drops `new`, which deletes the temporary file.
-            let saved = run_until_signal(from_cluster(&args, &new.scratch)).await;
+            // After a signal, the caller drops the temporary file, which deletes it.
+            let saved = run_until_signal(from_cluster(args, file)).await;
             saved.map_err(|signal| anyhow!("{signal}; nothing was saved"))??
         }
     };
@@ -95,19 +110,17 @@ pub(super) async fn run(mut args: SaveArgs) -> Result<(), Failure> {
             "no primary has confirmed that this replica has all acknowledged requests, so the snapshot may lack some of them",
         );
     }
-    let mut json = saved_json(&head);
-    json["file"] = args.file.display().to_string().into();
+    Ok((head, up_to_date))
+}
+
+/// Returns the command's result, as JSON and as text.
+fn describe(head: &SavedSnapshotHead, up_to_date: Option<bool>, file: &Path) -> (Value, String) {
+    let mut json = saved_json(head);
+    json["file"] = file.display().to_string().into();
     json["up_to_date"] = up_to_date.into();
-    new.finish_with(format, json, || {
-        let (info, bytes) = (&head.manifest.info, output::bytes(head.manifest.data_bytes));
-        let (node, index, file) = (&head.origin.node, info.position.index, args.file.display());
-        format!("saved {} of {node} up to entry {index} ({bytes} of state) into {file}", info.cluster)
-    })?;
-    if let Some((folder, keep)) = kept {
-        remove_oldest(&folder, &args.file, keep as usize, |file| is_of_cluster(file, head.manifest.info.cluster))
-            .with_context(|| format!("can't remove older ones in {}", folder.display()))?;
-    }
-    Ok(())
+    let (info, bytes) = (&head.manifest.info, output::bytes(head.manifest.data_bytes));
+    let (node, index, file) = (&head.origin.node, info.position.index, file.display());
+    (json, format!("saved {} of {node} up to entry {index} ({bytes} of state) into {file}", info.cluster))
 }
 
 fn from_folder(folder: &Path, index: Option<LogIndex>, file: &Path) -> Result<SavedSnapshotHead, Failure> {
