@@ -248,7 +248,7 @@ impl Node {
         };
         let cleaning = images.clone();
         blocking(move || cleaning.clean()).await?;
-        images.load_initial_image().await?;
+        images.load_initial_image(|why| identity.replica.set_stage(ReplicaState::Checking(why.to_owned()))).await?;
         restarting.report.send_modify(|restart| {
             restart.own = logs.last_index();
             restart.image = self.applier.state.borrow().index().unwrap_or_default();

@@ -25,7 +25,7 @@ use replicator_replication::{
 };
 use replicator_storage::AnchoredEntries;
 use replicator_tls::Caller;
-use replicator_types::{Position, codec};
+use replicator_types::{ClusterId, Lineage, Position, codec};
 use serde::Serialize;
 use tonic::{
     Request, Response, Status, Streaming,
@@ -174,17 +174,7 @@ async fn answer(
             single_answer(node.requests.on_deliver(pushes).await.map_err(envelope_error)?)
         }
         PeerRequest::FetchImage { history, at_least, known, offset, not_of_primary } => {
-            // A new node doesn't know this node's replica id yet, so the request has no envelope. Check only the
-            // cluster and the lineage.
-            if Some(history) != node.status().cluster {
-                return Err(Status::failed_precondition("this node takes no part in that cluster's history"));
-            }
-            node.identity.check_validated().map_err(envelope_error)?;
-            if not_of_primary && node.is_primary() {
-                return Err(Status::failed_precondition(
-                    "this node is the primary; another one's image is wanted first",
-                ));
-            }
+            check_image_request(&node, history, not_of_primary)?;
             let known = known.map(|Payload(manifest)| manifest).unwrap_or_default();
             let served = node.images.serve(at_least, &known, offset).await.map_err(internal)?;
             let served = served.ok_or_else(|| Status::not_found(format!("no image of {at_least} here")))?;
@@ -200,6 +190,11 @@ async fn answer(
                 Ok(piece.map(|piece| (Frame::new(ImagePart::Piece(piece)), served)))
             });
             single_answer(ImagePart::Manifest(manifest)).chain(pieces).boxed()
+        }
+        PeerRequest::TakeImage { history, at_least, not_of_primary } => {
+            check_image_request(&node, history, not_of_primary)?;
+            let running = node.running().map_err(|error| Status::unavailable(error.to_string()))?;
+            single_answer(node.images.take_for_peer(&running, at_least).await.map_err(internal)?)
         }
         PeerRequest::FetchModule(hash) => {
             let chunks = modules::chunks(&node, hash).await?;
@@ -229,6 +224,19 @@ async fn answer(
         PeerRequest::Clock => single_answer(node.environment.clock.now_us()),
         PeerRequest::LogEnd { history, log } => single_answer(node.logs.end(history, &log).map_err(envelope_error)?),
     })
+}
+
+/// Checks that this node may provide an image to a peer of `history`. A new node doesn't know this node's replica id
+/// yet, so such a request has no envelope.
+fn check_image_request(node: &Node, history: (ClusterId, Lineage), not_of_primary: bool) -> Result<(), Status> {
+    if Some(history) != node.status().cluster {
+        return Err(Status::failed_precondition("this node takes no part in that cluster's history"));
+    }
+    node.identity.check_validated().map_err(envelope_error)?;
+    if not_of_primary && node.is_primary() {
+        return Err(Status::failed_precondition("this node is the primary; another one's image is wanted first"));
+    }
+    Ok(())
 }
 
 /// Handles an RPC while the node is repairing its logs. Only `FetchLog` is served.

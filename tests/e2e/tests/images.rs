@@ -197,6 +197,38 @@ fn damaged_image_is_replaced_by_an_older_one_or_a_peers() {
 }
 
 #[test]
+fn node_without_an_intact_image_asks_a_peer_to_take_one() {
+    scenario(async |s| {
+        for mode in s.one_of(MODES) {
+            let mut cluster = cluster(s, mode, "").await?;
+            let primary = cluster.wait_primary().await?;
+            let (damaged, follower) = ((primary + 1) % 3, (primary + 2) % 3);
+            let session = cluster.client()?.open_session(None).await?;
+            for _ in 0..2 {
+                session.execute("add x 1").await?;
+                cluster.counter_at(damaged, "x").await?; // Waits until the node has applied the write.
+                cluster.replicator(&["snapshot", "take", &cluster[damaged].name]).await?.exits(0)?;
+            }
+            wait_purged(&cluster, &[damaged], 0).await?;
+            cluster.counter_at(follower, "x").await?;
+            cluster[damaged].shut_down().await?;
+            image_files(&cluster, damaged)?.iter().try_for_each(flip_a_byte)?;
+            let count_images = |cluster: &Cluster| {
+                anyhow::Ok([image_files(cluster, primary)?.len(), image_files(cluster, follower)?.len()])
+            };
+            ensure!(count_images(&cluster)? == [0, 0], "{mode}: a peer has an image already");
+
+            cluster.restart(damaged).await?;
+            ensure!(cluster.counter_at(damaged, "x").await? == 2, "{mode}: it has lost a write");
+            let counts = count_images(&cluster)?;
+            ensure!(counts == [0, 1], "{mode}: the primary and the follower have {counts:?} images");
+            cluster.verify().await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "takes long: make test-all"]
 fn image_transfer_resumes_after_a_kill() {
     scenario(async |s| {

@@ -51,6 +51,11 @@ const CONFIRM_MAX: Duration = Duration::from_secs(1);
 /// How long to keep a partially received image while a peer that may have the rest is failing, before starting over
 /// with another image.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a peer may need to take an image before the next peer is asked.
+const TAKE_MAX: Duration = Duration::from_secs(60);
+/// Minimum interval between two rounds of `TakeImage` RPCs. A peer whose disk is full writes a part of an image each
+/// time.
+pub(super) const TAKE_INTERVAL_MIN: Duration = Duration::from_secs(3);
 /// Delay between attempts to fetch an image.
 pub(super) const RETRY: Duration = Duration::from_millis(300);
 
@@ -118,6 +123,28 @@ impl NodeImages {
             }
         }
         Err(unsuitable(why))
+    }
+
+    /// Asks the peers to take an image at or after `at_least`, in the order of [`Self::fetch_first`], until one has
+    /// such an image. Otherwise returns each peer's reason. Without this request, the next image may be days away.
+    pub(super) async fn request_image(&self, at_least: Position) -> Result<(), ImagesError> {
+        let history =
+            self.folder.dir.meta().cluster.ok_or_else(|| unsuitable("this node belongs to no cluster yet"))?;
+        let (mut sources, mut reasons) = (self.sources_by_distance().await, Vec::new());
+        while let Some(peer) = sources.pop_front() {
+            let taken = async {
+                self.addresses.channel(&peer.address)?.take_image(history, at_least, peer.others_first, TAKE_MAX).await
+            };
+            match taken.await {
+                Ok(()) => {
+                    tracing::info!(peer = peer.node, %at_least, "a peer has provided an image on request");
+                    return Ok(());
+                }
+                Err(TransportError::Refused(_)) if peer.others_first => postpone(&mut sources, peer),
+                Err(error) => reasons.push(format!("{} at {}: {error}", peer.node, peer.address)),
+            }
+        }
+        Err(unsuitable(if reasons.is_empty() { "no peer is known".to_owned() } else { reasons.join("; ") }))
     }
 
     /// Cross-checks the image's digest with the replicas other than `from`. Fails if a replica that isn't quarantined

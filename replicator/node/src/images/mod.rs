@@ -242,32 +242,16 @@ impl NodeImages {
 
     /// Loads the newest intact image at startup, if there is one. If the log doesn't contain the image's position, the
     /// log is reset to continue after the image (safety rule 22). If the log was purged and no usable image is left,
-    /// fetches an image from a peer, retrying until that succeeds.
+    /// fetches an image from a peer, and tells `waiting` why that lasts.
     ///
     /// # Errors
     /// If the log can't be written, an intact image can't be loaded, or reading the needed image fails and no peer
     /// provides another.
-    pub(crate) async fn load_initial_image(self: &Arc<Self>) -> Result<(), StartError> {
+    pub(crate) async fn load_initial_image(self: &Arc<Self>, waiting: impl Fn(&str)) -> Result<(), StartError> {
         let purged = self.log.ends().purged;
         let (mut from, unread) = self.newest_here(purged).await?;
-        while let Some(needed) = purged.filter(|_| from.is_none()) {
-            tracing::warn!(%needed, "the log begins after this entry, and no image is intact: asking peers for one");
-            let mut receiver = self.fetching.lock().await;
-            match self.fetch_first(needed, true, &mut receiver).await {
-                Ok((peer, manifest)) => {
-                    let what = format!("no image was whole; {peer} gave that of {}", manifest.position());
-                    self.folder.note_repairs(&[Repair::new(&self.folder.dir.path().join(IMAGES), None, what)]);
-                    from = Some(manifest);
-                }
-                Err(why) => {
-                    let remedy = "if the peers have only older images, run `replicator snapshot take PEER`";
-                    tracing::warn!(%why, remedy, "no peer has sent an image yet");
-                    if let Some(error) = unread {
-                        return Err(error.into()); // The next start may be able to read the image.
-                    }
-                    tokio::time::sleep(fetching::RETRY).await;
-                }
-            }
+        if let Some(needed) = purged.filter(|_| from.is_none()) {
+            from = Some(self.load_from_peers(needed, unread, waiting).await?);
         }
         self.remove_damaged(from.as_ref().map(ImageManifest::position))?;
         let Some(manifest) = from else { return Ok(()) };
@@ -281,6 +265,48 @@ impl NodeImages {
         let (done, durable) = oneshot::channel();
         self.log.flush(Box::new(move |result| drop(done.send(result))))?;
         Ok(durable.await.unwrap_or(Ok(()))?)
+    }
+
+    /// Loads a peer's image at or after `needed`, and asks the peers to take one if they serve none. Retries until that
+    /// succeeds, unless there is an `unread` error of a local image, which the next start may be able to read.
+    async fn load_from_peers(
+        self: &Arc<Self>,
+        needed: Position,
+        unread: Option<StorageError>,
+        waiting: impl Fn(&str),
+    ) -> Result<ImageManifest, StorageError> {
+        tracing::warn!(%needed, "the log begins after this entry, and no image is intact: asking peers for one");
+        waiting("no image is intact: getting one from a peer");
+        let mut receiver = self.fetching.lock().await;
+        let mut requested_at = None::<Instant>;
+        loop {
+            let mut fetched = self.fetch_first(needed, true, &mut receiver).await;
+            let is_due = requested_at.is_none_or(|at| at.elapsed() >= fetching::TAKE_INTERVAL_MIN);
+            if fetched.is_err() && is_due {
+                let requested = self.request_image(needed).await;
+                requested_at = Some(Instant::now());
+                fetched = match requested {
+                    Ok(()) => self.fetch_first(needed, true, &mut receiver).await,
+                    Err(why) => Err(why),
+                };
+            }
+            match fetched {
+                Ok((peer, manifest)) => {
+                    let what = format!("no image was whole; {peer} gave that of {}", manifest.position());
+                    self.folder.note_repairs(&[Repair::new(&self.folder.dir.path().join(IMAGES), None, what)]);
+                    return Ok(manifest);
+                }
+                Err(why) if is_due => {
+                    tracing::warn!(%why, "no peer has sent an image yet");
+                    waiting(&format!("no image is intact, and no peer has sent one yet: {why}"));
+                }
+                Err(_) => {}
+            }
+            if let Some(error) = unread {
+                return Err(error);
+            }
+            tokio::time::sleep(fetching::RETRY).await;
+        }
     }
 
     /// Loads the newest usable local image at or after `purged`, and returns its manifest. If there is none, returns
@@ -392,15 +418,19 @@ impl NodeImages {
     }
 
     /// Creates the replacement for a divergent state machine, and describes its source. In order of preference, that is
-    /// a peer's image, a remaining local image, or the empty state if the log was never purged. `purged` is the last
-    /// purged position.
+    /// a peer's image, a remaining local image, or the empty state if the log was never purged. Failing those, a peer
+    /// takes an image. `purged` is the last purged position.
     pub(crate) async fn create_replacement_machine(
         self: &Arc<Self>,
         purged: Option<Position>,
     ) -> Result<(Machine, String), ImagesError> {
         let mut receiver = self.fetching.lock().await;
-        let fetched = self.fetch_first(purged.unwrap_or_default(), false, &mut receiver).await;
+        let mut fetched = self.fetch_first(purged.unwrap_or_default(), false, &mut receiver).await;
         let own = self.list_readable_images()?.pop().filter(|own| Some(own.position()) >= purged);
+        if let (Err(_), None, Some(needed)) = (&fetched, &own, purged) {
+            self.request_image(needed).await?;
+            fetched = self.fetch_first(needed, false, &mut receiver).await;
+        }
         let (whose, position) = match (fetched, own) {
             (Ok((peer, manifest)), _) => (format!("{peer}'s image"), manifest.position()),
             (Err(_), Some(own)) => ("its own image".to_owned(), own.position()),

@@ -297,7 +297,7 @@ async fn unreadable_image_with_right_checksums_is_kept_and_stops_the_start() {
         take_next(&node, &running, &mut writes).await;
         rewrite_newest_image(&node, change);
         let before = node.images.list_readable_images().expect("a folder");
-        let error = node.images.load_initial_image().await.expect_err("the image makes no sense");
+        let error = node.images.load_initial_image(|_| ()).await.expect_err("the image makes no sense");
         assert!(!error.is_damage() && error.to_string().contains("The program is at fault"), "{error}");
         assert_eq!(node.images.list_readable_images().expect("a folder"), before);
     }
@@ -330,6 +330,6 @@ async fn damaged_image_is_kept_until_it_is_replaced() {
     assert!(images.newest_here(None).await.expect("damage is no error").0.is_none());
     assert_eq!(images.store.list().expect("a folder").len(), 1);
     assert!(images.open_for(Position::default(), None, 0).expect("a folder").is_none(), "peers don't get it");
-    images.load_initial_image().await.expect("the log is complete");
+    images.load_initial_image(|_| ()).await.expect("the log is complete");
     assert!(images.store.list().expect("a folder").is_empty());
 }

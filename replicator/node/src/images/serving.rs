@@ -1,12 +1,12 @@
-//! Sends an image to a peer.
+//! Sends an image to a peer, and takes one for a peer that finds none.
 
 use std::sync::Arc;
 
 use replicator_storage::{ImageManifest, StorageError};
 use replicator_types::{Position, codec};
 
-use super::{NodeImages, outgoing::OutgoingImage};
-use crate::folder::blocking;
+use super::{NodeImages, TakeImageError, outgoing::OutgoingImage, taking::BUSY_RETRY};
+use crate::{folder::blocking, replica::RunningReplica};
 
 impl NodeImages {
     /// Opens an image at or after `at_least` for a peer's `FetchImage` RPC. Resumes at `offset` if the image that
@@ -21,6 +21,28 @@ impl NodeImages {
         let known = codec::decode(known_manifest).ok();
         let images = self.clone();
         blocking(move || images.open_for(at_least, known, offset)).await
+    }
+
+    /// Handles a peer's `TakeImage` RPC: returns once [`Self::serve`] has an image at or after `at_least`. Takes an
+    /// image only if necessary, so a repeated request costs nothing.
+    ///
+    /// # Errors
+    /// If the state machine hasn't reached `at_least`, or the image can't be taken.
+    pub async fn take_for_peer(
+        self: &Arc<Self>,
+        running: &Arc<RunningReplica>,
+        at_least: Position,
+    ) -> Result<(), TakeImageError> {
+        while self.serve(at_least, &[], 0).await?.is_none() {
+            if self.applier.state.borrow().position < Some(at_least) {
+                return Err(TakeImageError::Behind(at_least));
+            }
+            match self.take_image_and_purge(running).await {
+                Err(error) if error.is_busy() => tokio::time::sleep(BUSY_RETRY).await, // That image may suffice.
+                taken => return taken.map(drop),
+            }
+        }
+        Ok(())
     }
 
     /// Opens the partially transferred image `known` at `offset` if possible, and otherwise the newest image from its

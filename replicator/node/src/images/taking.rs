@@ -25,8 +25,8 @@ pub(super) const IMAGE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(200);
 /// How long an operator's command waits for another image to finish.
 const BUSY_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Retry interval of an operator's command while another image is being taken.
-const BUSY_RETRY: Duration = Duration::from_millis(100);
+/// Retry interval of an operator's or a peer's request while another image is being taken.
+pub(super) const BUSY_RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TakenImage {
@@ -79,6 +79,9 @@ pub enum TakeImageError {
     Storage(#[from] StorageError),
     #[error("this node has taken no image yet; leave out --newest, and it takes one")]
     NoImage,
+    /// A peer needs an image of a later position.
+    #[error("this node hasn't applied {0}")]
+    Behind(Position),
     /// The state machine has halted, or the node is shutting down.
     #[error("the state machine stands still")]
     Halted,

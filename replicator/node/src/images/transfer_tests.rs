@@ -90,6 +90,7 @@ async fn server(
         client_memory_bytes: 1 << 30,
         peer_listen_address: None,
         join: None,
+        private_network: false,
         metrics_address: None,
         allowed_origins: Vec::new(),
         access: AccessConfig::default(),
@@ -500,7 +501,7 @@ async fn unreadable_last_image_is_kept_and_the_start_is_retried() {
     fs::remove_file(&manifest).expect("a file");
     // Reading address 0 of this file fails with EIO, like a bad sector.
     std::os::unix::fs::symlink("/proc/self/mem", &manifest).expect("a link");
-    let error = images.load_initial_image().await.expect_err("nobody else has one");
+    let error = images.load_initial_image(|_| ()).await.expect_err("nobody else has one");
     assert!(matches!(&error, StartError::Storage(error) if error.is_unread()), "{error}");
     assert!(fs::exists(&manifest).expect("a folder"));
 }

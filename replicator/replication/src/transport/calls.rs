@@ -168,6 +168,18 @@ impl PeerChannel {
         Ok(ImageStream { call, parts })
     }
 
+    /// Makes the peer take an image, unless it has one at or after `at_least`. With `not_of_primary`, a primary rejects
+    /// the request.
+    pub async fn take_image(
+        &self,
+        history: (ClusterId, Lineage),
+        at_least: Position,
+        not_of_primary: bool,
+        bound: Duration,
+    ) -> Result<(), TransportError> {
+        self.ask(PeerRequest::TakeImage { history, at_least, not_of_primary }, bound).await
+    }
+
     /// Reads `entries` from the peer's log named `log`, provided that this log contains the position `anchor`.
     pub async fn fetch_log(
         &self,

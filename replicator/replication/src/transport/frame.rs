@@ -17,7 +17,8 @@ use tonic::{
 /// The first byte of each message between nodes: the highest feature level that the sender supports.
 ///
 /// Released messages, and the types in them, never change. A new message is a new last variant of an enum. It raises
-/// this version, and is sent only to nodes that have reported at least that version.
+/// this version, and is sent only to nodes that have reported at least that version. The exception is a request
+/// whose sender can go on after an older node has rejected it.
 pub const PROTOCOL_VERSION: u8 = replicator_types::FEATURE_LEVEL;
 
 /// An outgoing message, encoded lazily when the connection is ready for it.

@@ -121,6 +121,10 @@ pub enum PeerRequest {
     /// Tells a node to join the sender's cluster. Sent by the member that handles `member add`. Response: the
     /// [`JoinAnswer`] that the node has got for its own [`Self::Join`].
     Invite(Invitation),
+    /// Asks the receiver to take an image, unless it has one that includes `at_least`. Sent by a node that has no
+    /// intact image, after no peer has served its [`Self::FetchImage`], whose fields these are. Response: `()`, once
+    /// the image is durable. Release 0.8 rejects it as malformed.
+    TakeImage { history: (ClusterId, Lineage), at_least: Position, not_of_primary: bool },
 }
 
 /// An operator's request that a node join a cluster.
