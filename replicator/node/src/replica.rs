@@ -3,6 +3,7 @@
 
 mod delays;
 mod unheard;
+mod unknown_callers;
 
 use std::{
     sync::{
@@ -19,6 +20,7 @@ use replicator_replication::{
 use replicator_types::DiskId;
 use tokio::sync::watch;
 
+use self::unknown_callers::UnknownCallers;
 pub(crate) use self::{
     delays::{DelayMeter, Delays},
     unheard::{UnheardPeer, explain_unheard_peers},
@@ -110,6 +112,7 @@ pub(crate) struct Replica {
     unheard: Arc<Mutex<Vec<UnheardPeer>>>,
     /// Why the last join request hasn't completed. Empty if no reason is known.
     join_obstacle: Arc<Mutex<String>>,
+    pub(crate) unknown_callers: Arc<UnknownCallers>,
 }
 
 impl Replica {
@@ -120,6 +123,7 @@ impl Replica {
             excluded: Arc::default(),
             unheard: Arc::default(),
             join_obstacle: Arc::default(),
+            unknown_callers: Arc::default(),
         }
     }
 

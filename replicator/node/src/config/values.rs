@@ -86,13 +86,20 @@ impl HostPort {
         if is_routable(&self.0) { &self.0 } else { "" }
     }
 
+    /// Returns true if the host is `localhost` or a numeric loopback address, which only this computer can reach.
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
+        let host = self.0.rsplit_once(':').map_or("", |(host, _)| host);
+        let is_numeric = self.0.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+        is_numeric || host == "localhost" || host.ends_with(".localhost")
+    }
+
     /// Returns true if this is a host name that resolved to `bound`, a loopback address that other hosts can't reach.
     /// Debian's `/etc/hosts` maps a host's own name to such an address, 127.0.1.1. `localhost` and numeric addresses
     /// are assumed to be intentional.
     #[must_use]
     pub fn leads_only_here(&self, bound: &str) -> bool {
-        let host = self.0.rsplit_once(':').map_or("", |(host, _)| host);
-        let is_meant = self.0.parse::<SocketAddr>().is_ok() || host == "localhost" || host.ends_with(".localhost");
+        let is_meant = self.0.parse::<SocketAddr>().is_ok() || self.is_loopback();
         !is_meant && bound.parse::<SocketAddr>().is_ok_and(|bound| bound.ip().is_loopback())
     }
 }

@@ -79,6 +79,9 @@ impl NodeIdentity {
         for answer in answers {
             self.stop_if_stale(answer).await;
         }
+        for answer in answers.iter().filter(|answer| !answer.replaced) {
+            self.replica.unknown_callers.record_response(answer.disk);
+        }
         let meta = self.folder.dir.meta();
         let is_peer = |it: &HelloAnswer| it.cluster.is_some() && it.cluster == meta.cluster && it.disk != self.disk;
         let mut accepting = answers.iter().filter(|it| !is_probe && is_peer(it) && !it.replaced).map(|it| it.disk);
@@ -175,6 +178,7 @@ impl NodeIdentity {
     pub async fn on_hello(&self, hello: Hello) -> Result<HelloAnswer, EnvelopeError> {
         if let Some((ours, theirs)) = self.folder.dir.meta().cluster.zip(hello.cluster) {
             self.check_history(ours, theirs)?;
+            self.record_call(theirs, hello.disk);
         }
         let answer = self.describe_record(&hello);
         let is_sound = find_staleness(&hello, &answer).is_none() || is_planted("stored-copy");

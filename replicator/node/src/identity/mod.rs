@@ -14,7 +14,8 @@
 //! A node that restarts as the only voter, or before it knows any member, has nobody to ask. It may run on a stale copy,
 //! whose log then keeps growing. Until a member has validated it, it presents the log length at which it started alone
 //! ([`Meta::lone_start`](replicator_storage::Meta::lone_start)). It rejects replication messages, and peers that know it
-//! reject those that it sends (`Peers::with_validation`).
+//! reject those that it sends (`Peers::with_validation`). It serves no client from the first call of an unknown replica
+//! of its cluster until that replica has responded to a `Hello`.
 //!
 //! This file validates the headers of all other messages.
 
@@ -84,6 +85,7 @@ impl NodeIdentity {
     /// If a check fails, or this node isn't a running member yet.
     pub fn check_envelope(&self, envelope: &Envelope) -> Result<Arc<RunningReplica>, EnvelopeError> {
         let (name, Envelope { from, to, incarnation, .. }) = (&self.config.name, envelope);
+        self.record_call(envelope.history(), *from);
         if *to != self.disk {
             return Err(EnvelopeError::AnotherDisk(format!("{name} is disk {}, not {to}", self.disk)));
         }
@@ -107,6 +109,19 @@ impl NodeIdentity {
             }
             Err(error) if *incarnation != STOPPED_NODE => Err(error),
             _ => Ok(running),
+        }
+    }
+
+    /// Suspends the service for clients if this node has restarted alone, and the caller `disk` belongs to the same
+    /// cluster and lineage but was never a member as far as this data directory knows.
+    fn record_call(&self, history: (ClusterId, Lineage), disk: DiskId) {
+        let meta = self.folder.dir.meta();
+        let is_known = || {
+            let is_new_member = || self.replica.running().is_ok_and(|running| running.member(disk).is_some());
+            disk == self.disk || meta.has_member(disk) || meta.peers.contains_key(&disk) || is_new_member()
+        };
+        if meta.lone_start().is_some() && meta.cluster == Some(history) && !is_known() {
+            self.replica.unknown_callers.record_call(disk, Instant::now());
         }
     }
 

@@ -4,9 +4,9 @@ use replicator_environment::Environment;
 use replicator_machine::Limits;
 use replicator_replication::{
     Placement,
-    transport::{Hello, Join},
+    transport::{Envelope, Hello, HelloAnswer, Join},
 };
-use replicator_types::{DiskId, LogIndex};
+use replicator_types::{DiskId, Incarnation, Lineage, LogIndex};
 
 use crate::{addresses::KnownPeer, folder::LOG, founding_tests};
 
@@ -43,6 +43,50 @@ async fn unvalidated_node_reports_no_replacement_and_serves_no_log() {
         let answer = identity.on_hello(namesake.clone()).await.expect("an answer");
         assert_eq!((answer.replaced, node.logs.end(history, LOG).is_ok()), (is_validated, is_validated));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unvalidated_node_serves_no_client_until_an_unknown_caller_has_responded() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = founding_tests::alone(folder.path(), Limits::default(), Environment::real()).await;
+    let (identity, dir) = (&node.identity, &node.identity.folder.dir);
+    let own = node.running().expect("the cluster is founded").envelope;
+    let serves = || node.requests.running_replica().is_ok();
+    let send = |envelope| drop(identity.check_envelope(&envelope));
+    let respond = async |disk| {
+        let answer = HelloAnswer {
+            cluster: Some(own.history()),
+            node: "n2".into(),
+            disk,
+            known_incarnation: Incarnation(0),
+            known_durable: LogIndex(0),
+            last_log_index: LogIndex(0),
+            replaced: false,
+            disk_full: false,
+        };
+        identity.validate(&[answer], true).await;
+    };
+    send(Envelope { from: DiskId(2), ..own });
+    assert!(serves(), "a node that hasn't restarted alone is no copy");
+
+    dir.update(|meta| {
+        meta.set_lone_start(Some(LogIndex(1)));
+        meta.peers.insert(DiskId(3), Default::default());
+    })
+    .expect("there is room");
+    send(Envelope { from: DiskId(3), ..own });
+    send(Envelope { from: DiskId(4), lineage: Lineage(!own.lineage.0), ..own });
+    assert!(serves(), "neither a former member nor another lineage shows that the cluster has grown");
+
+    send(Envelope { from: DiskId(5), ..own });
+    assert!(!serves() && node.why_not_ready().is_some_and(|why| why.contains("old copy")));
+    respond(DiskId(5)).await;
+    assert!(serves());
+
+    identity.on_hello(Hello { node: "n2".into(), disk: DiskId(6), ..identity.probe() }).await.expect("an answer");
+    assert!(!serves());
+    respond(DiskId(6)).await;
+    assert!(serves());
 }
 
 #[tokio::test(flavor = "multi_thread")]

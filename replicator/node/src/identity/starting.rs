@@ -16,14 +16,17 @@ use tokio::time::sleep;
 
 use super::NodeIdentity;
 use crate::{
+    config::NodeConfig,
     folder::StartError,
     replica::{ReplicaState, RunningReplica, explain_unheard_peers},
 };
 
-/// How many heartbeat intervals a restarted lone voter waits for callers. If its data directory is a stale copy, the
-/// real leader retries its heartbeat in each interval, and greets this node within a [`ROUND`] of a rejection. Both
-/// need new connections, so the wait also covers several round trips.
+/// How many heartbeat intervals a restarted lone voter waits for a call. If its data directory is a stale copy, the
+/// real leader retries its heartbeat in each interval.
 const LONE_HEARTBEATS: u64 = 8;
+/// The minimum of that wait if the caller may be on another computer. A distant caller needs a few round trips to
+/// connect. After a power loss, it first needs seconds to give up its old connection, or to retransmit a SYN.
+const LONE_REMOTE_WAIT: Duration = Duration::from_secs(5);
 /// How long a starting node waits for all peers to respond before a majority of the voters suffices. Checked only
 /// between rounds of `Hello` RPCs.
 const GRACE: Duration = Duration::from_secs(1);
@@ -43,12 +46,21 @@ fn is_replaced<'a>(answers: impl Iterator<Item = &'a HelloAnswer> + Clone, count
     judges.clone().count() >= count_min.max(1) && judges.all(|answer| answer.replaced)
 }
 
+/// Returns how long a restarted lone voter waits for a call. Its peers are on the same computer if they call it at a
+/// loopback address, and no proxy stands between that address and the node.
+fn lone_wait(config: &NodeConfig) -> Duration {
+    let local = Duration::from_millis(LONE_HEARTBEATS * config.timing.heartbeat_ms);
+    let is_direct = config.peer_listen_address.as_ref().is_none_or(|listening| *listening == config.peer_address);
+    if is_direct && config.peer_address.is_loopback() { local } else { local.max(LONE_REMOTE_WAIT) }
+}
+
 impl NodeIdentity {
     /// Checks with the peers that this data directory isn't a stale copy (safety rule 2). Stops the node if it is, and
     /// fails if this replica was replaced. Returns the name and last log index of each peer that responded.
     pub(crate) async fn check_disk(&self) -> Result<Vec<(String, LogIndex)>, StartError> {
         if self.folder.dir.meta().lone_start().is_some() {
-            sleep(Duration::from_millis(LONE_HEARTBEATS * self.config.timing.heartbeat_ms)).await;
+            let wait_ms = lone_wait(&self.config).as_millis();
+            tracing::info!(wait_ms, "the only voter waits for a call, in case its data directory is an old copy");
         }
         // Probe first. Otherwise a peer that can't tell a copy from the original would record the copy's start, and
         // then reject the original, although another peer has rejected the copy.
@@ -59,7 +71,8 @@ impl NodeIdentity {
     }
 
     /// Greets the peers until all have responded or, [`GRACE`] after `began`, a majority of the voters including this
-    /// node. The first round skips the peers in `silent`, which finally holds the peers that haven't responded.
+    /// node. A lone voter goes on while it [awaits callers](Self::why_await_callers). The first round skips the peers
+    /// in `silent`, which finally holds the peers that haven't responded.
     async fn await_quorum(
         &self,
         is_probe: bool,
@@ -86,8 +99,14 @@ impl NodeIdentity {
             let agreeing = answered.values().filter(|it| voters.contains(&it.node) && it.cluster.is_some()).count();
             let is_overdue = began.elapsed() >= GRACE;
             if pending.is_empty() || is_overdue && agreeing >= voters.len() / 2 {
-                silent.extend(pending.into_keys());
-                return Ok(answered);
+                let Some(why) = self.why_await_callers(began) else {
+                    silent.extend(pending.into_keys());
+                    return Ok(answered);
+                };
+                self.replica.set_stage(ReplicaState::Checking(why));
+                answered.clear(); // A new caller may have the name of a peer that has responded.
+                sleep(ROUND).await;
+                continue;
             }
             let exclusion = if is_overdue { self.learn_present_members().await? } else { None };
             if self.voter_names() != voters {
@@ -110,6 +129,20 @@ impl NodeIdentity {
                 "asking the voters whether this disk is the newest copy of itself: {agreeing} of {all} agree, {needed} are needed. {why}"
             )));
             sleep(ROUND).await;
+        }
+    }
+
+    /// Explains why a lone voter, whose check `began` at that time, can't start yet: its cluster may still call, or an
+    /// unknown caller hasn't responded. `None` if it can start, or isn't alone.
+    fn why_await_callers(&self, began: Instant) -> Option<String> {
+        self.folder.dir.meta().lone_start()?;
+        let wait = lone_wait(&self.config);
+        match self.replica.unknown_callers.check(Instant::now) {
+            Err(error) => Some(error.to_string()),
+            Ok(()) => (began.elapsed() < wait).then(|| {
+                let seconds = wait.as_secs_f64();
+                format!("as the only voter, it waits {seconds} s for a call, in case its data directory is an old copy")
+            }),
         }
     }
 
@@ -179,5 +212,28 @@ impl NodeIdentity {
              --rejoin",
             self.disk, self.config.name
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::founding_tests;
+
+    #[test]
+    fn lone_voter_waits_for_seconds_only_if_another_computer_can_call() {
+        let wait_ms = |reached: &str, listening: &str| {
+            let mut config = founding_tests::config("data".as_ref());
+            config.peer_address = reached.parse().expect("an address");
+            config.peer_listen_address = listening.parse().ok();
+            lone_wait(&config).as_millis()
+        };
+        for local in ["127.0.0.1:7201", "[::1]:7201", "localhost:7201"] {
+            assert_eq!([wait_ms(local, ""), wait_ms(local, local)], [400, 400], "{local}");
+        }
+        for remote in ["10.0.0.1:7201", "0.0.0.0:7201", "n1.example:7201"] {
+            assert_eq!([wait_ms(remote, ""), wait_ms(remote, "127.0.0.1:7201")], [5_000, 5_000], "{remote}");
+        }
+        assert_eq!(wait_ms("127.0.0.1:7201", "127.0.0.1:7202"), 5_000, "a tunnel may lead anywhere");
     }
 }

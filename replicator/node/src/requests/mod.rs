@@ -190,6 +190,7 @@ impl Requests {
     /// Returns the running replica, if its state machine may serve clients.
     pub(crate) fn running_replica(&self) -> Result<Arc<RunningReplica>, NodeError> {
         let running = self.replica.running()?;
+        self.replica.unknown_callers.check(Instant::now)?;
         self.check_halted().map(|()| running)
     }
 
