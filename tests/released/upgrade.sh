@@ -71,6 +71,11 @@ last=${nodes[-1]}
 upgrade_with_joins
 level_stays || fail "the level was raised before $last had the new program"
 replicas_are_equal "$old" || fail "replicas of both programs differ"
+if [ "$mode" = chain ] && [ "$commit" = 8bee6b9c ]; then # That release stores a least length of 1, and can't change it.
+  limits() { "$new" limits --endpoints "${address[n1]}" "$@" 2>&1; }
+  [[ $(limits) =~ least-length\ +1 ]] || fail "the chain has lost its least length: $(limits)"
+  [[ $(limits --least-length 2) = *"program of $last"* ]] || fail "the least length doesn't wait for $last"
+fi
 "$new" upgrade --hold >/dev/null || fail "the upgrade can't be held"
 replace "$last" "$new"
 level_stays || fail "the level was raised though the upgrade is held"

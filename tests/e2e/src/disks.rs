@@ -8,7 +8,7 @@ use test_harness::copy_folder;
 
 use crate::{Cluster, Scenario};
 
-/// Replication mode of a cluster with three replicas.
+/// Replication mode of a cluster with three replicas. A chain goes on with its last working disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     Majority,
@@ -25,8 +25,10 @@ impl Mode {
     pub async fn prepare(self, s: &Scenario, settings: &str) -> Result<Cluster> {
         let (witnesses, mode) = match self {
             Self::Majority => (0, "mode = \"majority\"\n"),
-            Self::BackupsFirst => (2, "mode = \"chain\"\n[chain]\npersist_order = \"backups-first\"\n"),
-            Self::Parallel => (2, "mode = \"chain\"\n[chain]\npersist_order = \"parallel\"\n"),
+            Self::BackupsFirst => {
+                (2, "mode = \"chain\"\n[chain]\nleast_length = 1\npersist_order = \"backups-first\"\n")
+            }
+            Self::Parallel => (2, "mode = \"chain\"\n[chain]\nleast_length = 1\npersist_order = \"parallel\"\n"),
         };
         s.prepare_with(3, witnesses, &format!("{mode}{settings}")).await
     }

@@ -241,7 +241,22 @@ impl Scenario {
 
     /// Starts a chain that runs `module`.
     pub async fn chain(&self, replicas: usize, witnesses: usize, order: &str, module: &Path) -> Result<Cluster> {
-        let settings = format!("mode = \"chain\"\n[chain]\npersist_order = \"{order}\"\n");
+        self.chain_with(replicas, witnesses, &format!("persist_order = \"{order}\"\n"), module).await
+    }
+
+    /// Like [`Scenario::chain`], for a chain whose last replica takes writes alone.
+    pub async fn chain_down_to_one(
+        &self,
+        replicas: usize,
+        witnesses: usize,
+        order: &str,
+        module: &Path,
+    ) -> Result<Cluster> {
+        self.chain_with(replicas, witnesses, &format!("persist_order = \"{order}\"\nleast_length = 1\n"), module).await
+    }
+
+    async fn chain_with(&self, replicas: usize, witnesses: usize, table: &str, module: &Path) -> Result<Cluster> {
+        let settings = format!("mode = \"chain\"\n[chain]\n{table}");
         let mut cluster = self.prepare_with(replicas, witnesses, &settings).await?;
         cluster.start_all().await?;
         cluster.init(module, &[]).await?;

@@ -1,6 +1,8 @@
 //! Tests chain mode with real processes: members are killed, paused, wiped and restarted under load. No acknowledged
 //! request is lost, none is executed twice, and no read is stale.
 
+mod least_length;
+
 use std::{
     fs,
     time::{Duration, Instant},
@@ -105,7 +107,7 @@ fn killing_each_chain_member_in_turn_loses_and_duplicates_no_write() {
 #[ignore = "repeats the simulation: make test-all"]
 fn chain_of_one_continues_after_two_members_are_killed() {
     scenario(async |s| {
-        let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
+        let mut cluster = s.chain_down_to_one(3, 2, "backups-first", &module("counter")).await?;
         let loads = Load::several(&cluster, 1).await?;
         advance(&loads, 50).await?;
         cluster.kill(&[0, 1])?;
@@ -300,7 +302,7 @@ fn primary_transfer_under_load_fails_no_request() {
 #[ignore = "a further case: make test-all"]
 fn member_removal_under_load_fails_no_request_and_is_permanent() {
     scenario(async |s| {
-        let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
+        let mut cluster = s.chain_down_to_one(3, 2, "backups-first", &module("counter")).await?;
         let loads = Load::several(&cluster, 1).await?;
         advance(&loads, 50).await?;
         // Removes the primary. The others must continue at once.

@@ -131,7 +131,7 @@ fn cluster_recovers_from_one_disk_after_losing_its_majority() {
 #[ignore = "a further case: make test-all"]
 fn chain_recovers_from_a_member_without_its_configuration_group() {
     scenario(async |s| {
-        let mut cluster = s.chain(3, 2, "backups-first", &module("counter")).await?;
+        let mut cluster = s.chain_down_to_one(3, 2, "backups-first", &module("counter")).await?;
         let load = Load::start(&cluster, "x", 8).await?;
         load.advance(100).await?;
         let old = OldHistory::take(&cluster, 1).await?;
@@ -186,7 +186,7 @@ fn chain_recovers_from_a_member_without_its_configuration_group() {
 #[ignore = "takes long: make test-all"]
 fn chain_recovers_from_a_member_of_an_earlier_epoch() {
     scenario(async |s| {
-        let mut cluster = s.chain(3, 2, "parallel", &module("counter")).await?;
+        let mut cluster = s.chain_down_to_one(3, 2, "parallel", &module("counter")).await?;
         add(&cluster, 40).await?;
         cluster.expect_counter("x", 40).await?;
         cluster.kill(&[0])?;
@@ -252,7 +252,7 @@ fn recovered_folder_can_be_recovered_again() {
     scenario(async |s| {
         for chain in [false, true] {
             let mut cluster = match chain {
-                true => s.chain(2, 1, "backups-first", &module("counter")).await?,
+                true => s.chain_down_to_one(2, 1, "backups-first", &module("counter")).await?,
                 false => s.cluster(3, &module("counter")).await?,
             };
             let others = if chain { "n2,w1" } else { "n2,n3" };

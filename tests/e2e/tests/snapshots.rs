@@ -22,9 +22,9 @@ use serde_json::{Value, json};
 
 const IMAGES: &str = "[images]\nlog_bytes = 262144\n";
 
-/// Three replicas, and the witnesses of a chain, which aren't started.
+/// Three replicas, and the witnesses of a chain, which aren't started. A restored replica takes writes alone.
 async fn blank(s: &Scenario, mode: &str) -> Result<Cluster> {
-    s.blank_by(mode, IMAGES).await
+    s.blank_by(mode, &format!("[chain]\nleast_length = 1\n{IMAGES}")).await
 }
 
 async fn cluster(s: &Scenario, mode: &str, of: &str) -> Result<Cluster> {

@@ -22,13 +22,14 @@ use super::{
 #[serde(deny_unknown_fields, default)]
 pub struct ChainConfig {
     pub persist_order: PersistOrder,
-    /// The minimum chain length at which writes are accepted. Fixed when the cluster is bootstrapped.
+    /// The minimum chain length at which writes are accepted, unless the cluster has only one replica. Read only when a
+    /// cluster is bootstrapped or restored: afterwards it is a limit of the cluster.
     pub least_length: u32,
 }
 
 impl Default for ChainConfig {
     fn default() -> Self {
-        Self { persist_order: PersistOrder::default(), least_length: 1 }
+        Self { persist_order: PersistOrder::default(), least_length: 2 }
     }
 }
 

@@ -290,16 +290,21 @@ impl NodeConfig {
         }
     }
 
-    /// Checks that a chain of `replicas` nodes reaches `chain.least_length`, below which it accepts no writes.
+    /// Checks `chain.least_length` for a new chain of `replicas` nodes.
     pub(crate) fn check_chain_of(&self, replicas: usize) -> Result<(), ConfigError> {
-        let least = self.chain.least_length;
-        if usize::try_from(least).is_ok_and(|least| least <= replicas) {
-            return Ok(());
-        }
-        Err(ConfigError::Settings(format!(
-            "chain.least_length = {least}, and there are {replicas} replicas: it would never take a write"
-        )))
+        check_least_length(self.chain.least_length, replicas)
     }
+}
+
+/// Checks that a chain of `replicas` nodes can accept writes with the minimum length `least`. The default, 2, also suits
+/// a single replica: it applies once the chain has grown.
+pub(crate) fn check_least_length(least: u32, replicas: usize) -> Result<(), ConfigError> {
+    if least as usize <= replicas.max(2) {
+        return Ok(());
+    }
+    Err(ConfigError::Settings(format!(
+        "chain.least_length = {least}, and there are {replicas} replicas: it would never take a write"
+    )))
 }
 
 /// Combines the settings `votes` and `prefer_primary`.

@@ -14,7 +14,7 @@ use super::{
     Modules,
     rehearsal::{Change, RehearsalError},
 };
-use crate::error::NodeError;
+use crate::{config::check_least_length, error::NodeError};
 
 /// Why limits weren't changed.
 #[derive(Debug, thiserror::Error)]
@@ -83,9 +83,7 @@ impl Modules {
     pub async fn set_least_length(&self, length: u32) -> Result<(), SetLimitsError> {
         let (running, refused) = (self.replica.running()?, SetLimitsError::LeastLength);
         let replicas = running.members().iter().filter(|member| !member.witness).count();
-        if length as usize > replicas.max(2) {
-            return Err(refused(format!("there are {replicas} replicas: the chain would never take a write")));
-        }
+        check_least_length(length, replicas).map_err(|error| refused(error.to_string()))?;
         if self.holds_upgrade() {
             let why = "an older program can't read this change: first end the hold with `replicator upgrade --finish`";
             return Err(refused(why.into()));

@@ -39,7 +39,9 @@ async fn lose_clusters(s: &Scenario, kind: Kind) -> Result<()> {
 
 async fn lose_cluster(s: &Scenario, kind: Kind, mode: &str, run: u64) -> Result<()> {
     let store = TestStore::new(s, kind).await?;
-    let mut cluster = s.cluster_by(mode, "[images]\nhistory = \"1d\"\n", &module("counter"), &[]).await?;
+    // The restored replica runs alone.
+    let settings = "[chain]\nleast_length = 1\n[images]\nhistory = \"1d\"\n";
+    let mut cluster = s.cluster_by(mode, settings, &module("counter"), &[]).await?;
     let loads = Load::several(&cluster, 2).await?;
     let mut follows = [store.follow(&cluster, &[])?, store.follow(&cluster, &[])?];
     // When each load had how many acknowledgements.
