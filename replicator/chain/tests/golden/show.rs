@@ -60,6 +60,7 @@ pub(crate) fn command(world: &World, command: &ConfigurationCommand) -> String {
             let chain: Vec<String> = chain.iter().map(|member| disk(world, member.disk)).collect();
             format!("configure {} after epoch {epoch} by attempt {attempt}, start {}", chain.join(" → "), at(*start))
         }
+        ConfigurationCommand::SetLeastChain(least) => format!("least length {least}"),
     }
 }
 
