@@ -19,12 +19,13 @@ use crate::{
     state::Store,
 };
 
+/// Sets a new password. That ends the recovery code, so a new one is offered.
 pub(super) async fn change_password(global: &Global) -> Result<()> {
     let mut account = Account::open(global).await?;
     let name = account.name.clone();
     let old = AccountKey::all(&name, &password::existing(&name, global.password_file.as_deref())?)?;
-    let new = AccountKey::derive(&name, &password::ask_new(&name)?)?.public_key();
-    let session = account.session.id();
+    let new_key = AccountKey::derive(&name, &password::ask_new(&name)?)?;
+    let (new, session) = (new_key.public_key(), account.session.id());
     let request = |key: &AccountKey| {
         let (public_key, signature) = (new.to_vec(), key.sign_password(session, &new));
         Action::ChangePassword(chat::ChangePassword { account: name.clone(), public_key, signature })
@@ -36,8 +37,8 @@ pub(super) async fn change_password(global: &Global) -> Result<()> {
                 print(global, json!({ "account": name }), || {
                     format!("{} has a new password; all other logins have ended", visible(&name))
                 })?;
-                note(global.output, "a new password also ends the recovery code; `chat recovery-code` makes a new one");
-                return Ok(());
+                let ended = "A new password ends the recovery code.";
+                return offer_code(global, account.session.client(), &new_key, ended, "").await;
             }
             Ok(_) => return Err(unexpected()),
             Err(error) if is_refused(&error, ChatErrorCode::WrongPassword) => refused = Some(error),
@@ -128,14 +129,25 @@ pub(super) async fn recover(global: &Global, name: Option<String>) -> Result<()>
     print(global, json!({ "account": name, "has_recovery_code": false }), || {
         format!("{shown} has a new password; next: chat login {shown}")
     })?;
-    let advice = "after the login, `chat recovery-code` makes a new one";
-    if !(is_attended(global) && confirm("The recovery code is used up. Make a new one now?")?) {
-        note(global.output, &format!("{shown} has no recovery code any more; {advice}"));
+    offer_code(global, &client, &new, "The recovery code is used up.", "after the login, ").await
+}
+
+/// Offers a person at the terminal a new recovery code for the account of `password_key`. Otherwise says how to get a code
+/// later. `ended` is a sentence about the old code, and `when` begins the advice.
+async fn offer_code(
+    global: &Global,
+    client: &Client,
+    password_key: &AccountKey,
+    ended: &str,
+    when: &str,
+) -> Result<()> {
+    let (name, advice) = (password_key.account(), format!("{when}`chat recovery-code` makes a new one"));
+    if !(is_attended(global) && confirm(&format!("{ended} Make a new one now?"))?) {
+        note(global.output, &format!("{} has no recovery code any more; {advice}", visible(name)));
         return Ok(());
     }
-    let code =
-        replace_code(global, &client, &new).await.with_context(|| format!("no recovery code was made; {advice}"))?;
-    output::write(&own_code_text(&code, &name))
+    let code = replace_code(global, client, password_key).await;
+    output::write(&own_code_text(&code.with_context(|| format!("no recovery code was made; {advice}"))?, name))
 }
 
 /// Whether a person is at the terminal, who can answer a question.

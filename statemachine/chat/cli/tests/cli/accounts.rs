@@ -97,6 +97,24 @@ fn recovery_at_a_terminal_offers_a_new_code_in_place_of_the_used_one() {
 }
 
 #[test]
+fn new_password_at_a_terminal_offers_a_new_code_in_place_of_the_ended_one() {
+    let (_server, alice) = start();
+    let first = recovery_code(&alice);
+    let mut terminal = Terminal::attended(&alice, &["password"]);
+    terminal.answer("Password of alice: ", "secret of alice");
+    terminal.answer("New password of alice: ", "second");
+    terminal.answer("The same again: ", "second");
+    terminal.answer("Make a new one now? [Y/n]: ", "");
+    terminal.see("Write this code down");
+    let screen = terminal.text();
+    let second = screen.lines().take_while(|row| !row.starts_with("Write this code")).last().unwrap();
+    assert!(terminal.succeeds());
+    alice.run(0, &["whoami"]);
+    assert!(!recover(&alice, &["-o", "json"], &first, "third").succeeds(), "the old code has ended");
+    assert!(recover(&alice, &["-o", "json"], second, "third").succeeds());
+}
+
+#[test]
 fn recovery_in_a_script_says_how_to_make_a_new_code() {
     let (_server, alice) = start();
     let mut terminal = recover(&alice, &["-o", "json"], &recovery_code(&alice), "second");
